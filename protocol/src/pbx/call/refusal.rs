@@ -141,7 +141,7 @@ pub(super) fn read(
         release: text("release").and_then(|release| release.parse().ok()),
         retry_after: merge(
             lines("retry-after")
-                .map(Said::by_header)
+                .flat_map(Said::by_header)
                 .chain(wait_member.map(Said::by_member)),
         ),
         date: lines("date")
@@ -185,16 +185,33 @@ enum Said {
 }
 
 impl Said {
-    /// Digits only, or an HTTP date (RFC 9110, 10.2.3): `1.5`, `+5` and `-5` are neither.
-    fn by_header(value: &[u8]) -> Self {
-        let text = String::from_utf8_lossy(value);
-        let text = text.trim_matches([' ', '\t']);
-        if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) {
-            return Self::Seconds(text.parse().unwrap_or(u64::MAX));
+    /// The values of one header line. Proxies join repeated lines with commas, and an HTTP date has a comma of its own.
+    fn by_header(value: &[u8]) -> Vec<Self> {
+        let line = String::from_utf8_lossy(value);
+        let mut parts = line.split(',').peekable();
+        let mut values = Vec::new();
+        while let Some(part) = parts.next() {
+            let date = parts
+                .peek()
+                .and_then(|rest| read_http_date(format!("{part},{rest}").trim()));
+            if date.is_some() {
+                parts.next();
+            }
+            values.extend(date.map(Self::At).or_else(|| Self::by_value(part)));
         }
-        match read_http_date(text) {
-            Some(until) => Self::At(until),
-            None => Self::Unreadable(cut(text, 80)),
+        if values.is_empty() {
+            values.push(Self::Unreadable(cut(line.trim_matches([' ', '\t']), 80)));
+        }
+        values
+    }
+
+    /// Unsigned decimal seconds, rounded up, or an HTTP date without a comma.
+    fn by_value(text: &str) -> Option<Self> {
+        let text = text.trim_matches([' ', '\t']);
+        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
+        match text.splitn(2, '.').all(is_digits) {
+            true => Some(Self::by_member(text)),
+            false => read_http_date(text).map(Self::At),
         }
     }
 
