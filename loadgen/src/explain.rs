@@ -163,7 +163,7 @@ fn load(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {
 
 fn expected(scenario: &Scenario) -> Vec<String> {
     let texts = scenario.expect.iter().map(|expectation| {
-        let mut text = expectation.expected.text();
+        let mut text = expectation.text();
         if expectation.allow_empty {
             text.push_str(", if there is anything to judge");
         }

@@ -92,6 +92,7 @@ fn in_words(result: &RunResult, look: Look) -> Vec<String> {
     let mut lines = about(result);
     lines.extend(screen.in_words());
     lines.extend(latencies(result));
+    lines.extend(record::summary::errors(result));
     lines.extend(judged(result));
     lines
 }

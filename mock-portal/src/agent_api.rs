@@ -10,15 +10,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{CONNECTION, EXPECT, HeaderName, HeaderValue};
+use http::header::{CONNECTION, EXPECT, HeaderValue};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Body as HttpBody;
 use portal_core::manager::{Asked, Place};
 use portal_core::{
-    Answer, Body, Changes, Content, Encoded, Explanation, LOOKS_AGAIN_AFTER, Manager, Portal,
-    RawRequest, Refused, Strikes,
+    Answer, Body, Changes, Content, Encoded, Explanation, Manager, Portal, RawRequest, Refused,
+    Strikes,
 };
 use protocol::checkin;
 use protocol::dialect::Dialect;
@@ -424,11 +424,7 @@ impl AgentApi {
     /// What strikes a request may keep it waiting.
     async fn waits(&self, strikes: &Strikes) {
         let begun = Instant::now();
-        while begun.elapsed() < strikes.delay() {
-            let again = Instant::now() + LOOKS_AGAIN_AFTER;
-            tokio::time::sleep_until(again.min(begun + strikes.delay())).await;
-        }
-        while let Some(still) = strikes.stands_still(&self.portal, self.clock.now()) {
+        while let Some(still) = strikes.next_wait(&self.portal, begun.elapsed(), self.clock.now()) {
             tokio::time::sleep_until(Instant::now() + still).await;
         }
     }
@@ -531,7 +527,7 @@ fn not_kept(answer: Answer, why: NotKept) -> Answer {
 }
 
 /// Reads a body; none when it is larger than WIRE-2 allows, which a `Content-Length` tells before any byte of it.
-async fn read<B>(body: &mut B) -> Result<Option<Bytes>, Aborted>
+pub(crate) async fn read<B>(body: &mut B) -> Result<Option<Bytes>, Aborted>
 where
     B: HttpBody<Data = Bytes> + Unpin,
 {
@@ -574,7 +570,11 @@ where
 
 /// An answer to a request whose body was not read: the last one of its connection. What is left of the body is read and
 /// thrown away for a moment, so that a client that is still sending reads its answer instead of a reset (SIGN-6).
-fn last<B>(mut response: Response<Full<Bytes>>, head: &Parts, body: B) -> Response<Full<Bytes>>
+pub(crate) fn last<B>(
+    mut response: Response<Full<Bytes>>,
+    head: &Parts,
+    body: B,
+) -> Response<Full<Bytes>>
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Send,
@@ -598,19 +598,12 @@ where
     let _ = tokio::time::timeout(DRAIN, rest).await;
 }
 
-fn response(encoded: Encoded) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(encoded.body)));
+pub(crate) fn response(encoded: Encoded) -> Response<Full<Bytes>> {
+    let mut response = Response::new(());
     *response.status_mut() =
         StatusCode::from_u16(encoded.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-    for (name, value) in encoded.headers {
-        if let (Ok(name), Ok(value)) = (
-            HeaderName::from_bytes(name.as_bytes()),
-            HeaderValue::from_str(&value),
-        ) {
-            response.headers_mut().append(name, value);
-        }
-    }
-    response
+    encoded.append_headers(response.headers_mut());
+    response.map(|()| Full::new(Bytes::from(encoded.body)))
 }
 
 /// At most 512 bytes of a target.

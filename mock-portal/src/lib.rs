@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`server`] | a portal that runs: configuration, URLs, end, restart |
 //! | [`agent_api`] | the agents' address: from HTTP to the portal's decision and back |
+//! | `proxy` | forwards requests to an external portal and injects faults on the way |
 //! | [`doors`] | what goes wrong with connections before anybody knows whose they are |
 //! | [`strictness`] | what `strict` refuses of HTTP itself |
 //! | [`control_api`] | the control API under `/_lab/v1` |
@@ -29,6 +30,7 @@ pub mod journal;
 pub mod keys;
 pub mod latency;
 pub mod openapi;
+mod proxy;
 pub mod serve;
 pub mod server;
 pub mod store;

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent_drive::Transport;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -28,6 +29,7 @@ use crate::control_api::{self, ControlApi, LabToken};
 use crate::doors::Doors;
 use crate::journal::{Capacity, Journal};
 use crate::latency::Latencies;
+use crate::proxy::Proxy;
 use crate::serve::{self, BindError, ConnectionFaults, Connections, Face, Phase};
 use crate::store::{self, Data, DataError, NotKept, Store};
 use crate::tls::{Certificate, TlsError};
@@ -115,7 +117,22 @@ impl Server {
     ///
     /// # Errors
     /// See [`StartError`]; nothing is left running then.
-    pub async fn start(mut config: Config) -> Result<Running, StartError> {
+    pub async fn start(config: Config) -> Result<Running, StartError> {
+        Self::launch(config, None)
+    }
+
+    /// Starts a fault-injecting proxy in front of `upstream`. Its control API serves only the fault calls.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub async fn start_proxy(config: Config, upstream: Transport) -> Result<Running, StartError> {
+        let mut running = Self::launch(config, Some(upstream))?;
+        // The upstream signs the releases.
+        running.release_keys.clear();
+        Ok(running)
+    }
+
+    fn launch(mut config: Config, upstream: Option<Transport>) -> Result<Running, StartError> {
         if !config.lab.ip().is_loopback() && config.lab_token.is_none() {
             return Err(StartError::OpenLab(config.lab));
         }
@@ -176,8 +193,14 @@ impl Server {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let manager_url = format!("{scheme}://{}", reachable(agents_at));
         let certificate = config.certificate.as_ref();
+        let router = match upstream {
+            None => control_api::router(control),
+            Some(_) => control_api::proxy_router(control),
+        };
         let agents_face = AgentsFace {
             api,
+            proxy: upstream
+                .map(|upstream| Arc::new(Proxy::new(Arc::clone(&portal), upstream, clock))),
             tls,
             faults: ConnectionFaults {
                 closed: Some(doors.closed_times()),
@@ -197,7 +220,7 @@ impl Server {
                 .map(str::to_owned),
             release_keys: portal.control(clock.now()).release_keys(),
             agents: agents_face.start(agents),
-            lab: start_lab(lab, control, config.patience),
+            lab: start_lab(lab, router, config.patience),
             agents_at,
             agents_face,
             portal,
@@ -391,6 +414,8 @@ impl Serving {
 /// The agents' address, ready to be served.
 struct AgentsFace {
     api: Arc<AgentApi>,
+    /// Answers in place of `api`, if present.
+    proxy: Option<Arc<Proxy>>,
     tls: Option<Arc<ServerConfig>>,
     faults: ConnectionFaults,
     patience: Patience,
@@ -407,16 +432,22 @@ impl AgentsFace {
             faults: self.faults.clone(),
         };
         let api = Arc::clone(&self.api);
+        let proxy = self.proxy.clone();
         let service = move |progress: Arc<Progress>| {
             let api = Arc::clone(&api);
+            let proxied = proxy.as_ref().map(Proxy::accept);
             service_fn(move |mut request: Request<Incoming>| {
                 let content_length_line = progress.request_begins();
                 if let Some(peer) = progress.peer() {
                     request.extensions_mut().insert(Peer(peer));
                 }
                 let (api, progress) = (Arc::clone(&api), Arc::clone(&progress));
+                let proxied = proxied.clone();
                 async move {
-                    let mut answer = api.answer(request, content_length_line).await;
+                    let mut answer = match proxied {
+                        None => api.answer(request, content_length_line).await,
+                        Some(proxied) => Box::pin(proxied.forward(request)).await,
+                    };
                     match &mut answer {
                         Ok(answer) => progress.request_answered(answer),
                         Err(_) => progress.request_ended(),
@@ -432,7 +463,7 @@ impl AgentsFace {
     }
 }
 
-fn start_lab(listener: TcpListener, control: Arc<ControlApi>, patience: Patience) -> Serving {
+fn start_lab(listener: TcpListener, router: axum::Router, patience: Patience) -> Serving {
     let (phase, watched) = watch::channel(Phase::Serving);
     let face = Face {
         tls: None,
@@ -440,7 +471,6 @@ fn start_lab(listener: TcpListener, control: Arc<ControlApi>, patience: Patience
         connections: Arc::default(),
         faults: ConnectionFaults::default(),
     };
-    let router = control_api::router(control);
     let service = move |progress: Arc<Progress>| {
         let router = router.clone();
         service_fn(move |request: Request<Incoming>| {

@@ -2,6 +2,8 @@
 //!
 //! - this file: what can be expected, how it is read, and how a person says it.
 //! - `stretch`: a part of the run, where an expectation names one.
+//! - `evaluate`: the verdict on one expectation, during and after a run.
+//! - `dependency`: which timeline steps an expectation relies on.
 //! - `figure`: what came of it, and where it broke.
 //! - `chance`: whether that says anything in a small fleet.
 //!
@@ -11,6 +13,8 @@
 //! fleet's figures are of the whole run, since they answer "how many" and must agree with the account.
 
 mod chance;
+mod dependency;
+mod evaluate;
 mod figure;
 mod stretch;
 
@@ -24,14 +28,13 @@ use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
 use record::account::Account;
 use record::fleet::{Fleet, OperationEnd};
-use record::judgement::{Bound, Judgement, Quantity, grouped};
+use record::judgement::{Bound, Quantity, grouped};
 use record::label::Label as _;
 use record::micros::{Micros, Window};
 use record::outcome::Outcome;
 use record::result::{Protocol, RunResult};
 use record::samples::{Excerpt, Samples};
 use record::series::{BY_THE_SECOND, Gauge, Series};
-use record::verdict::Verdict;
 
 pub use self::stretch::Stretch;
 use self::stretch::tell_after_end;
@@ -50,6 +53,8 @@ pub struct Expectation {
     pub allow_empty: bool,
     /// How many agents it was written for: those that the scenario's file has.
     pub agents: u64,
+    /// The population that it is limited to, if any.
+    pub population: Option<String>,
 }
 
 /// What can be expected.
@@ -273,92 +278,49 @@ impl<'a> From<&'a RunResult> for Evidence<'a> {
 }
 
 impl Expectation {
-    /// Judges it: `pass`, `fail`, or `no_data` where there is nothing to judge, `allow_empty` or not. A figure that fails and that
-    /// chance explains in so small a fleet is nothing to judge by.
-    pub fn judge(&self, evidence: &Evidence<'_>) -> Judgement {
-        let figure = self.expected.figure(evidence);
-        let bound = self.expected.bound(evidence);
-        let may_be_chance = |it| self.expected.may_be_chance(it, evidence, self.agents);
-        let verdict = match bound.verdict(figure) {
-            Verdict::Fail if figure.is_some_and(may_be_chance) => Verdict::NoData,
-            verdict => verdict,
-        };
-        Judgement {
-            text: self.expected.text(),
-            verdict,
-            figure,
-            of: figure.and_then(|_| self.expected.whole(evidence)),
-            bound,
-            place: self.expected.place(evidence),
-            broke: match verdict {
-                Verdict::Fail => self.expected.broke(&bound, evidence),
-                _ => None,
-            },
-        }
-    }
-
-    /// Judges it over a run that has ended before its time: what the rest of it could have fulfilled has not failed.
-    pub fn judge_cut_short(&self, evidence: &Evidence<'_>) -> Judgement {
-        let judgement = self.judge(evidence);
-        let is_open = self.expected.is_open(evidence.window.until);
-        match judgement.verdict {
-            Verdict::Fail if is_open => Judgement {
-                verdict: Verdict::NoData,
-                figure: None,
-                of: None,
-                broke: None,
-                ..judgement
-            },
-            _ => judgement,
-        }
-    }
-
-    /// Judges it while the run goes on: what only later seconds can tell is `so_far`, whatever the figure is by now.
-    pub fn judge_so_far(&self, evidence: &Evidence<'_>) -> Judgement {
-        let mut judgement = self.judge(evidence);
-        // Of a window that has only just opened nothing can be missing yet.
-        let judged = evidence.window.until.since(evidence.window.from);
-        let is_too_early = judged < Micros::from_seconds(1) && judgement.verdict == Verdict::Fail;
-        if is_too_early || self.expected.is_open(evidence.window.until) {
-            judgement.verdict = Verdict::SoFar;
-            judgement.broke = None;
-        }
-        if !self.expected.is_of_a_part() {
-            judgement.place = "so far".to_owned();
-        }
-        judgement
-    }
-
     pub(crate) fn from_written(
         written: written::Expect,
         place: &At<()>,
         duration: Option<&At<Duration>>,
-        agents: u64,
+        counts: &[(String, u64)],
         reader: &mut Reader,
     ) -> Option<Self> {
         use written::Expect as W;
-        let allow_empty = match &written {
-            W::Latency(w) => &w.allow_empty,
-            W::Count(w) => &w.allow_empty,
-            W::Share(w) => &w.allow_empty,
-            W::Throughput(w) => &w.allow_empty,
-            W::Enrolled(w) => &w.allow_empty,
-            W::Convergence(w) => &w.allow_empty,
-            W::Staleness(w) => &w.allow_empty,
-            W::SyncDeficit(w) => &w.allow_empty,
-            W::Operations(w) => &w.allow_empty,
-            W::Updated(w) => &w.allow_empty,
-            W::Results(w) => &w.allow_empty,
-            W::Recovery(w) => &w.allow_empty,
-            W::Agents(w) => &w.allow_empty,
-            W::Retries(w) => &w.allow_empty,
-            W::Peak(w) => &w.allow_empty,
-            W::DuplicateIdentities(w) => &w.allow_empty,
+        let (allow_empty, population) = match &written {
+            W::Latency(w) => (&w.allow_empty, &w.population),
+            W::Count(w) => (&w.allow_empty, &w.population),
+            W::Share(w) => (&w.allow_empty, &w.population),
+            W::Throughput(w) => (&w.allow_empty, &w.population),
+            W::Enrolled(w) => (&w.allow_empty, &w.population),
+            W::Convergence(w) => (&w.allow_empty, &w.population),
+            W::Staleness(w) => (&w.allow_empty, &w.population),
+            W::SyncDeficit(w) => (&w.allow_empty, &w.population),
+            W::Operations(w) => (&w.allow_empty, &w.population),
+            W::Updated(w) => (&w.allow_empty, &w.population),
+            W::Results(w) => (&w.allow_empty, &w.population),
+            W::Recovery(w) => (&w.allow_empty, &w.population),
+            W::Agents(w) => (&w.allow_empty, &w.population),
+            W::Retries(w) => (&w.allow_empty, &w.population),
+            W::Peak(w) => (&w.allow_empty, &w.population),
+            W::DuplicateIdentities(w) => (&w.allow_empty, &w.population),
         };
         let allow_empty = allow_empty.clone().or(false);
+        let names = || counts.iter().map(|(name, _)| name.as_str());
+        if let Some(name) = population.good()
+            && !names().any(|known| known == name.value.0)
+        {
+            let what = format!("there is no population `{}`", name.value.0);
+            reader.unfit(name, what, Some(suggest(&name.value.0, names())));
+        }
+        let population = population.good().map(|name| name.value.0.clone());
+        let counts = counts
+            .iter()
+            .filter(|(name, _)| population.as_ref().is_none_or(|named| named == name));
+        let agents = counts.map(|(_, count)| count).sum();
         Some(Expectation {
             expected: Expected::from_written(written, place, duration, reader)?,
             allow_empty: allow_empty?,
+            population,
             agents,
         })
     }
@@ -549,36 +511,6 @@ impl Expected {
             | Expected::Results { .. }
             | Expected::Recovery { .. }
             | Expected::DuplicateIdentities { .. } => Stretch::default(),
-        }
-    }
-
-    /// Whether what has not come until `now` may still come: it is no failure before, nor does it hold.
-    fn is_open(&self, now: Micros) -> bool {
-        let begins = self.during().from.map(Micros::from);
-        if begins.is_some_and(|begins| now <= begins) {
-            return true;
-        }
-        match self {
-            Expected::Enrolled { .. } | Expected::Convergence { .. } | Expected::Results { .. } => {
-                true
-            }
-            Expected::Recovery { after, within, .. } => now < Micros::from(*after + *within),
-            Expected::Count { limit, during, .. } => {
-                let is_over = during.to.is_some_and(|to| Micros::from(to) <= now);
-                !matches!(limit, Limit::AtMost(_)) && !is_over
-            }
-            Expected::Operations { limit, .. } | Expected::Updated { limit, .. } => {
-                !matches!(limit, Limit::AtMost(_))
-            }
-            Expected::Latency { .. }
-            | Expected::Share { .. }
-            | Expected::Throughput { .. }
-            | Expected::Staleness { .. }
-            | Expected::SyncDeficit { .. }
-            | Expected::Agents { .. }
-            | Expected::Retries { .. }
-            | Expected::Peak { .. }
-            | Expected::DuplicateIdentities { .. } => false,
         }
     }
 
@@ -1032,11 +964,13 @@ impl Written for Headcount {
 #[cfg(test)]
 mod tests {
     use protocol::problem::ProblemCode;
+    use record::Judgement;
     use record::agents::AgentName;
     use record::fleet::Kind;
     use record::recorder::Recorder;
     use record::samples::Sample;
     use record::unwanted::Offenders;
+    use record::verdict::Verdict;
 
     use super::*;
 
@@ -1136,6 +1070,7 @@ mod tests {
                 fleet: &self.fleet,
             };
             let expectation = Expectation {
+                population: None,
                 expected,
                 allow_empty: false,
                 agents: self.fleet.agents,

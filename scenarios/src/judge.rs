@@ -1,12 +1,14 @@
 //! The verdict on a whole run: everything that was found, weighed by `record`.
 
+use std::collections::BTreeSet;
+
 use record::account::Line;
 use record::judgement::{Broke, grouped};
 use record::label::Label;
 use record::micros::Micros;
 use record::outcome::{Class, Outcome};
 use record::result::{RefereeReport, RunResult};
-use record::timeline::Became;
+use record::timeline::{Became, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
 use crate::expect::{Evidence, Expectation};
@@ -19,7 +21,9 @@ impl Scenario {
     /// verdict. A result that was judged before is judged anew.
     pub fn judge(&self, result: &mut RunResult) -> Decision {
         self.count_strikes(result);
-        let judgements: Vec<_> = {
+        let unavailable = self.unavailable_in(result);
+        let skips = self.skips(&unavailable);
+        let mut judgements: Vec<_> = {
             let evidence = Evidence::from(&*result);
             let judge = match evidence.window.until < self.window().until {
                 true => Expectation::judge_cut_short,
@@ -27,7 +31,14 @@ impl Scenario {
             };
             self.expect.iter().map(|e| judge(e, &evidence)).collect()
         };
-        let came_to_nothing = self.came_to_nothing(result);
+        let required_steps = self
+            .skips(&result.unavailable)
+            .steps()
+            .filter(|(_, skip)| !skip.is_optional);
+        let mut came_to_nothing: Vec<String> = required_steps.map(|(text, _)| text).collect();
+        came_to_nothing.extend(self.came_to_nothing(result));
+        let mut owed = self.owed(host_of(result));
+        owed.retain(|referee| skips.referee(*referee).is_none());
         let mut findings = Findings {
             interrupted: interrupted(result),
             preflight: never_answered(&result.account.total()),
@@ -36,8 +47,18 @@ impl Scenario {
             no_data: came_to_nothing.clone(),
             ..Findings::default()
         };
-        findings.no_data.extend(self.not_refereed(result));
-        for (expectation, judgement) in self.expect.iter().zip(&judgements) {
+        findings.no_data.extend(self.not_refereed(&owed, result));
+        let has_documents = result.fleet.responses.agents_with_document > 0;
+        let mut skipped = 0;
+        for (expectation, judgement) in self.expect.iter().zip(&mut judgements) {
+            if let Some(skip) = skips.expectation(expectation, has_documents) {
+                skip.apply(judgement);
+                skipped += 1;
+                if !skip.is_optional || skipped == self.expect.len() {
+                    findings.no_data.push(judgement.to_string());
+                }
+                continue;
+            }
             let told = judgement.to_string();
             let told = told
                 .split_once(' ')
@@ -48,21 +69,17 @@ impl Scenario {
                 Verdict::NoData if expectation.allow_empty && judgement.figure.is_none() => {
                     findings.held += 1;
                 }
-                Verdict::NoData | Verdict::SoFar => findings.no_data.push(told.to_owned()),
+                Verdict::NoData | Verdict::SoFar | Verdict::Skipped => {
+                    findings.no_data.push(told.to_owned());
+                }
                 Verdict::Fail | Verdict::Overloaded | Verdict::Aborted => {
                     findings.not_held.push(told.to_owned());
                 }
             }
         }
         let mut decision = decide(&findings);
-        let left_out = result.timeline.iter();
-        let left_out = left_out
-            .filter(|step| step.became == Became::LeftOut)
-            .count();
-        if left_out > 0 && decision.exit == Exit::Held {
-            decision.reason.push_str(&format!(
-                "; steps of the time line that were left out, since they need the run's own portal: {left_out}"
-            ));
+        if decision.exit == Exit::Held {
+            decision.reason.push_str(&caveats(result, skipped));
         }
         // Whoever reads why it failed believes that all of the time line was part of it.
         if let (Exit::NotHeld, Some(first)) = (decision.exit, came_to_nothing.first()) {
@@ -75,13 +92,26 @@ impl Scenario {
                 .push_str(&format!("; besides, {first}{more}"));
         }
         result.expectations = judgements;
-        let owed = self.owed(host_of(result));
         for report in &mut result.referees {
             let owed = owed.iter().any(|referee| referee.get() == report.number);
             report.owed = owed;
         }
         result.decided(&decision);
         decision
+    }
+
+    /// The capabilities that an external target lacked at preflight, and those whose control calls failed later.
+    fn unavailable_in(&self, result: &RunResult) -> Unavailable {
+        let mut unavailable = result.unavailable.clone();
+        for (entry, step) in self.timeline.iter().zip(&result.timeline) {
+            if let (Host::Foreign, Some(capability), Became::Done(done)) =
+                (host_of(result), entry.action.capability(), &step.became)
+                && done.refused > 0
+            {
+                unavailable.insert(capability, format!("a `{capability}` control call failed"));
+            }
+        }
+        unavailable
     }
 
     /// Writes into the time line how often each of its fault rules has struck.
@@ -110,7 +140,10 @@ impl Scenario {
                 Action::Inject(injection) => injection.rule.may_spare(self.agents()),
                 _ => false,
             };
-            step.became.came_to_nothing() && !result.interrupted && !is_of_chance
+            // A control adapter that rejects some of its calls leaves part of the fleet untested.
+            let is_partial = result.run.portal.is_some()
+                && matches!(&step.became, Became::Done(done) if done.refused > 0);
+            (step.became.came_to_nothing() || is_partial) && !result.interrupted && !is_of_chance
         });
         let told = nothing.map(|(_, step)| match &step.became {
             Became::Done(done) if done.refused > 0 => {
@@ -193,6 +226,7 @@ impl Scenario {
             .referees
             .iter()
             .filter(|report| report.breaches > 0 && self.too_late_for(report, result).is_none());
+        told.extend(record::summary::violations(result));
         told.extend(of_agents.map(breaches));
         if result.fleet.duplicate_identities > 0 {
             let who = Broke::by(&result.fleet.doubled);
@@ -215,7 +249,7 @@ impl Scenario {
     }
 
     /// Referees that are owed and judged nothing.
-    fn not_refereed(&self, result: &RunResult) -> Vec<String> {
+    fn not_refereed(&self, owed: &BTreeSet<RefereeNumber>, result: &RunResult) -> Vec<String> {
         let judged = |number| {
             let report = result
                 .referees
@@ -227,8 +261,8 @@ impl Scenario {
             Referees::Named(_) => "`referees` names it",
             Referees::Default => "this scenario owes it by default",
         };
-        self.owed(host_of(result))
-            .into_iter()
+        owed.iter()
+            .copied()
             .filter(|referee| !judged(referee.get()))
             .map(|referee| {
                 format!(
@@ -291,4 +325,31 @@ fn breaches(report: &RefereeReport) -> String {
         report.name,
         first.map_or("no word of it", String::as_str)
     )
+}
+
+/// Facts that qualify a PASS, each starting with a separator.
+fn caveats(result: &RunResult, skipped: usize) -> String {
+    let mut text = String::new();
+    let steps = result
+        .timeline
+        .iter()
+        .filter(|step| step.became == Became::LeftOut)
+        .count();
+    if skipped + steps > 0 {
+        text.push_str(&format!(
+            "; skipped as optional: {skipped} of the expectations, {steps} of the steps"
+        ));
+    }
+    let fleet = &result.fleet;
+    if fleet.lost > 0 {
+        text.push_str(&format!(
+            "; {} of {} agents gave up or never enrolled",
+            grouped(fleet.lost),
+            grouped(fleet.agents)
+        ));
+    }
+    if result.run.portal.is_some() && fleet.responses.agents_with_document == 0 {
+        text.push_str("; no agent received a document");
+    }
+    text
 }

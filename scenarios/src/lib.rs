@@ -18,6 +18,7 @@
 //! | [`expect`] | what is expected, and judging it |
 //! | [`referees`] | which referees a run owes, and what they need |
 //! | [`judge`] | the verdict on a whole run |
+//! | [`skip`] | what is skipped at an external target that lacks a capability |
 //! | [`share`] | a part of a whole, and whom it takes |
 //! | [`shipped`] | the scenarios that come with the program |
 //! | [`page`] | scenarios and faults told to people |
@@ -35,6 +36,7 @@ pub mod referees;
 pub mod scenario;
 pub mod share;
 pub mod shipped;
+pub mod skip;
 pub mod timeline;
 mod written;
 

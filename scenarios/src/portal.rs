@@ -1,6 +1,6 @@
 //! The portal that a run starts itself: how strict it is, and the document it gives out.
 //!
-//! A foreign portal is named on the command line and knows its own documents; then none of this counts.
+//! An external portal gets the document and the sites through `--control`; the profile's fault rules are injected in front of it.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -12,6 +12,7 @@ use record::result::Protocol;
 use crate::expect::{Expectation, Expected};
 use crate::fault::kind::Fault;
 use crate::scenario::Scenario;
+use crate::skip::Skips;
 use crate::timeline::Action;
 
 /// The number of a referee, 1 to 13.
@@ -174,20 +175,32 @@ impl Scenario {
     /// What makes a run of it NO_DATA, as far as that is known before: referees that it names and gives nothing to judge.
     pub fn without_data(&self, host: Host) -> Vec<String> {
         let mut told = self.untold(host);
-        let Referees::Named(named) = &self.referees else {
-            return told;
-        };
-        let for_nothing = named
-            .iter()
-            .filter(|referee| self.gives(**referee, host) == Some(false));
-        told.extend(for_nothing.map(|referee| {
-            format!(
-                "referee {} will have nothing to judge, and `referees` names it: {}",
-                referee.0,
-                self.remedy(*referee)
-            )
-        }));
+        told.extend(self.referee_warnings(|referee| self.gives(referee, host) == Some(false)));
         told
+    }
+
+    /// Warns of named referees that the scenario gives nothing to check, apart from those that are skipped.
+    pub(crate) fn idle_referees(&self, skips: Skips<'_>) -> Vec<String> {
+        self.referee_warnings(|referee| {
+            skips.referee(referee).is_none() && self.gives(referee, Host::Embedded) == Some(false)
+        })
+    }
+
+    fn referee_warnings(&self, is_idle: impl Fn(RefereeNumber) -> bool) -> Vec<String> {
+        let Referees::Named(named) = &self.referees else {
+            return Vec::new();
+        };
+        named
+            .iter()
+            .filter(|referee| is_idle(**referee))
+            .map(|referee| {
+                format!(
+                    "referee {} will have nothing to judge, and `referees` names it: {}",
+                    referee.0,
+                    self.remedy(*referee)
+                )
+            })
+            .collect()
     }
 
     /// Expectations of what only the run's own portal tells.

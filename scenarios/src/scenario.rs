@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use record::micros::{Micros, Window};
 use record::result::Protocol;
+use record::timeline::Capability;
 use record::unwanted::Unwanted;
 
 use crate::expect::{Expectation, Expected};
@@ -49,6 +50,8 @@ pub struct Scenario {
     pub expect: Vec<Expectation>,
     /// The referees that it owes.
     pub referees: Referees,
+    /// Capabilities that an external target may lack without preventing a PASS.
+    pub optional: BTreeSet<Capability>,
     /// What the generator itself must keep.
     pub generator: GeneratorLimits,
     /// Its text without the secrets in it: what may be kept in a result. Reads as the same scenario but for them.
@@ -129,9 +132,9 @@ impl Scenario {
         let mut reader = Reader::default();
         let scenario = syntax::with_tree(text, &mut reader, |node, reader| {
             let mut written = written::Scenario::read(node, reader)?;
-            let agents = agents_of(&written);
+            let counts = counts_of(&written);
             merge(&mut written, &overrides, reader);
-            Scenario::from_written(written, agents, reader)
+            Scenario::from_written(written, &counts, reader)
         });
         match scenario {
             Some(mut scenario) if reader.found.is_empty() => {
@@ -160,6 +163,27 @@ impl Scenario {
             .iter()
             .map(|population| population.count)
             .sum()
+    }
+
+    /// The name under which `population` has separate metrics; none unless an expectation names it.
+    pub fn metrics_scope<'a>(&self, population: &'a Population) -> Option<&'a str> {
+        let name = Some(population.name.as_str());
+        name.filter(|_| {
+            self.expect
+                .iter()
+                .any(|it| it.population.as_deref() == name)
+        })
+    }
+
+    /// Every fault rule of the scenario: those of the profile, then those of the timeline.
+    pub fn fault_rules(&self) -> Vec<Injection> {
+        let mut rules = self.portal.profile.rules(self.portal.chance);
+        for step in &self.timeline {
+            if let Action::Inject(injection) = &step.action {
+                rules.push(Injection::clone(injection));
+            }
+        }
+        rules
     }
 
     /// The part of the run that is judged.
@@ -202,7 +226,11 @@ impl Scenario {
     }
 
     /// Checks one whose file has so many agents.
-    fn from_written(written: written::Scenario, agents: u64, reader: &mut Reader) -> Option<Self> {
+    fn from_written(
+        written: written::Scenario,
+        counts: &[(String, u64)],
+        reader: &mut Reader,
+    ) -> Option<Self> {
         let duration = written.duration.good().map(|at| At {
             value: at.value.0,
             path: at.path.clone(),
@@ -254,7 +282,7 @@ impl Scenario {
         if let Some(populations) = &populations {
             check_shown(&written.expect, populations, reader);
         }
-        let expect = expectations(written.expect, duration.as_ref(), agents, reader);
+        let expect = expectations(written.expect, duration.as_ref(), counts, reader);
         let referees = match written.referees.optional() {
             Some(None) => Some(Referees::Default),
             Some(Some(numbers)) => Some(Referees::Named(
@@ -282,6 +310,12 @@ impl Scenario {
             timeline: timeline?,
             expect: expect?,
             referees: referees?,
+            optional: written
+                .optional
+                .or(Vec::new())?
+                .into_iter()
+                .map(|at| at.value)
+                .collect(),
             generator: generator?,
             text: String::new(),
             overrides: Overrides::default(),
@@ -289,11 +323,16 @@ impl Scenario {
     }
 }
 
-/// How many agents are written down.
-fn agents_of(written: &written::Scenario) -> u64 {
+/// The name and size of each population in the file, before `--agents` scales it.
+fn counts_of(written: &written::Scenario) -> Vec<(String, u64)> {
     let populations = written.population.good().map_or(&[][..], |at| &at.value);
-    let counts = populations.iter().filter_map(|at| at.value.count.good());
-    counts.map(|count| count.value.get()).sum()
+    populations
+        .iter()
+        .filter_map(|at| {
+            let count = at.value.count.good().map_or(0, |count| count.value.get());
+            Some((at.value.name.good()?.value.0.clone(), count))
+        })
+        .collect()
 }
 
 /// Puts what the command line says over what is written; tells what is wrong with it under the option's name.
@@ -586,7 +625,7 @@ fn check_shown(
 fn expectations(
     written: Slot<Vec<At<written::Expect>>>,
     duration: Option<&At<Duration>>,
-    agents: u64,
+    counts: &[(String, u64)],
     reader: &mut Reader,
 ) -> Option<Vec<Expectation>> {
     let Slot::Good(written) = written else {
@@ -601,7 +640,7 @@ fn expectations(
     for at in written.value {
         let here = at.place();
         match (
-            Expectation::from_written(at.value, &here, duration, agents, reader),
+            Expectation::from_written(at.value, &here, duration, counts, reader),
             &mut expectations,
         ) {
             (Some(expectation), Some(expectations)) => expectations.push(expectation),

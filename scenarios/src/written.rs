@@ -11,6 +11,7 @@ use record::fleet::OperationEnd;
 use record::outcome::Outcome;
 use record::result::Protocol;
 use record::series::Gauge;
+use record::timeline::Capability;
 
 use crate::expect::{Headcount, Time};
 use crate::fault::{Injection, Profile};
@@ -42,6 +43,9 @@ form! {
         /// The referees that it owes: one that judges nothing leaves the run without data. Default: of 6, 9 and 12 those that
         /// the scenario gives something to judge (`loadgen explain` tells which).
         referees: Vec<At<Count<1, 13>>>, optional;
+        /// Capabilities that an external target may lack. Steps and expectations that need them are skipped, and the run can
+        /// still pass. Default none: anything skipped makes the verdict NO_DATA.
+        optional: Vec<At<Capability>>, optional;
         /// Who the agents are.
         population: Vec<At<Population>>, required;
         /// The portal that the run starts itself.
@@ -431,6 +435,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -453,6 +459,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -473,6 +481,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -491,6 +501,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -503,6 +515,8 @@ form! {
         exactly: Headcount, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -515,6 +529,8 @@ form! {
         within: Positive, required;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -532,6 +548,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -547,6 +565,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -565,6 +585,8 @@ form! {
         exactly: Headcount, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -581,6 +603,8 @@ form! {
         exactly: Headcount, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -591,6 +615,8 @@ form! {
         once: Headcount, required;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -605,6 +631,8 @@ form! {
         within: Positive, required;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -623,6 +651,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -639,6 +669,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -657,6 +689,8 @@ form! {
         to: Positive, optional;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
@@ -677,6 +711,8 @@ form! {
         at_most: Number, required;
         /// Whether it holds when there is nothing to judge. Default false.
         allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 

@@ -366,6 +366,33 @@ fn what_is_of_the_end_is_open_until_then() {
     assert_eq!(result.expectations[0].verdict, Fail);
 }
 
+#[test]
+fn a_running_expectation_fails_only_once_it_cannot_recover() {
+    let scenario = expecting(&[
+        r#"share = { endpoint = "sync", outcome = "ok", at_least = 0.99 }"#,
+        r#"share = { endpoint = "sync", outcome = "ok", at_least = 1.0 }"#,
+        r#"latency = { of = "response", percentile = 99, at_most = "1ms" }"#,
+        r#"latency = { of = "response", percentile = 100, at_most = "1ms" }"#,
+        r#"retries = { at_most = 1.01 }"#,
+        r#"count = { outcome = "reset", exactly = 0 }"#,
+    ]);
+    let result = bad_day(&scenario);
+    let evidence = Evidence::from(&result);
+    for (expectation, so_far) in scenario
+        .expect
+        .iter()
+        .zip([Verdict::SoFar, Verdict::Fail].repeat(3))
+    {
+        assert_eq!(expectation.judge(&evidence).verdict, Verdict::Fail);
+        assert_eq!(
+            expectation.judge_so_far(&evidence).verdict,
+            so_far,
+            "{}",
+            expectation.text()
+        );
+    }
+}
+
 /// What holds of the bad day, what does not by a little, and how that is told.
 const BAD_DAY: &[(&str, &str, &str)] = &[
     (

@@ -11,6 +11,7 @@ use protocol::checkin::{self, CheckIn, Reply, read_reply};
 use protocol::endpoint::Endpoint;
 use record::Outcome;
 
+use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{Meter, Underway};
 use crate::transport::{Connection, Exchange, Patience, Transport};
 
@@ -18,6 +19,7 @@ use crate::transport::{Connection, Exchange, Patience, Transport};
 #[derive(Debug)]
 pub struct HttpManager<M = ()> {
     connection: Connection,
+    interceptor: Option<Box<dyn Interceptor>>,
     /// What it is shown; nothing from the Manager's own machine (ENV-3).
     authorization: Option<HeaderValue>,
     meter: M,
@@ -42,9 +44,19 @@ impl<M: Meter> HttpManager<M> {
         let authorization: Result<_, http::header::InvalidHeaderValue> = authorization.transpose();
         Ok(Self {
             connection: transport.connection(),
+            interceptor: None,
             authorization: authorization.map_err(|_| KeyRefused)?,
             meter,
         })
+    }
+
+    /// Routes every exchange through `interceptor`, if there is one.
+    #[must_use]
+    pub fn intercepted_by(self, interceptor: Option<Box<dyn Interceptor>>) -> Self {
+        Self {
+            interceptor,
+            ..self
+        }
     }
 
     fn headers(&self, request: &CheckIn) -> HeaderMap {
@@ -81,7 +93,13 @@ where
             patience: Patience::Whole,
         };
         let mut underway = Underway::start(&mut self.meter, Endpoint::CheckIn, intended);
-        match self.connection.exchange(exchange, &mut underway).await {
+        let call = Intercepted {
+            connection: &mut self.connection,
+            exchange,
+            stamp: None,
+            observer: &mut underway,
+        };
+        match call.send(&mut self.interceptor).await {
             Ok(raw) => {
                 let headers = raw.headers.iter();
                 let headers: Vec<(&str, &[u8])> = headers
@@ -92,9 +110,9 @@ where
                 Ok(reply)
             }
             Err(failure) => {
-                underway.end(failure.outcome());
+                underway.end(failure.outcome);
                 Err(Unreachable {
-                    why: failure.to_string().into(),
+                    why: failure.reason.into(),
                 })
             }
         }

@@ -18,6 +18,7 @@ use protocol::pbx::call::{Reply, Request};
 use protocol::sign::{Signature, canonical};
 use record::Outcome;
 
+use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{Meter, Underway};
 use crate::transport::{Connection, Exchange, Patience, Transport};
 
@@ -53,6 +54,40 @@ impl Spoken {
             dialect,
         }))
     }
+
+    /// The dialect.
+    pub fn dialect(&self) -> &Dialect {
+        &self.0.dialect
+    }
+
+    /// Sets the three signature headers of a request.
+    ///
+    /// # Errors
+    /// If `signer` does not hold the stamp's key.
+    pub fn sign(
+        &self,
+        exchange: &mut Exchange<'_>,
+        stamp: &Stamp,
+        signer: &impl Signer,
+    ) -> Result<(), Unreachable> {
+        let names = &*self.0;
+        let hash = Sha256Hex::of(&exchange.body);
+        let signed = canonical(
+            &names.dialect,
+            exchange.method.as_str(),
+            exchange.path,
+            stamp.at,
+            &hash,
+        );
+        let signature = signer.sign(&stamp.key, &signed).ok_or(Unreachable {
+            why: "the node does not hold the key that the request is to be signed with".into(),
+        })?;
+        let headers = &mut exchange.headers;
+        headers.insert(&names.agent_id, value(stamp.agent.as_str()));
+        headers.insert(&names.timestamp, HeaderValue::from(stamp.at.0));
+        headers.insert(&names.signature, value(&signature.to_string()));
+        Ok(())
+    }
 }
 
 impl Default for Spoken {
@@ -66,6 +101,7 @@ impl Default for Spoken {
 #[derive(Debug)]
 pub struct HttpPortal<S, M = ()> {
     connection: Connection,
+    interceptor: Option<Box<dyn Interceptor>>,
     spoken: Spoken,
     signer: S,
     meter: M,
@@ -77,6 +113,7 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
     pub fn new(transport: &Transport, spoken: Spoken, signer: S, meter: M) -> Self {
         Self {
             connection: transport.connection(),
+            interceptor: None,
             spoken,
             signer,
             meter,
@@ -97,31 +134,13 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
         }
     }
 
-    fn headers(
-        &self,
-        request: &Request,
-        path: &str,
-        body: &[u8],
-        stamp: Option<&Stamp>,
-    ) -> Result<HeaderMap, Unreachable> {
-        let names = &*self.spoken.0;
-        let mut headers = HeaderMap::with_capacity(8);
-        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
-        if request.method() == "POST" {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    /// Routes every exchange through `interceptor`, if there is one.
+    #[must_use]
+    pub fn intercepted_by(self, interceptor: Option<Box<dyn Interceptor>>) -> Self {
+        Self {
+            interceptor,
+            ..self
         }
-        let Some(stamp) = stamp else {
-            return Ok(headers);
-        };
-        let hash = Sha256Hex::of(body);
-        let signed = canonical(&names.dialect, request.method(), path, stamp.at, &hash);
-        let signature = self.signer.sign(&stamp.key, &signed).ok_or(Unreachable {
-            why: "the node does not hold the key that the request is to be signed with".into(),
-        })?;
-        headers.insert(&names.agent_id, value(stamp.agent.as_str()));
-        headers.insert(&names.timestamp, HeaderValue::from(stamp.at.0));
-        headers.insert(&names.signature, value(&signature.to_string()));
-        Ok(headers)
     }
 }
 
@@ -142,23 +161,27 @@ where
         let dialect = &self.spoken.0.dialect;
         let path = request.path(dialect);
         let body = request.body();
-        let headers = match self.headers(&request, &path, &body, stamp.as_ref()) {
-            Ok(headers) => headers,
-            Err(unsigned) => {
-                self.meter.dropped(endpoint);
-                return Err(unsigned);
-            }
-        };
-        let exchange = Exchange {
+        let mut exchange = Exchange {
             method: method(&request),
             path: &path,
-            headers,
+            headers: headers(&request),
             body: Bytes::from(body),
             patience: patience(endpoint),
         };
+        if let Some(stamp) = &stamp
+            && let Err(unsigned) = self.spoken.sign(&mut exchange, stamp, &self.signer)
+        {
+            self.meter.dropped(endpoint);
+            return Err(unsigned);
+        }
         let mut underway = Underway::start(&mut self.meter, endpoint, intended);
-        let answered = self.connection.exchange(exchange, &mut underway).await;
-        match answered {
+        let call = Intercepted {
+            connection: &mut self.connection,
+            exchange,
+            stamp: stamp.as_ref(),
+            observer: &mut underway,
+        };
+        match call.send(&mut self.interceptor).await {
             Ok(raw) => {
                 let headers: Vec<(&str, &[u8])> = raw
                     .headers
@@ -170,9 +193,9 @@ where
                 Ok(reply)
             }
             Err(failure) => {
-                underway.end(failure.outcome());
+                underway.end(failure.outcome);
                 Err(Unreachable {
-                    why: failure.to_string().into(),
+                    why: failure.reason.into(),
                 })
             }
         }
@@ -189,6 +212,15 @@ fn patience(endpoint: Endpoint) -> Patience {
         | Endpoint::RotateKey
         | Endpoint::CheckIn => Patience::Whole,
     }
+}
+
+fn headers(request: &Request) -> HeaderMap {
+    let mut headers = HeaderMap::with_capacity(8);
+    headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+    if request.method() == "POST" {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    }
+    headers
 }
 
 fn method(request: &Request) -> Method {

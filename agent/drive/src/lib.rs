@@ -14,11 +14,14 @@
 //! | [`base_url`] | which portal addresses are accepted |
 //! | [`tls`] | whom TLS trusts, with which cryptography |
 //! | [`transport`] | one connection an agent: a request out, a raw answer or a failure in |
+//! | [`client`] | options for staging systems: headers, certificates, proxy, source addresses, dialect |
+//! | [`intercept`] | the hook through which a load generator injects faults |
 //! | [`observe`] | what may be watched of it |
 //! | [`crash`] | points at which a test has the program die |
 //! | [`failure`] | the ways in which there is no answer |
 
 pub mod base_url;
+pub mod client;
 pub mod clock;
 pub mod crash;
 pub mod driver;
@@ -26,6 +29,7 @@ pub mod failure;
 pub mod files;
 pub mod http_manager;
 pub mod http_portal;
+pub mod intercept;
 pub mod meter;
 pub mod observe;
 pub mod tls;

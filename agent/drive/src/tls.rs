@@ -1,8 +1,10 @@
 //! TLS of the client: the one place of this crate that chooses its cryptography, and whom it trusts.
 //!
-//! An agent proves itself by its signatures, never by a client certificate. A session is resumed by the connection
+//! An agent proves itself by its signatures; a client certificate is only for a gateway in front of the portal. A session is resumed by the connection
 //! that made it and by no other: two agents of one process are two strangers to the portal, as they would be on two
 //! nodes (case L34).
+
+mod self_signed;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +15,7 @@ use rustls::client::{
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, NamedGroup, RootCertStore, SupportedCipherSuite};
 use rustls_platform_verifier::{BuilderVerifierExt, Verifier};
 
@@ -119,6 +121,10 @@ pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsRefused> {
         Trust::Also(authorities) => {
             let verifier = Verifier::new_with_extra_roots(authorities.iter().cloned(), provider())
                 .map_err(TlsRefused::Roots)?;
+            let verifier = self_signed::SelfSigned {
+                verifier,
+                trusted: authorities.clone(),
+            };
             builder
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(verifier))
@@ -128,6 +134,17 @@ pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsRefused> {
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
+}
+
+/// Makes `config` present a client certificate. `pem` holds the chain and its private key.
+pub(crate) fn present_certificate(config: &mut ClientConfig, pem: &[u8]) -> Result<(), String> {
+    let chain = authorities(pem).map_err(|error| error.to_string())?;
+    let key = PrivateKeyDer::from_pem_slice(pem)
+        .map_err(|_| "no unencrypted PEM private key found; name its file with --client-key")?;
+    let certified = CertifiedKey::from_der(chain, key, &provider())
+        .map_err(|error| format!("the certificate cannot be used with this key: {error}"))?;
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
+    Ok(())
 }
 
 /// The same configuration with a place for the sessions of one connection.

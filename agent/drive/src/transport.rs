@@ -13,10 +13,10 @@
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -138,12 +138,15 @@ pub struct Raw {
 #[derive(Debug, Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
-    source: Option<Ipv4Addr>,
+    source: Option<IpAddr>,
 }
 
 struct Shared {
     base: BaseUrl,
-    host: HeaderValue,
+    /// Headers of every request, including `Host`.
+    headers: HeaderMap,
+    /// Source addresses that connections use in turn, and the next turn.
+    sources: (Vec<IpAddr>, AtomicUsize),
     secure: Option<Secure>,
     time_outs: TimeOuts,
     proxy: Option<Uri>,
@@ -172,6 +175,21 @@ impl Transport {
     /// # Errors
     /// [`HostRefused`].
     pub fn new(base: BaseUrl, tls: &ClientConfig, settings: Settings) -> Result<Self, HostRefused> {
+        Self::customized(base, tls, settings, HeaderMap::new(), Vec::new())
+    }
+
+    /// Like [`Transport::new`]. `headers` replace those of the same name in every request, and connections are spread over
+    /// `sources`.
+    ///
+    /// # Errors
+    /// [`HostRefused`].
+    pub fn customized(
+        base: BaseUrl,
+        tls: &ClientConfig,
+        settings: Settings,
+        mut headers: HeaderMap,
+        sources: Vec<IpAddr>,
+    ) -> Result<Self, HostRefused> {
         let name = match base.host() {
             Host::Address(address) => Some(ServerName::from(*address)),
             Host::Name(name) => ServerName::try_from(name.clone()).ok(),
@@ -187,9 +205,11 @@ impl Transport {
         let mut http = http1::Builder::new();
         http.max_buf_size(HEAD_BYTES_MAX)
             .max_header_size(HEAD_BYTES_MAX);
+        headers.entry(HOST).or_insert(host);
         let shared = Shared {
             base,
-            host,
+            headers,
+            sources: (sources, AtomicUsize::new(0)),
             secure,
             time_outs: settings.time_outs,
             proxy: settings.proxy,
@@ -209,7 +229,7 @@ impl Transport {
     pub fn leaving_from(&self, source: Ipv4Addr) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
-            source: Some(source),
+            source: Some(source.into()),
         }
     }
 
@@ -222,9 +242,13 @@ impl Transport {
     pub fn connection(&self) -> Connection {
         let secure = self.shared.secure.as_ref();
         let session = secure.map(|it| tls::with_own_session(&it.config));
+        let (sources, turn) = &self.shared.sources;
         Connection {
             shared: Arc::clone(&self.shared),
-            source: self.source,
+            source: match sources.len() {
+                0 => self.source,
+                count => Some(sources[turn.fetch_add(1, Relaxed) % count]),
+            },
             tls: session.map(TlsConnector::from),
             kept: None,
         }
@@ -243,7 +267,7 @@ impl fmt::Debug for Shared {
 /// One agent's connection. It is open or it is not; the next exchange opens it again.
 pub struct Connection {
     shared: Arc<Shared>,
-    source: Option<Ipv4Addr>,
+    source: Option<IpAddr>,
     tls: Option<TlsConnector>,
     kept: Option<Tap>,
 }
@@ -254,6 +278,11 @@ impl Connection {
         self.kept.is_some()
     }
 
+    /// Closes the connection. The next exchange opens a new one.
+    pub fn close(&mut self) {
+        self.kept = None;
+    }
+
     /// Sends one request and reads its answer. Dropping the future closes the connection.
     ///
     /// # Errors
@@ -261,7 +290,7 @@ impl Connection {
     pub async fn exchange(
         &mut self,
         exchange: Exchange<'_>,
-        observer: &mut impl Observer,
+        observer: &mut (impl Observer + ?Sized),
     ) -> Result<Raw, Failure> {
         let shared = Arc::clone(&self.shared);
         let begun = Instant::now();
@@ -336,7 +365,11 @@ impl Connection {
     }
 
     /// Opens a connection.
-    async fn connect(&self, begun: Instant, observer: &mut impl Observer) -> Result<Tap, Failure> {
+    async fn connect(
+        &self,
+        begun: Instant,
+        observer: &mut (impl Observer + ?Sized),
+    ) -> Result<Tap, Failure> {
         let time_outs = self.shared.time_outs;
         let deadline = begun + time_outs.connect.min(time_outs.request);
         let connected = timeout_at(deadline, self.dial(observer)).await;
@@ -348,16 +381,27 @@ impl Connection {
     }
 
     /// Name, TCP, TLS.
-    async fn dial(&self, observer: &mut impl Observer) -> Result<Stream, Failure> {
+    async fn dial(&self, observer: &mut (impl Observer + ?Sized)) -> Result<Stream, Failure> {
         let shared = &*self.shared;
         let started = Instant::now();
         if let (Some(proxy), Some(_)) = (&shared.proxy, &shared.secure) {
-            let tcp = shared.tunnel(proxy).await?;
+            let tcp = shared.tunnel(proxy, self.source).await?;
             observer.tcp(started.elapsed());
             return self.secured(tcp, observer).await;
         }
         let mut failure = None;
         for address in shared.addresses(observer).await? {
+            // A source address that the user chose is never replaced silently.
+            if !shared.sources.0.is_empty()
+                && self
+                    .source
+                    .is_some_and(|it| it.is_ipv4() != address.is_ipv4())
+            {
+                let reason =
+                    format!("{address} and the source address are of different IP versions");
+                failure.get_or_insert(Failure::ConnectOther(io::Error::other(reason)));
+                continue;
+            }
             let started = Instant::now();
             match tcp(self.source, address).await {
                 Ok(tcp) => {
@@ -378,7 +422,7 @@ impl Connection {
     async fn secured(
         &self,
         tcp: TcpStream,
-        observer: &mut impl Observer,
+        observer: &mut (impl Observer + ?Sized),
     ) -> Result<Stream, Failure> {
         let (Some(tls), Some(secure)) = (&self.tls, &self.shared.secure) else {
             return Ok(Stream::Plain(tcp));
@@ -405,12 +449,20 @@ impl Shared {
         *request.method_mut() = exchange.method;
         *request.uri_mut() = Uri::from(target);
         *request.headers_mut() = exchange.headers;
-        request.headers_mut().insert(HOST, self.host.clone());
+        for name in self.headers.keys() {
+            request.headers_mut().remove(name);
+        }
+        for (name, value) in &self.headers {
+            request.headers_mut().append(name, value.clone());
+        }
         Ok(request)
     }
 
     /// The portal's addresses, in the resolver's order, without those that must not be called (WIRE-3).
-    async fn addresses(&self, observer: &mut impl Observer) -> Result<Vec<SocketAddr>, Failure> {
+    async fn addresses(
+        &self,
+        observer: &mut (impl Observer + ?Sized),
+    ) -> Result<Vec<SocketAddr>, Failure> {
         let port = self.base.port();
         let name = match self.base.host() {
             Host::Address(address) => return Ok(vec![SocketAddr::new(*address, port)]),
@@ -425,14 +477,16 @@ impl Shared {
     }
 
     /// A way through a proxy to the portal, whose name the proxy looks up.
-    async fn tunnel(&self, proxy: &Uri) -> Result<TcpStream, Failure> {
+    async fn tunnel(&self, proxy: &Uri, source: Option<IpAddr>) -> Result<TcpStream, Failure> {
         let failed = |error: Box<dyn std::error::Error + Send + Sync>| {
             Failure::ConnectOther(io::Error::other(format!("proxy {proxy}: {error}")))
         };
         let portal: Uri = format!("https://{}", self.base.authority())
             .parse()
             .map_err(|error| failed(Box::new(error)))?;
-        let mut tunnel = Tunnel::new(proxy.clone(), HttpConnector::new());
+        let mut connector = HttpConnector::new();
+        connector.set_local_address(source);
+        let mut tunnel = Tunnel::new(proxy.clone(), connector);
         let open = tunnel.call(portal).await;
         let tcp = open.map_err(|error| failed(Box::new(error)))?.into_inner();
         tcp.set_nodelay(true).map_err(Failure::ConnectOther)?;
@@ -440,12 +494,12 @@ impl Shared {
     }
 }
 
-async fn tcp(source: Option<Ipv4Addr>, address: SocketAddr) -> io::Result<TcpStream> {
+async fn tcp(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    if let (Some(source), SocketAddr::V4(_)) = (source, address) {
+    if let Some(source) = source.filter(|it| it.is_ipv4() == address.is_ipv4()) {
         socket.bind((source, 0).into())?;
     }
     socket.set_nodelay(true)?;

@@ -130,6 +130,14 @@ impl Config {
     /// # Errors
     /// The first thing that is wrong with it.
     pub fn parse(text: &str) -> Result<Self, ConfigRefused> {
+        Self::parse_for(text, &Dialect::default())
+    }
+
+    /// Like [`Config::parse`], for a portal whose URL may end in the base path of `dialect`.
+    ///
+    /// # Errors
+    /// The first thing that is wrong with it.
+    pub fn parse_for(text: &str, dialect: &Dialect) -> Result<Self, ConfigRefused> {
         let mut members = members(text)?;
         let unknown = members.keys().find(|key| !KEYS.contains(&key.as_str()));
         if let Some(key) = unknown {
@@ -146,7 +154,7 @@ impl Config {
         };
         let portal = word("portal")?.ok_or(ConfigRefused::Missing("portal"))?;
         let portal =
-            BaseUrl::parse(&portal, &Dialect::default()).map_err(|_| ConfigRefused::Value {
+            BaseUrl::parse(&portal, dialect).map_err(|_| ConfigRefused::Value {
                 key: "portal",
                 why: match portal {
                     _ if portal.contains('@') => "it must have no user name and no password",

@@ -22,13 +22,12 @@ const SIMULATE: &str = "\
 Examples:
   pbx-agent simulate enrollment-storm --agents 100 \\
     --portal http://127.0.0.1:8470 --tokens tokens.jsonl
-  pbx-agent simulate my.toml --seed 2 --i-own-this-target \\
+  pbx-agent simulate my.toml --i-own-this-target \\
     --portal https://portal.example --tokens tokens.jsonl --release-key key
 
-Another run at the same portal needs another --seed, or its agents are taken
-for those of the first one. Documents are that portal's own affair: agents
-believe none without --release-key, and a scenario that judges what comes of
-them has nothing to judge.";
+Faults are injected between the agents and the portal. Steps that change the
+portal's state need --control, and agents reject every document without
+--release-key.";
 
 /// The agent of a node: enrolls it, keeps it as its portal wants it, and runs operations
 #[derive(Debug, Parser)]
@@ -68,8 +67,7 @@ pub(crate) enum Command {
     /// Load a portal of yours with simulated agents, as a scenario says; nothing on this machine is touched.
     #[command(
         after_help = format!("{SIMULATE}\n\nShipped scenarios:\n  {}\n\n{EXIT_CODES}", shipped_names()),
-        mut_arg("portal", |portal| portal.required(true).help("Base URL of the portal. Its certificate must be one that the \
-            machine trusts; SSL_CERT_FILE names a private authority")),
+        mut_arg("portal", |portal| portal.required(true).help("Base URL of the portal")),
         mut_arg("manager", |manager| manager.hide(true)),
         mut_arg("api_key_file", |file| file.hide(true)),
         mut_arg("out", |out| out.help("Where result.json goes; without, nowhere")),
@@ -86,7 +84,11 @@ pub(crate) enum Command {
 #[derive(Debug, Subcommand)]
 pub(crate) enum AgentCommand {
     /// Be the agent of this node, for ever; what its systemd unit calls.
-    Run,
+    Run {
+        /// TOML file with the portal's header names, base path and error fields, where they differ from the defaults.
+        #[arg(long, value_name = "FILE", env = "PBX_AGENT_DIALECT")]
+        dialect: Option<PathBuf>,
+    },
     /// Print where this node stands, as JSON without a secret.
     Status,
     /// Print what would be removed of the agent, or remove it; k3s and its cluster stay.

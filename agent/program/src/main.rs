@@ -23,6 +23,7 @@ use agent_node::uninstall::{self, Refused};
 use anyhow::{Context as _, anyhow};
 use clap::CommandFactory as _;
 use command_line::LogFormat;
+use protocol::dialect::Dialect;
 
 use cli::{AgentCommand, Cli, Command};
 
@@ -85,13 +86,13 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
     // Whatever is made from here on is root's alone, unless it says otherwise.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     match command {
-        AgentCommand::Run => {
+        AgentCommand::Run { dialect } => {
             needs_root("run", root)?;
-            run::run(root)
+            run::run(root, dialect.as_deref())
         }
         AgentCommand::Status => {
             needs_root("status", root)?;
-            let config = read_config(root);
+            let config = read_config(root, &Dialect::default());
             let trust = (config.as_ref().ok()).and_then(|config| run::trust(root, config).err());
             let config = config.map_err(|error| format!("{error:#}"));
             let mut status = Status::of(root, build::version(), config)?;
@@ -146,7 +147,7 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
 }
 
 /// The configuration of a node.
-fn read_config(root: &Root) -> anyhow::Result<Config> {
+fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<Config> {
     let path = root.path(config::PATH);
     let told = || path.display().to_string();
     let about = fs::metadata(&path).with_context(|| match path.try_exists() {
@@ -156,7 +157,7 @@ fn read_config(root: &Root) -> anyhow::Result<Config> {
     // Anything else may have no end.
     anyhow::ensure!(about.is_file(), "{}: it is no file", told());
     let text = fs::read_to_string(&path).with_context(told)?;
-    Config::parse(&text).with_context(told)
+    Config::parse_for(&text, dialect).with_context(told)
 }
 
 fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {

@@ -1,11 +1,13 @@
 //! `pbx-agent run`: puts the engine into the world of this node, until somebody ends it (CMD-1).
 
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 
 use agent_core::pbx::Agent;
 use agent_core::pbx::facts::BootFacts;
 use agent_core::seed::Seed;
+use agent_drive::client::read_dialect;
 use agent_drive::clock::NodeClock;
 use agent_drive::driver::{Driver, World};
 use agent_drive::files::Root;
@@ -23,8 +25,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{Failure, build, read_config, runtime};
 
-pub(crate) fn run(root: &Root) -> Result<(), Failure> {
-    let config = read_config(root)?;
+pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
+    let dialect = dialect
+        .map(read_dialect)
+        .transpose()
+        .map_err(anyhow::Error::msg)?
+        .unwrap_or_default();
+    let config = read_config(root, &dialect)?;
     let folder = StateFolder::open(root)?;
     let (records, remembered) = Records::open(&folder).map_err(anyhow::Error::from)?;
     let facts = BootFacts {
@@ -35,9 +42,15 @@ pub(crate) fn run(root: &Root) -> Result<(), Failure> {
         limits: Arc::new(build::limits()),
         release_keys: Arc::new(build::release_keys()?),
     };
-    let trust = trust(root, &config)?;
+
     runtime()?.block_on(drive(
-        root, &folder, config, facts, trust, records, remembered,
+        root,
+        &folder,
+        config,
+        facts,
+        Spoken::new(dialect),
+        records,
+        remembered,
     ))?;
     Ok(())
 }
@@ -57,10 +70,11 @@ async fn drive<'a>(
     folder: &'a StateFolder,
     config: Config,
     facts: BootFacts,
-    trust: Trust,
+    spoken: Spoken,
     records: Records<'a>,
     remembered: Remembered,
 ) -> anyhow::Result<()> {
+    let trust = trust(root, &config)?;
     let Remembered { durable, problems } = remembered;
     for problem in &problems {
         tracing::warn!("{problem}");
@@ -78,9 +92,13 @@ async fn drive<'a>(
             .context("proxy")?,
         ..Settings::default()
     };
-    let transport = Transport::new(config.portal, &tls, settings)?;
+    let user_agent = format!("pbx-agent/{}", facts.agent_version).parse()?;
+    let headers = [(http::header::USER_AGENT, user_agent)]
+        .into_iter()
+        .collect();
+    let transport = Transport::customized(config.portal, &tls, settings, headers, Vec::new())?;
     let world = World {
-        portal: HttpPortal::new(&transport, Spoken::default(), node.clone(), ()),
+        portal: HttpPortal::new(&transport, spoken, node.clone(), ()),
         host: node.clone(),
         store: node,
         clock: NodeClock::start(),

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use protocol::endpoint::Endpoint;
+use protocol::problem::ProblemCode;
 
 use crate::bucket::Bucket;
 use crate::label::ByLabel;
@@ -238,7 +239,14 @@ impl Account {
                 outcome.is_portals_word() && !(is_bent && outcome == Outcome::NotModified)
             };
             for (outcome, ours) in line.ended.iter().filter(|(o, _)| is_word(*o)) {
-                if *ours > given[outcome] {
+                // A fault that imitates a proxy can send a 429 for a request that the portal did not answer.
+                let by_proxy = match outcome {
+                    Outcome::Problem(ProblemCode::TooManyRequests) => {
+                        portal.received[endpoint].saturating_sub(given.total())
+                    }
+                    _ => 0,
+                };
+                if *ours > given[outcome] + by_proxy {
                     errors.push(AccountError::NotGiven {
                         endpoint,
                         outcome,

@@ -64,15 +64,22 @@ impl Bucket {
     /// Counts a request that ended in it.
     #[inline]
     pub(crate) fn ended(&mut self, sample: &Sample) {
-        self.lateness.count(sample.started.since(sample.intended));
-        let calls = self.of(sample.endpoint);
-        calls.line.ended[sample.outcome] += 1;
+        let calls = self.count_end(sample);
         if sample.outcome.is_success() {
             calls.response.count(sample.ended.since(sample.intended));
             if let Some(first_byte_out) = sample.first_byte_out {
                 calls.service.count(sample.ended.since(first_byte_out));
             }
         }
+    }
+
+    /// Counts the end of a request without its latency.
+    #[inline]
+    pub(crate) fn count_end(&mut self, sample: &Sample) -> &mut Calls {
+        self.lateness.count(sample.started.since(sample.intended));
+        let calls = self.of(sample.endpoint);
+        calls.line.ended[sample.outcome] += 1;
+        calls
     }
 
     #[inline]

@@ -15,6 +15,7 @@ use crate::label::Label as _;
 use crate::outcome::{Class, Outcome};
 use crate::result::{PopulationPart, RefereeReport, RunResult};
 use crate::series::BUCKETS_MAX;
+use crate::timeline::Became;
 use crate::verdict::{Exit, ORDER, Verdict};
 
 /// No run counts further, and sums of less do not wrap around. Numbers up to it are the same in every reader of JSON.
@@ -137,7 +138,7 @@ impl Found {
         for (endpoint, outcome, cell) in samples.cells() {
             let field = format!("samples.cells.{endpoint}.{outcome}");
             let (response, service) = (cell.response.count(), cell.service.count());
-            if outcome != Outcome::Aborted && response != cell.count {
+            if outcome != Outcome::Aborted && response + cell.injected != cell.count {
                 let what = format!("it has {response} durations, but {} ended so", cell.count);
                 self.push(format!("{field}.response"), what);
             }
@@ -213,7 +214,8 @@ impl Found {
         let (bound, verdict) = (&judgement.bound, judgement.verdict);
         let due = bound.verdict(judgement.figure);
         let may_be_chance = (due, verdict) == (Verdict::Fail, Verdict::NoData);
-        if due != verdict && !may_be_chance {
+        let is_skipped = (due, verdict) == (Verdict::NoData, Verdict::Skipped);
+        if due != verdict && !may_be_chance && !is_skipped {
             let figure = match judgement.figure {
                 Some(figure) => figure.to_string(),
                 None => "nothing".to_owned(),
@@ -314,7 +316,11 @@ fn missing(exit: Exit, result: &RunResult) -> Option<&'static str> {
         Exit::NothingToJudge => (
             is_unrefereed(result)
                 || has_judged(result, Verdict::NoData)
-                || (result.timeline.iter()).any(|step| step.became.came_to_nothing()),
+                || has_judged(result, Verdict::Skipped)
+                || result.timeline.iter().any(|step| match &step.became {
+                    Became::Done(done) => done.refused > 0 || step.became.came_to_nothing(),
+                    Became::ToCome | Became::LeftOut => true,
+                }),
             "everything in it was judged",
         ),
         Exit::Preflight => (
@@ -349,6 +355,9 @@ fn why_broken(result: &RunResult) -> Option<String> {
     let mut referees = result.referees.iter();
     if let Some(referee) = referees.find(|referee| referee.breaches > 0) {
         return Some(format!("referee {} saw a breach", referee.number));
+    }
+    if !result.fleet.responses.violations.is_empty() {
+        return Some("the portal violated the protocol".to_owned());
     }
     let duplicates = result.fleet.duplicate_identities;
     (duplicates > 0).then(|| "an identity is there twice".to_owned())

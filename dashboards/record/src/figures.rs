@@ -139,7 +139,7 @@ fn transport(samples: &Samples) -> (u64, u64) {
             Class::Answered => ended += cell.count,
             Class::Transport | Class::TimedOut => {
                 ended += cell.count;
-                failed += cell.count;
+                failed += cell.count.saturating_sub(cell.injected);
             }
             Class::Aborted => {}
         }

@@ -15,6 +15,8 @@ use crate::agents::AgentName;
 use crate::histogram::Histogram;
 use crate::label::{ByLabel, Label, as_name, labels};
 use crate::micros::Micros;
+use crate::recorder::Recorded;
+use crate::responses::Responses;
 use crate::unwanted::Offenders;
 use crate::worst::Worst;
 
@@ -73,6 +75,27 @@ pub struct Fleet {
     /// How often fault rules of nodes have struck, by their names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub struck: BTreeMap<String, u64>,
+    /// Agents that gave up or failed to enroll although the scenario did not intend it.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub lost: u64,
+    /// Unfinished operations that were still making progress when the run ended, by kind.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub cut_off: ByLabel<Kind, u64>,
+    /// Errors and protocol violations in the responses that agents received.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub responses: Responses,
+    /// Separate metrics for each population that an expectation names.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub populations: BTreeMap<String, PopulationMetrics>,
+}
+
+/// The metrics of one population.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct PopulationMetrics {
+    /// Its requests.
+    pub requests: Recorded,
+    /// Its agents.
+    pub fleet: Fleet,
 }
 
 /// How agents kept their syncs, in the run or a part of it.
@@ -80,8 +103,8 @@ pub struct Fleet {
 pub struct Syncs {
     /// How old the fleet's knowledge got, the warm-up included.
     pub staleness: Staleness,
-    /// Syncs that healthy agents would have made inside the window, in millionths of a sync: each agent's time of being
-    /// enrolled and neither idle nor told to wait, over its mean interval.
+    /// Syncs that healthy agents would have made inside the window, in millionths of a sync: each agent's time since it
+    /// enrolled or first failed to, over its mean interval. Stops and waits that the scenario intended are excluded.
     #[serde(rename = "syncs_expected_millionths")]
     pub expected_millionths: u64,
     /// Those of them that agents did not make, as far as one is missing more than what its interval and its jitter explain.
@@ -111,6 +134,9 @@ pub struct Convergence {
     /// The same of each document, in the order in which they were set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     documents: Vec<Followed>,
+    /// Agents that an external target never sent a document. They count against the first document of the others.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub without_document: u64,
 }
 
 /// How the fleet followed one document.
@@ -126,8 +152,8 @@ struct Followed {
 
 impl Followed {
     /// The share of the agents that had it within `limit`; none where nobody has waited for that long, nor got it.
-    fn share_within(&self, limit: Micros) -> Option<f64> {
-        let owed = self.owed.saturating_sub(self.waited.count_below(limit));
+    fn share_within(&self, limit: Micros, unserved: u64) -> Option<f64> {
+        let owed = self.owed.saturating_sub(self.waited.count_below(limit)) + unserved;
         (owed > 0).then(|| self.reached.count_within(limit) as f64 / owed as f64)
     }
 }
@@ -137,7 +163,7 @@ impl Followed {
 pub struct Recovery {
     /// The moment, from the start of the run.
     pub after: Micros,
-    /// Agents that had begun by then and were not idle.
+    /// Agents that had started by then, except those that the scenario meant to stop.
     pub owed: u64,
     /// From that moment to the first successful sync of each.
     pub back: Histogram,
@@ -256,6 +282,14 @@ impl Fleet {
         self.operations[Kind::from(kind)][end] += 1;
     }
 
+    /// Applies `count` to the whole fleet and, if it has separate metrics, to `population`.
+    pub fn count_for(&mut self, population: Option<&str>, count: impl Fn(&mut Fleet)) {
+        count(self);
+        if let Some(name) = population {
+            count(&mut self.populations.entry(name.to_owned()).or_default().fleet);
+        }
+    }
+
     /// Adds what another shard went through, exactly.
     pub fn add(&mut self, other: &Fleet) {
         let Fleet {
@@ -280,7 +314,19 @@ impl Fleet {
             results,
             not_once,
             struck,
+            lost,
+            cut_off,
+            responses,
+            populations,
         } = other;
+        self.lost += lost;
+        self.cut_off.add(cut_off);
+        self.responses.add(responses);
+        for (name, theirs) in populations {
+            let mine = self.populations.entry(name.clone()).or_default();
+            mine.requests.add(&theirs.requests);
+            mine.fleet.add(&theirs.fleet);
+        }
         self.agents += agents;
         self.enrolled += enrolled;
         self.not_enrolled.add(not_enrolled);
@@ -412,7 +458,17 @@ impl Convergence {
         let shares = self
             .documents
             .iter()
-            .filter_map(|it| it.share_within(limit));
+            .enumerate()
+            .filter_map(|(number, it)| {
+                it.share_within(
+                    limit,
+                    if number == 0 {
+                        self.without_document
+                    } else {
+                        0
+                    },
+                )
+            });
         shares.reduce(f64::min)
     }
 
@@ -425,6 +481,7 @@ impl Convergence {
     fn add(&mut self, other: &Convergence) {
         self.owed += other.owed;
         self.reached.add(&other.reached);
+        self.without_document += other.without_document;
         for (number, theirs) in other.documents.iter().enumerate() {
             let mine = self.followed(number);
             mine.owed += theirs.owed;

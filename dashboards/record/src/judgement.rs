@@ -17,7 +17,7 @@ use crate::worst::Worst;
 pub struct Judgement {
     /// The expectation as a person would say it.
     pub text: String,
-    /// `pass`, `fail` or `no_data`; while a run goes on, `so_far` where its end alone will tell.
+    /// `pass`, `fail`, `no_data` or `skipped`; while a run goes on, `so_far` where its end alone will tell.
     pub verdict: Verdict,
     /// What came; none without data. Where there is one, and the verdict is `no_data`, chance explains it in so small a fleet.
     pub figure: Option<Quantity>,
@@ -26,7 +26,7 @@ pub struct Judgement {
     pub of: Option<u64>,
     /// What was expected of it.
     pub bound: Bound,
-    /// Which part of the run the figure is of.
+    /// Which part of the run the figure is of; for a skipped expectation, why it was skipped.
     #[serde(rename = "where")]
     pub place: String,
     /// Where it broke; none where it did not, or where nobody knows.
@@ -218,6 +218,9 @@ impl fmt::Display for Broke {
 impl fmt::Display for Judgement {
     /// One line: `fail  99 % of sync answers … within 250 ms: 312 ms (25 s to 120 s), broken first at 74 s`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.verdict == Verdict::Skipped {
+            return write!(f, "{} {} ({})", self.verdict, self.text, self.place);
+        }
         let came = self.came().unwrap_or_else(|| "no data".to_owned());
         write!(
             f,

@@ -17,6 +17,8 @@
 //! | `second` | the second that runs, where a request is counted first |
 //! | [`recorder`] | account, series and samples behind one face, so that they cannot disagree |
 //! | [`fleet`] | what the fleet as a whole went through |
+//! | [`responses`] | errors by status and code, and protocol violations, with examples |
+//! | [`summary`] | the text summary at the end of a run |
 //! | [`worst`] | the agents that are worst off in something, by name |
 //! | [`unwanted`] | what an expectation does not want of an agent, and who did it |
 //! | [`figures`] | what a person asks about it, computed from merged data |
@@ -47,10 +49,12 @@ pub mod micros;
 pub mod outcome;
 pub mod recorder;
 pub mod replay;
+pub mod responses;
 pub mod result;
 pub mod samples;
 pub mod series;
 pub mod snapshot;
+pub mod summary;
 pub mod timeline;
 pub mod unwanted;
 pub mod verdict;
@@ -74,3 +78,8 @@ pub use samples::{ConnectTimes, Sample, Samples, TlsTimes};
 pub use series::Series;
 pub use snapshot::{Snapshot, progress_line};
 pub use verdict::{Decision, Exit, Findings, Verdict, decide};
+
+/// Keeps a field out of the result file while it has its default value.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -19,7 +19,7 @@ pub enum Outcome {
     NotModified,
     /// 200 whose body was short, not JSON or of the wrong shape.
     BrokenAnswer,
-    /// A status from 300 to 399 but 304; a redirect is never followed (WIRE-3).
+    /// A status from 300 to 399, except 304 to a check-in; a redirect is never followed (WIRE-3).
     Status3xx,
     /// A status from 400 to 499 without a code of the table: not the portal's word.
     Status4xx,
@@ -119,9 +119,13 @@ impl Outcome {
         match reply {
             Reply::Done(_) => Outcome::Ok,
             Reply::Broken { .. } => Outcome::BrokenAnswer,
-            Reply::Refused(refusal) => match refusal.code {
-                Some(code) => Outcome::Problem(code),
-                None => Outcome::of_status(refusal.status),
+            Reply::Refused(refusal) => match (refusal.status, refusal.code) {
+                // Agents treat every 429 as rate limiting, including a proxy's.
+                (429, _) => Outcome::Problem(ProblemCode::TooManyRequests),
+                (_, Some(code)) => Outcome::Problem(code),
+                // Only the check-in protocol has conditional requests.
+                (304, None) => Outcome::Status3xx,
+                (status, None) => Outcome::of_status(status),
             },
         }
     }

@@ -27,7 +27,7 @@ pub struct Recorder {
 }
 
 /// What workers have counted.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Recorded {
     /// Whole run.
     pub account: Account,
@@ -84,12 +84,23 @@ impl Recorder {
     #[inline]
     pub fn ended(&mut self, sample: &Sample) {
         self.bucket_of(sample.ended).ended(sample);
+        self.sample(sample, Samples::record);
+    }
+
+    /// A request has ended with an outcome that a fault produced. It is counted, but adds to no latency.
+    pub fn ended_injected(&mut self, sample: &Sample) {
+        self.bucket_of(sample.ended).count_end(sample);
+        self.sample(sample, Samples::record_injected);
+    }
+
+    #[inline]
+    fn sample(&mut self, sample: &Sample, record: impl Fn(&mut Samples, &Sample)) {
         if self.window.holds(sample.intended) {
-            self.recorded.samples.record(sample);
+            record(&mut self.recorded.samples, sample);
         }
         for excerpt in &mut self.recorded.excerpts {
             if excerpt.window.holds(sample.ended) {
-                excerpt.samples.record(sample);
+                record(&mut excerpt.samples, sample);
             }
         }
     }

@@ -27,7 +27,7 @@ use crate::micros::Window;
 use crate::recorder::Recorded;
 use crate::samples::{Excerpt, Samples};
 use crate::series::Series;
-use crate::timeline::{self, Step};
+use crate::timeline::{self, Step, Unavailable};
 use crate::verdict::{Decision, Exit, Verdict};
 
 /// The version of the file's shape. A higher one is another shape; a new member is not.
@@ -77,6 +77,9 @@ pub struct RunResult {
     /// What was to happen when, and what came of it, in the order of time.
     #[serde(default)]
     pub timeline: Vec<Step>,
+    /// Capabilities that the external target lacked, each with the remedy.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub unavailable: Unavailable,
     /// What a reader should know and no figure says.
     pub notes: BTreeSet<String>,
 }
@@ -278,6 +281,7 @@ impl RunResult {
             excerpts: Vec::new(),
             series: Series::default(),
             timeline: Vec::new(),
+            unavailable: Unavailable::new(),
             notes: BTreeSet::new(),
         }
     }
@@ -332,6 +336,7 @@ impl RunResult {
         self.series.add(&other.series);
         timeline::add(&mut self.timeline, other.timeline);
         self.notes.extend(other.notes);
+        self.unavailable.extend(other.unavailable);
         match (&mut self.portal, other.portal) {
             (Some(mine), Some(theirs)) => mine.add(&theirs),
             (mine @ None, theirs) => *mine = theirs,

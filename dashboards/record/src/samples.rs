@@ -86,6 +86,9 @@ pub struct Excerpt {
 pub struct Cell {
     /// How many ended so.
     pub count: u64,
+    /// How many of them a fault produced in front of an external target. They have no durations.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub injected: u64,
     /// First byte out → end; of those that came to send one.
     pub service: Histogram,
     /// Intended → end. Empty for `aborted`: what was cut off has no duration.
@@ -126,6 +129,14 @@ impl Samples {
         if let Some(first_byte_out) = sample.first_byte_out {
             cell.service.record(sample.ended.since(first_byte_out));
         }
+    }
+
+    /// Counts a request whose outcome a fault produced. Its duration is not the target's latency.
+    pub(crate) fn record_injected(&mut self, sample: &Sample) {
+        self.lateness.record(sample.started.since(sample.intended));
+        let cell = self.cells[sample.endpoint][sample.outcome].get_or_insert_default();
+        cell.count += 1;
+        cell.injected += 1;
     }
 
     /// Adds what the other one counted, exactly.
@@ -189,6 +200,7 @@ impl Excerpt {
 impl Cell {
     fn add(&mut self, other: &Cell) {
         self.count += other.count;
+        self.injected += other.injected;
         self.service.add(&other.service);
         self.response.add(&other.response);
     }

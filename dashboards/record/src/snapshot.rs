@@ -334,7 +334,12 @@ fn outcomes(snapshot: &Snapshot) -> String {
 pub fn standing(judgements: &[Judgement]) -> String {
     let count = |verdict: Verdict| judgements.iter().filter(|j| j.verdict == verdict).count();
     let mut text = format!("{} of {} hold", count(Verdict::Pass), judgements.len());
-    for verdict in [Verdict::Fail, Verdict::NoData, Verdict::SoFar] {
+    for verdict in [
+        Verdict::Fail,
+        Verdict::NoData,
+        Verdict::SoFar,
+        Verdict::Skipped,
+    ] {
         if count(verdict) > 0 {
             let word = verdict.capitals().replace('_', " ");
             let _ = write!(text, ", {} {word}", count(verdict));

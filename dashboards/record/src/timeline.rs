@@ -1,16 +1,40 @@
 //! The time line of a run: what was to happen when, and what came of each step.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::judgement::grouped;
+use crate::label::labels;
 use crate::micros::Micros;
 
 /// How many reasons of one step's refusals are kept in words. All are counted.
 pub const REASONS_KEPT: usize = 20;
+
+labels! {
+    /// A state change that needs the target's cooperation. Faults need none.
+    pub enum Capability as "capability" {
+        /// Setting the desired state of a cluster.
+        Document = "document",
+        /// Queuing an operation and reading its state.
+        Operation = "operation",
+        /// Publishing a release.
+        Release = "release",
+        /// Verifying manifests, which needs the public release key.
+        ReleaseKey = "release_key",
+        /// Revoking an agent.
+        Revoke = "revoke",
+        /// Describing a site to a Manager.
+        Site = "site",
+        /// Restarting or resetting the portal.
+        Restart = "restart",
+    }
+}
+
+/// The capabilities that a target lacks, each with the remedy.
+pub type Unavailable = BTreeMap<Capability, String>;
 
 /// A step of the time line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -29,7 +53,7 @@ pub struct Step {
 pub enum Became {
     /// It is to come; of a run that is over, it never came.
     ToCome,
-    /// It is done to the embedded portal, and the run has somebody else's.
+    /// It was skipped because the external target cannot perform it.
     LeftOut,
     /// It is done.
     Done(Done),

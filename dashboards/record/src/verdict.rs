@@ -19,6 +19,8 @@ labels! {
         Aborted = "aborted",
         /// The run goes on, and only its end will tell: neither held nor failed.
         SoFar = "so_far",
+        /// The expectation depends on a step that the target could not perform. Never the verdict of a whole run.
+        Skipped = "skipped",
     }
 }
 
@@ -82,6 +84,7 @@ impl Verdict {
             Verdict::Overloaded => "OVERLOADED",
             Verdict::Aborted => "ABORTED",
             Verdict::SoFar => "SO_FAR",
+            Verdict::Skipped => "SKIPPED",
         }
     }
 }

@@ -635,7 +635,7 @@ fn a_time_line_says_what_is_done_and_what_is_to_come() {
         next.timeline = left_out.collect();
     });
     assert!(
-        foreign.contains("Time line: left out, it is for the embedded portal"),
+        foreign.contains("Time line: skipped, the target cannot perform it"),
         "{foreign}"
     );
     let none = shown(&|next| next.timeline = Vec::new().into());

@@ -1,10 +1,13 @@
 //! What a run is told on the command line; every option is also an environment variable.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
+use agent_drive::client::ClientOptions;
 use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
 use fleet::foreign::TokenSource;
+use fleet::run::{ControlSource, ExternalOptions};
 
 /// The argument that names a scenario.
 pub const SCENARIO: &str = "scenario";
@@ -21,8 +24,9 @@ Exit codes:
   2    usage or scenario error
   3    the generator could not keep up, so nothing is judged
   4    the preflight failed, or the portal never answered
-  5    nothing to judge
-  6    an invariant broke: accounting, a referee, two agents with one identity
+  5    nothing to judge, or part of the scenario was skipped
+  6    an invariant broke: accounting, a referee, two agents with one identity,
+       a protocol violation by the portal
   130  interrupted, with the report so far
 When several hold, the first of 130, 2, 4, 6, 3, 1, 5.";
 
@@ -64,8 +68,8 @@ pub struct RunOptions {
     /// The scenario.
     #[command(flatten)]
     pub scenario: ScenarioOptions,
-    /// Base URL of a portal to run against; without, a mock portal is started for the run. Its certificate must be one
-    /// that the machine trusts; SSL_CERT_FILE names a private authority.
+    /// Base URL of a portal to run against; without, a mock portal is started for the run. Faults are injected
+    /// between the agents and this portal; steps that change its state need --control.
     #[arg(long, value_name = "URL", group = "target", env = "LOADGEN_PORTAL")]
     pub portal: Option<String>,
     /// Base URL of a Manager to run against, for scenarios whose agents all check in: http://192.168.1.10:3000.
@@ -79,8 +83,8 @@ pub struct RunOptions {
         env = "LOADGEN_API_KEY_FILE"
     )]
     pub api_key_file: Option<PathBuf>,
-    /// Tokens to enroll with at that portal, as JSON lines: a file, cmd:COMMAND, or http:… A command has no input and no
-    /// terminal to ask at; it ends with the run.
+    /// Tokens to enroll with at that portal, as JSON lines, a JSON array or CSV: a file, cmd:COMMAND, or http:… A command
+    /// has no input and no terminal to ask at; it ends with the run.
     #[arg(
         long,
         value_name = "FILE|cmd:…|http:…",
@@ -129,6 +133,66 @@ pub struct RunOptions {
     /// The answer as a JSON object: verdict, exit_code, reason, result.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     pub json: bool,
+    /// How to reach and control an external target.
+    #[command(flatten)]
+    pub external: Box<ExternalArgs>,
+}
+
+const EXTERNAL: &str = "External target";
+
+/// Options for `--portal` and `--manager`.
+#[derive(Debug, Default, Args)]
+pub struct ExternalArgs {
+    /// Adapter that creates tokens, sets documents, queues operations, publishes releases and revokes agents: a URL such as
+    /// a mock portal's lab_url, or cmd:COMMAND. Without it, such steps are skipped.
+    #[arg(long, value_name = "URL|cmd:…", requires = "target", env = "LOADGEN_CONTROL", help_heading = EXTERNAL)]
+    control: Option<ControlSource>,
+    /// Header for requests to --control, or @FILE with one header per line. Repeatable.
+    #[arg(long, value_name = "NAME: VALUE", requires = "control", env = "LOADGEN_CONTROL_HEADER", help_heading = EXTERNAL, hide_env_values = true)]
+    control_header: Vec<String>,
+    /// Header for every agent request, or @FILE with one header per line. Repeatable.
+    #[arg(long, value_name = "NAME: VALUE", requires = "target", env = "LOADGEN_HEADER", help_heading = EXTERNAL, hide_env_values = true)]
+    header: Vec<String>,
+    /// User-Agent of agent requests. The default is this program's name and version.
+    #[arg(long, value_name = "TEXT", requires = "target", env = "LOADGEN_USER_AGENT", help_heading = EXTERNAL)]
+    user_agent: Option<String>,
+    /// PEM file with CA or self-signed certificates to trust in addition to the system's.
+    #[arg(long, value_name = "FILE", requires = "target", env = "LOADGEN_CA_FILE", help_heading = EXTERNAL)]
+    ca_file: Option<PathBuf>,
+    /// PEM file with a client certificate that all agents present.
+    #[arg(long, value_name = "FILE", requires = "target", env = "LOADGEN_CLIENT_CERT", help_heading = EXTERNAL)]
+    client_cert: Option<PathBuf>,
+    /// PEM file with the private key, if --client-cert does not contain it.
+    #[arg(long, value_name = "FILE", requires = "client_cert", env = "LOADGEN_CLIENT_KEY", help_heading = EXTERNAL)]
+    client_key: Option<PathBuf>,
+    /// HTTP CONNECT proxy for an https target.
+    #[arg(long, value_name = "URL", requires = "target", env = "LOADGEN_PROXY", help_heading = EXTERNAL, hide_env_values = true)]
+    proxy: Option<String>,
+    /// Local addresses to connect from, separated by commas. Agents are spread over them.
+    #[arg(long, value_name = "IP", requires = "target", env = "LOADGEN_SOURCE_ADDRESS", help_heading = EXTERNAL, value_delimiter = ',')]
+    source_address: Vec<IpAddr>,
+    /// TOML file with the portal's header names, base path and error fields, where they differ from the defaults.
+    #[arg(long, value_name = "FILE", requires = "portal", env = "LOADGEN_DIALECT", help_heading = EXTERNAL)]
+    dialect: Option<PathBuf>,
+}
+
+impl ExternalArgs {
+    pub(crate) fn into_options(self, default_user_agent: String) -> ExternalOptions {
+        ExternalOptions {
+            client: ClientOptions {
+                headers: self.header,
+                user_agent: Some(self.user_agent.unwrap_or(default_user_agent)),
+                ca_file: self.ca_file,
+                client_cert: self.client_cert,
+                client_key: self.client_key,
+                proxy: self.proxy,
+                source_addresses: self.source_address,
+                dialect: self.dialect,
+            },
+            control: self.control,
+            control_headers: self.control_header,
+        }
+    }
 }
 
 /// A flag as the environment says it: `0`, `no`, `false`, `off` and nothing at all are no, any other word is yes.

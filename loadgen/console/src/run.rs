@@ -13,14 +13,16 @@ use std::time::Duration;
 
 use agent_drive::files::{Outlives, replace, set_aside};
 use fleet::foreign::TokenCommand;
-use fleet::run::{ForeignPortal, Interrupt, NotStarted, Options, Run, Sharding, prepare};
+use fleet::run::{
+    ExternalOptions, ForeignPortal, Interrupt, NotStarted, Options, Run, Sharding, prepare_with,
+};
 use fleet::usage::room_for_threads;
 use fleet::worker::Program;
 use record::figures::Peak;
 use record::judgement::Quantity;
 use record::micros::Window;
 use record::timeline::{Became, Step};
-use record::{Decision, Exit, Findings, Micros, RunResult, decide, progress_line};
+use record::{Decision, Exit, Findings, Micros, RunResult, decide, progress_line, summary};
 use scenario::Scenario;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
@@ -96,6 +98,7 @@ where
             program: face.program,
         }),
     };
+    let external = options.external.into_options(format!("{name}/{version}"));
     let json = options.json;
     let (mut interrupts, runtime) = match onlooker() {
         Ok(onlooker) => onlooker,
@@ -106,7 +109,8 @@ where
         (None, true) => Results::Beside,
         (None, false) => Results::Nowhere,
     };
-    let mut starting = runtime.spawn_blocking(move || start(scenario, fleet_options, results));
+    let mut starting =
+        runtime.spawn_blocking(move || start(scenario, fleet_options, &external, results));
     let starting = async {
         if let Ok(started) = timeout(SILENT_FOR, &mut starting).await {
             return started;
@@ -184,6 +188,7 @@ pub fn onlooker() -> Result<(Interrupts, Runtime), String> {
 fn start(
     scenario: Scenario,
     options: Options,
+    external: &ExternalOptions,
     results: Results,
 ) -> Result<(Run, Option<PathBuf>), NotStarted> {
     let missing = |missing| NotStarted::Preflight(vec![missing]);
@@ -196,7 +201,7 @@ fn start(
         Results::Beside => can_be_made(Path::new(RESULTS)).map_err(missing)?,
         Results::Nowhere => {}
     }
-    let prepared = prepare(scenario, options)?;
+    let prepared = prepare_with(scenario, options, external)?;
     for line in prepared.told() {
         tell(line);
     }
@@ -482,7 +487,9 @@ impl Kept {
 
 /// Says what came of a run.
 pub fn report(result: &RunResult, kept: Option<Kept>, decision: Decision) -> Exit {
-    judged(result).iter().for_each(|line| answer(line));
+    for line in summary::requests(result).iter().chain(&judged(result)) {
+        answer(line);
+    }
     let decision = told_beside(result, kept, decision);
     verdict(&decision);
     decision.exit
@@ -522,17 +529,10 @@ pub fn told_beside(result: &RunResult, kept: Option<Kept>, decision: Decision) -
     }
 }
 
-/// What was judged, a line for each expectation and each referee.
+/// What was judged, a line for each expectation, then the invariants.
 pub fn judged(result: &RunResult) -> Vec<String> {
     let expectations = result.expectations.iter().map(ToString::to_string);
-    let referees = result.referees.iter().map(|referee| {
-        let judged = match (referee.judged, referee.breaches) {
-            (0, _) => "not judged".to_owned(),
-            (judged, breaches) => format!("{judged} judged, {breaches} broken"),
-        };
-        format!("referee {:<2} {}: {judged}", referee.number, referee.name)
-    });
-    expectations.chain(referees).collect()
+    expectations.chain(summary::invariants(result)).collect()
 }
 
 /// A pass that nobody can look into is none. What is worse than that stays what it is.

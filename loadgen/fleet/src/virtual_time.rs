@@ -33,10 +33,10 @@ pub use fleet_sim::simulation::{Digest, Wire};
 
 pub use self::eyes::Trace;
 use self::part::Part;
-use crate::agenda::{Agenda, Due};
-use crate::embedded::PortalRefused;
-use crate::report::{Merged, PartReported, run_info};
-use crate::run::NotStarted;
+use crate::metrics::report::{Merged, PartReported, run_info};
+use crate::plan::NotStarted;
+use crate::target::embedded::PortalRefused;
+use crate::timeline::agenda::{Agenda, Due};
 use crate::usage;
 
 /// What is otherwise in virtual time than live. All else is decided by the same code; what a request meets, too.
@@ -345,7 +345,7 @@ fn go_through(parts: &mut [Part<'_>], due: Vec<Due<'_>>) {
 /// How things stand in all parts together.
 fn stand(parts: &mut [Part<'_>]) -> (ByLabel<Gauge, u64>, Account) {
     let (mut gauges, mut account) = (ByLabel::<Gauge, u64>::default(), Account::default());
-    for tally in parts.iter_mut().map(Part::tally_mut) {
+    for tally in parts.iter_mut().flat_map(Part::tallies_mut) {
         for (gauge, count) in tally.gauges.iter() {
             gauges[gauge] += count;
         }

@@ -51,6 +51,11 @@ impl NodeFaults {
         }))
     }
 
+    /// Lets rules match an agent by the scenario's names too; see [`Board::alias`].
+    pub fn alias(&self, real: (&str, &str), alias: (&str, &str)) {
+        self.board().alias(real, alias);
+    }
+
     /// Brings a rule into force. One of its name gives way to it.
     ///
     /// # Errors

@@ -58,6 +58,7 @@ pub use self::nodes::Nodes;
 pub use self::onlooker::Onlooker;
 pub use self::script::{Occasion, Planned};
 pub use self::trouble::{Blow, Moment, Site, Trouble, Troubles};
+pub use self::way::Way as Delivery;
 pub use self::wire::Wire;
 
 pub use self::digest::Digest;

@@ -66,18 +66,14 @@ fn a_result_says_what_the_agents_complained_of() {
         call_lab(&portal.running.lab_url, "PUT", &path, DOCUMENT);
     }
     let at = portal.running.agents_url.as_str();
-    // No release key, so that no document is believed; and then the keys of the same seed once more.
+    // Without a release key every document is rejected. The second run has the same seed, fresh tokens and no documents.
     let rows = [
         (
             0,
             "PASS",
             "5 agents say `manifest_rejected` of their last document; the first: ",
         ),
-        (
-            1,
-            "FAIL",
-            "enrollments were refused with `conflict`: mostly the portal knows these keys",
-        ),
+        (0, "PASS", "no agent ever received a document"),
     ];
     for ((code, word, note), tokens) in rows.into_iter().zip(tokens) {
         let place = Place::with(&expecting(ENROLLED));

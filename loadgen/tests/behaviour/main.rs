@@ -39,3 +39,4 @@ mod program;
 mod screen;
 mod shards;
 mod sim;
+mod verdicts;

@@ -8,10 +8,12 @@
 //!
 //! - `twist`: documents, operations and manifests that are other ones.
 //! - `bytes`: JSON and headers that are wrong.
+//! - [`relay`]: the same faults in front of an external portal or Manager.
 //! - [`script`]: what is sent of an answer, when, and how its connection ends.
 
 mod bytes;
 mod date;
+pub mod relay;
 pub mod script;
 mod twist;
 
@@ -19,6 +21,7 @@ use core::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use protocol::dialect::Dialect;
 use protocol::endpoint::{self, Endpoint};
 use protocol::id::{AgentId, ReleaseVersion};
 use protocol::pbx::call::Request;
@@ -66,19 +69,10 @@ impl Portal {
         let dialect = &self.settings().dialect;
         let route = endpoint::route(dialect, request.method, request.target).ok();
         let endpoint = route.map(|route| route.endpoint);
-        let header = |name: &str| {
-            let mut headers = request.headers.iter();
-            let found = headers.find(|(given, _)| given.eq_ignore_ascii_case(name));
-            found.and_then(|(_, value)| std::str::from_utf8(value).ok())
-        };
-        let whose = match (endpoint, request.body) {
-            (Some(Endpoint::Enroll), Body::Complete(body)) => enrolls(body),
-            (Some(Endpoint::CheckIn), Body::Complete(body)) => checks_in(body),
-            _ => header(dialect.header_agent_id())
-                .and_then(|agent| agent.parse().ok())
-                .map_or_else(Whose::default, |agent| self.whose(agent)),
-        };
-        let strikes = self.strike(whose, endpoint, now)?;
+        let whose = Whose::of(request, endpoint, dialect, |agent| self.whose(agent));
+        let strikes = self.strike(whose, endpoint, now, |fault, whose| {
+            self.can_do(fault, whose)
+        })?;
         Some(Strikes {
             target: request.target.to_owned(),
             ..strikes
@@ -104,7 +98,9 @@ impl Portal {
             (_, Some(agent)) => self.whose(agent.clone()),
             (_, None) => Whose::default(),
         };
-        self.strike(whose, Some(request.endpoint()), now)
+        self.strike(whose, Some(request.endpoint()), now, |fault, whose| {
+            self.can_do(fault, whose)
+        })
     }
 
     /// What strikes a connection that is made now from there: a fault of TLS, or the address is closed.
@@ -144,7 +140,13 @@ impl Portal {
         closing.map(InForce::strikes_between).collect()
     }
 
-    fn strike(&self, whose: Whose, endpoint: Option<Endpoint>, now: PortalNow) -> Option<Strikes> {
+    fn strike(
+        &self,
+        whose: Whose,
+        endpoint: Option<Endpoint>,
+        now: PortalNow,
+        can_do: impl Fn(&Fault, &Whose) -> bool,
+    ) -> Option<Strikes> {
         let meeting = Meeting {
             site: Site::Request,
             who: Who {
@@ -156,7 +158,7 @@ impl Portal {
             step: None,
             at_ms: now.monotonic_ms,
         };
-        let can_do = |fault: &Fault| self.can_do(fault, &whose);
+        let can_do = |fault: &Fault| can_do(fault, &whose);
         let struck = self.board().strike(&meeting, can_do);
         (!struck.is_empty()).then_some(Strikes {
             struck,
@@ -175,6 +177,32 @@ impl Portal {
             agent: Some(agent),
         }
     }
+}
+
+impl Whose {
+    /// The sender that a request claims; `look_up` finds the node of an enrolled agent.
+    fn of(
+        request: &RawRequest<'_>,
+        endpoint: Option<Endpoint>,
+        dialect: &Dialect,
+        look_up: impl FnOnce(AgentId) -> Self,
+    ) -> Self {
+        match (endpoint, request.body) {
+            (Some(Endpoint::Enroll), Body::Complete(body)) => enrolls(body),
+            (Some(Endpoint::CheckIn), Body::Complete(body)) => checks_in(body),
+            _ => header(request, dialect.header_agent_id())
+                .and_then(|agent| agent.parse().ok())
+                .map_or_else(Self::default, look_up),
+        }
+    }
+}
+
+fn header<'a>(request: &RawRequest<'a>, name: &str) -> Option<&'a str> {
+    let (_, value) = request
+        .headers
+        .iter()
+        .find(|(given, _)| given.eq_ignore_ascii_case(name))?;
+    std::str::from_utf8(value).ok()
 }
 
 /// Whose a check-in is, by what it says: a site is a cluster of its own.
@@ -239,6 +267,15 @@ impl Strikes {
         let board = pauses.clone().next().is_some().then(|| portal.board())?;
         let left = pauses.find_map(|struck| board.left(struck, now.monotonic_ms))?;
         Some(left.min(LOOKS_AGAIN_AFTER))
+    }
+
+    /// How long to wait before checking again whether a request that has `waited` is still delayed or paused; none once it
+    /// may proceed.
+    pub fn next_wait(&self, portal: &Portal, waited: Duration, now: PortalNow) -> Option<Duration> {
+        match self.delay().saturating_sub(waited) {
+            Duration::ZERO => self.stands_still(portal, now),
+            left => Some(left.min(LOOKS_AGAIN_AFTER)),
+        }
     }
 
     /// Whether not all of an answer arrives that was [garbled](Self::garble), since a fault ends the connection before.

@@ -60,6 +60,7 @@ pub use fault::{LOOKS_AGAIN_AFTER, Strikes};
 pub use given::Given;
 pub use manager::Manager;
 pub use portal::{Portal, RateLimit, RateLimits, Settings};
+pub use releases::first_release;
 pub use request::{Body, PortalNow, RawRequest, TypedCall};
 pub use secret::{ClearOrSealed, ClearSecret};
 pub use shard::Shards;

@@ -97,7 +97,7 @@ pub(crate) fn read(payload: &[u8]) -> Result<Manifest, JsonRefusal> {
 
 /// Release `2026.11.1`: the manifest of the protocol's example, with add-ons to try documents with. Nothing can be fetched
 /// from its URLs.
-fn first_release() -> Manifest {
+pub fn first_release() -> Manifest {
     let version = "2026.11.1";
     let artifact = |arch: Arch| AgentArtifact {
         arch,

@@ -6,6 +6,7 @@
 pub mod calls;
 mod guard;
 pub mod metrics;
+mod proxy;
 pub(crate) mod reading;
 mod refusal;
 
@@ -71,11 +72,25 @@ pub struct ControlApi {
 
 /// The control API as a service; to be called without a socket, too.
 pub fn router(api: Arc<ControlApi>) -> Router {
+    restricted_router(api, |_, _| Ok(()))
+}
+
+/// The control API of `mock-portal proxy`.
+pub(crate) fn proxy_router(api: Arc<ControlApi>) -> Router {
+    restricted_router(api, proxy::allow)
+}
+
+/// A router that asks `allow` about each call's path and body first.
+fn restricted_router(
+    api: Arc<ControlApi>,
+    allow: fn(&str, &[u8]) -> Result<(), Refusal>,
+) -> Router {
     let mut router = Router::new();
     for call in CALLS {
         let answer = async move |State(api): State<Arc<ControlApi>>,
                                  asked: Result<Asked, Refusal>| {
             let asked = asked?;
+            allow(call.path, &asked.body)?;
             call.takes(&asked)?;
             let done = (call.run)(&api, &asked);
             if call.verb != Verb::Get {

@@ -61,6 +61,8 @@ Exit codes:
 pub(super) enum Command {
     /// Run the portal until SIGTERM or Ctrl-C. When it is ready it prints one JSON line on stdout.
     Serve(Serve),
+    /// Forward agents to your own portal or Manager, and inject faults on the way.
+    Proxy(Proxy),
     /// Make or show keys for tests.
     #[command(subcommand)]
     Keys(Keys),
@@ -110,10 +112,9 @@ Examples:
   mock-portal man | man -l -
   mock-portal man ~/.local/share/man/man1";
 
-/// Options of `serve`.
+/// Options that `serve` and `proxy` share.
 #[derive(Debug, Args)]
-#[command(after_help = SERVE_EXAMPLES)]
-pub(super) struct Serve {
+pub(super) struct Listening {
     /// Where agents connect; port 0 picks a free one.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8470", value_parser = address,
           env = "MOCK_PORTAL_LISTEN")]
@@ -139,6 +140,58 @@ pub(super) struct Serve {
     /// Leave out what the profile would leave to chance.
     #[arg(long, env = "MOCK_PORTAL_NO_CHANCE")]
     pub no_chance: bool,
+    /// Names that this portal chooses otherwise (headers, base path, members of a problem): a TOML file.
+    #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_DIALECT")]
+    pub dialect: Option<PathBuf>,
+}
+
+/// Options of `proxy`.
+#[derive(Debug, Args)]
+#[command(after_help = PROXY_EXAMPLES)]
+pub(super) struct Proxy {
+    /// Base URL of the portal or Manager to forward to.
+    #[arg(long, value_name = "URL", env = "MOCK_PORTAL_UPSTREAM")]
+    pub upstream: String,
+    #[command(flatten)]
+    pub listening: Listening,
+    /// Seed for the random choices of fault rules.
+    #[arg(long, value_name = "N", default_value_t = 1, env = "MOCK_PORTAL_SEED")]
+    pub seed: u64,
+    /// Header to add to upstream requests, or @FILE with one header per line. Repeatable.
+    #[arg(
+        long,
+        value_name = "NAME: VALUE",
+        env = "MOCK_PORTAL_HEADER",
+        hide_env_values = true
+    )]
+    pub header: Vec<String>,
+    /// PEM file with the upstream's CA or self-signed certificate.
+    #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_CA_FILE")]
+    pub ca_file: Option<PathBuf>,
+    /// PEM file with a client certificate for the upstream.
+    #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_CLIENT_CERT")]
+    pub client_cert: Option<PathBuf>,
+    /// PEM file with the private key, if --client-cert does not contain it.
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "client_cert",
+        env = "MOCK_PORTAL_CLIENT_KEY"
+    )]
+    pub client_key: Option<PathBuf>,
+}
+
+const PROXY_EXAMPLES: &str = "\
+Examples:
+  mock-portal proxy --upstream https://staging.example --tls cert.pem,key.pem
+  mock-portal fault add down refuse --lasts 30s    a 30 s outage for its agents";
+
+/// Options of `serve`.
+#[derive(Debug, Args)]
+#[command(after_help = SERVE_EXAMPLES)]
+pub(super) struct Serve {
+    #[command(flatten)]
+    pub listening: Listening,
     /// Keep what the portal knows in this file, and begin with what is in it. It holds secrets in clear (mode 0600).
     ///
     /// Clusters, agents and their keys, documents, operations, releases, the clock, seen signatures and the release key
@@ -164,9 +217,6 @@ pub(super) struct Serve {
         env = "MOCK_PORTAL_SEED"
     )]
     pub seed: Option<u64>,
-    /// Names that this portal chooses otherwise (headers, base path, members of a problem): a TOML file.
-    #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_DIALECT")]
-    pub dialect: Option<PathBuf>,
     /// The private key that signs releases, as `keys make` writes it; otherwise the data file's, or one made for this run.
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_RELEASE_KEY")]
     pub release_key: Option<PathBuf>,

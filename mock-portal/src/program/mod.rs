@@ -58,6 +58,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
     log(&cli.log, cli.log_format)?;
     match cli.command {
         Command::Serve(options) => serve::run(options),
+        Command::Proxy(options) => serve::proxy(options),
         Command::Keys(command) => keys::run(command),
         Command::Token(options) => token::run(options),
         Command::Fault(command) => fault::run(command),
@@ -100,17 +101,13 @@ fn log(filter: &str, format: LogFormat) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads the names that an option's file chooses.
+/// Reads the file that `--dialect` names.
 fn dialect(path: &std::path::Path) -> Result<Dialect, Failure> {
-    let refused =
-        |why: String| Failure::Usage(anyhow::anyhow!("--dialect {}: {why}", path.display()));
-    let bytes = file("--dialect", path)?;
-    let text = std::str::from_utf8(&bytes).map_err(|error| refused(error.to_string()))?;
-    toml::from_str(text).map_err(|error| {
-        let before = error.span().map_or("", |span| &text[..span.start]);
-        let line = before.matches('\n').count() + 1;
-        refused(format!("line {line}: {}", error.message()))
-    })
+    agent_drive::client::read_dialect(path).map_err(usage)
+}
+
+fn usage(message: String) -> Failure {
+    Failure::Usage(anyhow::Error::msg(message))
 }
 
 /// Writes one line of an answer to stdout, at once: a script reads it from a pipe.

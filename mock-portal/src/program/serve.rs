@@ -1,26 +1,60 @@
-//! `mock-portal serve`: from arguments to a portal that runs until it is told to end.
+//! `mock-portal serve` and `proxy`: from arguments to a server that runs until it is told to end.
 
 use std::io::Write as _;
 use std::path::Path;
 
+use agent_drive::client::ClientOptions;
+use agent_drive::{BaseUrl, Transport};
 use anyhow::{Context as _, anyhow};
 use mock_portal::journal::Capacity;
 use mock_portal::store::{Data, DataError};
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, Server, StartError, keys};
+use protocol::checkin::ANSWER_BYTES_MAX;
 use rustix::process::Signal;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::cli::{Serve, Tls};
-use super::{Failure, answer, file};
+use super::cli::{Listening, Proxy, Serve, Tls};
+use super::{Failure, answer, file, usage};
 
 pub(super) fn run(options: Serve) -> Result<(), Failure> {
-    let config = config(options)?;
+    run_server(config(options)?, None)
+}
+
+pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
+    let config = listening(
+        options.listening,
+        portal_core::Settings::of_seed(options.seed),
+    )?;
+    let client = ClientOptions {
+        headers: options.header,
+        ca_file: options.ca_file,
+        client_cert: options.client_cert,
+        client_key: options.client_key,
+        ..ClientOptions::default()
+    };
+    let url = options.upstream.trim_end_matches('/');
+    let url = url
+        .strip_suffix(config.settings.dialect.base_path())
+        .unwrap_or(url);
+    let base = BaseUrl::of_manager(url).map_err(|error| usage(format!("--upstream: {error}")))?;
+    if base.is_loopback() && base.port() == config.agents.port() {
+        return Err(usage(format!(
+            "--upstream {base} is the proxy's own port; choose another with --listen"
+        )));
+    }
+    let upstream = client
+        .load()
+        .and_then(|client| client.transport(base, ANSWER_BYTES_MAX));
+    run_server(config, Some(upstream.map_err(usage)?))
+}
+
+fn run_server(config: Config, upstream: Option<Transport>) -> Result<(), Failure> {
     raise_open_files();
     let runtime = tokio::runtime::Runtime::new().context("no runtime")?;
-    runtime.block_on(serve(config))
+    runtime.block_on(serve(config, upstream))
 }
 
 /// A connection is a descriptor, and the usual soft limit of 1,024 is less than a fleet: takes what the hard one allows.
@@ -38,7 +72,7 @@ fn raise_open_files() {
     }
 }
 
-async fn serve(config: Config) -> Result<(), Failure> {
+async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failure> {
     // Before the ready line: whoever reads it may send a signal at once.
     let mut terminate = signal(SignalKind::terminate()).context("SIGTERM cannot be caught")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT cannot be caught")?;
@@ -47,7 +81,11 @@ async fn serve(config: Config) -> Result<(), Failure> {
     let _until_the_end = signal(too_large).context("SIGXFSZ cannot be caught")?;
     let plain =
         Some(config.agents).filter(|at| config.certificate.is_none() && !at.ip().is_loopback());
-    let running = Server::start(config).await.map_err(|error| match error {
+    let started = match upstream {
+        None => Server::start(config).await,
+        Some(upstream) => Server::start_proxy(config, upstream).await,
+    };
+    let running = started.map_err(|error| match error {
         StartError::Bind(error) => Failure::Failed(error.into()),
         StartError::OpenLab(address) => Failure::Usage(anyhow!(
             "--lab {address} is open to everybody and can revoke a fleet; add --lab-token, or take a loopback address"
@@ -84,6 +122,17 @@ fn config(options: Serve) -> Result<Config, Failure> {
     if let Some(path) = &options.release_key {
         settings.release_key = super::keys::read("--release-key", path)?;
     }
+    let mut config = listening(options.listening, settings)?;
+    config.data = options.data.map(|file| Data {
+        release_key_named: options.release_key.is_some(),
+        checkpoint_bytes: options.data_checkpoint.saturating_mul(1024),
+        ..Data::new(file)
+    });
+    config.journal = Capacity::of(options.journal as usize);
+    Ok(config)
+}
+
+fn listening(options: Listening, mut settings: portal_core::Settings) -> Result<Config, Failure> {
     if let Some(path) = &options.dialect {
         settings.dialect = super::dialect(path)?;
     }
@@ -91,14 +140,8 @@ fn config(options: Serve) -> Result<Config, Failure> {
     config.agents = options.listen;
     config.lab = options.lab;
     config.lab_token = options.lab_token;
-    config.data = options.data.map(|file| Data {
-        release_key_named: options.release_key.is_some(),
-        checkpoint_bytes: options.data_checkpoint.saturating_mul(1024),
-        ..Data::new(file)
-    });
     config.profile = options.profile;
     config.chance = !options.no_chance;
-    config.journal = Capacity::of(options.journal as usize);
     config.certificate = options
         .tls
         .map(|tls| certificate(&tls, options.listen.ip()))

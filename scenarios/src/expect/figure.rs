@@ -144,7 +144,7 @@ impl Expected {
             Expected::Operations { kind, .. } => {
                 Some(evidence.fleet.operations[Kind::from(kind)].total())
             }
-            Expected::Results { .. } => Some(evidence.fleet.results.total()),
+            Expected::Results { .. } => Some(evidence.results_due()),
             _ => None,
         }
     }
@@ -329,7 +329,7 @@ impl Expected {
             }
             Expected::Peak { at_most, .. } => {
                 let peak = self.peak(window, evidence)?;
-                let agents = evidence.fleet.agents;
+                let agents = evidence.remaining_agents();
                 match at_most {
                     PeakLimit::Times(..) => Some(Quantity::Ratio(peak.ratio)),
                     PeakLimit::OfFleet(_) => {
@@ -437,7 +437,7 @@ impl Expected {
             },
             PeakLimit::OfFleet(share) => BusiestSecond {
                 limit: share.get(),
-                of: evidence.fleet.agents as f64,
+                of: evidence.remaining_agents() as f64,
             },
         })
     }
@@ -514,6 +514,24 @@ fn who(agents: &Worst) -> (Vec<AgentName>, u64) {
 }
 
 impl Evidence<'_> {
+    /// The results of finished operations, plus those that lost agents will never deliver.
+    fn results_due(&self) -> u64 {
+        let fleet = self.fleet;
+        let queued: u64 = fleet.operations.values().map(ByLabel::total).sum();
+        match fleet.lost {
+            0 => fleet.results.total(),
+            _ => fleet
+                .results
+                .total()
+                .max(queued.saturating_sub(fleet.cut_off.total())),
+        }
+    }
+
+    /// The fleet without its lost agents, which would dilute a peak.
+    fn remaining_agents(&self) -> u64 {
+        self.fleet.agents.saturating_sub(self.fleet.lost)
+    }
+
     /// How the fleet came back after a moment.
     fn recovery(&self, after: Duration) -> Option<&Recovery> {
         let mut recoveries = self.fleet.recoveries.iter();

@@ -31,6 +31,8 @@ pub struct Board {
     rules: Vec<InForce>,
     /// What each node has met of each rule, in the order of the rules. They lie together, since a request meets all of them.
     met: HashMap<Whom, Vec<Met>, FixedState>,
+    /// The scenario's cluster and node names for agents whose tokens give them other names.
+    aliases: HashMap<Whom, (String, String), FixedState>,
 }
 
 /// The number of a rule at its board, from 1.
@@ -159,6 +161,20 @@ impl Board {
         board
     }
 
+    /// Lets rules match an agent by `alias` as well as by its `real` names. Both are a cluster and a node. Random draws follow
+    /// the alias, so a seed selects the same agents whatever their tokens call them.
+    pub fn alias(&mut self, real: (&str, &str), alias: (&str, &str)) {
+        for node in [Some(real.1), None] {
+            let who = Who {
+                agent: None,
+                node,
+                cluster: Some(real.0),
+            };
+            self.aliases
+                .insert(who.whom(), (alias.0.to_owned(), alias.1.to_owned()));
+        }
+    }
+
     /// Brings a rule into force. One of the same name gives way to it.
     ///
     /// # Errors
@@ -267,19 +283,31 @@ impl Board {
     }
 
     /// None where no rule is about this, which is so nearly always.
-    fn striking(
-        &mut self,
-        meeting: &Meeting<'_>,
+    fn striking<'a>(
+        &'a mut self,
+        meeting: &'a Meeting<'a>,
         can_do: impl Fn(&Fault) -> bool,
-    ) -> Option<impl Iterator<Item = Striking<'_>>> {
-        if !self.rules.iter().any(|held| held.is_about(meeting)) {
+    ) -> Option<impl Iterator<Item = Striking<'a>>> {
+        let alias = (!self.aliases.is_empty()).then(|| self.aliases.get(&meeting.who.whom()));
+        let aliased = alias.flatten().map(|(cluster, node)| Meeting {
+            who: Who {
+                node: meeting.who.node.and(Some(node)),
+                cluster: Some(cluster),
+                ..meeting.who
+            },
+            ..*meeting
+        });
+        let applies = move |held: &InForce| {
+            held.is_about(meeting) || aliased.is_some_and(|it| held.is_about(&it))
+        };
+        if !self.rules.iter().any(applies) {
             return None;
         }
-        let whom = meeting.who.whom();
+        let whom = aliased.unwrap_or(*meeting).who.whom();
         let met = self.met.entry(whom).or_default();
         met.resize(self.rules.len(), Met::default());
         let rules = self.rules.iter_mut().zip(met);
-        let rules = rules.filter(|(held, _)| held.is_about(meeting));
+        let rules = rules.filter(move |(held, _)| applies(held));
         Some(rules.filter_map(move |(held, met)| held.strike(whom, met, &can_do)))
     }
 }

@@ -16,6 +16,7 @@ use axum::Router;
 use axum::routing::get;
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, Running, Server};
+use protocol::dialect::Dialect;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -52,19 +53,25 @@ struct Served {
 impl Lab {
     /// A node that was just installed, with a token in its configuration.
     pub(crate) fn new() -> Self {
-        Self::made(Ipv4Addr::LOCALHOST.into(), false)
+        Self::with_dialect(Dialect::default())
+    }
+
+    /// The same, with a portal that speaks `dialect`.
+    pub(crate) fn with_dialect(dialect: Dialect) -> Self {
+        Self::made(Ipv4Addr::LOCALHOST.into(), false, dialect)
     }
 
     /// The same, with all that it talks to on this address, and a portal with a certificate of its own authority.
     #[cfg(feature = "lab")]
     pub(crate) fn secured(address: IpAddr) -> Self {
-        Self::made(address, true)
+        Self::made(address, true, Dialect::default())
     }
 
-    fn made(address: IpAddr, is_secured: bool) -> Self {
+    fn made(address: IpAddr, is_secured: bool, dialect: Dialect) -> Self {
         let runtime = Runtime::new().unwrap();
         let kubernetes = Kubernetes::of(NODE);
         let mut config = Config::new(portal_core::Settings::of_seed(1));
+        config.settings.dialect = dialect;
         if is_secured {
             config.agents = (address, 0).into();
             config.certificate = Some(Certificate::self_signed(Some(address)).unwrap());
@@ -170,11 +177,17 @@ impl Lab {
     /// The same, with another program of it.
     pub(crate) fn start_as(&self, program: &Path) -> Agent {
         let log = fs::File::create(self.path("agent.log")).unwrap();
+        let dialect = self.path("dialect.toml");
         let mut command = Command::new(program);
         let child = command
             .arg("--root")
             .arg(self.root.path())
             .arg("run")
+            .args(
+                dialect
+                    .exists()
+                    .then(|| format!("--dialect={}", dialect.display())),
+            )
             // Only a lab's program has a tempo.
             .env("PBX_AGENT_TEMPO", "0.01")
             .stdout(Stdio::null())

@@ -69,6 +69,21 @@ fn a_new_node_enrolls_configures_k3s_and_syncs() {
     assert_eq!(agent.stop(), Some(0));
 }
 
+#[test]
+fn the_agent_speaks_the_dialect_that_it_is_given() {
+    let dialect = serde_json::json!({"base_path": "/v2", "header_signature": "X-Sig"});
+    let lab = Lab::with_dialect(serde_json::from_value(dialect).unwrap());
+    lab.write(
+        "dialect.toml",
+        "base_path = '/v2'\nheader_signature = 'X-Sig'\n",
+    );
+    let agent = lab.start();
+    lab.until("the first sync", |lab| {
+        lab.status()["last_sync"].is_string()
+    });
+    assert_eq!(agent.stop(), Some(0));
+}
+
 // rule ENR-5: whoever keeps the configuration elsewhere has it there without the token.
 #[test]
 fn enr_5_the_token_goes_behind_a_link_as_well() {

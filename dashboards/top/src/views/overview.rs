@@ -315,7 +315,7 @@ fn word(verdict: Verdict) -> String {
 fn tone(verdict: Verdict) -> Tone {
     match verdict {
         Verdict::Pass => Tone::Good,
-        Verdict::NoData | Verdict::SoFar => Tone::Open,
+        Verdict::NoData | Verdict::SoFar | Verdict::Skipped => Tone::Open,
         Verdict::Fail | Verdict::Overloaded | Verdict::Aborted => Tone::Bad,
     }
 }
@@ -338,7 +338,7 @@ fn worst_first(judgements: &[Judgement]) -> Vec<&Judgement> {
     sorted.sort_by_key(|judgement| match judgement.verdict {
         Verdict::Fail | Verdict::Overloaded | Verdict::Aborted => 0,
         Verdict::NoData => 1,
-        Verdict::SoFar => 2,
+        Verdict::SoFar | Verdict::Skipped => 2,
         Verdict::Pass => 3,
     });
     sorted

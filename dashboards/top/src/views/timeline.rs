@@ -60,7 +60,7 @@ pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
 fn standing(scene: &Scene<'_>) -> [String; 2] {
     let steps = &scene.now.timeline;
     if steps.iter().all(|step| step.became == Became::LeftOut) {
-        return ["left out, it is for the embedded portal", "left out"].map(str::to_owned);
+        return ["skipped, the target cannot perform it", "skipped"].map(str::to_owned);
     }
     let is_done = |step: &&Step| step.done_until(scene.now.at).is_some();
     let done = steps.iter().filter(is_done).count();
@@ -89,7 +89,7 @@ fn told(scene: &Scene<'_>, step: &Step) -> (Tone, String, String) {
             };
             (tone, format!("at {}", done.at), format!("{what}: {done}"))
         }
-        (Became::LeftOut, None) => (Tone::Open, "left out".to_owned(), what),
+        (Became::LeftOut, None) => (Tone::Open, "skipped".to_owned(), what),
         (Became::ToCome | Became::Done(_), None) if scene.now.end.is_some() => {
             (Tone::Open, "never came".to_owned(), what)
         }

@@ -17,11 +17,14 @@ use record::{Micros, Outcome, Sample};
 use serde::Serialize;
 use tracing::error_span;
 
-use crate::tally::{Tally, moment};
+use crate::metrics::tally::{Tally, moment};
 
 /// The eyes on a part.
 pub(super) struct Eyes {
-    pub(super) tally: Tally,
+    /// One collector for each population that has separate metrics, and one for the rest.
+    pub(super) tallies: Vec<Tally>,
+    /// For each agent, its collector and its number there.
+    seats: Vec<(usize, usize)>,
     /// The call of each member that is under way.
     calls: Vec<Option<UnderWay>>,
     /// What their nodes are called.
@@ -37,9 +40,10 @@ struct UnderWay {
 }
 
 impl Eyes {
-    pub(super) fn new(tally: Tally, trace: Option<Trace>) -> Self {
+    pub(super) fn new(trace: Option<Trace>) -> Self {
         Self {
-            tally,
+            tallies: Vec::new(),
+            seats: Vec::new(),
             calls: Vec::new(),
             names: Vec::new(),
             trace,
@@ -47,9 +51,16 @@ impl Eyes {
     }
 
     /// The tally has taken in another member.
-    pub(super) fn admitted(&mut self, node: NodeName) {
+    pub(super) fn admitted(&mut self, node: NodeName, seat: (usize, usize)) {
+        self.seats.push(seat);
         self.calls.push(None);
         self.names.push(node);
+    }
+
+    /// An agent's collector, and its number there.
+    pub(super) fn tally(&mut self, member: usize) -> (&mut Tally, usize) {
+        let (tally, seat) = self.seats[member];
+        (&mut self.tallies[tally], seat)
     }
 
     pub(super) fn name(&self, member: usize) -> &NodeName {
@@ -62,7 +73,10 @@ impl Eyes {
 
     /// Members that wait for an answer.
     pub(super) fn waiting(&self) -> u64 {
-        self.tally.gauges[Gauge::InFlight]
+        self.tallies
+            .iter()
+            .map(|tally| tally.gauges[Gauge::InFlight])
+            .sum()
     }
 
     /// Calls that are still under way are cut off.
@@ -83,12 +97,14 @@ impl Eyes {
 impl Onlooker for Eyes {
     fn boot(&mut self, member: usize, now: Now, durable: &Durable) {
         self.traced(member, now.monotonic, EventKind::Starts, durable);
-        self.tally.boot(member, now, durable);
+        let (tally, seat) = self.tally(member);
+        tally.boot(seat, now, durable);
     }
 
     fn input(&mut self, member: usize, now: Now, input: &Input<Agent>) {
         self.traced(member, now.monotonic, EventKind::Hears, input);
-        self.tally.input(member, now, input);
+        let (tally, seat) = self.tally(member);
+        tally.input(seat, now, input);
     }
 
     fn action(&mut self, member: usize, now: Now, action: &Action<Agent>) {
@@ -97,12 +113,14 @@ impl Onlooker for Eyes {
             let node = &self.names[member];
             error_span!(target: "agent_drive", "agent", %node).in_scope(|| tell(note));
         }
-        self.tally.action(member, now, action);
+        let (tally, seat) = self.tally(member);
+        tally.action(seat, now, action);
     }
 
     fn wake(&mut self, member: usize, now: Now, wake: Option<Wake>) {
         self.traced(member, now.monotonic, EventKind::Waits, &wake);
-        self.tally.wake(member, now, wake);
+        let (tally, seat) = self.tally(member);
+        tally.wake(seat, now, wake);
     }
 
     fn call_sent(&mut self, member: usize, at: Monotonic, endpoint: Endpoint, intended: Monotonic) {
@@ -111,14 +129,16 @@ impl Onlooker for Eyes {
             intended: moment(intended),
             started: moment(at),
         };
-        self.tally.recorder.planned(endpoint, call.intended);
-        self.tally.started(member, endpoint, call.started);
+        let (tally, seat) = self.tally(member);
+        tally.recorder.planned(endpoint, call.intended);
+        tally.started(seat, endpoint, call.started);
         self.calls[member] = Some(call);
     }
 
-    fn call_dropped(&mut self, _: usize, endpoint: Endpoint, intended: Monotonic) {
-        self.tally.recorder.planned(endpoint, moment(intended));
-        self.tally.recorder.dropped(endpoint);
+    fn call_dropped(&mut self, member: usize, endpoint: Endpoint, intended: Monotonic) {
+        let (tally, _) = self.tally(member);
+        tally.recorder.planned(endpoint, moment(intended));
+        tally.recorder.dropped(endpoint);
     }
 
     fn call_ended(&mut self, member: usize, at: Monotonic, outcome: Outcome) {
@@ -134,13 +154,15 @@ impl Onlooker for Eyes {
             ended: moment(at),
             connect: None,
         };
-        self.tally.ended(member, &sample);
+        let (tally, seat) = self.tally(member);
+        tally.ended(seat, &sample);
     }
 
     fn gone(&mut self, member: usize, at: Monotonic) {
         self.traced(member, at, EventKind::Ends, &());
         self.call_ended(member, at, Outcome::Aborted);
-        self.tally.moved(member, Gauge::Down, moment(at));
+        let (tally, seat) = self.tally(member);
+        tally.moved(seat, Gauge::Down, moment(at));
     }
 }
 

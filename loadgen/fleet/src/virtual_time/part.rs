@@ -1,7 +1,8 @@
 //! A part of a fleet in virtual time: whole clusters, and the portal that serves them.
 
+mod backend;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use agent_core::pbx::durable::Durable;
 use agent_core::seed::Seed;
@@ -14,25 +15,26 @@ use fleet_sim::simulation::{NewMember, PowerCut, Settings, Simulation, Starts, r
 use portal_core::Portal;
 use protocol::id::Generation;
 use protocol::pbx::operation::{EventState, OperationKind};
-use protocol::verified::ReleaseKeys;
+use record::PortalCounters;
 use record::result::{Generator, IndexRange, RefereeReport};
-use record::timeline::{Became, Done, Step};
-use record::{Fleet, PortalCounters};
-use scenario::{Action, Scenario, Share};
+use record::timeline::{Became, Step, Unavailable};
+use scenario::{Action, Scenario};
 
+use self::backend::immediately;
 use super::eyes::Eyes;
 use super::{Options, PartEnded, monotonic, ms};
-use crate::embedded::{
-    Clear, LookUpOperations, MakeTokens, PortalRefused, PortalSetup, PostOperations, Publish,
-    Revoke, add_counted, by_names, struck,
+use crate::metrics::GRACE;
+use crate::metrics::report::{ENDED_EVERY_MS, PartReported, timeline, unanswered};
+use crate::metrics::sum::Report;
+use crate::metrics::tally::{Tally, moment};
+use crate::plan::population::{
+    CrashLeaves, Kind, Lineage, Member, Purpose, crash_leaves, is_meant_to_be_rejected, split,
 };
-use crate::node::CrashLeaves;
-use crate::population::{Kind, Lineage, Member, Purpose, crash_leaves, split};
-use crate::report::{ENDED_EVERY_MS, GRACE, PartReported, timeline, unanswered};
-use crate::run::canaries;
-use crate::served::{Acted, Served, by_agent, with_true_names};
-use crate::shard::{Report, Servers, populations};
-use crate::tally::{Tally, moment};
+use crate::plan::roster::{Servers, populations};
+use crate::plan::secrets::canaries;
+use crate::target::embedded::{MakeTokens, PortalRefused, PortalSetup, add_counted, struck};
+use crate::timeline::interpreter::{AgentView, Interpreter, Settled, StepResult, initial_actions};
+use crate::timeline::selection::Selection;
 
 /// A part of a fleet.
 pub(super) struct Part<'a> {
@@ -41,7 +43,9 @@ pub(super) struct Part<'a> {
     simulation: Simulation<Eyes>,
     /// Who is in it, by population.
     ranges: Vec<IndexRange>,
-    served: Served,
+    /// Its clusters, by population.
+    clusters: Vec<Vec<Servers>>,
+    interpreter: Interpreter,
     /// Its members, as the simulation numbers them.
     members: Vec<Awaited>,
     /// When the time line did something last.
@@ -106,42 +110,50 @@ impl<'a> Part<'a> {
             release_keys: Arc::clone(&release_keys),
             canaries: canaries(scenario).into(),
         };
-        let tally = Tally::new(
-            scenario.window(),
-            scenario.excerpts(),
-            scenario.recoveries(),
-            scenario.unwanted(),
-            context,
-        );
-        let eyes = Eyes::new(tally, options.trace.clone());
+        let eyes = Eyes::new(options.trace.clone());
         let ranges = split(&scenario.populations, number as u64, of as u64);
         let mut part = Self {
             number,
             scenario,
             simulation: Simulation::seen_by(eyes, settings, portal),
-            served: Served::new(Vec::new(), Vec::new()),
+            clusters: Vec::new(),
+            interpreter: Interpreter::default(),
             ranges: ranges.clone(),
             members: Vec::new(),
             stepped_at: Monotonic::default(),
             earlier: PortalCounters::default(),
-            timeline: timeline(scenario, false),
+            timeline: timeline(scenario, &Unavailable::new()),
             notes: Vec::new(),
             looping: None,
         };
-        let clusters = part.join(&release_keys)?;
-        part.served = Served::new(ranges, clusters);
-        if let Some(document) = &scenario.portal.document {
-            part.act(&Action::SetDocument(Box::new(document.clone())));
+        part.clusters = part.join(&context)?;
+        part.interpreter = Interpreter::new(Selection::new(ranges, part.clusters.clone()), number);
+        for action in initial_actions(scenario) {
+            part.perform(&action);
         }
         Ok(part)
     }
 
     /// Brings in all members; their clusters, by population.
-    fn join(&mut self, keys: &Arc<ReleaseKeys>) -> Result<Vec<Vec<Servers>>, PortalRefused> {
+    fn join(&mut self, context: &Context) -> Result<Vec<Vec<Servers>>, PortalRefused> {
         let (mut clusters, mut before) = (Vec::new(), 0);
         for (population, agents) in self.scenario.populations.iter().zip(self.ranges.clone()) {
             let faults = &self.simulation.settings().node_faults;
-            let kind = Arc::new(Kind::new(self.scenario, population, keys, faults));
+            let kind = Arc::new(Kind::new(
+                self.scenario,
+                population,
+                &context.release_keys,
+                faults,
+            ));
+            let scope = self.scenario.metrics_scope(population);
+            let tallies = &mut self.simulation.onlooker_mut().tallies;
+            let tally = tallies
+                .iter()
+                .position(|it| it.scope.as_deref() == scope)
+                .unwrap_or_else(|| {
+                    tallies.push(Tally::for_scenario(self.scenario, scope, context.clone()));
+                    tallies.len() - 1
+                });
             let tokens = match agents.count {
                 0 => Vec::new(),
                 _ => MakeTokens::of(population, agents).at(self.simulation.control())?,
@@ -154,7 +166,7 @@ impl<'a> Part<'a> {
                 Servers::count(&mut servers, &member);
                 let cluster = before + servers.len();
                 let arrives_at = monotonic(population.start_of(index));
-                self.admit(&kind, &member, cluster, arrives_at);
+                self.admit(&kind, &member, tally, cluster, arrives_at);
                 self.members.push(Awaited {
                     arrives_at,
                     wanted: None,
@@ -168,11 +180,21 @@ impl<'a> Part<'a> {
         Ok(clusters)
     }
 
-    fn admit(&mut self, kind: &Arc<Kind>, member: &Member, cluster: usize, starts_at: Monotonic) {
+    fn admit(
+        &mut self,
+        kind: &Arc<Kind>,
+        member: &Member,
+        tally: usize,
+        cluster: usize,
+        starts_at: Monotonic,
+    ) {
         let eyes = self.simulation.onlooker_mut();
         let (of, node) = (member.cluster.clone(), member.node.clone());
-        eyes.tally.admit(of, node, cluster, &kind.limits);
-        eyes.admitted(member.node.clone());
+        let seat = eyes.tallies[tally].admit(of, node, cluster, &kind.limits);
+        if is_meant_to_be_rejected(&kind.population, member.index) {
+            eyes.tallies[tally].expect_rejection(seat);
+        }
+        eyes.admitted(member.node.clone(), (tally, seat));
         let (offset_ms, drift_ppm) = kind.clock(&member.lineage);
         let started_at = self.simulation.settings().started_at;
         let starts = OwnStarts {
@@ -206,12 +228,8 @@ impl<'a> Part<'a> {
         self.number
     }
 
-    fn tally(&self) -> &Tally {
-        &self.simulation.onlooker().tally
-    }
-
-    pub(super) fn tally_mut(&mut self) -> &mut Tally {
-        &mut self.simulation.onlooker_mut().tally
+    pub(super) fn tallies_mut(&mut self) -> &mut [Tally] {
+        &mut self.simulation.onlooker_mut().tallies
     }
 
     pub(super) fn is_traced(&self) -> bool {
@@ -231,176 +249,45 @@ impl<'a> Part<'a> {
         self.looping.is_none()
     }
 
-    /// Does a step of the time line.
+    /// Performs a timeline step and records its result.
     pub(super) fn step(&mut self, number: usize, action: &Action) {
-        let at = moment(self.simulation.now());
-        let Acted { meant, refused } = self.act(action);
-        let refused: Vec<String> = refused.iter().map(ToString::to_string).collect();
-        let told = refused.iter().map(|why| format!("the time line: {why}"));
-        self.notes.extend(told);
-        if let Some(step) = self.timeline.get_mut(number) {
-            step.became = Became::Done(Done::new(at, meant, refused));
-        }
+        let done = StepResult::combine(moment(self.simulation.now()), &[self.perform(action)]);
+        self.notes
+            .extend(done.why.first().map(|why| format!("the time line: {why}")));
+        self.timeline[number].became = Became::Done(done);
     }
 
-    /// Does what the time line says to its portal.
-    fn act(&mut self, action: &Action) -> Acted {
-        let now = self.simulation.wall();
+    fn perform(&mut self, action: &Action) -> StepResult {
         self.stepped_at = self.simulation.now();
-        match action {
-            Action::SetDocument(document) => {
-                let set = self.served.documents(document);
-                let set = set.at(self.simulation.control());
-                let (generations, acted) = self.served.documents_set(set);
-                self.documents_set(&generations);
-                acted
-            }
-            // Nobody here checks in.
-            Action::SetSite(_) => Acted::default(),
-            Action::Operation(operation) => {
-                let control = self.simulation.control();
-                let mut new = self.served.operations(self.scenario, operation, now);
-                let saves = self.served.saves_of(&new);
-                let ids = saves.iter().map(|(_, save)| save.clone()).collect();
-                with_true_names(&mut new, &saves, LookUpOperations(ids).at(control));
-                let posted = PostOperations(new.clone()).at(control);
-                self.served.posted(&new, posted)
-            }
-            Action::Revoke { share } => self.revoke(*share),
-            Action::ResetPortal => {
-                let control = self.simulation.control();
-                let struck = struck(control);
-                let (counted, _) = control.reset();
-                self.earlier.add(&struck);
-                add_counted(&mut self.earlier, counted);
-                self.portal_forgets();
-                self.to_portal(Ok(()))
-            }
-            Action::RestartPortal { with_data } => {
-                self.simulation.restart_portal(*with_data);
-                if !with_data {
-                    self.portal_forgets();
-                }
-                self.to_portal(Ok(()))
-            }
-            Action::Release(release) => {
-                self.to_portal(Publish::of(release, now).at(self.simulation.control()))
-            }
-            Action::Inject(injection) => {
-                let injection = by_names(injection, &self.scenario.populations);
-                // A rule gives way to one of its name, wherever that is.
-                let _ = self.clear(Some(&injection.rule.name));
-                self.to_portal(match injection.rule.fault.site().is_at_node() {
-                    true => {
-                        let faults = &self.simulation.settings().node_faults;
-                        let injected = faults.inject(injection, self.stepped_at);
-                        injected.map_err(PortalRefused::of)
-                    }
-                    false => {
-                        let added = self.simulation.control().add_fault(&injection.written);
-                        added.map(drop).map_err(PortalRefused::of)
-                    }
-                })
-            }
-            Action::Clear(name) => {
-                let (at_nodes, at_portal) = self.clear(name.as_deref());
-                self.simulation.let_go();
-                self.to_portal(match at_nodes {
-                    0 => at_portal,
-                    _ => Ok(()),
-                })
-            }
-            Action::Crash { share, lasts } => self.cut_power(*share, *lasts),
-        }
+        let mut interpreter = std::mem::take(&mut self.interpreter);
+        let result = immediately(interpreter.perform(self.scenario, action, self));
+        self.interpreter = interpreter;
+        result
     }
 
-    /// Done to the portal. The run has one, as far as anybody sees, so the first part tells for all.
-    fn to_portal(&self, done: Result<(), PortalRefused>) -> Acted {
-        match self.number {
-            0 => Acted::to_portal(done),
-            _ => Acted {
-                meant: 0,
-                refused: Vec::new(),
-            },
-        }
-    }
-
-    /// Takes a fault rule back, or all of them: how many there were at nodes, and what the portal says.
-    fn clear(&mut self, name: Option<&str>) -> (usize, Result<(), PortalRefused>) {
-        let at_nodes = self.simulation.settings().node_faults.clear(name);
-        let at_portal = Clear(name.map(str::to_owned)).at(self.simulation.control());
-        (at_nodes, at_portal)
-    }
-
-    fn cut_power(&mut self, share: Share, lasts: Duration) -> Acted {
-        let taken = self.members_taken(share);
-        let begun = taken
-            .iter()
-            .filter(|number| self.tally().has_begun(**number));
-        let begun = begun.count() as u64;
-        for number in &taken {
-            let CrashLeaves { task, write } = self.members[*number].leaves;
-            let lasts_ms = ms(lasts);
-            let cut = PowerCut {
-                task,
-                write,
-                lasts_ms,
-            };
-            self.simulation.cut_power_at(*number, self.stepped_at, cut);
-        }
-        Acted {
-            meant: begun,
-            refused: Vec::new(),
-        }
-    }
-
-    /// The members that are in a share of the whole fleet, by their numbers here.
-    fn members_taken(&mut self, share: Share) -> Vec<usize> {
-        let (mut numbers, mut before) = (Vec::new(), 0);
-        let taken = self.served.taken(&self.scenario.populations, share);
-        for (range, indices) in self.ranges.iter().zip(taken) {
-            let here = indices.iter().map(|index| before + index - range.first);
-            numbers.extend(here.map(|number| number as usize));
-            before += range.count;
-        }
-        numbers
-    }
-
-    /// The portal wants these documents, by population and cluster.
-    fn documents_set(&mut self, generations: &[Vec<Option<Generation>>]) {
-        let now = self.simulation.now();
-        let tally = &mut self.simulation.onlooker_mut().tally;
-        let generations = by_agent(&self.scenario.populations, &self.ranges, generations);
-        for (number, (member, generation)) in self.members.iter_mut().zip(generations).enumerate() {
-            if let Some(generation) = generation {
-                member.wanted = Some(generation);
-                // Whoever is not there yet owes it from its arrival on.
-                let since = moment(now.max(member.arrives_at));
-                tally.document_set(number, generation, since);
-            }
-        }
-    }
-
-    fn portal_forgets(&mut self) {
-        for member in &mut self.members {
-            member.wanted = None;
-        }
-    }
-
-    fn revoke(&mut self, share: Share) -> Acted {
-        let taken = self.members_taken(share).into_iter();
-        let identities = taken.filter_map(|number| self.tally().identity(number));
-        let identities: Vec<_> = identities.collect();
-        Acted {
-            meant: identities.len() as u64,
-            refused: Revoke(identities).at(self.simulation.control()),
-        }
+    fn settle_operations(&mut self) -> Settled {
+        let (at, tallies) = (
+            moment(self.simulation.now()),
+            &self.simulation.onlooker().tallies,
+        );
+        let view = AgentView {
+            taken: tallies.iter().flat_map(Tally::taken).collect(),
+            active: tallies
+                .iter()
+                .flat_map(|tally| tally.active_operations(at))
+                .cloned()
+                .collect(),
+            at,
+        };
+        immediately(std::mem::take(&mut self.interpreter).settle(self.scenario, &view, self))
     }
 
     /// Takes this second's reading of the gauges.
     pub(super) fn look(&mut self) {
         let at = moment(self.simulation.now());
-        self.simulation.onlooker_mut().tally.read_gauges(at);
+        for tally in self.tallies_mut() {
+            tally.read_gauges(at);
+        }
     }
 
     /// The run is over, or was ended: calls under way may end, and then it reports.
@@ -410,23 +297,26 @@ impl<'a> Part<'a> {
         let started_at = self.simulation.settings().started_at;
         let now = NodeClock::right(started_at).read(ended);
         self.tell_of_peace();
+        let Settled {
+            fleet: operations,
+            finals,
+            ..
+        } = self.settle_operations();
 
         let control = self.simulation.control();
         let mut counters = self.earlier;
         add_counted(&mut counters, control.counters());
         counters.add(&struck(control));
-        let seen = LookUpOperations(self.served.all_posted()).at(control);
+
         let struck = self.simulation.settings().node_faults.struck();
         let (digest, ended_at) = (self.simulation.digest(), self.simulation.wall());
-        let tally = self.simulation.into_onlooker().tally;
-        let taken: Vec<_> = tally.taken().collect();
-        let mut operations = Fleet::default();
+        let tallies = self.simulation.into_onlooker().tallies;
         let report = Report {
             at: moment(ended),
-            finals: self.served.weigh(&seen, &taken, &mut operations),
+            finals,
         };
         let populations = populations(self.scenario, &self.ranges);
-        let mut shard = report.of(vec![tally], now, populations, Generator::default());
+        let mut shard = report.of(tallies, now, populations, Generator::default());
         shard.fleet.struck = struck;
         if let Some(looping) = &self.looping {
             breaks(&mut shard.referees, WAITS_KEEP_THEIR_BOUNDS, looping);
@@ -482,8 +372,8 @@ impl<'a> Part<'a> {
                 wanted,
                 modelled_ms: member.modelled_ms,
             };
-            let referees = &mut self.simulation.onlooker_mut().tally.referees;
-            referees.at_peace(number, now, &peace);
+            let (tally, seat) = self.simulation.onlooker_mut().tally(number);
+            tally.referees.at_peace(seat, now, &peace);
         }
     }
 }

@@ -16,11 +16,11 @@ const LINES_MAX: usize = 100;
 
 /// What comes of an answer.
 #[derive(Debug, PartialEq)]
-pub(super) struct Way {
+pub struct Way {
     /// What is heard, or how the call ends without.
-    pub(super) heard: Result<Encoded, Outcome>,
+    pub heard: Result<Encoded, Outcome>,
     /// How much later than with others.
-    pub(super) later: Duration,
+    pub later: Duration,
 }
 
 /// How a request ends whose connection ends so before the first byte of an answer. One that was `kept` from the call before
@@ -34,7 +34,7 @@ pub(super) fn unanswered(kept: bool, outcome: Outcome) -> Outcome {
 
 impl Way {
     /// What a script makes of an answer; without one it comes as it is.
-    pub(super) fn of(script: Option<Script>, answer: Encoded, kept: bool) -> Self {
+    pub fn of(script: Option<Script>, answer: Encoded, kept: bool) -> Self {
         let Some(script) = script else {
             return Self {
                 heard: Ok(answer),

@@ -106,7 +106,7 @@ impl Whose {
     }
 
     /// An operation that the cluster gets because of a fault.
-    fn new_operation(&self, fault: Operation) -> Option<(ClusterId, OperationInput)> {
+    pub(super) fn new_operation(&self, fault: Operation) -> Option<(ClusterId, OperationInput)> {
         let (kind, params) = match fault {
             Operation::Unknown => (OperationKind::Unknown("teapot.brew".to_owned()), json!({})),
             Operation::WeakKey => {
@@ -235,7 +235,7 @@ fn next<'a>(state: &'a ShardState, cluster: &'a Cluster) -> Option<Found<'a>> {
     Some((id, state.operations.get(id)?))
 }
 
-fn other_document(fault: Document, desired: &RawValue) -> RawJson {
+pub(super) fn other_document(fault: Document, desired: &RawValue) -> RawJson {
     let mut document: Value = serde_json::from_str(desired.get()).unwrap_or_default();
     let generation = document["generation"].as_u64().unwrap_or_default();
     match fault {
@@ -259,7 +259,11 @@ fn other_document(fault: Document, desired: &RawValue) -> RawJson {
     RawJson::of(&document)
 }
 
-fn other_manifest(fault: Manifest, signed: &SignedManifest, portal: &Portal) -> SignedManifest {
+pub(super) fn other_manifest(
+    fault: Manifest,
+    signed: &SignedManifest,
+    portal: &Portal,
+) -> SignedManifest {
     match fault {
         Manifest::OtherKey => sign_manifest(
             &SigningKey::from_seed(STRANGER),

@@ -1,0 +1,322 @@
+//! Client options for reaching a staging system: headers, certificates, proxy, source addresses and dialect.
+//!
+//! Errors name the command-line option and never quote a header value or a key.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::net::{IpAddr, UdpSocket};
+use std::path::{Path, PathBuf};
+
+use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, USER_AGENT};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use protocol::dialect::Dialect;
+use rustls::ClientConfig;
+use serde::{Deserialize, Serialize};
+
+use crate::base_url::BaseUrl;
+use crate::tls::{Trust, client_config, present_certificate};
+use crate::transport::{Settings, Transport};
+
+/// The size limit of a certificate, key, header or dialect file.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// Client options as given on the command line.
+#[derive(Debug, Clone, Default)]
+pub struct ClientOptions {
+    /// `--header`: `Name: value`, or `@FILE` with one header per line.
+    pub headers: Vec<String>,
+    /// The `User-Agent`, unless `headers` has one.
+    pub user_agent: Option<String>,
+    /// `--ca-file`: certificates to trust in addition to the system's.
+    pub ca_file: Option<PathBuf>,
+    /// `--client-cert`: a certificate chain, optionally with its key.
+    pub client_cert: Option<PathBuf>,
+    /// `--client-key`.
+    pub client_key: Option<PathBuf>,
+    /// `--proxy`: an HTTP CONNECT proxy.
+    pub proxy: Option<String>,
+    /// `--source-address`.
+    pub source_addresses: Vec<IpAddr>,
+    /// `--dialect`.
+    pub dialect: Option<PathBuf>,
+}
+
+/// Validated client options with the contents of their files, in a form that can be sent to a worker process.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Client {
+    headers: Vec<String>,
+    user_agent: Option<String>,
+    ca_pem: Option<String>,
+    identity_pem: Option<String>,
+    proxy: Option<String>,
+    source_addresses: Vec<IpAddr>,
+    dialect: Dialect,
+}
+
+impl ClientOptions {
+    /// Reads the files and validates the options.
+    ///
+    /// # Errors
+    /// The first invalid option, with the remedy.
+    pub fn load(&self) -> Result<Client, String> {
+        let read = |option, path: &Option<PathBuf>| {
+            path.as_deref()
+                .map(|path| read_text(option, path))
+                .transpose()
+        };
+        let key = read("--client-key", &self.client_key)?.unwrap_or_default();
+        let client = Client {
+            headers: header_lines("--header", &self.headers)?,
+            user_agent: self.user_agent.clone(),
+            ca_pem: read("--ca-file", &self.ca_file)?,
+            identity_pem: read("--client-cert", &self.client_cert)?
+                .map(|chain| format!("{chain}\n{key}")),
+            proxy: self.proxy.clone(),
+            source_addresses: self.source_addresses.clone(),
+            dialect: self
+                .dialect
+                .as_deref()
+                .map(read_dialect)
+                .transpose()?
+                .unwrap_or_default(),
+        };
+        for address in &self.source_addresses {
+            UdpSocket::bind((*address, 0)).map_err(|error| {
+                format!("--source-address {address}: {error}; use an address of this machine")
+            })?;
+        }
+        client.headers()?;
+        client.proxy()?;
+        if client.ca_pem.is_some() || client.identity_pem.is_some() {
+            client.tls()?;
+        }
+        Ok(client)
+    }
+}
+
+impl Client {
+    /// The target's dialect.
+    pub fn dialect(&self) -> &Dialect {
+        &self.dialect
+    }
+
+    /// The contents of `--ca-file`.
+    pub fn ca_pem(&self) -> Option<&str> {
+        self.ca_pem.as_deref()
+    }
+
+    /// The words of the extra headers' values, which may be credentials.
+    pub fn secrets(&self) -> impl Iterator<Item = &str> {
+        let values = self.headers.iter().filter_map(|line| line.split_once(':'));
+        values.flat_map(|(_, value)| value.split([' ', '=', ';']))
+    }
+
+    /// The proxy's address.
+    ///
+    /// # Errors
+    /// If it is not a plain `http` URL.
+    pub fn proxy(&self) -> Result<Option<BaseUrl>, String> {
+        let parse = |url: &str| {
+            BaseUrl::of_manager(url)
+                .ok()
+                .filter(|it| !it.is_secure())
+                .ok_or_else(|| "--proxy: expected http://HOST:PORT, without credentials".to_owned())
+        };
+        self.proxy.as_deref().map(parse).transpose()
+    }
+
+    /// Builds the TLS configuration.
+    ///
+    /// # Errors
+    /// If a certificate or key is unusable.
+    pub fn tls(&self) -> Result<ClientConfig, String> {
+        let mut config = match &self.ca_pem {
+            Some(pem) => Trust::also_pem(pem.as_bytes())
+                .and_then(|trust| client_config(&trust))
+                .map_err(|error| format!("--ca-file: {error}"))?,
+            None => client_config(&Trust::Platform).map_err(|error| error.to_string())?,
+        };
+        if let Some(pem) = &self.identity_pem {
+            present_certificate(&mut config, pem.as_bytes())
+                .map_err(|error| format!("--client-cert: {error}"))?;
+        }
+        Ok(config)
+    }
+
+    /// Builds a transport to `base` that reads responses of up to `response_bytes_max`.
+    ///
+    /// # Errors
+    /// If an option does not apply to `base`.
+    pub fn transport(&self, base: BaseUrl, response_bytes_max: usize) -> Result<Transport, String> {
+        let proxy = self.proxy()?.and_then(|url| url.to_string().parse().ok());
+        if proxy.is_some() && !base.is_secure() {
+            return Err(format!(
+                "--proxy only tunnels https, and the target is {base}; use its https URL"
+            ));
+        }
+        let settings = Settings {
+            proxy,
+            answer_bytes_max: response_bytes_max,
+            ..Settings::default()
+        };
+        Transport::customized(
+            base,
+            &self.tls()?,
+            settings,
+            self.headers()?,
+            self.source_addresses.clone(),
+        )
+        .map_err(|error| error.to_string())
+    }
+
+    fn headers(&self) -> Result<HeaderMap, String> {
+        let mut headers = parse_headers("--header", &self.headers)?;
+        let dialect = &self.dialect;
+        for name in [
+            dialect.header_agent_id(),
+            dialect.header_timestamp(),
+            dialect.header_signature(),
+        ] {
+            if headers.contains_key(name) {
+                return Err(format!(
+                    "--header: each agent sets {name} itself; remove it"
+                ));
+            }
+        }
+        if let Some(text) = &self.user_agent {
+            let value = text
+                .parse()
+                .map_err(|_| "--user-agent: expected one line of printable text")?;
+            headers.entry(USER_AGENT).or_insert(value);
+        }
+        Ok(headers)
+    }
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
+}
+
+/// Parses the values of a header option: `Name: value`, or `@FILE` with one header per line.
+///
+/// # Errors
+/// If a file is unreadable or a header is invalid.
+pub fn read_headers(option: &str, values: &[String]) -> Result<HeaderMap, String> {
+    parse_headers(option, &header_lines(option, values)?)
+}
+
+fn header_lines(option: &str, values: &[String]) -> Result<Vec<String>, String> {
+    let mut lines = Vec::new();
+    for value in values {
+        match value.strip_prefix('@') {
+            None => lines.push(value.clone()),
+            Some(path) => {
+                let text = read_text(option, Path::new(path))?;
+                lines.extend(
+                    text.lines()
+                        .map(str::trim)
+                        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+                        .map(str::to_owned),
+                );
+            }
+        }
+    }
+    Ok(lines)
+}
+
+fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap, String> {
+    let parse = |line: &str| -> Option<(HeaderName, HeaderValue)> {
+        let (name, value) = line.split_once(':')?;
+        Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
+    };
+    let mut headers = HeaderMap::new();
+    for (number, line) in (1..).zip(lines) {
+        let (name, mut value) = parse(line).ok_or_else(|| {
+            format!("{option}: header {number} is invalid; expected 'Name: value' on one line")
+        })?;
+        if [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING].contains(&name) {
+            return Err(format!(
+                "{option}: the HTTP client sets {name} itself; remove it"
+            ));
+        }
+        value.set_sensitive(true);
+        headers
+            .try_append(name, value)
+            .map_err(|_| format!("{option}: too many headers"))?;
+    }
+    Ok(headers)
+}
+
+/// Reads the TOML file that `--dialect` names.
+///
+/// # Errors
+/// If it is unreadable or invalid; the message has the line number.
+pub fn read_dialect(path: &Path) -> Result<Dialect, String> {
+    let text = read_text("--dialect", path)?;
+    toml::from_str(&text).map_err(|error| {
+        let before = error.span().map_or("", |span| &text[..span.start]);
+        let line = before.matches('\n').count() + 1;
+        format!(
+            "--dialect {}: line {line}: {}",
+            path.display(),
+            error.message()
+        )
+    })
+}
+
+fn read_text(option: &str, path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+    let reason = match (read, std::str::from_utf8(&bytes)) {
+        (Err(error), _) => format!("it cannot be read: {error}"),
+        (Ok(length), _) if length > FILE_BYTES_MAX => {
+            format!("it is larger than {} KiB", FILE_BYTES_MAX / 1024)
+        }
+        (Ok(_), Err(_)) => "it is not UTF-8 text".to_owned(),
+        (Ok(_), Ok(text)) => return Ok(text.trim_start_matches('\u{feff}').to_owned()),
+    };
+    Err(format!("{option} {}: {reason}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_headers_are_rejected_without_their_value() {
+        for line in [
+            "hunter2",
+            "X: hunter2\r\nY: z",
+            "Content-Length: hunter2",
+            "pbx-signature: hunter2",
+        ] {
+            let options = ClientOptions {
+                headers: vec![line.to_owned()],
+                ..ClientOptions::default()
+            };
+            let error = options.load().unwrap_err();
+            assert!(
+                error.starts_with("--header: ") && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn headers_are_read_from_a_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(
+            &file,
+            "\u{feff}# staging\r\nX-Key: a:b \r\n\r\nX-Key: c\r\n",
+        )
+        .unwrap();
+        let headers = read_headers("--header", &[format!("@{}", file.path().display())]).unwrap();
+        assert_eq!(
+            headers.get_all("x-key").iter().collect::<Vec<_>>(),
+            ["a:b", "c"]
+        );
+    }
+}

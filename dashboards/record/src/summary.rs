@@ -1,0 +1,162 @@
+//! The text summary of a finished run: requests by endpoint, errors, and invariants.
+//!
+//! Lines can contain text from the target. The caller removes control characters before printing them.
+
+use std::cmp::Reverse;
+
+use crate::judgement::{Quantity, grouped};
+use crate::latencies::Kept;
+use crate::micros::{Micros, Window};
+use crate::outcome::Outcome;
+use crate::responses::ErrorCount;
+use crate::result::RunResult;
+
+/// Error kinds listed under each heading. The result file has the rest.
+const ERRORS_SHOWN: usize = 12;
+
+/// A table with one row per endpoint, followed by the errors.
+pub fn requests(result: &RunResult) -> Vec<String> {
+    [endpoints(result), errors(result)].concat()
+}
+
+/// Errors by status and code, the most frequent first, each with an example.
+pub fn errors(result: &RunResult) -> Vec<String> {
+    let (injected, real) = result
+        .fleet
+        .responses
+        .errors
+        .iter()
+        .partition(|error| error.kind.injected);
+    [
+        error_list("errors:", real),
+        error_list("injected errors:", injected),
+    ]
+    .concat()
+}
+
+fn endpoints(result: &RunResult) -> Vec<String> {
+    let row = |name: &str, cells: &[String]| {
+        let cells: Vec<String> = cells.iter().map(|cell| format!(" {cell:>8}")).collect();
+        format!("{name:<10}{}", cells.concat())
+    };
+    let has_injected = result
+        .fleet
+        .responses
+        .errors
+        .iter()
+        .any(|error| error.kind.injected);
+    let titles = [
+        "requests", "rate", "errors", "injected", "p50", "p95", "p99", "max",
+    ];
+    let titles = titles
+        .into_iter()
+        .filter(|title| has_injected || *title != "injected");
+    let mut lines = vec![row(
+        "endpoint",
+        &titles.map(str::to_owned).collect::<Vec<_>>(),
+    )];
+    let run = Window {
+        from: Micros::ZERO,
+        ..result.run.window
+    };
+    for (endpoint, line) in result.account.lines().filter(|(_, line)| line.started > 0) {
+        let errors = result.fleet.responses.errors.iter();
+        let injected: u64 = errors
+            .filter(|error| error.kind.injected && error.kind.endpoint == endpoint)
+            .map(|error| error.occurrences.count)
+            .sum();
+        let failed = line.ended.total() - line.successes() - line.ended[Outcome::Aborted];
+        let rate = Quantity::PerSecond(run.rate(line.started).unwrap_or_default());
+        let mut cells = vec![
+            grouped(line.started),
+            rate.to_string(),
+            grouped(failed.saturating_sub(injected)),
+        ];
+        cells.extend(has_injected.then(|| grouped(injected)));
+        cells.extend(match result.figures.endpoints[endpoint].response {
+            Some(times) => {
+                [times.p50, times.p95, times.p99, times.max].map(|time| time.to_string())
+            }
+            // Enrollment usually ends during the warm-up, for which only the coarser series has latencies.
+            None => [0.5, 0.95, 0.99, 1.0].map(|quantile| {
+                let time = result.series.latencies().quantile(
+                    Kept::Response(Some(endpoint)),
+                    run,
+                    quantile,
+                );
+                time.map_or_else(|| "-".to_owned(), |time| format!("~{time}"))
+            }),
+        });
+        lines.push(row(endpoint.label(), &cells));
+    }
+    lines.push(String::new());
+    lines
+}
+
+fn error_list(title: &str, mut errors: Vec<&ErrorCount>) -> Vec<String> {
+    if errors.is_empty() {
+        return Vec::new();
+    }
+    errors.sort_by_key(|error| Reverse(error.occurrences.count));
+    let mut lines = vec![title.to_owned()];
+    for ErrorCount { kind, occurrences } in errors.iter().take(ERRORS_SHOWN) {
+        let name = match (kind.status, &kind.code) {
+            (Some(status), Some(code)) => format!("HTTP {status} {code}"),
+            (Some(status), None) => format!("HTTP {status} ({})", kind.outcome),
+            (None, _) => kind.outcome.to_string(),
+        };
+        let example = occurrences
+            .example
+            .as_ref()
+            .map_or_else(String::new, |text| format!(": {text}"));
+        lines.push(format!(
+            "{:>8}  {} {name}{example}",
+            grouped(occurrences.count),
+            kind.endpoint
+        ));
+    }
+    if let more @ 1.. = errors.len().saturating_sub(ERRORS_SHOWN) {
+        lines.push(format!("{:>8}  and {more} more kinds in result.json", ""));
+    }
+    lines.push(String::new());
+    lines
+}
+
+/// One line for each protocol violation.
+pub fn violations(result: &RunResult) -> Vec<String> {
+    let violations = result.fleet.responses.violations.iter();
+    violations
+        .map(|(violation, found)| {
+            format!(
+                "{}: {} (count: {})",
+                violation.text(),
+                found.example.as_deref().unwrap_or_default(),
+                grouped(found.count)
+            )
+        })
+        .collect()
+}
+
+/// One line for each invariant that was violated or lacked required data, and one for all that held.
+pub fn invariants(result: &RunResult) -> Vec<String> {
+    let mut lines: Vec<String> = violations(result)
+        .iter()
+        .map(|text| format!("fail    {text}"))
+        .collect();
+    let mut held = Vec::new();
+    for referee in &result.referees {
+        let name = format!("referee {:<2} {}", referee.number, referee.name);
+        match (referee.judged, referee.breaches) {
+            (judged, breaches @ 1..) => {
+                lines.push(format!("{name}: {judged} judged, {breaches} broken"));
+            }
+            (0, _) if referee.owed => lines.push(format!("{name}: not judged")),
+            (0, _) => {}
+            _ => held.push(referee.number.to_string()),
+        }
+    }
+    if !held.is_empty() {
+        lines.push(format!("invariants that held: {}", held.join(", ")));
+    }
+    lines
+}

@@ -1,0 +1,228 @@
+//! The two live backends of the timeline interpreter: embedded and external.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_core::port::Clock as _;
+use agent_drive::SystemClock;
+use protocol::checkin::EntityTag;
+use protocol::id::{AgentId, Generation, OperationId};
+use protocol::time::Timestamp;
+use record::Micros;
+use scenario::fault::Injection;
+
+use super::shard::{
+    ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, Shard,
+    SitesDescribed, UpdateRelay,
+};
+use crate::target::control::{
+    Applied, DescribeSites, NewOperation, OperationSeen, PortalControl, PortalRefused, Publish,
+    SetDocuments,
+};
+use crate::target::embedded::{
+    Clear, Embedded, Inject, LookUpOperations, PostOperations, Reset, Restart, Revoke,
+};
+use crate::target::external::calls::ControlClient;
+use crate::timeline::interpreter::FleetControl;
+use crate::worker::{Hand, Lost};
+
+/// A shard's agents and their portal.
+pub(super) struct Backend<'a, P> {
+    pub(super) agents: &'a mut Hand<Shard>,
+    pub(super) portal: &'a mut P,
+    pub(super) clock: SystemClock,
+}
+
+/// One shard's access to an external target.
+pub(super) struct External {
+    control: Option<Arc<ControlClient>>,
+    /// All shards share the target, so only the first one publishes releases.
+    publishes: bool,
+    /// The highest release floor that this run has published.
+    floor: u64,
+}
+
+impl External {
+    pub(super) fn new(control: Option<Arc<ControlClient>>, shard: usize) -> Self {
+        Self {
+            control,
+            publishes: shard == 0,
+            floor: portal_core::first_release().floor,
+        }
+    }
+
+    fn control(&self) -> &ControlClient {
+        self.control
+            .as_ref()
+            .expect("steps that need --control are skipped without it")
+    }
+}
+
+impl<P> FleetControl for Backend<'_, P> {
+    fn now(&self) -> (Micros, Timestamp) {
+        let now = self.clock.now();
+        (
+            Micros::from_ms(now.monotonic.as_ms()),
+            Timestamp::from_unix_ms(now.wall.unix_ms()),
+        )
+    }
+
+    async fn expect_documents(
+        &mut self,
+        generations: Vec<Vec<Option<Generation>>>,
+    ) -> Result<(), Lost> {
+        let (at, _) = self.now();
+        self.agents.ask(DocumentsSet { generations, at }).await
+    }
+
+    async fn expect_snapshots(&mut self, tags: Vec<Vec<Option<EntityTag>>>) -> Result<(), Lost> {
+        let (at, _) = self.now();
+        self.agents.ask(SitesDescribed { tags, at }).await
+    }
+
+    async fn expect_revocation(&mut self, agents: Vec<Vec<u64>>) -> Result<Vec<AgentId>, Lost> {
+        self.agents.ask(ExpectRevocation(Identify { agents })).await
+    }
+
+    async fn cut_power(&mut self, agents: Vec<Vec<u64>>, lasts: Duration) -> Result<u64, Lost> {
+        self.agents.ask(CutPower { agents, lasts }).await
+    }
+
+    async fn inject_at_nodes(&mut self, injection: Injection) -> Result<Applied, Lost> {
+        let added = self.agents.ask(InjectAtNodes(injection.written)).await?;
+        Ok(added.map_err(PortalRefused::of))
+    }
+
+    async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, Lost> {
+        self.agents.ask(ClearAtNodes(name.map(str::to_owned))).await
+    }
+}
+
+impl PortalControl for Backend<'_, Hand<Embedded>> {
+    async fn set_documents(
+        &mut self,
+        request: SetDocuments,
+    ) -> Result<Vec<Applied<Generation>>, Lost> {
+        self.portal.ask(request).await
+    }
+
+    async fn describe_sites(
+        &mut self,
+        request: DescribeSites,
+    ) -> Result<Vec<Applied<EntityTag>>, Lost> {
+        self.portal.ask(request).await
+    }
+
+    async fn post_operations(
+        &mut self,
+        operations: Vec<NewOperation>,
+    ) -> Result<Vec<Applied<OperationId>>, Lost> {
+        self.portal.ask(PostOperations(operations)).await
+    }
+
+    async fn look_up_operations(
+        &mut self,
+        ids: Vec<OperationId>,
+    ) -> Result<Vec<Applied<Option<OperationSeen>>>, Lost> {
+        let seen = self.portal.ask(LookUpOperations(ids)).await?;
+        Ok(seen.into_iter().map(Ok).collect())
+    }
+
+    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<PortalRefused>, Lost> {
+        self.portal.ask(Revoke(agents)).await
+    }
+
+    async fn publish(&mut self, release: Publish) -> Result<Applied, Lost> {
+        self.portal.ask(release).await
+    }
+
+    async fn reset(&mut self) -> Result<Applied, Lost> {
+        self.portal.ask(Reset).await.map(Ok)
+    }
+
+    async fn restart(&mut self, with_data: bool) -> Result<Applied, Lost> {
+        self.portal.ask(Restart { with_data }).await
+    }
+
+    async fn inject(&mut self, injection: Injection) -> Result<Applied, Lost> {
+        self.portal.ask(Inject(injection.written)).await
+    }
+
+    async fn clear(&mut self, name: Option<&str>) -> Result<Applied, Lost> {
+        self.portal.ask(Clear(name.map(str::to_owned))).await
+    }
+}
+
+impl PortalControl for Backend<'_, External> {
+    async fn set_documents(
+        &mut self,
+        request: SetDocuments,
+    ) -> Result<Vec<Applied<Generation>>, Lost> {
+        Ok(self.portal.control().set_documents(request).await)
+    }
+
+    async fn describe_sites(
+        &mut self,
+        request: DescribeSites,
+    ) -> Result<Vec<Applied<EntityTag>>, Lost> {
+        Ok(self.portal.control().describe_sites(request).await)
+    }
+
+    async fn post_operations(
+        &mut self,
+        operations: Vec<NewOperation>,
+    ) -> Result<Vec<Applied<OperationId>>, Lost> {
+        Ok(self.portal.control().post_operations(operations).await)
+    }
+
+    async fn look_up_operations(
+        &mut self,
+        ids: Vec<OperationId>,
+    ) -> Result<Vec<Applied<Option<OperationSeen>>>, Lost> {
+        Ok(self.portal.control().look_up_operations(ids).await)
+    }
+
+    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<PortalRefused>, Lost> {
+        Ok(self.portal.control().revoke(agents).await)
+    }
+
+    async fn publish(&mut self, release: Publish) -> Result<Applied, Lost> {
+        let mut manifest = release.manifest.clone();
+        if release.keeps_floor {
+            manifest.floor = self.portal.floor;
+        }
+        self.portal.floor = self.portal.floor.max(manifest.floor);
+        let at_relay = self
+            .agents
+            .ask(UpdateRelay::Publish(Box::new(release)))
+            .await?;
+        Ok(match self.portal.publishes {
+            true => self.portal.control().publish(&manifest).await,
+            false => at_relay,
+        })
+    }
+
+    async fn reset(&mut self) -> Result<Applied, Lost> {
+        Ok(Err(PortalRefused::external(
+            "an external target cannot be reset",
+        )))
+    }
+
+    async fn restart(&mut self, _: bool) -> Result<Applied, Lost> {
+        Ok(Err(PortalRefused::external(
+            "an external target cannot be restarted",
+        )))
+    }
+
+    async fn inject(&mut self, injection: Injection) -> Result<Applied, Lost> {
+        self.agents
+            .ask(UpdateRelay::Inject(Inject(injection.written)))
+            .await
+    }
+
+    async fn clear(&mut self, name: Option<&str>) -> Result<Applied, Lost> {
+        self.agents
+            .ask(UpdateRelay::Clear(Clear(name.map(str::to_owned))))
+            .await
+    }
+}

@@ -1,0 +1,401 @@
+//! Preflight checks for an external target: address, credentials, reachability and capabilities.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_core::port::Clock as _;
+use agent_core::time::Monotonic;
+use agent_drive::client::{Client, read_headers};
+use agent_drive::{BaseUrl, Exchange, Failure, Patience, SystemClock, Transport};
+use portal_core::control::TokenLine;
+use protocol::hash::Sha256Hex;
+use record::label::Label as _;
+use record::result::Protocol;
+use record::timeline::{Capability, Unavailable};
+use scenario::{Action, Scenario};
+
+use super::options::{ExternalOptions, ForeignPortal, Options};
+use crate::plan::credentials::read_release_keys;
+use crate::plan::identities::Identities;
+use crate::plan::population::Lineage;
+use crate::plan::secrets::canaries;
+use crate::plan::{NotStarted, preflight_failed};
+use crate::target::address::Way;
+use crate::target::external::adapter::{Adapter, ControlSource};
+use crate::target::external::calls::ControlClient;
+
+/// An external target whose options and files are valid.
+pub(super) struct Checked {
+    pub(super) way: Way,
+    pub(super) is_loopback: bool,
+    pub(super) client: Client,
+    control: Option<(ControlSource, http::HeaderMap)>,
+    /// Empty without `--tokens`.
+    tokens: Vec<TokenLine>,
+    identities: Option<Identities>,
+    pub(super) folder: Option<PathBuf>,
+    /// The lock on `folder`.
+    pub(super) held: Option<File>,
+}
+
+/// An external target that responds.
+pub(super) struct Connected {
+    pub(super) control: Option<Arc<ControlClient>>,
+    pub(super) unavailable: Unavailable,
+    /// By population and agent; none for an agent that needs no token.
+    pub(super) tokens: Vec<Vec<Option<TokenLine>>>,
+}
+
+impl Checked {
+    pub(super) fn of(
+        portal: &ForeignPortal,
+        options: &Options,
+        external: &ExternalOptions,
+        scenario: &Scenario,
+    ) -> Result<Self, NotStarted> {
+        let usage = |why: String| NotStarted::Usage(vec![why]);
+        let agents = scenario.agents();
+        let client = external.client.load().map_err(usage)?;
+        let control_headers =
+            read_headers("--control-header", &external.control_headers).map_err(usage)?;
+        let (option, wanted, base) = match portal.is_manager {
+            true => (
+                "--manager",
+                Protocol::CheckIn,
+                BaseUrl::of_manager(&portal.url),
+            ),
+            false => (
+                "--portal",
+                Protocol::Pbx,
+                BaseUrl::parse(&portal.url, client.dialect()),
+            ),
+        };
+        let base = base.map_err(|refused| usage(format!("{option}: {refused}")))?;
+        let mut populations = scenario.populations.iter();
+        if let Some(other) = populations.find(|it| it.protocol != wanted) {
+            return Err(usage(format!(
+                "{option}: population `{}` speaks `{}`, which nobody there does; run it by itself, or against the embedded \
+                 portal, which speaks both",
+                other.name,
+                other.protocol.label()
+            )));
+        }
+        if !base.is_loopback() && !options.owns_target {
+            return Err(usage(format!(
+                "{option}: {base} is no loopback address; a load test of somebody else's portal is an attack. If it is \
+                 yours, say so with --i-own-this-target"
+            )));
+        }
+        let control_url = match &external.control {
+            Some(ControlSource::Url(url)) => Some(url.clone()),
+            _ => None,
+        };
+        for (option, url) in [
+            ("--control", control_url),
+            ("--proxy", client.proxy().map_err(usage)?),
+        ] {
+            if let Some(url) = url.filter(|url| !url.is_loopback() && !options.owns_target) {
+                return Err(usage(format!(
+                    "{option}: {url} is not on this machine; if you may load it, add --i-own-this-target"
+                )));
+            }
+        }
+        if !portal.is_manager
+            && portal.tokens.is_none()
+            && external.control.is_none()
+            && portal.identities.is_none()
+        {
+            return Err(usage(
+                "--portal: a portal of your own needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
+                 (--identities)"
+                    .to_owned(),
+            ));
+        }
+        let identities = match &portal.identities {
+            None => Ok(None),
+            Some(folder) => Identities::open(folder)
+                .and_then(|identities| Ok(Some((identities, Identities::hold(folder)?))))
+                .map_err(|why| format!("--identities: {why}")),
+        };
+        let api_key = match &portal.api_key {
+            None => None,
+            Some(file) => {
+                let text = std::fs::read_to_string(file).map_err(|why| {
+                    preflight_failed(format!("--api-key-file: {}: {why}", file.display()))
+                })?;
+                let key = text.trim().to_owned();
+                if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+                    let why = format!("--api-key-file: {}: it holds no key", file.display());
+                    return Err(preflight_failed(why));
+                }
+                Some(key)
+            }
+        };
+        let tokens = match &portal.tokens {
+            None => Ok(Vec::new()),
+            Some(tokens) => tokens
+                .read_with(agents, &portal.token_command, &client)
+                .map_err(|why| format!("--tokens: {why}")),
+        };
+        let release_keys = match &portal.release_key {
+            None => Ok(Vec::new()),
+            Some(file) => read_release_keys(file).map_err(|why| format!("--release-key: {why}")),
+        };
+        match (tokens, identities, release_keys) {
+            (Ok(tokens), Ok(identities), Ok(release_keys)) => {
+                let (identities, held) = identities.unzip();
+                Ok(Self {
+                    held,
+                    way: Way {
+                        url: base.to_string(),
+                        is_manager: portal.is_manager,
+                        ca_pem: client.ca_pem().map(str::to_owned),
+                        release_keys,
+                        api_key,
+                    },
+                    is_loopback: base.is_loopback(),
+                    client,
+                    control: external
+                        .control
+                        .clone()
+                        .map(|source| (source, control_headers)),
+                    tokens,
+                    identities,
+                    folder: portal.identities.clone(),
+                })
+            }
+            (tokens, identities, release_keys) => {
+                let missing = [tokens.err(), identities.err(), release_keys.err()];
+                Err(NotStarted::Preflight(
+                    missing.into_iter().flatten().collect(),
+                ))
+            }
+        }
+    }
+}
+
+impl Checked {
+    /// Reaches the target and its adapter, and gets the tokens and the release that the run starts with.
+    pub(super) async fn connect(
+        &mut self,
+        scenario: &Scenario,
+        within: Duration,
+    ) -> Result<Connected, NotStarted> {
+        reach(
+            &self
+                .way
+                .transport_with(&self.client)
+                .map_err(preflight_failed)?,
+            within,
+        )
+        .await?;
+        let control = self.open_control(scenario)?;
+        let declared = match &control {
+            Some(control) => control.capabilities().await.map_err(preflight_failed)?,
+            None => None,
+        };
+        let unavailable = unavailable(&self.way, control.is_some(), declared.as_deref());
+        let issuer = control.as_ref().filter(|_| self.tokens.is_empty());
+        let tokens = assign_tokens(
+            scenario,
+            std::mem::take(&mut self.tokens),
+            self.identities.as_ref(),
+            issuer,
+        )
+        .await?;
+        // Scenarios rely on the sample release that a mock portal starts with.
+        let sample = portal_core::first_release();
+        let later = scenario
+            .timeline
+            .iter()
+            .filter_map(|step| match &step.action {
+                Action::SetDocument(document) => Some(&**document),
+                _ => None,
+            });
+        if let Some(control) = &control
+            && !unavailable.contains_key(&Capability::Release)
+            && scenario
+                .portal
+                .document
+                .iter()
+                .chain(later)
+                .any(|document| document.release == sample.version)
+        {
+            control.publish(&sample).await.map_err(preflight_failed)?;
+        }
+        Ok(Connected {
+            control: control.map(Arc::new),
+            unavailable,
+            tokens,
+        })
+    }
+
+    fn open_control(&mut self, scenario: &Scenario) -> Result<Option<ControlClient>, NotStarted> {
+        let Some((source, headers)) = self.control.take() else {
+            return Ok(None);
+        };
+        let mut secrets = canaries(scenario);
+        let values = headers.values().filter_map(|value| value.to_str().ok());
+        secrets.extend(values.flat_map(str::split_whitespace).map(str::to_owned));
+        let adapter = Adapter::open(&source, headers, &self.client)
+            .map_err(|why| preflight_failed(format!("--control: {why}")))?;
+        Ok(Some(ControlClient { adapter, secrets }))
+    }
+}
+
+/// The capabilities that the target lacks. An adapter that declares nothing is assumed to implement every call.
+fn unavailable(way: &Way, has_control: bool, declared: Option<&[Capability]>) -> Unavailable {
+    let remedy = |capability: Capability| {
+        match capability {
+Capability::Restart => Some("only the embedded portal can be restarted or reset; use the `refuse` fault for an outage".to_owned()),
+Capability::ReleaseKey => (!way.is_manager && way.release_keys.is_empty()).then(|| "needs --release-key".to_owned()),
+_ if !has_control => Some("needs --control".to_owned()),
+_ => declared.filter(|it| !it.contains(&capability)).map(|_| format!("needs the `{capability}` capability in the control adapter")),
+}
+    };
+    Capability::all()
+        .iter()
+        .filter_map(|it| Some((*it, remedy(*it)?)))
+        .collect()
+}
+
+/// A short ID that differs between runs, whatever their seed.
+fn run_id() -> String {
+    let unique = format!(
+        "{} {}",
+        SystemClock::start().now().wall.unix_ms(),
+        std::process::id()
+    );
+    Sha256Hex::of(unique.as_bytes()).to_string()[..8].to_owned()
+}
+
+/// A failure, and what to look at where it does not say so itself.
+fn explained(failure: &Failure) -> String {
+    match failure {
+        Failure::Tls(_) => format!(
+            "{failure}; it must speak TLS with a trusted certificate; name a private CA or a self-signed certificate with \
+             --ca-file (SSL_CERT_FILE also takes a CA), and a client certificate with --client-cert"
+        ),
+        _ => failure.to_string(),
+    }
+}
+
+/// Asks the portal for anything, again and again, until it answers anything.
+async fn reach(transport: &Transport, within: Duration) -> Result<(), NotStarted> {
+    let clock = SystemClock::start();
+    let given_up = Monotonic::from_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
+    let mut last = String::new();
+    let asking = async {
+        loop {
+            let anything = Exchange {
+                method: http::Method::GET,
+                path: "/",
+                headers: http::HeaderMap::new(),
+                body: Default::default(),
+                patience: Patience::Whole,
+            };
+            // What is under way at the end says more than how it was before.
+            last = "it did not answer".to_owned();
+            match transport.connection().exchange(anything, &mut ()).await {
+                Ok(_) => return,
+                Err(failure) => last = explained(&failure),
+            }
+            clock.sleep_until(clock.now().monotonic.plus_ms(500)).await;
+        }
+    };
+    let reached = tokio::select! {
+        biased;
+        () = asking => true,
+        () = clock.sleep_until(given_up) => false,
+    };
+    match reached {
+        true => Ok(()),
+        false => Err(preflight_failed(format!(
+            "the portal at {} did not answer within {} s: {last}",
+            transport.base(),
+            within.as_secs()
+        ))),
+    }
+}
+
+/// The tokens of every population's agents: none for those whose identities are kept, one each for the others.
+async fn assign_tokens(
+    scenario: &Scenario,
+    mut tokens: Vec<TokenLine>,
+    identities: Option<&Identities>,
+    issuer: Option<&ControlClient>,
+) -> Result<Vec<Vec<Option<TokenLine>>>, NotStarted> {
+    let mut known = Vec::new();
+    for population in &scenario.populations {
+        let member = |index| match identities {
+            Some(identities) if population.protocol == Protocol::Pbx => {
+                let member = identities.member(scenario.seed, population, index);
+                member.map_err(|why| preflight_failed(format!("--identities: {why}")))
+            }
+            _ => Ok(None),
+        };
+        let members = (0..population.count).map(member);
+        known.push(members.collect::<Result<Vec<_>, _>>()?);
+    }
+    if let Some(issuer) = issuer {
+        let mut new = Vec::new();
+        for (population, known) in scenario
+            .populations
+            .iter()
+            .zip(&known)
+            .filter(|(it, _)| it.protocol == Protocol::Pbx)
+        {
+            new.extend(
+                (0..)
+                    .zip(known)
+                    .filter(|(_, kept)| kept.is_none())
+                    .map(|(index, _)| (population, index)),
+            );
+        }
+        tokens = issuer
+            .make_tokens(&new, &run_id())
+            .await
+            .map_err(preflight_failed)?;
+    }
+    // Like the keys, an unspecified server ID follows the token, so that it is new exactly when the token is.
+    for line in &mut tokens {
+        line.server_id
+            .get_or_insert_with(|| Lineage::of_token(scenario.seed, &line.token).server_id());
+    }
+    let kept = known.iter().flatten().flatten();
+    let kept: BTreeSet<_> = kept.map(|member| (&member.cluster, &member.node)).collect();
+    // Those of nodes that are known have been used by them.
+    let is_unused = |token: &TokenLine| !kept.contains(&(&token.cluster_id, &token.node_name));
+    let tokens: Vec<TokenLine> = tokens.into_iter().filter(is_unused).collect();
+    let have = tokens.len();
+    let (mut tokens, mut without) = (tokens.into_iter(), 0);
+    let mut populations = Vec::new();
+    for (population, known) in scenario.populations.iter().zip(&known) {
+        let mut of_agents = Vec::new();
+        for member in known {
+            if member.is_some() || population.protocol == Protocol::CheckIn {
+                of_agents.push(None);
+            } else if let Some(token) = tokens.next() {
+                of_agents.push(Some(token));
+            } else {
+                without += 1;
+            }
+        }
+        populations.push(of_agents);
+    }
+    if without == 0 {
+        return Ok(populations);
+    }
+    let most = scenario.agents() - without;
+    Err(preflight_failed(format!(
+        "{have} tokens{} for {} agents: make more, or run fewer (--agents {most})",
+        match identities {
+            None => String::new(),
+            Some(_) => format!(" and {} identities", kept.len()),
+        },
+        scenario.agents(),
+    )))
+}

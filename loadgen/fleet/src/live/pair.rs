@@ -1,0 +1,171 @@
+//! A shard together with its target and its timeline interpreter.
+
+use agent_core::port::Clock as _;
+use agent_drive::SystemClock;
+use record::{Micros, PortalCounters};
+use scenario::{Action, Scenario};
+
+use super::backend::{Backend, External};
+use super::shard::{ActiveOperations, CountOperations, Report, Shard, Taken};
+use crate::metrics::report::PartReported;
+use crate::target::embedded::{Count, CpuTime, Embedded};
+use crate::timeline::interpreter::{AgentView, Interpreter, Settled, StepResult};
+use crate::usage::Process;
+use crate::worker::{Hand, Lost};
+
+/// A shard and its target.
+pub(super) struct Pair {
+    pub(super) agents: Hand<Shard>,
+    pub(super) target: Target,
+    pub(super) interpreter: Interpreter,
+}
+
+/// A portal that serves only this shard, or an external target that all shards share.
+pub(super) enum Target {
+    Embedded(Box<Hand<Embedded>>),
+    External(External),
+}
+
+impl Pair {
+    pub(super) async fn perform(
+        &mut self,
+        scenario: &Scenario,
+        action: &Action,
+        clock: SystemClock,
+    ) -> Result<StepResult, Lost> {
+        let Self {
+            agents,
+            target,
+            interpreter,
+        } = self;
+        match target {
+            Target::Embedded(portal) => {
+                interpreter
+                    .perform(
+                        scenario,
+                        action,
+                        &mut Backend {
+                            agents,
+                            portal: &mut **portal,
+                            clock,
+                        },
+                    )
+                    .await
+            }
+            Target::External(portal) => {
+                interpreter
+                    .perform(
+                        scenario,
+                        action,
+                        &mut Backend {
+                            agents,
+                            portal,
+                            clock,
+                        },
+                    )
+                    .await
+            }
+        }
+    }
+
+    /// Stops its workers.
+    pub(super) async fn end(self) {
+        self.agents.end().await;
+        if let Target::Embedded(portal) = self.target {
+            portal.end().await;
+        }
+    }
+
+    /// The resource usage of its worker processes.
+    pub(super) async fn processes(&mut self, count_files: bool) -> Result<Vec<Process>, Lost> {
+        let agents = self.agents.process(count_files).await?;
+        let portal = match &mut self.target {
+            Target::Embedded(portal) => portal.process(count_files).await?,
+            Target::External(_) => None,
+        };
+        Ok(agents.into_iter().chain(portal).collect())
+    }
+
+    /// Its final metrics, and the errors of operation lookups that failed.
+    pub(super) async fn report(
+        &mut self,
+        scenario: &Scenario,
+        at: Micros,
+        clock: SystemClock,
+    ) -> Result<(PartReported, Vec<String>), Lost> {
+        let Self {
+            agents,
+            target,
+            interpreter,
+        } = self;
+        let view = AgentView {
+            taken: agents.ask(Taken).await?,
+            active: agents.ask(ActiveOperations(at)).await?,
+            at,
+        };
+        let Settled {
+            fleet: operations,
+            finals,
+            errors,
+        } = match target {
+            Target::Embedded(portal) => {
+                interpreter
+                    .settle(
+                        scenario,
+                        &view,
+                        &mut Backend {
+                            agents,
+                            portal: &mut **portal,
+                            clock,
+                        },
+                    )
+                    .await?
+            }
+            Target::External(portal) if interpreter.has_queued_operations() => {
+                interpreter
+                    .settle(
+                        scenario,
+                        &view,
+                        &mut Backend {
+                            agents,
+                            portal,
+                            clock,
+                        },
+                    )
+                    .await?
+            }
+            // The user may have queued operations by other means.
+            Target::External(_) => Settled {
+                fleet: agents.ask(CountOperations(at)).await?,
+                ..Settled::default()
+            },
+        };
+        let mut reported = PartReported {
+            shard: agents.ask(Report { at, finals }).await?,
+            operations,
+            portal: None,
+            portal_cpu_us: None,
+            timeline: Vec::new(),
+            notes: Vec::new(),
+        };
+        if let Target::Embedded(portal) = target {
+            reported.portal = Some(settled(portal, clock).await?);
+            reported.portal_cpu_us = Some(portal.ask(CpuTime).await?);
+        }
+        Ok((reported, errors))
+    }
+}
+
+/// The portal's counters, once nothing moves any more: what was cut off here may still be on its way there.
+async fn settled(portal: &mut Hand<Embedded>, clock: SystemClock) -> Result<PortalCounters, Lost> {
+    let mut before = portal.ask(Count).await?;
+    for _ in 0..50 {
+        clock.sleep_until(clock.now().monotonic.plus_ms(100)).await;
+        let now = portal.ask(Count).await?;
+        if now == before {
+            break;
+        }
+        before = now;
+    }
+    Ok(before)
+}

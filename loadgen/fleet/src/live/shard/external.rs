@@ -1,0 +1,104 @@
+//! Commands for a shard whose target is external.
+
+use std::sync::Arc;
+
+use agent_drive::Spoken;
+use agent_drive::client::Client;
+use portal_core::fault::relay::Relay;
+use portal_core::{Control, Portal, Settings};
+use record::result::Protocol;
+use serde::{Deserialize, Serialize};
+
+use super::Shard;
+use crate::metrics::tally::lock;
+use crate::plan::names::scenario_names;
+use crate::target::embedded::{Clear, Inject, PortalRefused, Publish};
+use crate::target::external::interceptor::{Interception, relay_time};
+use crate::worker::Ask;
+
+/// Prepares a shard for an external target. Must precede [`Begin`](super::Begin).
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct UseExternal(pub Box<Client>);
+
+impl Ask<Shard> for UseExternal {
+    type Answer = Result<(), String>;
+
+    async fn done_by(self, shard: &mut Shard) -> Self::Answer {
+        let (client, scenario) = (self.0, &shard.scenario);
+        shard.transport = shard.way.transport_with(&client)?;
+        let credentials: Vec<String> = client
+            .secrets()
+            .map(str::to_owned)
+            .chain(shard.way.api_key.clone())
+            .collect();
+        for tally in &shard.tallies {
+            lock(tally).use_external(&credentials);
+        }
+        let rules = scenario.fault_rules();
+        let relay = rules
+            .iter()
+            .any(|it| !it.rule.fault.site().is_at_node())
+            .then(|| {
+                Relay::new(Arc::new(Portal::new(Settings {
+                    dialect: client.dialect().clone(),
+                    faults: scenario.portal.profile.rules(scenario.portal.chance),
+                    fault_seed: Some(scenario.seed),
+                    ..Settings::of_seed(scenario.seed)
+                })))
+            });
+        for waiting in &mut shard.waiting {
+            let member = Arc::make_mut(&mut waiting.member);
+            member.bind_keys_to_token();
+            let population = &scenario.populations[waiting.population];
+            if population.protocol == Protocol::Pbx && !rules.is_empty() {
+                let (cluster, node) = scenario_names(population, member.index);
+                let real = (member.cluster.as_str(), member.node.as_str());
+                shard.faults.alias(real, (&cluster, &node));
+                if let Some(relay) = &relay {
+                    relay.alias(real, (&cluster, &node));
+                }
+            }
+        }
+        shard.external = Some(Arc::new(Interception {
+            relay,
+            spoken: Spoken::new(client.dialect().clone()),
+            release_keys: Arc::clone(&shard.release_keys),
+            uses_tls: shard.transport.base().is_secure(),
+        }));
+        Ok(())
+    }
+}
+
+/// Changes the faults between a shard's agents and the external target.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum UpdateRelay {
+    /// Adds a rule.
+    Inject(Inject),
+    /// Clears one rule or all rules.
+    Clear(Clear),
+    /// Sets the release that an injected 426 names by default.
+    Publish(Box<Publish>),
+}
+
+impl Ask<Shard> for UpdateRelay {
+    type Answer = Result<(), PortalRefused>;
+
+    async fn done_by(self, shard: &mut Shard) -> Self::Answer {
+        // Without a relay, the scenario has no rule that this could affect.
+        let Some(rules) = shard.relay_rules() else {
+            return Ok(());
+        };
+        match self {
+            Self::Inject(inject) => inject.at(rules),
+            Self::Clear(clear) => clear.at(rules),
+            Self::Publish(release) => release.at(rules),
+        }
+    }
+}
+
+impl Shard {
+    pub(super) fn relay_rules(&self) -> Option<Control<'_>> {
+        let relay = self.external.as_ref()?.relay.as_ref()?;
+        Some(relay.rules().control(relay_time(self.clock)))
+    }
+}

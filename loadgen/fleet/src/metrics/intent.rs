@@ -1,0 +1,52 @@
+//! The ways in which a scenario means to stop its agents. An agent that stops for any other reason counts against every
+//! fleet statistic.
+
+use protocol::problem::ProblemCode;
+use record::Outcome;
+use scenario::{Fault, Scenario};
+
+/// The stops and waits that a scenario's fault rules are meant to cause.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Intent {
+    rejections: Vec<Outcome>,
+    /// Whether a rule makes agents wait with `Retry-After`.
+    pub(super) waits: bool,
+}
+
+impl Intent {
+    pub(super) fn of(scenario: &Scenario) -> Self {
+        use ProblemCode::{
+            ImageMismatch, InvalidToken, Revoked, ServerMismatch, TokenExpired, TokenUsed,
+            TooManyRequests,
+        };
+        let mut intent = Self::default();
+        for injection in scenario.fault_rules() {
+            match &injection.rule.fault {
+                Fault::Revoke => intent.rejections.push(Outcome::Problem(Revoked)),
+                Fault::Problem(problem) => {
+                    intent.waits |=
+                        problem.code == TooManyRequests || problem.retry_after.is_some();
+                    // These codes exist to turn an agent away. Others, such as `bad_signature`, model a malfunction.
+                    if matches!(
+                        problem.code,
+                        Revoked
+                            | InvalidToken
+                            | TokenUsed
+                            | TokenExpired
+                            | ServerMismatch
+                            | ImageMismatch
+                    ) {
+                        intent.rejections.push(Outcome::Problem(problem.code));
+                    }
+                }
+                _ => {}
+            }
+        }
+        intent
+    }
+
+    /// Whether an injected response with this outcome is meant to stop its agent.
+    pub(super) fn stops(&self, outcome: Outcome) -> bool {
+        self.rejections.contains(&outcome)
+    }
+}

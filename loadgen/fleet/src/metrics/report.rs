@@ -1,0 +1,201 @@
+//! What the parts of a run come to: one result, in which each thing that was counted in a part is counted once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::endpoint::Endpoint;
+use protocol::hash::Sha256Hex;
+use protocol::id::AgentId;
+use protocol::problem::ProblemCode;
+use protocol::time::Timestamp;
+use record::figures::SUSPECT_SHARE;
+use record::judgement::Quantity;
+use record::micros::Window;
+use record::result::RunInfo;
+use record::timeline::{Became, Step, Unavailable};
+use record::{Account, Figures, Fleet, Outcome, PortalCounters, Recorded, RunResult};
+use scenario::Scenario;
+
+use crate::metrics::GRACE;
+use crate::metrics::complaint::Complaints;
+use crate::metrics::sum::Reported;
+use crate::usage;
+
+/// What is left of a part of a fleet and its portal.
+pub(crate) struct PartReported {
+    pub(crate) shard: Reported,
+    /// The operations that the time line gave it.
+    pub(crate) operations: Fleet,
+    /// What its own portal has counted.
+    pub(crate) portal: Option<PortalCounters>,
+    /// Processor time of that portal, where it has threads of its own, in microseconds.
+    pub(crate) portal_cpu_us: Option<u64>,
+    /// What became of the time line there; empty where all parts have one in common.
+    pub(crate) timeline: Vec<Step>,
+    /// What no figure says.
+    pub(crate) notes: Vec<String>,
+}
+
+/// How often it is looked whether all have ended.
+pub(crate) const ENDED_EVERY_MS: u64 = 20;
+
+/// What a result says of agents whose last call has not ended in time.
+pub(crate) fn unanswered(agents: u64) -> String {
+    format!(
+        "without an answer {} s after the end: {agents} agents; their calls are given up, as `timed_out_answer`",
+        GRACE.as_secs(),
+    )
+}
+
+/// What is to happen when, before anything has. Steps that need an unavailable capability are marked as skipped.
+pub(crate) fn timeline(scenario: &Scenario, unavailable: &Unavailable) -> Vec<Step> {
+    let steps = scenario.timeline.iter().map(|entry| Step {
+        due: entry.at.into(),
+        what: entry.text(),
+        became: match scenario.skips(unavailable).step(&entry.action).is_some() {
+            true => Became::LeftOut,
+            false => Became::ToCome,
+        },
+    });
+    steps.collect()
+}
+
+/// What ran and when, here and at the run's own portal.
+pub(crate) fn run_info(
+    scenario: &Scenario,
+    window: Window,
+    started_at: Timestamp,
+    ended_at: Timestamp,
+) -> RunInfo {
+    RunInfo {
+        scenario: scenario.name.clone(),
+        scenario_toml: scenario.text.clone(),
+        scenario_sha256: Sha256Hex::of(scenario.text.as_bytes()),
+        overrides: scenario.overrides.given(),
+        seed: scenario.seed,
+        window,
+        portal: None,
+        versions: BTreeMap::new(),
+        commit: None,
+        started_at,
+        ended_at,
+        hosts: [usage::host_info()].into(),
+    }
+}
+
+/// The result of a run, to which its parts are added as they come, in any order.
+pub(crate) struct Merged {
+    /// It has no figures yet, and nothing that they follow from.
+    pub(crate) result: RunResult,
+    recorded: Recorded,
+    fleet: Fleet,
+    complaints: Complaints,
+    /// The identities that agents of the parts hold so far.
+    identities: BTreeSet<AgentId>,
+}
+
+impl Merged {
+    /// Into a result that has no part yet.
+    pub(crate) fn into(result: RunResult) -> Self {
+        Self {
+            result,
+            recorded: Recorded::default(),
+            fleet: Fleet::default(),
+            complaints: Complaints::default(),
+            identities: BTreeSet::new(),
+        }
+    }
+
+    /// Adds another part.
+    pub(crate) fn add(&mut self, part: PartReported) {
+        let PartReported {
+            shard,
+            operations,
+            portal,
+            portal_cpu_us: _,
+            timeline,
+            notes,
+        } = part;
+        let mut part = RunResult::new(self.result.run.clone(), shard.populations);
+        let mut fleet = shard.fleet;
+        fleet.add(&operations);
+        // Those that several agents of one part hold, it has counted itself.
+        for identity in shard.identities.into_iter().collect::<BTreeSet<_>>() {
+            fleet.duplicate_identities += u64::from(!self.identities.insert(identity));
+        }
+        self.recorded.add(&shard.recorded);
+        self.fleet.add(&fleet);
+        part.referees = shard.referees;
+        part.generator = shard.generator;
+        part.portal = portal;
+        part.timeline = timeline;
+        part.notes.extend(notes);
+        self.complaints.add(shard.complaints);
+        self.result
+            .merge(part)
+            .expect("they are disjoint parts of one run");
+    }
+
+    /// The result, once all parts are in it.
+    pub(crate) fn whole(mut self) -> RunResult {
+        self.result.fill(self.recorded, self.fleet);
+        let notes = &mut self.result.notes;
+        notes.extend(suspect(&self.result.figures));
+        notes.extend(self.complaints.lines());
+        notes.extend(known_from_before(&self.result.account));
+        notes.extend(not_known(&self.result.account));
+        let responses = &self.result.fleet.responses;
+        if self.result.run.portal.is_some() && responses.agents_with_document == 0 {
+            notes.insert(
+                "no agent ever received a document, so this run did not test applying one"
+                    .to_owned(),
+            );
+        }
+        if !responses.unknown_fields.is_empty() {
+            let names: Vec<&str> = responses
+                .unknown_fields
+                .iter()
+                .map(String::as_str)
+                .collect();
+            notes.insert(format!(
+                "agents ignored unknown response fields: {}",
+                names.join(", ")
+            ));
+        }
+        self.result
+    }
+}
+
+/// What all other figures are to be read with.
+fn suspect(figures: &Figures) -> Option<String> {
+    figures.suspect.then(|| {
+        format!(
+            "this run is suspect: more than {} of its requests had no connection or timed out, so its other figures say little \
+             of the portal",
+            Quantity::Share(SUSPECT_SHARE)
+        )
+    })
+}
+
+/// What is behind `unknown_agent`: nobody has revoked these.
+fn not_known(account: &Account) -> Option<String> {
+    let unknown = Outcome::Problem(ProblemCode::UnknownAgent);
+    let count = account.total().ended[unknown];
+    (count > 0).then(|| {
+        format!(
+            "{count} requests were refused with `unknown_agent`: the portal has forgotten these agents, or those of --identities are \
+             another portal's; agents without an identity take a token"
+        )
+    })
+}
+
+/// Explains `conflict` responses to enrollments.
+fn known_from_before(account: &Account) -> Option<String> {
+    let conflict = Outcome::Problem(ProblemCode::Conflict);
+    let count = account.line(Endpoint::Enroll).ended[conflict];
+    (count > 0).then(|| {
+        format!(
+            "{count} enrollments were refused with `conflict`: the portal may already know these nodes or keys; use fresh \
+             tokens, or the --identities of the earlier run"
+        )
+    })
+}

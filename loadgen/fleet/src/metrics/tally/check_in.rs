@@ -1,0 +1,52 @@
+//! Events of agents that check in with a Manager.
+
+use agent_core::checkin;
+use agent_core::checkin::note::Ending;
+use protocol::checkin::EntityTag;
+use record::Micros;
+use record::series::Gauge;
+
+use super::Tally;
+
+impl Tally {
+    /// A run begins. Whoever was never known to its Manager is on its way there.
+    pub(super) fn runs(&mut self, member: usize, at: Micros) {
+        if matches!(self.standings[member].state, Gauge::Waiting | Gauge::Down) {
+            let to = match self.standings[member].set_up {
+                true => Gauge::Healthy,
+                false => Gauge::Enrolling,
+            };
+            self.moved(member, to, at);
+        }
+    }
+
+    /// A run has ended: the Manager knows how the host is, or it does not.
+    pub(super) fn ran(&mut self, member: usize, ending: &Ending, at: Micros) {
+        if *ending != Ending::Finished {
+            self.moved(member, Gauge::BackingOff, at);
+            return;
+        }
+        let standing = &mut self.standings[member];
+        standing.set_up = true;
+        standing.enrolled_at.get_or_insert(at);
+        self.moved(member, Gauge::Healthy, at);
+        self.synced(member, at);
+    }
+
+    /// All of a snapshot is in force. What a proxy makes of its tag ends as the tag does.
+    pub(super) fn has_applied(&mut self, member: usize, tag: Option<&EntityTag>) {
+        let standing = &mut self.standings[member];
+        if let Some((newest, generation)) = &standing.site
+            && tag.is_some_and(|tag| tag.as_str().ends_with(&newest.as_str()[1..]))
+        {
+            standing.reporting = *generation;
+        }
+    }
+
+    pub(super) fn noted_on_host(&mut self, member: usize, note: &checkin::note::Note, at: Micros) {
+        self.event(member, at, || note.to_string());
+        if let checkin::note::Note::Leaves(ending) = note {
+            self.ran(member, ending, at);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The address of a target, and the transport that reaches it.
+
+use agent_drive::client::Client;
+use agent_drive::tls::{Trust, client_config};
+use agent_drive::{BaseUrl, Settings, TimeOuts, Transport};
+use protocol::checkin::{self};
+use protocol::dialect::Dialect;
+use protocol::sign::{SigningPublicKey, VerifyingKey};
+use protocol::verified::ReleaseKeys;
+use serde::{Deserialize, Serialize};
+
+/// The way to a portal.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Way {
+    /// Its base URL.
+    pub url: String,
+    /// Whether that is a Manager's.
+    pub is_manager: bool,
+    /// Who has signed its certificate, in PEM; without, whom the machine trusts.
+    pub ca_pem: Option<String>,
+    /// The keys that its releases are signed with.
+    pub release_keys: Vec<SigningPublicKey>,
+    /// What agents that check in show there; nothing where they need none.
+    pub api_key: Option<String>,
+}
+
+impl Way {
+    /// What calls take to get there.
+    ///
+    /// # Errors
+    /// When the URL, or who has signed the certificate, cannot be used.
+    pub fn transport(&self) -> Result<Transport, String> {
+        let trust = match &self.ca_pem {
+            Some(pem) => Trust::only_pem(pem.as_bytes()).map_err(|why| why.to_string())?,
+            None => Trust::Platform,
+        };
+        let base = match self.is_manager {
+            true => BaseUrl::of_manager(&self.url),
+            false => BaseUrl::parse(&self.url, &Dialect::default()),
+        };
+        let base = base.map_err(|why| why.to_string())?;
+        let tls = client_config(&trust).map_err(|why| why.to_string())?;
+        let settings = Settings {
+            proxy: None,
+            time_outs: TimeOuts::default(),
+            answer_bytes_max: self.response_bytes_max(),
+        };
+        Transport::new(base, &tls, settings).map_err(|why| why.to_string())
+    }
+
+    /// The transport to an external target, with the user's client options.
+    pub(crate) fn transport_with(&self, client: &Client) -> Result<Transport, String> {
+        let base = match self.is_manager {
+            true => BaseUrl::of_manager(&self.url),
+            false => BaseUrl::parse(&self.url, client.dialect()),
+        };
+        client.transport(
+            base.map_err(|why| why.to_string())?,
+            self.response_bytes_max(),
+        )
+    }
+
+    fn response_bytes_max(&self) -> usize {
+        match self.is_manager {
+            true => checkin::ANSWER_BYTES_MAX,
+            false => Settings::default().answer_bytes_max,
+        }
+    }
+
+    pub(crate) fn release_keys(&self) -> Result<ReleaseKeys, String> {
+        let keys = self.release_keys.iter().map(VerifyingKey::parse);
+        let keys: Result<Vec<_>, _> = keys.collect();
+        let keys = keys.map_err(|why| why.to_string())?;
+        ReleaseKeys::new(keys).map_err(|why| why.to_string())
+    }
+}

@@ -1,0 +1,9 @@
+//! A portal or Manager that the user runs.
+//!
+//! Faults need no cooperation from it: `interceptor` injects them between each agent and its connection. State changes go
+//! through the user's control adapter.
+
+pub(crate) mod adapter;
+pub(crate) mod calls;
+mod inspector;
+pub(crate) mod interceptor;

@@ -1,0 +1,234 @@
+//! The subset of the mock portal's control API that an adapter implements. `docs/own-portal.md` specifies it.
+
+use std::sync::OnceLock;
+
+use futures_util::{StreamExt as _, stream};
+use portal_core::control::TokenLine;
+use protocol::checkin::EntityTag;
+use protocol::id::{AgentId, Generation, OperationId};
+use protocol::pbx::release::Manifest;
+use record::fleet::OperationEnd;
+use record::timeline::Capability;
+use scenario::Population;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::adapter::{Adapter, Call, Response};
+use crate::plan::names::scenario_names;
+use crate::plan::population::{artifact_hash, first_release};
+use crate::plan::secrets::redact;
+use crate::plan::token_file;
+use crate::target::control::{
+    Applied, DescribeSites, NewOperation, OperationSeen, PortalRefused, SetDocuments, end_of,
+};
+
+/// Calls in flight for each shard.
+const CONCURRENCY: usize = 8;
+
+/// Typed control calls.
+pub(crate) struct ControlClient {
+    pub(crate) adapter: Adapter,
+    /// Values to remove from the adapter's error messages.
+    pub(crate) secrets: Vec<String>,
+}
+
+fn call(method: &'static str, path: impl Into<String>, body: Value) -> Call {
+    Call {
+        method,
+        path: path.into(),
+        body,
+    }
+}
+
+impl ControlClient {
+    /// The capabilities that the adapter declares; none if it has no such call. Also proves that it is reachable.
+    pub(crate) async fn capabilities(&self) -> Applied<Option<Vec<Capability>>> {
+        self.send_one(
+            call("GET", "/capabilities", Value::Null),
+            |response| match response.status {
+                404 | 405 | 501 => Ok(None),
+                _ => field(&response.success()?, "capabilities").map(Some),
+            },
+        )
+        .await
+    }
+
+    /// Creates a token for each agent. `run_id` keeps the clusters apart from those of earlier runs.
+    pub(crate) async fn make_tokens(
+        &self,
+        agents: &[(&Population, u64)],
+        run_id: &str,
+    ) -> Applied<Vec<TokenLine>> {
+        let calls = agents.iter().map(|(population, index)| {
+let (cluster, node) = scenario_names(population, *index);
+let image = artifact_hash("image", &first_release());
+call("POST", "/tokens", json!({ "cluster_id": format!("{cluster}-{run_id}"), "node_name": node, "boot_image_sha256": image }))
+});
+        let made = self
+            .send_all(calls, |response| {
+                let [token]: [Value; 1] = field(&response.success()?, "tokens")?;
+                token_file::token(&token)
+            })
+            .await;
+        let tokens: Vec<TokenLine> = made.into_iter().collect::<Applied<_>>()?;
+        token_file::reject_duplicates(&tokens, |at| format!("token {}", at + 1))
+            .map_err(PortalRefused::external)?;
+        Ok(tokens)
+    }
+
+    pub(crate) async fn set_documents(&self, request: SetDocuments) -> Vec<Applied<Generation>> {
+        let calls = request.clusters.iter().map(|cluster| {
+            call(
+                "PUT",
+                format!("/clusters/{cluster}/desired"),
+                request.document.clone(),
+            )
+        });
+        self.send_all(calls, |response| field(&response.success()?, "generation"))
+            .await
+    }
+
+    pub(crate) async fn describe_sites(&self, request: DescribeSites) -> Vec<Applied<EntityTag>> {
+        let calls = request.sites.iter().map(|site| {
+            call(
+                "PUT",
+                format!("/sites/{site}"),
+                request.spec.described(site.0),
+            )
+        });
+        self.send_all(calls, |response| field(&response.success()?, "tag"))
+            .await
+    }
+
+    pub(crate) async fn post_operations(
+        &self,
+        operations: Vec<NewOperation>,
+    ) -> Vec<Applied<OperationId>> {
+        let calls = operations.iter().map(|new| {
+let body = json!({ "kind": new.kind, "target": new.target, "params": new.params, "consent": new.consent });
+call("POST", format!("/clusters/{}/operations", new.cluster), body)
+});
+        self.send_all(calls, |response| field(&response.success()?, "id"))
+            .await
+    }
+
+    pub(crate) async fn look_up_operations(
+        &self,
+        ids: Vec<OperationId>,
+    ) -> Vec<Applied<Option<OperationSeen>>> {
+        let calls = ids
+            .iter()
+            .map(|id| call("GET", format!("/operations/{id}"), Value::Null));
+        self.send_all(calls, |response| operation(&response.success()?).map(Some))
+            .await
+    }
+
+    pub(crate) async fn revoke(&self, agents: Vec<AgentId>) -> Vec<PortalRefused> {
+        let calls = agents
+            .iter()
+            .map(|agent| call("POST", format!("/agents/{agent}/revoke"), Value::Null));
+        self.send_all(calls, Response::success)
+            .await
+            .into_iter()
+            .filter_map(Result::err)
+            .collect()
+    }
+
+    /// Publishes a release. A 409 means that the portal keeps its existing release of that version.
+    pub(crate) async fn publish(&self, manifest: &Manifest) -> Applied {
+        self.send_one(
+            call("POST", "/releases", json!(manifest)),
+            |response| match response.status {
+                409 => Ok(()),
+                _ => response.success().map(drop),
+            },
+        )
+        .await
+    }
+
+    async fn send_one<T>(
+        &self,
+        call: Call,
+        read: impl Fn(Response) -> Result<T, String>,
+    ) -> Applied<T> {
+        self.adapter
+            .send(&call)
+            .await
+            .and_then(read)
+            .map_err(|reason| self.error(&call, &reason))
+    }
+
+    /// Once the adapter fails to respond, the remaining calls fail at once instead of each waiting for its timeout.
+    async fn send_all<T>(
+        &self,
+        calls: impl Iterator<Item = Call>,
+        read: impl Fn(Response) -> Result<T, String>,
+    ) -> Vec<Applied<T>> {
+        let unreachable = OnceLock::<PortalRefused>::new();
+        let send = async |call: Call| {
+            if let Some(error) = unreachable.get() {
+                return Err(error.clone());
+            }
+            match self.adapter.send(&call).await {
+                Ok(response) => read(response).map_err(|reason| self.error(&call, &reason)),
+                Err(reason) => Err(unreachable
+                    .get_or_init(|| self.error(&call, &reason))
+                    .clone()),
+            }
+        };
+        stream::iter(calls)
+            .map(&send)
+            .buffered(CONCURRENCY)
+            .collect()
+            .await
+    }
+
+    fn error(&self, call: &Call, reason: &str) -> PortalRefused {
+        let reason = redact(
+            &reason[..reason.floor_char_boundary(4_096)],
+            self.secrets.iter().map(String::as_str),
+        );
+        let reason: String = reason
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(300)
+            .collect();
+        PortalRefused::external(format!("{} {}: {reason}", call.method, call.path))
+    }
+}
+
+impl Response {
+    fn success(self) -> Result<Value, String> {
+        let hint = match self.status {
+            200..=299 => return Ok(self.body),
+            401 | 403 => "; pass credentials with --control-header",
+            404 => "; check the adapter's base URL and routes",
+            _ => "",
+        };
+        let detail = self.body["detail"]
+            .as_str()
+            .map_or_else(String::new, |text| format!(": {text}"));
+        Err(format!("status {}{detail}{hint}", self.status))
+    }
+}
+
+fn field<T: DeserializeOwned>(body: &Value, name: &str) -> Result<T, String> {
+    T::deserialize(&body[name]).map_err(|_| {
+        format!("`{name}` is missing or invalid in the response; see docs/own-portal.md")
+    })
+}
+
+fn operation(body: &Value) -> Result<OperationSeen, String> {
+    let end = end_of(field(body, "state")?);
+    let is_final = |event: &&Value| event["step"].is_null() && event["state"] != "started";
+    Ok(OperationSeen {
+        kind: field(body, "kind")?,
+        end,
+        finals: match body["events"].as_array() {
+            Some(events) => events.iter().filter(is_final).count() as u64,
+            None => u64::from(end != OperationEnd::Unfinished),
+        },
+        different_repeats: body["different_repeats"].as_u64().unwrap_or(0),
+        result: field(body, "result")?,
+    })
+}

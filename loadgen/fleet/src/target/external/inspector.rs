@@ -1,0 +1,157 @@
+//! Checks an external target's successful responses before any fault changes them, so that every finding is the target's.
+
+use std::collections::BTreeMap;
+
+use agent_drive::Raw;
+use http::header::ETAG;
+use protocol::checkin::EntityTag;
+use protocol::dialect::Dialect;
+use protocol::endpoint::{Endpoint, Route};
+use protocol::hash::Sha256Hex;
+use protocol::id::Generation;
+use protocol::json;
+use protocol::pbx::call::{BrokenBody, Reply, read_reply};
+use protocol::pbx::operation::{OperationOffer, ParamsRefusal};
+use protocol::pbx::sync::{DesiredState, DocumentRefusal};
+use protocol::verified::{ReleaseKeys, SignedManifest};
+use record::responses::Violation;
+use serde_json::value::RawValue;
+
+/// Something that a response revealed.
+#[derive(Debug)]
+pub(super) enum Finding {
+    Document(Option<Generation>),
+    Snapshot(Option<EntityTag>),
+    UnknownField(String),
+    Violation(Violation, String),
+}
+
+/// Inspects the responses to one agent.
+#[derive(Debug, Default)]
+pub(super) struct Inspector {
+    /// Most syncs repeat the previous document, which need not be parsed again.
+    last_document: Option<Sha256Hex>,
+}
+
+impl Inspector {
+    pub(super) fn inspect(
+        &mut self,
+        route: &Route,
+        response: &Raw,
+        keys: &ReleaseKeys,
+    ) -> Vec<Finding> {
+        let known: &[&str] = match route.endpoint {
+            _ if response.status != 200 => return Vec::new(),
+            Endpoint::CheckIn => {
+                return vec![Finding::Snapshot(
+                    response
+                        .headers
+                        .get(ETAG)
+                        .and_then(|tag| tag.to_str().ok()?.parse().ok()),
+                )];
+            }
+            Endpoint::Enroll => &[
+                "agent_id",
+                "portal_time",
+                "release",
+                "k3s",
+                "secrets",
+                "manifests",
+            ],
+            Endpoint::Sync => &["portal_time", "desired", "operation"],
+            Endpoint::Events => &["accepted_sequence"],
+            Endpoint::Manifest => &["payload", "payloadType", "signatures"],
+            Endpoint::RotateKey => &["active_key_id"],
+        };
+        // Anything but a JSON object, such as a proxy's page, is counted as a failed request.
+        let Ok(fields) =
+            serde_json::from_slice::<BTreeMap<String, Option<&RawValue>>>(&response.body)
+        else {
+            return Vec::new();
+        };
+        let unknown = fields.keys().filter(|name| !known.contains(&name.as_str()));
+        let mut findings: Vec<Finding> = unknown
+            .map(|name| Finding::UnknownField(format!("{}.{name}", route.endpoint)))
+            .collect();
+        let field = |name: &str| fields.get(name).copied().flatten();
+        match route.endpoint {
+            Endpoint::Enroll => findings.extend(enrollment(&response.body)),
+            Endpoint::Sync => {
+                findings.extend(
+                    field("desired")
+                        .into_iter()
+                        .flat_map(|raw| self.document(raw)),
+                );
+                findings.extend(field("operation").and_then(operation));
+            }
+            Endpoint::Manifest => findings.extend(manifest(route, &response.body, keys)),
+            _ => {}
+        }
+        findings
+    }
+
+    fn document(&mut self, raw: &RawValue) -> Vec<Finding> {
+        let hash = Sha256Hex::of(raw.get().as_bytes());
+        if self.last_document.replace(hash) == Some(hash) {
+            return Vec::new();
+        }
+        let error = match DesiredState::read(raw) {
+            Ok(document) => return vec![Finding::Document(Some(document.generation))],
+            Err(error) => error,
+        };
+        vec![
+            Finding::Document(error.generation()),
+            match error {
+                DocumentRefusal::UnsealedSecret { field, .. } => {
+                    Finding::Violation(Violation::ClearSecret, format!("sync.desired.{field}"))
+                }
+                DocumentRefusal::Shape { why, .. } => {
+                    Finding::Violation(Violation::UnreadableDocument, why.to_string())
+                }
+            },
+        ]
+    }
+}
+
+fn enrollment(body: &[u8]) -> Option<Finding> {
+    match read_reply(&Dialect::default(), Endpoint::Enroll, 200, &[], body) {
+        Reply::Broken {
+            why: BrokenBody::UnsealedSecret { field },
+            ..
+        } => Some(Finding::Violation(
+            Violation::ClearSecret,
+            format!("enroll.{field}"),
+        )),
+        _ => None,
+    }
+}
+
+fn operation(raw: &RawValue) -> Option<Finding> {
+    match serde_json::from_str::<OperationOffer>(raw.get())
+        .ok()?
+        .params()
+    {
+        Err(ParamsRefusal::UnsealedSecret { field }) => Some(Finding::Violation(
+            Violation::ClearSecret,
+            format!("sync.operation.params.{field}"),
+        )),
+        _ => None,
+    }
+}
+
+fn manifest(route: &Route, body: &[u8], keys: &ReleaseKeys) -> Option<Finding> {
+    let release = route.release.as_ref().filter(|_| !keys.is_empty())?;
+    let reason = match json::parse::<SignedManifest>(body) {
+        Ok(signed) => match keys.verify(&signed, release).err()? {
+            protocol::verified::ManifestRejected::Signature => {
+                "no signature matches --release-key".to_owned()
+            }
+            error => error.to_string(),
+        },
+        Err(error) => error.to_string(),
+    };
+    Some(Finding::Violation(
+        Violation::BadManifest,
+        format!("release {release}: {reason}"),
+    ))
+}

@@ -1,0 +1,293 @@
+//! Sits between each agent and its connection to an external target: inspects responses and injects faults.
+//!
+//! There is no second socket, so the target sees each agent's own connection, source address and retries.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use agent_core::machine::Stamp;
+use agent_core::port::Clock as _;
+use agent_drive::intercept::{Intercepted, Interceptor, NoResponse};
+use agent_drive::{Connection, Exchange, Observer, Raw, Signer, Spoken, SystemClock, TimeOuts};
+use fleet_sim::simulation::Delivery;
+use http::HeaderMap;
+use portal_core::PortalNow;
+use portal_core::fault::relay::{Outgoing, Relay};
+use protocol::endpoint::route;
+use protocol::time::Timestamp;
+use protocol::verified::ReleaseKeys;
+use record::{Micros, Outcome};
+use scenario::Fault;
+use scenario::fault::kind::Document;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::inspector::{Finding, Inspector};
+use crate::metrics::tally::{Interference, Origin, Place};
+use crate::plan::population::Member;
+
+/// The state that the interceptors of a shard share.
+#[derive(Debug)]
+pub(crate) struct Interception {
+    /// Absent if the scenario has no fault for requests or connections.
+    pub(crate) relay: Option<Relay>,
+    pub(crate) spoken: Spoken,
+    pub(crate) release_keys: Arc<ReleaseKeys>,
+    pub(crate) uses_tls: bool,
+}
+
+/// One agent's interceptor.
+#[derive(Debug)]
+pub(crate) struct AgentInterceptor<S> {
+    shared: Arc<Interception>,
+    member: Arc<Member>,
+    /// The address by which connection faults tell agents apart.
+    address: std::net::Ipv4Addr,
+    signer: Option<S>,
+    place: Place,
+    clock: SystemClock,
+    inspector: Inspector,
+    previous_request_ms: u64,
+}
+
+/// The time by which fault rules start and end.
+pub(crate) fn relay_time(clock: SystemClock) -> PortalNow {
+    let now = clock.now();
+    PortalNow {
+        wall: Timestamp::from_unix_ms(now.wall.unix_ms()),
+        monotonic_ms: now.monotonic.as_ms(),
+    }
+}
+
+fn injected(outcome: Outcome) -> NoResponse {
+    NoResponse {
+        outcome,
+        reason: outcome.means().unwrap_or_default().to_owned(),
+    }
+}
+
+impl<S: Signer + Sync + std::fmt::Debug> Interceptor for AgentInterceptor<S> {
+    fn exchange<'a>(
+        &'a mut self,
+        call: Intercepted<'a>,
+    ) -> Pin<Box<dyn Future<Output = Result<Raw, NoResponse>> + Send + 'a>> {
+        Box::pin(async move {
+            let Intercepted {
+                connection,
+                exchange,
+                stamp,
+                observer,
+            } = call;
+            let shared = Arc::clone(&self.shared);
+            let Some(relay) = &shared.relay else {
+                return self.forward(connection, exchange, observer).await;
+            };
+            let response = self
+                .relayed(
+                    relay,
+                    Intercepted {
+                        connection,
+                        exchange,
+                        stamp,
+                        observer,
+                    },
+                )
+                .await;
+            if response.is_err() {
+                connection.close();
+                // The request ends now, even if the target's response arrived earlier.
+                observer.last_byte_in(Instant::now());
+            }
+            response
+        })
+    }
+}
+
+impl<S: Signer> AgentInterceptor<S> {
+    pub(crate) fn new(
+        shared: &Arc<Interception>,
+        member: &Arc<Member>,
+        address: std::net::Ipv4Addr,
+        signer: Option<S>,
+        place: &Place,
+        clock: SystemClock,
+    ) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            member: Arc::clone(member),
+            address,
+            signer,
+            place: place.clone(),
+            clock,
+            inspector: Inspector::default(),
+            previous_request_ms: 0,
+        }
+    }
+
+    async fn relayed(&mut self, relay: &Relay, call: Intercepted<'_>) -> Result<Raw, NoResponse> {
+        let Intercepted {
+            connection,
+            mut exchange,
+            stamp,
+            observer,
+        } = call;
+        let (began, clock) = (Instant::now(), self.clock);
+        let now = || relay_time(clock);
+        let time_left = || TimeOuts::default().request.saturating_sub(began.elapsed());
+        self.attribute(Micros::ZERO, Origin::Fault);
+        self.connection_faults(relay, connection, now())?;
+        let was_open = connection.is_open();
+        let sender = Some((self.member.cluster.as_str(), self.member.node.as_str()));
+        let mut passage = relay.begin(
+            Outgoing {
+                method: &exchange.method,
+                path: exchange.path,
+                headers: &exchange.headers,
+                body: &exchange.body,
+                sender,
+            },
+            now(),
+        );
+
+        let mut delay = Micros::ZERO;
+        while let Some(wait) = passage.next_wait(began.elapsed(), now()) {
+            timeout(time_left(), sleep_until(Instant::now() + wait))
+                .await
+                .map_err(|_| injected(Outcome::TimedOutAnswer))?;
+            delay = began.elapsed().into();
+        }
+
+        let (mut response, mut headers, real_status) =
+            match passage.local_response(&exchange.body, now()) {
+                Some(response) => (response, HeaderMap::new(), None),
+                None => {
+                    self.attribute(delay, Origin::Target);
+                    passage.prepare(&mut exchange.headers);
+                    self.shift_signature(&mut exchange, stamp, passage.clock_offset_ms(now()));
+                    let mut raw = self.forward(connection, exchange, observer).await?;
+                    (
+                        passage.rewrite(raw.status, &mut raw.headers, &raw.body, now()),
+                        raw.headers,
+                        Some(raw.status),
+                    )
+                }
+            };
+        let script = passage.finish(&mut response, now());
+        if passage.faults().any(|fault| {
+            matches!(
+                fault,
+                Fault::FlipBit(_) | Fault::Document(Document::Foreign | Document::OtherKey)
+            )
+        }) {
+            self.place
+                .record(|tally, member, _| tally.secrets_altered(member));
+        }
+        let Delivery { heard, later } = Delivery::of(script.clone(), response, was_open);
+        let is_altered = passage
+            .faults()
+            .any(|fault| !matches!(fault, Fault::Delay(_) | Fault::Pause | Fault::Clock(_)));
+        match real_status {
+            Some(_) if heard.is_err() => self.attribute(delay, Origin::Fault),
+            Some(200 | 304) if is_altered => self.attribute(delay, Origin::Altered),
+            _ => {}
+        }
+
+        // A slow or hanging response holds the agent until it is complete, the rule is cleared or the request times out.
+        let hangs = heard == Err(Outcome::TimedOutAnswer);
+        let complete_at = Instant::now() + later;
+        while (hangs || Instant::now() < complete_at)
+            && !script.as_ref().is_some_and(|script| script.is_over())
+        {
+            let poll_at = Instant::now() + portal_core::LOOKS_AGAIN_AFTER;
+            let wake_at = if hangs {
+                poll_at
+            } else {
+                poll_at.min(complete_at)
+            };
+            timeout(time_left(), sleep_until(wake_at))
+                .await
+                .map_err(|_| injected(Outcome::TimedOutAnswer))?;
+        }
+        let response = heard
+            .map_err(|outcome| injected(if hangs { Outcome::ClosedEarly } else { outcome }))?;
+        response.append_headers(&mut headers);
+        Ok(Raw {
+            status: response.status,
+            headers,
+            body: response.body.into(),
+        })
+    }
+
+    fn connection_faults(
+        &mut self,
+        relay: &Relay,
+        connection: &mut Connection,
+        now: PortalNow,
+    ) -> Result<(), NoResponse> {
+        let rules = relay.rules();
+        // An outage between two requests also breaks the connection, so the target gets the reconnects.
+        let idle =
+            std::mem::replace(&mut self.previous_request_ms, now.monotonic_ms)..=now.monotonic_ms;
+        if rules
+            .closed_times()
+            .iter()
+            .any(|(from_ms, _)| idle.contains(from_ms))
+        {
+            connection.close();
+        }
+        if rules.is_closed(now.monotonic_ms) {
+            return Err(injected(Outcome::ConnectRefused));
+        }
+        if self.shared.uses_tls
+            && !connection.is_open()
+            && rules.strikes_connection(self.address.into(), now).is_some()
+        {
+            return Err(injected(Outcome::Tls));
+        }
+        Ok(())
+    }
+
+    /// Makes the target's clock appear `offset_ms` ahead by signing that much earlier. The target's own skew check decides.
+    fn shift_signature(&self, exchange: &mut Exchange<'_>, stamp: Option<&Stamp>, offset_ms: i64) {
+        if let (Some(stamp), Some(signer), seconds) = (stamp, &self.signer, offset_ms / 1_000)
+            && seconds != 0
+        {
+            let mut shifted = stamp.clone();
+            shifted.at.0 = shifted.at.0.saturating_add_signed(-seconds);
+            // If the key was deleted during a delay, the original signature stays.
+            let _ = self.shared.spoken.sign(exchange, &shifted, signer);
+        }
+    }
+
+    async fn forward(
+        &mut self,
+        connection: &mut Connection,
+        exchange: Exchange<'_>,
+        observer: &mut (dyn Observer + Send),
+    ) -> Result<Raw, NoResponse> {
+        let route = route(
+            self.shared.spoken.dialect(),
+            exchange.method.as_str(),
+            exchange.path,
+        );
+        let response = connection.exchange(exchange, observer).await?;
+        for finding in route.iter().flat_map(|route| {
+            self.inspector
+                .inspect(route, &response, &self.shared.release_keys)
+        }) {
+            self.place.record(|tally, member, at| match finding {
+                Finding::Document(generation) => tally.document_received(member, generation, at),
+                Finding::Snapshot(tag) => tally.snapshot_received(member, tag, at),
+                Finding::UnknownField(name) => tally.fleet.responses.unknown_field(&name),
+                Finding::Violation(violation, example) => {
+                    tally.violation(member, violation, &example);
+                }
+            });
+        }
+        Ok(response)
+    }
+
+    fn attribute(&self, delay: Micros, origin: Origin) {
+        self.place
+            .record(|tally, member, _| tally.interfere(member, Interference { delay, origin }));
+    }
+}

@@ -1,0 +1,241 @@
+//! The one implementation of every timeline action.
+//!
+//! A backend implements [`PortalControl`] and [`FleetControl`]. The futures of the virtual backend are always ready.
+
+use std::time::Duration;
+
+use protocol::checkin::EntityTag;
+use protocol::id::{AgentId, Generation};
+use protocol::time::Timestamp;
+use record::Micros;
+use record::timeline::Done;
+use scenario::fault::Injection;
+use scenario::{Action, OperationSpec, Scenario};
+
+pub(crate) use super::ledger::{AgentView, Settled};
+use super::ledger::{Queued, save_for, settle};
+use super::selection::Selection;
+use crate::plan::names::by_names;
+use crate::target::control::{Applied, DescribeSites, PortalControl, PortalRefused, Publish};
+use crate::worker::Lost;
+
+/// Controls the agents and nodes of one part of a fleet. Nested lists are indexed by population first.
+pub(crate) trait FleetControl {
+    /// The time since the start of the run, and the wall time.
+    fn now(&self) -> (Micros, Timestamp);
+    /// Starts measuring convergence on these generations, one per cluster.
+    async fn expect_documents(
+        &mut self,
+        generations: Vec<Vec<Option<Generation>>>,
+    ) -> Result<(), Lost>;
+    /// Starts measuring convergence on these snapshots, one per agent.
+    async fn expect_snapshots(&mut self, tags: Vec<Vec<Option<EntityTag>>>) -> Result<(), Lost>;
+    /// Marks the enrolled ones among these agents as meant to stop, and returns their identities.
+    async fn expect_revocation(&mut self, agents: Vec<Vec<u64>>) -> Result<Vec<AgentId>, Lost>;
+    /// Returns how many of the agents had started.
+    async fn cut_power(&mut self, agents: Vec<Vec<u64>>, lasts: Duration) -> Result<u64, Lost>;
+    async fn inject_at_nodes(&mut self, injection: Injection) -> Result<Applied, Lost>;
+    /// Clears the named fault rule, or all rules, and returns how many there were.
+    async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, Lost>;
+}
+
+/// Performs steps for one part of a fleet.
+#[derive(Default)]
+pub(crate) struct Interpreter {
+    selection: Selection,
+    queued: Vec<Queued>,
+    /// Whether this part counts the steps that all parts perform alike, such as adding a fault rule.
+    is_first_part: bool,
+}
+
+/// The result of a step in one part of a fleet.
+#[derive(Default)]
+pub(crate) struct StepResult {
+    targets: u64,
+    failures: Vec<PortalRefused>,
+}
+
+impl StepResult {
+    /// Combines the results of several parts.
+    pub(crate) fn combine(at: Micros, parts: &[Self]) -> Done {
+        let failures = parts.iter().flat_map(|part| &part.failures);
+        Done::new(
+            at,
+            parts.iter().map(|part| part.targets).sum(),
+            failures.map(ToString::to_string),
+        )
+    }
+
+    fn count<T>(&mut self, result: Applied<T>) -> Option<T> {
+        self.targets += 1;
+        result.map_err(|error| self.failures.push(error)).ok()
+    }
+
+    /// Counts `results`, and groups their values like the items that they are for.
+    fn count_grouped<T, U>(
+        &mut self,
+        results: Vec<Applied<T>>,
+        items: &[Vec<U>],
+    ) -> Vec<Vec<Option<T>>> {
+        let mut values = results.into_iter().map(|result| self.count(result));
+        items
+            .iter()
+            .map(|group| values.by_ref().take(group.len()).collect())
+            .collect()
+    }
+}
+
+/// The actions that set the state which a scenario starts with.
+pub(crate) fn initial_actions(scenario: &Scenario) -> impl Iterator<Item = Action> + use<> {
+    let document = scenario
+        .portal
+        .document
+        .clone()
+        .map(|document| Action::SetDocument(Box::new(document)));
+    document
+        .into_iter()
+        .chain([Action::SetSite(scenario.portal.site)])
+}
+
+impl Interpreter {
+    pub(crate) fn new(selection: Selection, part: usize) -> Self {
+        Self {
+            selection,
+            queued: Vec::new(),
+            is_first_part: part == 0,
+        }
+    }
+
+    pub(crate) fn has_queued_operations(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    pub(crate) async fn perform(
+        &mut self,
+        scenario: &Scenario,
+        action: &Action,
+        backend: &mut (impl PortalControl + FleetControl),
+    ) -> Result<StepResult, Lost> {
+        let populations = &scenario.populations;
+        let mut step = StepResult::default();
+        let mut count_once = |result: Applied| {
+            if self.is_first_part || result.is_err() {
+                step.count(result);
+            }
+        };
+        match action {
+            Action::SetDocument(document) => {
+                let results = backend
+                    .set_documents(self.selection.documents(document))
+                    .await?;
+                backend
+                    .expect_documents(step.count_grouped(results, &self.selection.clusters))
+                    .await?;
+            }
+            Action::SetSite(spec) => {
+                let sites = self.selection.sites(populations);
+                let results = backend
+                    .describe_sites(DescribeSites {
+                        sites: sites.concat(),
+                        spec: *spec,
+                    })
+                    .await?;
+                backend
+                    .expect_snapshots(step.count_grouped(results, &sites))
+                    .await?;
+            }
+            Action::Operation(operation) => step = self.queue(scenario, operation, backend).await?,
+            Action::Revoke { share } => {
+                let identities = backend
+                    .expect_revocation(self.selection.taken(populations, *share))
+                    .await?;
+                step.targets = identities.len() as u64;
+                step.failures = backend.revoke(identities).await?;
+            }
+            Action::Crash { share, lasts } => {
+                step.targets = backend
+                    .cut_power(self.selection.taken(populations, *share), *lasts)
+                    .await?;
+            }
+            Action::ResetPortal => count_once(backend.reset().await?),
+            Action::RestartPortal { with_data } => count_once(backend.restart(*with_data).await?),
+            Action::Release(release) => count_once(
+                backend
+                    .publish(Publish::of(release, backend.now().1))
+                    .await?,
+            ),
+            Action::Inject(injection) => {
+                let injection = by_names(injection, populations);
+                // A rule replaces any rule of its name, including one on the other side.
+                let name = Some(injection.rule.name.as_str());
+                count_once(if injection.rule.fault.site().is_at_node() {
+                    let _unknown_name = backend.clear(name).await?;
+                    backend.inject_at_nodes(injection).await?
+                } else {
+                    backend.clear_at_nodes(name).await?;
+                    backend.inject(injection).await?
+                });
+            }
+            Action::Clear(name) => {
+                let at_nodes = backend.clear_at_nodes(name.as_deref()).await?;
+                let at_portal = backend.clear(name.as_deref()).await?;
+                count_once(if at_nodes > 0 { Ok(()) } else { at_portal });
+            }
+        }
+        Ok(step)
+    }
+
+    async fn queue(
+        &mut self,
+        scenario: &Scenario,
+        operation: &OperationSpec,
+        backend: &mut (impl PortalControl + FleetControl),
+    ) -> Result<StepResult, Lost> {
+        let mut step = StepResult::default();
+        let mut requests = self
+            .selection
+            .operations(scenario, operation, backend.now().1);
+        // k3s appends the node and the time to a snapshot's name, so a restore takes the name from the result of the save.
+        let (saves, restores): (Vec<_>, Vec<_>) = requests
+            .iter_mut()
+            .filter_map(|request| Some((save_for(&self.queued, request)?.clone(), request)))
+            .unzip();
+        for (restore, save) in restores
+            .into_iter()
+            .zip(backend.look_up_operations(saves).await?)
+        {
+            let save = save
+                .map_err(|error| step.failures.push(error))
+                .ok()
+                .flatten();
+            if let Some(name) = save.and_then(|save| save.result?.get("name").cloned()) {
+                restore.params.insert("snapshot".to_owned(), name);
+            }
+        }
+        let results = backend.post_operations(requests.clone()).await?;
+        let (at, _) = backend.now();
+        for (request, result) in requests.into_iter().zip(results) {
+            self.queued
+                .extend(step.count(result).map(|id| Queued { id, request, at }));
+        }
+        Ok(step)
+    }
+
+    /// Looks up every queued operation at the end of the run.
+    pub(crate) async fn settle(
+        &self,
+        scenario: &Scenario,
+        agents: &AgentView,
+        portal: &mut impl PortalControl,
+    ) -> Result<Settled, Lost> {
+        let ids = self.queued.iter().map(|it| it.id.clone()).collect();
+        let at_portal = portal.look_up_operations(ids).await?;
+        Ok(settle(
+            scenario,
+            &self.selection,
+            &self.queued,
+            at_portal,
+            agents,
+        ))
+    }
+}

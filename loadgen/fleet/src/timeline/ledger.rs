@@ -1,0 +1,147 @@
+//! The operations that the timeline queued, and their state at the end of the run.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::id::OperationId;
+use protocol::pbx::operation::OperationKind;
+use record::agents::AgentName;
+use record::fleet::{Kind, OperationEnd};
+use record::{Fleet, Micros};
+use scenario::{Scenario, ServerOf};
+
+use super::selection::Selection;
+use crate::target::control::{Applied, NewOperation, OperationSeen};
+
+/// An operation that the timeline queued.
+pub(super) struct Queued {
+    pub(super) id: OperationId,
+    pub(super) request: NewOperation,
+    pub(super) at: Micros,
+}
+
+/// Operations as their agents saw them at the end of the run.
+pub(crate) struct AgentView {
+    pub(crate) taken: Vec<(OperationId, OperationKind, OperationEnd)>,
+    /// Those still running, or only just finished.
+    pub(crate) active: BTreeSet<OperationId>,
+    pub(crate) at: Micros,
+}
+
+/// The state of the queued operations at the end of the run.
+#[derive(Default)]
+pub(crate) struct Settled {
+    /// Counts of operations and results.
+    pub(crate) fleet: Fleet,
+    /// For each operation that its agent finished, the number of final events that the portal stored.
+    pub(crate) finals: Vec<(OperationId, u64)>,
+    /// Errors of lookups that failed.
+    pub(crate) errors: Vec<String>,
+}
+
+/// The latest `snapshot.save` whose snapshot `restore` refers to.
+pub(super) fn save_for<'a>(
+    queued: &'a [Queued],
+    restore: &NewOperation,
+) -> Option<&'a OperationId> {
+    let name = restore
+        .params
+        .get("snapshot")
+        .filter(|_| restore.kind == OperationKind::ClusterRestore)?;
+    let is_save = |save: &NewOperation| {
+        save.kind == OperationKind::SnapshotSave
+            && save.cluster == restore.cluster
+            && save.params.get("name") == Some(name)
+    };
+    queued
+        .iter()
+        .rfind(|it| is_save(&it.request))
+        .map(|it| &it.id)
+}
+
+/// Compares the portal's view of each queued operation with its agent's.
+pub(super) fn settle(
+    scenario: &Scenario,
+    selection: &Selection,
+    queued: &[Queued],
+    at_portal: Vec<Applied<Option<OperationSeen>>>,
+    agents: &AgentView,
+) -> Settled {
+    let taken: BTreeMap<_, _> = agents.taken.iter().map(|(id, _, end)| (id, *end)).collect();
+    let clusters: BTreeMap<_, _> = scenario
+        .populations
+        .iter()
+        .zip(&selection.clusters)
+        .flat_map(|(population, clusters)| {
+            clusters
+                .iter()
+                .map(move |servers| (&servers.cluster, (population, servers)))
+        })
+        .collect();
+    let busy: BTreeSet<_> = queued
+        .iter()
+        .filter(|it| agents.active.contains(&it.id))
+        .map(|it| &it.request.cluster)
+        .collect();
+    let mut settled = Settled::default();
+    for (Queued { id, request, at }, seen) in queued.iter().zip(at_portal) {
+        let seen = match seen {
+            Ok(seen) => seen,
+            Err(error) => {
+                settled.errors.push(error.to_string());
+                continue;
+            }
+        };
+        let (population, servers) = clusters[&request.cluster];
+        let at_agent = taken.get(id).copied();
+        let finished = at_agent.filter(|end| *end != OperationEnd::Unfinished);
+        let end = seen
+            .as_ref()
+            .map(|seen| seen.end)
+            .or(finished)
+            .unwrap_or(OperationEnd::Unfinished);
+        let pickup = Micros::from_ms(
+            2 * agent_core::limits::Limits::REAL
+                .scaled(population.tempo)
+                .sync_interval_ms,
+        );
+        let is_cut_off = end == OperationEnd::Unfinished
+            && seen.is_some()
+            && match at_agent {
+                Some(_) => agents.active.contains(id),
+                None => busy.contains(&request.cluster) || agents.at.since(*at) <= pickup,
+            };
+        let (finals, conflicts) = seen
+            .as_ref()
+            .map_or((0, 0), |seen| (seen.finals, seen.different_repeats));
+        if finished.is_some() && seen.is_some() && !is_cut_off {
+            settled.finals.push((id.clone(), finals));
+        }
+        let kind = Kind::from(&request.kind);
+        let server = || AgentName {
+            cluster: request.cluster.to_string(),
+            node: servers.node(ServerOf::First).to_string(),
+        };
+        settled
+            .fleet
+            .count_for(scenario.metrics_scope(population), |fleet| {
+                fleet.operation(&request.kind, end);
+                fleet.cut_off[kind] += u64::from(is_cut_off);
+                // The collector has already named an agent that knows of its own failure.
+                if end != OperationEnd::Succeeded
+                    && at_agent.is_none_or(|end| end == OperationEnd::Succeeded)
+                {
+                    fleet.unsuccessful[kind][end].see(Micros::ZERO, server);
+                }
+                match (finals, conflicts) {
+                    (0, _) => fleet.results.missing += u64::from(finished.is_some() && !is_cut_off),
+                    (1, 0) => fleet.results.once += 1,
+                    (1, _) => {
+                        fleet.results.repeated += 1;
+                        fleet.not_once.see(Micros::ZERO, server);
+                    }
+                    _ => fleet.results.repeated += 1,
+                }
+            });
+    }
+    settled
+}

@@ -1,0 +1,176 @@
+//! Verdicts on fleets that lose agents, on misleading responses, and on runs that end too early.
+
+use record::Verdict::{self, Fail, NoData, Pass};
+use record::{Quantity, RunResult};
+
+use super::program::Place;
+
+const FLEET: &str = r#"
+name = "verdicts"
+duration = "10m"
+referees = []
+population = [{ name = "a", count = 15 }, { name = "b", count = 5 }]
+portal.document = { release = "2026.11.1", agent_version = "1.4.0" }
+"#;
+
+const NEW_DOCUMENT: &str =
+    r#"at = "4m", do.set_document = { release = "2026.11.1", agent_version = "1.4.0" }"#;
+
+const FLEET_FIGURES: [&str; 5] = [
+    r#"recovery = { after = "3m", within = "1m" }"#,
+    r#"convergence = { share = 1.0, within = "2m" }"#,
+    "sync_deficit = { at_most = 0.05 }",
+    r#"staleness = { at_most = "2m" }"#,
+    r#"staleness = { percentile = 80, at_most = "2m" }"#,
+];
+
+fn scenario(steps: &[&str], expect: &[&str]) -> Place {
+    let list = |items: &[&str]| {
+        items
+            .iter()
+            .map(|it| format!("{{ {it} }}"))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let place = Place::new();
+    place.write(
+        "verdicts.toml",
+        format!(
+            "{FLEET}timeline = [{}]\nexpect = [{}]\n",
+            list(steps),
+            list(expect)
+        ),
+    );
+    place
+}
+
+fn simulate(steps: &[&str], expect: &[&str]) -> (Vec<Verdict>, RunResult) {
+    let place = scenario(steps, expect);
+    let done = place.call(&["sim", "verdicts.toml", "--out", "out"]);
+    assert_ne!(done.status.code(), Some(2), "{}", done.told);
+    let result = place.result();
+    (
+        result.expectations.iter().map(|it| it.verdict).collect(),
+        result,
+    )
+}
+
+/// A fault for population `a`, three quarters of the fleet.
+fn fault(at: &str, kind: &str) -> String {
+    format!(r#"at = "{at}", do.inject = {{ name = "f", fault = {kind}, when.node = "a-*" }}"#)
+}
+
+fn lockout() -> String {
+    fault("2m", r#"{ problem.code = "bad_signature" }"#)
+}
+
+#[test]
+fn lost_agents_count_against_every_fleet_figure() {
+    for step in [
+        lockout(),
+        fault("0s", "{ page = 502 }"),
+        fault("0s", r#"{ problem.code = "too_many_requests" }"#),
+    ] {
+        let (verdicts, result) = simulate(&[&step, NEW_DOCUMENT], &FLEET_FIGURES);
+        assert_eq!(verdicts, [Fail; 5], "{step}");
+        assert_eq!(result.fleet.lost, 15);
+        for share in &result.expectations[..2] {
+            assert_eq!(share.figure, Some(Quantity::Share(0.25)));
+        }
+    }
+}
+
+#[test]
+fn agents_that_the_scenario_stops_are_exempt() {
+    for step in [
+        r#"at = "2m", do.revoke.share = 0.75"#,
+        &fault("2m", r#""revoke""#),
+        &fault("0s", r#"{ problem.code = "invalid_token" }"#),
+    ] {
+        let (verdicts, result) = simulate(&[step, NEW_DOCUMENT], &FLEET_FIGURES);
+        assert_eq!(verdicts, [Pass; 5], "{step}");
+        assert_eq!((result.fleet.idle, result.fleet.lost), (15, 0));
+    }
+}
+
+#[test]
+fn expectations_can_be_limited_to_a_population() {
+    let save = r#"at = "4m", do.operation = { kind = "snapshot.save", params.name = "x" }"#;
+    let expect = [
+        r#"enrolled = { population = "b", exactly = "all" }"#,
+        r#"share = { population = "b", endpoint = "sync", outcome = "ok", at_least = 1.0, from = "1m" }"#,
+        r#"results = { population = "b", once = 5 }"#,
+        r#"count = { population = "a", outcome = "bad_signature", exactly = 15 }"#,
+    ];
+    let (_, result) = simulate(&[&lockout(), save], &expect);
+    assert_eq!(
+        result.reason,
+        "4 expectations held; 15 of 20 agents gave up or never enrolled"
+    );
+    let expect = [
+        r#"enrolled = { population = "a", exactly = "all" }"#,
+        r#"results = { once = "all" }"#,
+    ];
+    let (_, result) = simulate(&[&lockout(), save], &expect);
+    let came: Vec<_> = result
+        .expectations
+        .iter()
+        .filter_map(|it| it.came())
+        .collect();
+    assert_eq!(came, ["0 of 15", "5 of 20"]);
+}
+
+#[test]
+fn an_unknown_population_is_rejected() {
+    let place = scenario(
+        &[],
+        &[r#"enrolled = { population = "c", exactly = "all" }"#],
+    );
+    let done = place.call(&["sim", "verdicts.toml"]);
+    assert!(
+        done.told.contains("there is no population `c`"),
+        "{}",
+        done.told
+    );
+}
+
+#[test]
+fn a_proxys_429_is_rate_limiting_and_a_304_is_no_sync() {
+    for (page, expect) in [
+        (
+            "{ page = 429 }",
+            r#"count = { outcome = "too_many_requests", exactly = 0 }"#,
+        ),
+        (
+            "{ page = 304 }",
+            r#"retries = { endpoint = "sync", at_most = 1.01 }"#,
+        ),
+    ] {
+        let (verdicts, result) = simulate(&[&fault("2m", page)], &[expect]);
+        assert_eq!((verdicts, result.exit_code), (vec![Fail], 1), "{page}");
+    }
+}
+
+#[test]
+fn an_operation_cut_off_by_the_end_is_unfinished() {
+    let save = r#"at = "598s", do.operation = { kind = "snapshot.save", params.name = "x" }"#;
+    let (verdicts, result) = simulate(
+        &[save],
+        &[r#"operations = { kind = "snapshot.save", state = "succeeded", exactly = "all" }"#],
+    );
+    assert_eq!(verdicts, [NoData]);
+    assert!(
+        result.reason.contains("20 unfinished when the run ended"),
+        "{}",
+        result.reason
+    );
+}
+
+#[test]
+fn a_result_of_the_first_release_is_read_whole() {
+    let text = include_str!("../fixtures/result-63906f7.json");
+    assert_eq!(
+        RunResult::read(text.as_bytes()).unwrap().to_text(),
+        text.trim_end()
+    );
+}

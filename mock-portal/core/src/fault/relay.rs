@@ -1,0 +1,263 @@
+//! Fault injection in front of an external portal or Manager, which needs no cooperation from it.
+//!
+//! The load generator and `mock-portal proxy` do the I/O. For each request they call, in this order:
+//!
+//! 1. [`Relay::begin`], then wait while [`Passage::next_wait`] says so.
+//! 2. [`Passage::local_response`]. If there is none, they forward the request and pass the response to [`Passage::rewrite`].
+//! 3. [`Passage::finish`], and deliver the response as its script says.
+//!
+//! Faults that replay a document, operation or manifest use the responses that the relay has seen.
+
+mod content;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http::header::{CONNECTION, CONTENT_LENGTH, IF_NONE_MATCH, TRANSFER_ENCODING};
+use http::{HeaderMap, HeaderValue, Method};
+use protocol::endpoint::{self, Route};
+use protocol::problem::ProblemCode;
+use scenario::Fault;
+
+pub use self::content::INJECTED_OPERATION;
+use self::content::Memory;
+use super::script::Script;
+use super::{Strikes, Whose, header, keep};
+use crate::answer::{Answer, Content, Encoded, Refused};
+use crate::manager::Said;
+use crate::portal::Portal;
+use crate::request::{Body, PortalNow, RawRequest};
+
+/// Response headers that faults read or change. All others pass through.
+const FAULT_HEADERS: [&str; 5] = ["Content-Type", "Date", "ETag", "Location", "Retry-After"];
+
+/// Fault rules, and the responses remembered for them.
+pub struct Relay {
+    rules: Arc<Portal>,
+    memory: Mutex<Memory>,
+}
+
+/// A request on its way to the target.
+#[derive(Debug, Clone, Copy)]
+pub struct Outgoing<'a> {
+    /// The method.
+    pub method: &'a Method,
+    /// The signed path.
+    pub path: &'a str,
+    /// The headers.
+    pub headers: &'a HeaderMap,
+    /// The body.
+    pub body: &'a [u8],
+    /// The sender's cluster and node. If absent, the relay uses the names that it saw at enrollment.
+    pub sender: Option<(&'a str, &'a str)>,
+}
+
+/// One request passing through a [`Relay`].
+#[derive(Debug)]
+pub struct Passage<'a> {
+    relay: &'a Relay,
+    strikes: Strikes,
+    route: Option<Route>,
+    if_none_match: Option<String>,
+}
+
+impl Relay {
+    /// Applies the fault rules and the dialect of `rules`, a portal that serves no agent itself.
+    pub fn new(rules: Arc<Portal>) -> Self {
+        Self {
+            rules,
+            memory: Mutex::default(),
+        }
+    }
+
+    /// The portal whose control calls add and clear the rules.
+    pub fn rules(&self) -> &Portal {
+        &self.rules
+    }
+
+    /// Lets rules match an agent by the scenario's names too; see [`scenario::fault::Board::alias`].
+    pub fn alias(&self, real: (&str, &str), alias: (&str, &str)) {
+        self.rules.board().alias(real, alias);
+    }
+
+    /// Selects the faults for a request.
+    pub fn begin(&self, request: Outgoing<'_>, now: PortalNow) -> Passage<'_> {
+        let headers: Vec<(&str, &[u8])> = request
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_bytes()))
+            .collect();
+        let raw = RawRequest {
+            method: request.method.as_str(),
+            target: request.path,
+            headers: &headers,
+            body: Body::Complete(request.body),
+        };
+        let dialect = &self.rules.settings().dialect;
+        let route = endpoint::route(dialect, raw.method, raw.target).ok();
+        let endpoint = route.as_ref().map(|route| route.endpoint);
+        let mut whose = Whose::of(&raw, endpoint, dialect, |agent| self.memory().sender(agent));
+        if let Some((cluster, node)) = request.sender {
+            (whose.cluster, whose.node) = (Some(cluster.to_owned()), Some(node.to_owned()));
+        }
+        let selected = self.rules.strike(whose.clone(), endpoint, now, |_, _| true);
+        Passage {
+            relay: self,
+            strikes: Strikes {
+                struck: selected.map(|it| it.struck).unwrap_or_default(),
+                whose,
+                endpoint,
+                target: request.path.to_owned(),
+            },
+            route,
+            if_none_match: header(&raw, IF_NONE_MATCH.as_str()).map(str::to_owned),
+        }
+    }
+
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for Relay {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Relay").finish_non_exhaustive()
+    }
+}
+
+impl Passage<'_> {
+    /// The faults that apply. One that turns out to change nothing is dropped on the way.
+    pub fn faults(&self) -> impl Iterator<Item = &Fault> {
+        self.strikes.faults()
+    }
+
+    /// See [`Strikes::next_wait`].
+    pub fn next_wait(&self, waited: Duration, now: PortalNow) -> Option<Duration> {
+        self.strikes.next_wait(&self.relay.rules, waited, now)
+    }
+
+    /// How far ahead the target's clock should appear, in milliseconds.
+    pub fn clock_offset_ms(&self, now: PortalNow) -> i64 {
+        self.strikes.clocked(now).wall.unix_ms() - now.wall.unix_ms()
+    }
+
+    /// The response that replaces the target's. If there is one, the request must not be forwarded.
+    pub fn local_response(&mut self, request_body: &[u8], now: PortalNow) -> Option<Encoded> {
+        let rules = &self.relay.rules;
+        let Strikes { struck, whose, .. } = &mut self.strikes;
+        keep(struck, rules, |it| {
+            it.rule.fault != Fault::Revoke || self.relay.memory().revoke(whose)
+        });
+        let content = match self.strikes.instead(rules, now) {
+            Some((answer, _)) => answer.content,
+            None if self.relay.memory().is_revoked(&self.strikes.whose) => {
+                Content::Refused(Refused::new(
+                    ProblemCode::Revoked,
+                    "fault",
+                    "an active agent",
+                    "one that a fault revoked",
+                ))
+            }
+            None => Content::Done(content::acknowledge_injected(
+                self.route.as_ref()?,
+                request_body,
+            )?),
+        };
+        let answer = Answer {
+            endpoint: self.strikes.endpoint,
+            agent: None,
+            content,
+        };
+        Some(answer.encode(&rules.settings().dialect))
+    }
+
+    /// Adjusts the headers of a request before it is forwarded. A fault can only change a snapshot that the Manager sends.
+    pub fn prepare(&self, headers: &mut HeaderMap) {
+        if self.strikes.wants_snapshot() {
+            headers.remove(IF_NONE_MATCH);
+        }
+    }
+
+    /// Applies content faults to the target's response. Headers that no fault affects stay in `headers`.
+    pub fn rewrite(
+        &mut self,
+        status: u16,
+        headers: &mut HeaderMap,
+        body: &[u8],
+        now: PortalNow,
+    ) -> Encoded {
+        let mut response = Said {
+            status,
+            headers: Vec::new(),
+            body: body.to_vec(),
+            code: None,
+        };
+        for name in FAULT_HEADERS {
+            let values = headers.get_all(name).iter();
+            response.headers.extend(
+                values.map(|value| (name, String::from_utf8_lossy(value.as_bytes()).into_owned())),
+            );
+            headers.remove(name);
+        }
+        for framing in [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING] {
+            headers.remove(framing);
+        }
+        let rules = &self.relay.rules;
+        let route = self.route.as_ref().filter(|_| status == 200);
+        let Strikes { struck, whose, .. } = &mut self.strikes;
+        if let Some(route) = route {
+            self.relay.memory().observe(route, whose, body);
+        }
+        keep(struck, rules, |it| match &it.rule.fault {
+            Fault::Snapshot(fault) => {
+                response.twist(*fault, self.if_none_match.as_deref(), now.monotonic_ms)
+            }
+            fault @ (Fault::Document(_) | Fault::Operation(_) | Fault::Manifest(_)) => {
+                let altered = route.and_then(|route| {
+                    self.relay
+                        .memory()
+                        .alter(fault, route, whose, &response.body, rules, now)
+                });
+                altered.map(|body| response.body = body).is_some()
+            }
+            _ => true,
+        });
+        let offset_ms = self.clock_offset_ms(now);
+        if offset_ms != 0 {
+            // `finish` writes the shifted date.
+            response.headers.retain(|(name, _)| *name != "Date");
+            let field = match status {
+                200 => "portal_time",
+                _ => rules.settings().dialect.member_portal_time(),
+            };
+            if let Some(shifted) = content::shift_time(&response.body, field, offset_ms) {
+                response.body = shifted;
+            }
+        }
+        Encoded {
+            status: response.status,
+            headers: response.headers,
+            body: response.body,
+        }
+    }
+
+    /// Applies the faults that affect bytes and headers. Returns the delivery script, if a fault affects delivery.
+    pub fn finish(&mut self, response: &mut Encoded, now: PortalNow) -> Option<Script> {
+        self.strikes.garble(&self.relay.rules, response, now);
+        self.strikes.script()
+    }
+}
+
+impl Encoded {
+    /// Appends its headers to `headers`, leaving out values that HTTP does not allow.
+    pub fn append_headers(&self, headers: &mut HeaderMap) {
+        for (name, value) in &self.headers {
+            if let (Ok(name), Ok(value)) = (
+                name.parse::<http::HeaderName>(),
+                HeaderValue::from_str(value),
+            ) {
+                headers.append(name, value);
+            }
+        }
+    }
+}
