@@ -1,0 +1,129 @@
+"""Runs the reference portal behind nginx on loopback, until SIGTERM or Ctrl-C.
+
+It writes cert.pem and release.pub to DIRECTORY, and prints its URLs as one JSON line when it is ready.
+"""
+
+import argparse
+import json
+import os
+import resource
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from email.message import Message
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import adapter
+import store
+from defects import DEFECTS
+from portal import Portal, Problem
+
+NGINX_CONFIG = """
+daemon off;
+pid nginx.pid;
+events {{ worker_connections 4096; }}
+http {{
+    log_format agents '$remote_addr $status $uri "$http_user_agent"';
+    access_log access.log agents;
+    client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; scgi_temp_path tmp; uwsgi_temp_path tmp;
+    upstream portal {{ server 127.0.0.1:{upstream}; keepalive 64; }}
+    server {{
+        listen 127.0.0.1:{port} ssl backlog=4096;
+        ssl_protocols TLSv1.2 TLSv1.3;
+        ssl_certificate cert.pem;
+        ssl_certificate_key key.pem;
+        client_max_body_size 256k; client_body_buffer_size 512k; proxy_max_temp_file_size 0;
+        {extra}
+        location / {{ proxy_pass http://portal; proxy_http_version 1.1; proxy_set_header Connection ""; }}
+    }}
+}}
+"""
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 4096
+
+
+def serve_json(port: int, respond: Callable[[str, str, Message, bytes], tuple[int, Any]]) -> int:
+    """Serves `respond` on a background thread and returns the port."""
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
+
+        def reply(self) -> None:
+            request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            try:
+                status, body = respond(self.command, self.path, self.headers, request)
+            except Problem as problem:
+                status, body = problem.status, problem.body
+            except (KeyError, TypeError, ValueError) as error:
+                status, body = 400, Problem(400, "invalid_request", repr(error)).body
+            data = json.dumps(body).encode()
+            self.send_response_only(status)
+            self.send_header("Content-Type", "application/json" if status == 200 else "application/problem+json")
+            self.send_header("Content-Length", str(len(data)))
+            self.end_headers()
+            self.wfile.write(data)
+
+        do_GET = do_POST = do_PUT = reply
+
+    server = Server(("127.0.0.1", port), Handler)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return server.server_port
+
+
+def start_nginx(directory: Path, listener: socket.socket, upstream: int, extra: str) -> subprocess.Popen[bytes]:
+    """Starts nginx on a socket that already listens, so that the port is known and usable at once."""
+    nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin") or sys.exit("nginx is not installed")
+    if not (directory / "cert.pem").exists():
+        request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem"
+        subprocess.run(request.split(), cwd=directory, check=True, capture_output=True)
+    config = NGINX_CONFIG.format(port=listener.getsockname()[1], upstream=upstream, extra=extra)
+    (directory / "nginx.conf").write_text(config)
+    listener.setblocking(False)
+    command = [nginx, "-p", str(directory.resolve()), "-c", "nginx.conf", "-e", "stderr", "-g", "error_log stderr;"]
+    return subprocess.Popen(command, env={"NGINX": f"{listener.fileno()};"}, pass_fds=[listener.fileno()])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory", type=Path, help="directory for the database, keys and logs")
+    parser.add_argument("--port", type=int, default=8443, help="HTTPS port for agents; 0 picks a free one")
+    parser.add_argument("--control-port", type=int, default=8444, help="HTTP port of the control adapter")
+    parser.add_argument("--defect", choices=DEFECTS, help="run a deliberately wrong variant")
+    parser.add_argument("--nginx-directives", default="", help="extra directives for nginx's server block")
+    options = parser.parse_args()
+
+    _, open_files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files_max, open_files_max))
+    options.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    db, lock = store.connect(options.directory), threading.Lock()
+    (options.directory / "release.pub").write_text(store.encode(bytes(store.release_key(db).verify_key)) + "\n")
+    portal = DEFECTS.get(options.defect, Portal)(db)
+
+    def agent_api(method: str, path: str, headers: Message, body: bytes) -> tuple[int, Any]:
+        with lock, db:
+            return 200, portal.handle(method, path, headers, body)
+
+    def control_api(method: str, path: str, _: Message, body: bytes) -> tuple[int, Any]:
+        with lock, db:
+            return adapter.handle(db, method, path, json.loads(body or b"null"))
+
+    control = f"http://127.0.0.1:{serve_json(options.control_port, control_api)}"
+    listener = socket.create_server(("127.0.0.1", options.port), backlog=4096)
+    nginx = start_nginx(options.directory, listener, serve_json(0, agent_api), options.nginx_directives)
+    for stop in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(stop, lambda *_: nginx.terminate())
+    print(json.dumps({"portal": f"https://127.0.0.1:{listener.getsockname()[1]}", "control": control}), flush=True)
+    sys.exit(nginx.wait())
+
+
+if __name__ == "__main__":
+    main()

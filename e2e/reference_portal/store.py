@@ -1,0 +1,40 @@
+"""The reference portal's SQLite database, shared by the portal and its control adapter."""
+
+import base64
+import sqlite3
+from pathlib import Path
+
+from nacl.signing import SigningKey
+
+SCHEMA = """
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = OFF;
+CREATE TABLE IF NOT EXISTS release_key (id INTEGER PRIMARY KEY, seed BLOB);
+INSERT OR IGNORE INTO release_key VALUES (1, randomblob(32));
+CREATE TABLE IF NOT EXISTS tokens (token PRIMARY KEY, cluster, node, image, agent, used_with);
+CREATE TABLE IF NOT EXISTS agents (
+    id PRIMARY KEY, cluster, node, signing_key UNIQUE, sealing_key, next_signing_key, next_sealing_key, revoked DEFAULT 0
+);
+CREATE TABLE IF NOT EXISTS documents (cluster PRIMARY KEY, generation, document);
+CREATE TABLE IF NOT EXISTS operations (id PRIMARY KEY, cluster, target, request, state DEFAULT 'queued', result);
+CREATE INDEX IF NOT EXISTS operations_by_cluster ON operations (cluster);
+CREATE TABLE IF NOT EXISTS events (operation, sequence, event);
+CREATE INDEX IF NOT EXISTS events_by_operation ON events (operation);
+CREATE TABLE IF NOT EXISTS releases (version PRIMARY KEY, manifest);
+"""
+
+
+def connect(directory: Path) -> sqlite3.Connection:
+    """Opens or creates the database. The caller serializes access from its threads."""
+    database = sqlite3.connect(directory / "portal.db", timeout=30, check_same_thread=False)
+    database.row_factory = sqlite3.Row
+    database.executescript(SCHEMA)
+    return database
+
+
+def release_key(database: sqlite3.Connection) -> SigningKey:
+    return SigningKey(database.execute("SELECT seed FROM release_key").fetchone()[0])
+
+
+def encode(data: bytes) -> str:
+    return base64.b64encode(data).decode()
