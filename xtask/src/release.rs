@@ -27,7 +27,15 @@ pub(crate) struct Release {
 pub(crate) const LOADGEN: Release = Release {
     name: "loadgen",
     package: "loadgen",
-    cargo: &["build", "--release", "--bin", "loadgen"],
+    cargo: &[
+        "build",
+        "--profile",
+        "dist-speed",
+        "--features",
+        "fast-signing",
+        "--bin",
+        "loadgen",
+    ],
     work: &[
         &["sim", "steady", "--duration", "4h"],
         &["sim", "steady", "--agents", "20000", "--duration", "3m"],
@@ -37,7 +45,7 @@ pub(crate) const LOADGEN: Release = Release {
 };
 
 impl Release {
-    /// Builds it as `cargo build --release` does.
+    /// Builds it without profile-guided optimization.
     ///
     /// # Errors
     /// When it does not build.

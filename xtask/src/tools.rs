@@ -69,6 +69,12 @@ pub(crate) const HOSTILE: PythonEnvironment = PythonEnvironment {
     packages: "e2e/python/hostile-requirements.txt",
 };
 
+/// The reference portal, its test runner and its linters.
+pub(crate) const REFERENCE_PORTAL: PythonEnvironment = PythonEnvironment {
+    home: "python-reference-portal",
+    packages: "e2e/reference_portal/requirements.txt",
+};
+
 /// What k6 and Locust are.
 const PEERS: PythonEnvironment = PythonEnvironment {
     home: "python-peers",

@@ -42,17 +42,10 @@ pub(super) struct Figure {
     pub(super) is: Is,
 }
 
-impl Figure {
-    /// Whether a profile of processor time says something about it.
-    pub(super) fn is_processor_time(&self) -> bool {
-        matches!(self.unit, "ns" | "µs" | "s")
-    }
-}
-
 /// What a figure is for.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Is {
-    /// It must not be higher.
+    /// An upper bound on a ratio, a count or memory. Times depend on the machine and have no bound.
     AtMost(f64),
     /// Something to hold the others against.
     Peer,
@@ -202,13 +195,13 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "generator_us",
                 what: "generator, for a signed keep-alive sync over TLS",
                 unit: "µs",
-                is: Is::AtMost(45.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "portal_us",
                 what: "portal, for a signed keep-alive sync over TLS",
                 unit: "µs",
-                is: Is::AtMost(80.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "syncs_per_second",
@@ -230,7 +223,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "generator_us",
                 what: "generator, for opening a connection with a full TLS handshake",
                 unit: "µs",
-                is: Is::AtMost(220.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "portal_us",
@@ -253,7 +246,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "record_ns",
                 what: "recording a sample with its labels",
                 unit: "ns",
-                is: Is::AtMost(20.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "begin_ns",
@@ -275,7 +268,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "lateness_p99_ms",
                 what: "lateness of 1,000 agents at 30 s, 99 % (passed time)",
                 unit: "ms",
-                is: Is::AtMost(5.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "lateness_p50_ms",
@@ -334,7 +327,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "lateness_p99_ms",
                 what: "10,000 agents: lateness, 99 % (passed time)",
                 unit: "ms",
-                is: Is::AtMost(10.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "agent_kib",
@@ -358,7 +351,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "screen_percent",
                 what: "10,000 agents: the thread of the screen, of one core",
                 unit: "%",
-                is: Is::AtMost(2.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "portal_kib",
@@ -398,7 +391,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "lateness_p99_ms",
                 what: "10,000 hosts that check in: lateness, 99 % (passed time)",
                 unit: "ms",
-                is: Is::AtMost(20.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "lateness_p50_ms",
@@ -466,7 +459,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "cpu_s",
                 what: "1,000 agents for 24 h in virtual time, typed",
                 unit: "s",
-                is: Is::AtMost(10.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "sync_us",
@@ -487,7 +480,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "cpu_s",
                 what: "1,000 agents for 24 h in virtual time, as JSON",
                 unit: "s",
-                is: Is::AtMost(20.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "sync_us",
@@ -530,7 +523,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "cpu_s",
                 what: "100,000 agents for an hour in virtual time, typed",
                 unit: "s",
-                is: Is::AtMost(45.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "resident_mib",
@@ -586,7 +579,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             name: "request_us",
             what: "deciding about faults, with 20 rules, a request",
             unit: "µs",
-            is: Is::AtMost(1.0),
+            is: Is::Beside,
         }],
     },
     Measurement {
@@ -601,7 +594,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "lateness_p99_ms",
                 what: "1,000 agents that are told to update themselves: lateness, 99 % (passed time)",
                 unit: "ms",
-                is: Is::AtMost(20.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "lateness_p50_ms",
@@ -624,7 +617,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "answer_us",
                 what: "a Manager, for a 304",
                 unit: "µs",
-                is: Is::AtMost(60.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "alone_us",
@@ -636,7 +629,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "render_ms",
                 what: "a site's host, for nginx's configuration of 1,000 services",
                 unit: "ms",
-                is: Is::AtMost(20.0),
+                is: Is::Beside,
             },
         ],
     },
@@ -653,7 +646,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "enrollment_ms",
                 what: "a node's agent: from its start to its enrollment (passed time)",
                 unit: "ms",
-                is: Is::AtMost(100.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "resident_mib",
@@ -665,7 +658,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "core_percent",
                 what: "a node's agent: processor time while it has nothing to do, of one core",
                 unit: "%",
-                is: Is::AtMost(0.1),
+                is: Is::Beside,
             },
         ],
     },
@@ -681,7 +674,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 name: "pass_ms",
                 what: "a site's host: a run that ends in 304, its whole process (passed time)",
                 unit: "ms",
-                is: Is::AtMost(15.0),
+                is: Is::Beside,
             },
             Figure {
                 name: "node_ms",

@@ -33,9 +33,9 @@ impl Kept {
     /// A measurement that was made. What is no such thing is measured again.
     pub(super) fn read<'a>(&self, measurement: &'a Measurement) -> Option<Measured<'a>> {
         let text = fs::read(self.path(measurement)).ok()?;
-        let (runs, profile) = serde_json::from_slice(&text).ok()?;
+        let runs = serde_json::from_slice(&text).ok()?;
         eprintln!("xtask: {} was measured already", measurement.name);
-        Some(Measured::of(measurement, Made { runs, profile }))
+        Some(Measured::of(measurement, Made { runs }))
     }
 
     /// Keeps a measurement; one that is missing is tried again.
@@ -44,10 +44,10 @@ impl Kept {
     /// When it cannot be written.
     pub(super) fn write(&self, measured: &Measured<'_>) -> Result<()> {
         let path = self.path(measured.measurement);
-        let Ok(Made { runs, profile }) = &measured.made else {
+        let Ok(Made { runs }) = &measured.made else {
             return Ok(());
         };
-        fs::write(&path, serde_json::to_vec(&(runs, profile))?)
+        fs::write(&path, serde_json::to_vec(runs)?)
             .with_context(|| format!("write {}", path.display()))
     }
 }

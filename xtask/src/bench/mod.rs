@@ -2,7 +2,7 @@
 //!
 //! Each measurement is made several times, each time in a process of its own, and the median counts. Where others take
 //! much of the machine meanwhile, a measurement is made again, as long as the time for the whole allows it, and the
-//! quietest count. A figure over its bound is written down as missed, with what a profile says, and ends the chore badly.
+//! quietest count. A figure over its bound is written down as missed, and the command fails.
 //! Programs that others make are installed for it; one that cannot be had or run is written down as not measured.
 //!
 //! What was measured at a commit on this machine is kept beside what was built: a whole that was interrupted goes on where it was.
@@ -10,7 +10,6 @@
 mod figures;
 mod kept;
 mod page;
-mod profile;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,7 +28,7 @@ use crate::project::{Project, Stopwatch};
 use crate::release::{LOADGEN, Release};
 use crate::test::MEASURED;
 use crate::tools::containers;
-use figures::{Figure, MEASUREMENTS, Measurement, OTHERS, Program};
+use figures::{MEASUREMENTS, Measurement, OTHERS, Program};
 use kept::Kept;
 use page::Measured;
 
@@ -45,7 +44,14 @@ const PAGE: &str = "docs/benchmarks.md";
 const FIGURES: Release = Release {
     name: "figures",
     package: "fleet",
-    cargo: &["bench", "--no-run", "--bench", "figures"],
+    cargo: &[
+        "bench",
+        "--no-run",
+        "--profile",
+        "dist-speed",
+        "--bench",
+        "figures",
+    ],
     work: &[&["day"], &["hour"], &["faults"], &["sync"]],
 };
 
@@ -120,11 +126,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         let of_peer = matches!(measurement.program, Some(Program::Peer(_)));
         measured.push(match runs {
             Ok(runs) => {
-                let mut made = Measured::made(measurement, runs);
-                // What a node takes is taken by another program.
-                if !is_of_node(measurement) && made.misses().any(Figure::is_processor_time) {
-                    made.profiled(profile::of(project, &figures, measurement.name));
-                }
+                let made = Measured::made(measurement, runs);
                 if let Some(kept) = &kept {
                     kept.write(&made)?;
                 }

@@ -19,8 +19,6 @@ pub(super) struct Measured<'a> {
 #[derive(Debug)]
 pub(super) struct Made {
     pub(super) runs: Vec<Run>,
-    /// What a profile says, where its processor time is over its bound.
-    pub(super) profile: Vec<String>,
 }
 
 /// A figure over all runs.
@@ -33,20 +31,13 @@ struct Spread {
 
 impl<'a> Measured<'a> {
     pub(super) fn made(measurement: &'a Measurement, runs: Vec<Run>) -> Self {
-        let profile = Vec::new();
-        Self::of(measurement, Made { runs, profile })
+        Self::of(measurement, Made { runs })
     }
 
     pub(super) fn of(measurement: &'a Measurement, made: Made) -> Self {
         Self {
             measurement,
             made: Ok(made),
-        }
-    }
-
-    pub(super) fn profiled(&mut self, lines: Vec<String>) {
-        if let Ok(made) = &mut self.made {
-            made.profile = lines;
         }
     }
 
@@ -103,18 +94,6 @@ pub(super) fn write(origin: Option<&Origin>, measured: &[Measured<'_>]) -> Strin
     signing(&mut page, measured);
     let beside = rows(measured, |is| is == Is::Beside);
     section(&mut page, "Beside", &beside);
-    for Measured { measurement, made } in measured {
-        let name = measurement.name;
-        if let Ok(Made { profile, .. }) = made
-            && !profile.is_empty()
-        {
-            let lines = profile.join("\n");
-            let _ = write!(
-                page,
-                "## What a profile says of `{name}`\n\n```text\n{lines}\n```\n\n"
-            );
-        }
-    }
     if origin.is_some() {
         page.push_str("## How each is measured\n\n");
         for Measured { measurement, .. } in measured {
@@ -424,16 +403,12 @@ mod tests {
 
     #[test]
     fn the_page_says_where_it_comes_from() {
-        let mut profiled = measured(&[50.0]);
-        profiled.profiled(vec!["12.50% agents f".to_owned()]);
-        let page = write(Some(&origin()), &[profiled]);
+        let page = write(Some(&origin()), &[measured(&[50.0])]);
         for part in [
             "Commit: `78842aa`\n",
             "2 × AMD EPYC, 24 GiB, Linux 6.18, rustc 1.95.0",
             "up to 1.5 % of the processors",
             "- `sync`, 5 ×: in a loop.\n",
-            "What a profile says of `sync`",
-            "12.50% agents f\n",
         ] {
             assert!(page.contains(part), "{part}: {page}");
         }

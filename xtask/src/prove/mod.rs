@@ -100,20 +100,12 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     Ok(())
 }
 
-/// What the page says of each proof: the section about it, none if it was never proved, and what that is about.
-pub(crate) fn sections(
-    page: &str,
-) -> impl Iterator<Item = (&'static str, Option<&str>, &'static [&'static str])> {
-    let all = PROOFS.iter();
-    all.map(|proof| (proof.name, page::section_of(page, proof), proof.about))
-}
-
 /// Builds the test of a proof.
 fn build(project: &Project, test: &Test) -> Result<PathBuf> {
     let mut cargo = match test.profile {
         Profile::Release => {
             let mut cargo = Command::new("cargo");
-            cargo.args(["test", "--release", "--package", test.package]);
+            cargo.args(["test", "--profile", "dist-speed", "--package", test.package]);
             cargo
         }
         Profile::Plain => Build::Plain.cargo(project, "test"),

@@ -102,7 +102,7 @@ fn messages(json: &str) -> impl Iterator<Item = Value> {
 }
 
 /// The number right before a word: 12 in `ok. 12 passed;`.
-fn number_before(text: &str, word: &str) -> usize {
+pub(super) fn number_before(text: &str, word: &str) -> usize {
     let words: Vec<&str> = text
         .split([' ', ';', ',', '.'])
         .filter(|w| !w.is_empty())

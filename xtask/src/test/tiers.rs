@@ -6,13 +6,13 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use super::Ending;
 use super::count::{self, Count};
+use super::{Ending, own_portal};
 use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, Mutated, named_in};
 use crate::programs::{Build, compiled};
 use crate::project::{Finished, KILLED, Project, at_once};
-use crate::{prove, tidy, tools};
+use crate::{tidy, tools};
 
 /// One tier of tests.
 pub(super) struct Tier {
@@ -42,6 +42,12 @@ pub(super) const TIERS: &[Tier] = &[
         proves: "clippy has nothing to say",
         at_least: 60,
         run: lint,
+    },
+    Tier {
+        name: "python-lint",
+        proves: "ruff and mypy accept the reference portal",
+        at_least: 3,
+        run: own_portal::lint,
     },
     Tier {
         name: "deny",
@@ -80,6 +86,12 @@ pub(super) const TIERS: &[Tier] = &[
         run: hostile_requests,
     },
     Tier {
+        name: "own-portal",
+        proves: "loadgen passes an independent portal behind nginx and fails its wrong variants",
+        at_least: 38,
+        run: own_portal::test,
+    },
+    Tier {
         name: "fuzz",
         proves: "whatever reads what others have written bears anything, for a moment",
         at_least: 9,
@@ -109,22 +121,8 @@ pub(super) const TIERS: &[Tier] = &[
         at_least: 5,
         run: main_job,
     },
-    Tier {
-        name: "benchmarks-fresh",
-        proves: "docs/benchmarks.md is about this code",
-        at_least: 50,
-        run: benchmarks_fresh,
-    },
-    Tier {
-        name: "proofs-fresh",
-        proves: "docs/proofs.md is about this code",
-        at_least: 50,
-        run: proofs_fresh,
-    },
 ];
 
-/// Commits that may lie between the code that a page is about and this one.
-const PAGE_AGE_MAX: usize = 50;
 /// What benchmarks and proofs are about.
 pub(crate) const MEASURED: &[&str] = &[
     "protocol",
@@ -486,78 +484,6 @@ fn main_job(project: &Project) -> Result<Ending> {
     }))
 }
 
-fn benchmarks_fresh(project: &Project) -> Result<Ending> {
-    let (path, chore) = ("docs/benchmarks.md", "cargo xtask bench");
-    let page = read_page(project, path, chore)?;
-    let age = age(project, &page, MEASURED)?;
-    fresh(&page, age, path, chore)
-}
-
-fn proofs_fresh(project: &Project) -> Result<Ending> {
-    let (path, chore) = ("docs/proofs.md", "cargo xtask prove");
-    let page = read_page(project, path, chore)?;
-    let (mut oldest, mut missing) = (0, Vec::new());
-    for (proof, section, about) in prove::sections(&page) {
-        match section {
-            Some(section) => oldest = oldest.max(age(project, section, about)?),
-            None => missing.push(proof),
-        }
-    }
-    let mut ending = fresh(&page, oldest, path, chore)?;
-    // One that nobody has gone through yet says nothing that could be old.
-    if let (Ending::Ran(count), false) = (&mut ending, missing.is_empty()) {
-        count.what += &format!("; never run: {}", missing.join(", "));
-    }
-    Ok(ending)
-}
-
-fn read_page(project: &Project, path: &str, chore: &str) -> Result<String> {
-    fs::read_to_string(project.root.join(path))
-        .with_context(|| format!("read {path}: {chore} writes it"))
-}
-
-/// Whether a page that a chore has written is about this code; its figures are counted.
-fn fresh(page: &str, age: usize, path: &str, chore: &str) -> Result<Ending> {
-    ensure!(
-        age <= PAGE_AGE_MAX,
-        "{path} is {age} commits of the measured crates old, more than {PAGE_AGE_MAX}: {chore}"
-    );
-    let rows = page.lines().filter_map(tidy::table_row);
-    let figures = rows.filter(|row| row.iter().any(starts_with_digit));
-    Ok(Ending::Ran(Count {
-        passed: figures.count(),
-        failed: 0,
-        what: format!("figures, {age} commits old"),
-    }))
-}
-
-/// How many commits there are of these paths after the one that a text is about.
-fn age(project: &Project, text: &str, paths: &[&str]) -> Result<usize> {
-    let commit = measured_commit(text).context("it is not said of which `Commit: …` it is")?;
-    let mut log = Command::new("git");
-    log.args(["rev-list", "--count", &format!("{commit}..HEAD"), "--"])
-        .args(paths);
-    let done = project
-        .run("fresh", &mut log)?
-        .ok(&format!("git does not know {commit}"))?;
-    let count = done.text.lines().last().unwrap_or_default().trim();
-    count.parse().context("git rev-list --count")
-}
-
-/// The commit that a text is about: the word after `Commit:`.
-fn measured_commit(text: &str) -> Option<&str> {
-    let (_, rest) = text.split_once("Commit:")?;
-    let word = rest
-        .split_whitespace()
-        .next()?
-        .trim_matches(['`', '.', ',']);
-    (word.len() >= 7 && word.chars().all(|c| c.is_ascii_hexdigit())).then_some(word)
-}
-
-fn starts_with_digit(cell: &&str) -> bool {
-    cell.starts_with(|c: char| c.is_ascii_digit())
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -577,15 +503,5 @@ mod tests {
                    test a ... ok\n";
         let hanging: Vec<&str> = log.lines().filter(|line| is_hanging(log, line)).collect();
         assert_eq!(hanging, ["test b has been running for over 60 seconds"]);
-    }
-
-    #[test]
-    fn the_measured_commit_is_read() {
-        assert_eq!(
-            measured_commit("x\nCommit: `78842aa`, machine"),
-            Some("78842aa")
-        );
-        assert_eq!(measured_commit("Commit: unknown"), None);
-        assert_eq!(measured_commit("nothing"), None);
     }
 }

@@ -29,6 +29,7 @@ const FLOORS: &[(&str, u8)] = &[
 const NEIGHBOURS: &[(&str, &str)] = &[
     ("scenario", "record"),
     ("mock-portal", "command-line"),
+    ("mock-portal", "agent-drive"),
     ("console", "fleet"),
 ];
 

@@ -23,7 +23,6 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 
-pub(crate) use table::row as table_row;
 use tree::Tree;
 
 /// Every check, in the order in which it is reported.

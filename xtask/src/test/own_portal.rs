@@ -1,0 +1,69 @@
+//! The tiers that use the Python reference portal.
+
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+
+use super::Ending;
+use super::count::{Count, number_before};
+use crate::programs::Build;
+use crate::project::Project;
+use crate::tools;
+
+const DIRECTORY: &str = "e2e/reference_portal";
+
+pub(super) fn lint(project: &Project) -> Result<Ending> {
+    let python = tools::python(project, &tools::REFERENCE_PORTAL)?;
+    let checks: [&[&str]; 3] = [
+        &["ruff", "check"],
+        &["ruff", "format", "--check"],
+        &["mypy", "--strict", "--exclude", "/tests/"],
+    ];
+    for check in checks {
+        let name = check.join(" ");
+        project
+            .run(
+                &name,
+                Command::new(&python).arg("-m").args(check).arg(DIRECTORY),
+            )?
+            .ok(&format!("{name} failed"))?;
+    }
+    Ok(Ending::Ran(Count {
+        passed: checks.len(),
+        failed: 0,
+        what: "checks".to_owned(),
+    }))
+}
+
+pub(super) fn test(project: &Project) -> Result<Ending> {
+    let find = "PATH=$PATH:/usr/sbin; command -v nginx && command -v openssl";
+    if !project
+        .run("find nginx", Command::new("sh").args(["-c", find]))?
+        .success
+    {
+        return Ok(Ending::NotRun("install nginx and openssl".to_owned()));
+    }
+    let mut pytest = Command::new(tools::python(project, &tools::REFERENCE_PORTAL)?);
+    Build::Plain.program(project, "mock-portal")?;
+    let loadgen = Build::Plain.program(project, "loadgen")?;
+    let binaries = loadgen.parent().context("loadgen is in no directory")?;
+    // The tests mostly wait, so more of them than there are cores can run at once.
+    pytest
+        .args([
+            "-m",
+            "pytest",
+            "--quiet",
+            "--numprocesses=5",
+            "--dist=worksteal",
+            DIRECTORY,
+        ])
+        .arg(format!("--binaries={}", binaries.display()));
+    let done = project
+        .run("own-portal", &mut pytest)?
+        .ok("pytest failed")?;
+    Ok(Ending::Ran(Count {
+        passed: number_before(done.text.lines().last().unwrap_or_default(), "passed"),
+        failed: 0,
+        what: "tests".to_owned(),
+    }))
+}
