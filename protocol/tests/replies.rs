@@ -272,7 +272,7 @@ fn the_portals_word_is_read_and_merged_ans_7() {
         (&["5s"], None, unreadable("5s")),
         (&["soon"], None, unreadable("soon")),
         (&[""], None, unreadable("")),
-        (&["1, 2"], None, unreadable("1, 2")),
+        (&["1, 2"], None, seconds(2)),
         (
             &["2026-11-30T01:02:03Z"],
             None,

@@ -226,8 +226,7 @@ impl Scenario {
             .referees
             .iter()
             .filter(|report| report.breaches > 0 && self.too_late_for(report, result).is_none());
-        told.extend(record::summary::violations(result));
-        told.extend(of_agents.map(breaches));
+
         if result.fleet.duplicate_identities > 0 {
             let who = Broke::by(&result.fleet.doubled);
             let who = who.map_or_else(String::new, |who| format!(", broken {who}"));
@@ -236,6 +235,9 @@ impl Scenario {
                 grouped(result.fleet.duplicate_identities)
             ));
         }
+        // Causes come before their effects: an agent with a shared identity cannot open its secrets.
+        told.extend(record::summary::violations(result));
+        told.extend(of_agents.map(breaches));
         told
     }
 

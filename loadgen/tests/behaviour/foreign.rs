@@ -60,7 +60,10 @@ fn tokens_come_from_a_file_a_command_or_a_url() {
 #[test]
 fn a_result_says_what_the_agents_complained_of() {
     let portal = Portal::plain();
-    let tokens = [portal.tokens(5), portal.tokens(5)];
+    // The second five are in other clusters.
+    let all = portal.tokens(10);
+    let lines: Vec<_> = all.lines().collect();
+    let tokens = [lines[..5].join("\n"), lines[5..].join("\n")];
     for cluster in clusters(&tokens[0]) {
         let path = format!("/clusters/{cluster}/desired");
         call_lab(&portal.running.lab_url, "PUT", &path, DOCUMENT);
@@ -120,7 +123,10 @@ fn without_tokens_or_keys_that_can_be_used_nothing_runs_4() {
     let rows: &[(&[&str], &str)] = &[
         (&["--tokens", "nowhere"], "--tokens: nowhere: No such file"),
         (&["--tokens", "empty"], "--tokens: empty: it holds no token"),
-        (&["--tokens", "broken"], "--tokens: broken: line 1, column "),
+        (
+            &["--tokens", "broken"],
+            "--tokens: broken: line 1: `cluster_id` is invalid",
+        ),
         (
             &["--tokens", "few"],
             "2 tokens for 5 agents: make more, or run fewer (--agents 2)",
@@ -520,7 +526,7 @@ fn a_private_authority_is_trusted_where_the_machine_trusts_it() {
     let last = place.call(&arguments);
     let last = last.ended(4, "ABORTED");
     assert!(last.contains("certificate"), "{last}");
-    assert!(last.contains("SSL_CERT_FILE names"), "{last}");
+    assert!(last.contains("--ca-file (SSL_CERT_FILE"), "{last}");
 
     let mut mistaken = place.loadgen(&arguments);
     mistaken.env("SSL_CERT_FILE", place.path("nowhere.pem"));

@@ -279,7 +279,8 @@ fn a_foreign_portal_that_forgets_under_load_ends_in_a_verdict() {
             }
             Fate::Honest
         });
-        let place = Place::with(&losing("do = \"reset_portal\""));
+        // The test resets the portal itself, so the scenario has no such step.
+        let place = Place::with(&losing("").replace("[[timeline]]\nat = \"2s\"\n", ""));
         place.write("tokens", portal.tokens(5));
         let going = place.start(&["--portal", &between.url, "--tokens", "tokens"]);
         (going, place, portal, under_load, restarted)
@@ -295,8 +296,7 @@ fn a_foreign_portal_that_forgets_under_load_ends_in_a_verdict() {
     for (going, place, _portal, restarted) in going {
         let done = going.end();
         done.ended(0, "PASS");
-        let told = "what its time line does to the portal, are for the embedded one";
-        assert!(done.told.contains(told), "{done:#?}");
+
         let result = place.result();
         adds_up(&result);
         assert_eq!(result.fleet.idle, 5, "restarted: {restarted}");

@@ -28,8 +28,9 @@ fn the_last_line_is_the_verdict_and_the_file_says_the_same() {
     );
     assert!(!result.interrupted);
     // What was judged stands on stdout, what is only worth knowing on stderr.
+    assert!(done.answered.starts_with("endpoint "), "{done:#?}");
     assert_eq!(
-        done.answered.lines().next(),
+        done.answered.lines().find(|line| line.starts_with("pass")),
         Some("pass    all agents are enrolled: 3 of 3 (at the end)")
     );
     assert!(done.told.contains("open files: "), "{done:#?}");
@@ -145,7 +146,7 @@ fn a_pass_without_its_result_is_none() {
     let last = done.ended(4, "ABORTED");
     assert!(
         last.starts_with("ABORTED out/result.json: the result was not written: ")
-            && last.ends_with("; 1 expectation held"),
+            && last.ends_with("; 1 expectation held; no agent received a document"),
         "{last}"
     );
 }

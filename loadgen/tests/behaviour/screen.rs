@@ -554,7 +554,7 @@ fn whoever_looks_on_the_run_is_the_same() {
     let quick = [
         Outcome::StaleConnection,
         Outcome::Status5xx,
-        Outcome::Status4xx,
+        Outcome::Problem(protocol::problem::ProblemCode::TooManyRequests),
     ];
     for (shown, (code, last, result)) in ways.into_iter().zip(&runs) {
         adds_up(result);

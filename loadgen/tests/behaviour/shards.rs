@@ -279,5 +279,5 @@ fn one_identity_in_two_shards_is_seen_6() {
     let with = ["--portal", &liar.url, "--tokens", "tokens"];
     let done = place.run(&[&with[..], &["--shards", "5"]].concat());
     let last = done.ended(6, "FAIL");
-    assert_eq!(last, "FAIL 4 identities are not one an agent");
+    assert_eq!(last, "FAIL 4 identities are not one an agent (and 1 more)");
 }

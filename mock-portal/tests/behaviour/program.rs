@@ -140,7 +140,7 @@ fn it_is_described_for_shells_and_readers() {
     let pages = folder.path().join("pages");
     let told = run(&["man", pages.to_str().unwrap()]);
     let files = String::from_utf8(told.stdout).unwrap();
-    assert_eq!(files.lines().count(), 17, "{files}");
+    assert_eq!(files.lines().count(), 18, "{files}");
     for file in files.lines() {
         let page = std::fs::read_to_string(file).unwrap();
         assert!(page.contains("\n.TH mock"), "{file}: {page}");
@@ -489,7 +489,7 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
         (
             serve(&["--dialect", &not_text]),
             2,
-            vec![&not_text, "utf-8"],
+            vec![&not_text, "UTF-8"],
         ),
         (
             serve(&["--release-key", &empty]),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use record::Micros;
 use record::result::Protocol;

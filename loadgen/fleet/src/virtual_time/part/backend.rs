@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use agent_core::port::Clock as _;
 use fleet_sim::simulation::PowerCut;
 use futures_util::FutureExt as _;
 use protocol::checkin::EntityTag;
