@@ -28,7 +28,7 @@ impl Build {
     /// its programs below `target/`, both of its name.
     pub(crate) fn cargo(self, project: &Project, subcommand: &str) -> Command {
         let mut cargo = Command::new("cargo");
-        cargo.args([subcommand, "--workspace", "--profile", "test"]);
+        cargo.args([subcommand, "--workspace"]);
         let name = match self {
             Self::Plain => return cargo,
             Self::Mutants => "mutants",
