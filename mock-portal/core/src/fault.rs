@@ -464,7 +464,7 @@ fn refusal(
     latest: impl FnOnce() -> ReleaseVersion,
     time: Timestamp,
 ) -> Problem {
-    let mut problem = Problem::new(fault.code, "a fault refuses it in the portal's place");
+    let mut problem = Problem::new(fault.code, "rejected by an injected fault");
     let told_ms = time.unix_ms().saturating_add(fault.portal_time_offset_ms);
     match fault.code {
         ProblemCode::ClockSkew => problem.portal_time = Some(Timestamp::from_unix_ms(told_ms)),

@@ -35,6 +35,8 @@ const DEFICIT: Judge = Expectation("of the expected syncs are missing");
 const UPDATED: Judge = Expectation("have updated themselves to");
 const AT_ONCE: Judge = Expectation("of the agents call in one second");
 const IDLE: Judge = Expectation("of the agents are `idle`");
+const STILL_ENROLLED: Judge = Expectation("of the agents are `enrolled`");
+const CONVERGED: Judge = Expectation("of the agents are `converged`");
 const FRESH: Judge = Expectation("without a successful sync");
 const NO_WRONG_KEYS: Judge = Expectation("requests end `bad_signature`");
 const GAPS: Judge = Expectation("gaps between successful syncs");
@@ -89,7 +91,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Agent,
         scenario: "revocation-wave",
         judge: Referee(5),
-        also: &[REVOKED, SYNCS, DEFICIT],
+        also: &[STILL_ENROLLED, REVOKED, SYNCS, DEFICIT],
         elsewhere: &[],
     },
     Mutant {
@@ -145,7 +147,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Agent,
         scenario: "clock-skew",
         judge: SYNCS,
-        also: &[],
+        also: &[DEFICIT],
         elsewhere: &[OPERATIONS],
     },
     Mutant {
@@ -153,7 +155,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Agent,
         scenario: "clock-skew",
         judge: SYNCS,
-        also: &[],
+        also: &[DEFICIT],
         elsewhere: &[],
     },
     Mutant {
@@ -313,7 +315,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Agent,
         scenario: "release-rollout",
         judge: UPDATED,
-        also: &[SYNCS],
+        also: &[CONVERGED, SYNCS],
         elsewhere: &[],
     },
     Mutant {
@@ -321,7 +323,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Agent,
         scenario: "release-rollout",
         judge: UPDATED,
-        also: &[],
+        also: &[CONVERGED],
         elsewhere: &[],
     },
     Mutant {
@@ -393,7 +395,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Portal,
         scenario: "ramp-to-1000",
         judge: ENROLLED,
-        also: &[LET_IN],
+        also: &[DEFICIT, LET_IN],
         elsewhere: &[],
     },
     Mutant {
@@ -401,7 +403,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Portal,
         scenario: "revocation-wave",
         judge: SYNCS,
-        also: &[],
+        also: &[STILL_ENROLLED],
         elsewhere: &[],
     },
     Mutant {
@@ -425,7 +427,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Portal,
         scenario: "clock-skew",
         judge: SYNCS,
-        also: &[],
+        also: &[DEFICIT],
         elsewhere: &[OPERATIONS],
     },
     Mutant {
@@ -464,8 +466,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Portal,
         scenario: "two-servers",
         judge: OPERATIONS,
-        also: &[],
-        elsewhere: &[RESULTS],
+        also: &[RESULTS],
+        elsewhere: &[],
     },
     Mutant {
         name: "loses-a-result",
