@@ -198,7 +198,7 @@ impl Home {
 
     async fn ending(&self) {
         let mut stage = self.stage.clone();
-        // Whoever could say so being gone is the end as well.
+        // A closed channel also ends the run.
         let _ = stage.wait_for(|stage| *stage == Stage::Ending).await;
     }
 
@@ -428,7 +428,7 @@ mod tests {
                 due.as_secs()
             }
         };
-        // Held from 2 to 5: whoever was to come at 1 came, the others come 3 seconds later.
+        // Held from 2 to 5: the agent due at 1 arrived; the others arrive 3 seconds later.
         let (_, first, second, third) = tokio::join!(holds, arrived(1), arrived(3), arrived(10));
         assert_eq!((first, second, third), (1, 6, 13));
         let never = tokio::time::timeout(seconds(1_000), arrived(18));

@@ -16,7 +16,7 @@ use crate::worker::Program;
 pub struct Options {
     /// The portal to run against; none for the embedded one.
     pub portal: Option<ForeignPortal>,
-    /// Whether whoever runs it has said that a portal beyond this machine is theirs.
+    /// Whether the user confirmed that they own a target on another machine.
     pub owns_target: bool,
     /// How long the portal may take to answer at all before the run starts.
     pub reach_within: Duration,
@@ -48,7 +48,7 @@ pub struct ForeignPortal {
     pub api_key: Option<PathBuf>,
     /// Tokens to enroll with.
     pub tokens: Option<TokenSource>,
-    /// The command that makes them while it runs, if one does: whoever gives the run up before it has begun ends it.
+    /// The running token command, if any. Canceling the run during preflight stops it.
     pub token_command: TokenCommand,
     /// A folder of identities: those in it are taken up again, those that are new are put there.
     pub identities: Option<PathBuf>,
@@ -78,7 +78,7 @@ pub enum Interrupt {
     AtOnce,
 }
 
-/// What whoever looks on wants of a run.
+/// A request from the dashboard or console to a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Wanted {
     /// Single agents that its snapshots are to show.

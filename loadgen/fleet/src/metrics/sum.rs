@@ -70,7 +70,7 @@ impl Report {
             populations,
             recorded: sum.recorded,
             fleet: sum.fleet,
-            // Whoever judges the whole knows which are owed.
+            // The final evaluation decides which are required.
             referees: sum.referees.reports(&BTreeSet::new()),
             complaints: sum.complaints,
             identities,

@@ -84,7 +84,7 @@ pub struct TakenOperation {
 
 impl Tally {
     /// An empty one that judges what is due inside `window` and inside of each excerpt, and who is back after each of these
-    /// moments. It names whoever does what is not wanted.
+    /// moments. It names the agents that violate an expectation.
     pub fn new(
         window: Window,
         excerpts: impl IntoIterator<Item = Window>,

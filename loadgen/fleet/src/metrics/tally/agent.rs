@@ -79,7 +79,7 @@ pub(super) struct Standing {
     pub(super) moments_passed: usize,
     /// Those of them since which it owes a sync.
     pub(super) away_since: Vec<usize>,
-    /// The document that the report under way says is in force.
+    /// The document that the pending report lists as applied.
     pub(super) reporting: Generation,
     /// What that report says of a document that is refused or fails.
     pub(super) document_says: Option<Box<DocumentReport>>,

@@ -9,7 +9,7 @@ use record::series::Gauge;
 use super::Tally;
 
 impl Tally {
-    /// A run begins. Whoever was never known to its Manager is on its way there.
+    /// A run begins. A host that its Manager has never seen counts as enrolling.
     pub(super) fn runs(&mut self, member: usize, at: Micros) {
         if matches!(self.standings[member].state, Gauge::Waiting | Gauge::Down) {
             let to = match self.standings[member].set_up {
@@ -33,7 +33,7 @@ impl Tally {
         self.synced(member, at);
     }
 
-    /// All of a snapshot is in force. What a proxy makes of its tag ends as the tag does.
+    /// A snapshot is fully applied. What a proxy makes of its tag ends as the tag does.
     pub(super) fn has_applied(&mut self, member: usize, tag: Option<&EntityTag>) {
         let standing = &mut self.standings[member];
         if let Some((newest, generation)) = &standing.site

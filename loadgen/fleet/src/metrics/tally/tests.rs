@@ -56,7 +56,7 @@ fn names((agents, count): (Vec<AgentName>, u64)) -> (Vec<String>, u64) {
     (names.collect(), count)
 }
 
-/// Whoever is longer than this without a successful sync.
+/// Watches for agents that go longer than this without a successful sync.
 fn silent(limit: u64, during: During) -> Offenders {
     Offenders::of(Unwanted {
         endpoint: None,
