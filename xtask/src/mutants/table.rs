@@ -37,6 +37,7 @@ const AT_ONCE: Judge = Expectation("of the agents call in one second");
 const IDLE: Judge = Expectation("of the agents are `idle`");
 const STILL_ENROLLED: Judge = Expectation("of the agents are `enrolled`");
 const CONVERGED: Judge = Expectation("of the agents are `converged`");
+const UPDATING: Judge = Expectation("of the agents are `updating`");
 const FRESH: Judge = Expectation("without a successful sync");
 const NO_WRONG_KEYS: Judge = Expectation("requests end `bad_signature`");
 const GAPS: Judge = Expectation("gaps between successful syncs");
@@ -84,7 +85,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "portal-outage",
         judge: BACK,
         also: &[],
-        elsewhere: &[OPERATIONS, CONVERGENCE],
+        elsewhere: &[UPDATED, CONVERGED, OPERATIONS, CONVERGENCE],
     },
     Mutant {
         name: "goes-on-when-revoked",
@@ -108,7 +109,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
             Referee(10),
             Referee(11),
         ],
-        elsewhere: &[FRESH],
+        elsewhere: &[BACK, FRESH],
     },
     Mutant {
         name: "insists-on-a-refused-token",
@@ -140,7 +141,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "lost-answers",
         judge: Referee(12),
         also: &[OPERATIONS],
-        elsewhere: &[CONVERGENCE],
+        elsewhere: &[UPDATED, CONVERGED, CONVERGENCE],
     },
     Mutant {
         name: "keeps-its-wrong-clock",
@@ -316,7 +317,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "release-rollout",
         judge: UPDATED,
         also: &[CONVERGED, SYNCS],
-        elsewhere: &[],
+        elsewhere: &[UPDATING],
     },
     Mutant {
         name: "never-keeps-a-new-program",
@@ -324,7 +325,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "release-rollout",
         judge: UPDATED,
         also: &[CONVERGED],
-        elsewhere: &[],
+        elsewhere: &[UPDATING],
     },
     Mutant {
         name: "syncs-at-once-after-a-start",
@@ -340,7 +341,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "portal-outage",
         judge: PEAK,
         also: &[Referee(6)],
-        elsewhere: &[OPERATIONS, DEFICIT, RETRIES, SYNCS],
+        elsewhere: &[UPDATING, OPERATIONS, DEFICIT, RETRIES, SYNCS],
     },
     Mutant {
         name: "syncs-only-with-an-api",
@@ -499,7 +500,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "rotation-wave",
         judge: CONVERGENCE,
         also: &[],
-        elsewhere: &[],
+        elsewhere: &[CONVERGED],
     },
     Mutant {
         name: "seals-to-the-first-keys",
@@ -515,7 +516,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "rotation-wave",
         judge: CONVERGENCE,
         also: &[],
-        elsewhere: &[UPDATED],
+        elsewhere: &[CONVERGED, UPDATED],
     },
     Mutant {
         name: "drops-old-keys-at-once",
@@ -547,6 +548,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "operations-mix",
         judge: OPERATIONS,
         also: &[],
-        elsewhere: &[CONVERGENCE, UPDATED],
+        elsewhere: &[CONVERGED, CONVERGENCE, UPDATED],
     },
 ];
