@@ -9,6 +9,11 @@ write_files:
       node_name: server-1
       enrollment_token: pbx_enroll_REPLACE
 runcmd:
-  # With the line of its SHA256SUMS.
+  # /usr is read-only on the node image, so only /var and /etc are written. Take the hash from the release's SHA256SUMS.
   - curl -fsSLo /run/pbx-agent.tar.gz https://releases.example.com/pbx-agent-linux-amd64.tar.gz
-  - echo "REPLACE  /run/pbx-agent.tar.gz" | sha256sum --check && tar -xzf /run/pbx-agent.tar.gz -C / && /usr/lib/pbx-agent/install
+  - |
+    unpacked=$(mktemp -d -p /var/lib) &&
+    echo "REPLACE  /run/pbx-agent.tar.gz" | sha256sum --check &&
+    tar -xzf /run/pbx-agent.tar.gz -C "$unpacked" &&
+    "$unpacked/usr/lib/pbx-agent/install" &&
+    rm -r "$unpacked"

@@ -240,7 +240,13 @@ fn s3() -> impl Strategy<Value = S3Access> {
 }
 
 fn secrets() -> impl Strategy<Value = BootstrapSecrets> {
-    (sealed(), s3()).prop_map(|(hcloud_token, s3)| BootstrapSecrets { hcloud_token, s3 })
+    (sealed(), of("[a-z0-9-]{1,12}"), s3()).prop_map(|(hcloud_token, hcloud_network, s3)| {
+        BootstrapSecrets {
+            hcloud_token,
+            hcloud_network,
+            s3,
+        }
+    })
 }
 
 fn enroll_answer() -> impl Strategy<Value = EnrollAnswer> {
@@ -257,6 +263,7 @@ fn enroll_answer() -> impl Strategy<Value = EnrollAnswer> {
     );
     (id(), time(), name(), k3s, secrets(), manifests).prop_map(
         |(agent_id, portal_time, release, k3s, secrets, manifests)| EnrollAnswer {
+            host: None,
             agent_id,
             portal_time,
             release,

@@ -58,6 +58,9 @@ pub struct Limits {
 /// Milliseconds until a request goes out again that is to be signed once more (ANS-3) or with a corrected clock (ANS-5):
 /// a timestamp counts whole seconds, so it is the same at every tempo.
 pub const SIGN_AGAIN_MS: u64 = 1_000;
+/// How long the restart Lease lasts if its holder never releases it (SYNC-5).
+pub const RESTART_TURN_MS: u64 = 900_000;
+
 /// Corrections of the clock offset in a row after which the agent backs off (ANS-5).
 pub const CLOCK_CORRECTIONS_MAX: u32 = 2;
 /// Refusals of a token after which the agent idles, counted durably (ENR-7).

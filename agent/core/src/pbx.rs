@@ -26,6 +26,7 @@ pub mod addon;
 mod agent;
 pub mod boot;
 mod converge;
+mod cron;
 mod deliver;
 pub mod diagnostics;
 mod document;

@@ -24,6 +24,7 @@ pub mod base_url;
 pub mod client;
 pub mod clock;
 pub mod crash;
+pub mod dns;
 pub mod driver;
 pub mod failure;
 pub mod files;

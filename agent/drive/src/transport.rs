@@ -27,6 +27,7 @@ use http_body_util::Full;
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use protocol::limits;
@@ -42,7 +43,7 @@ use tower::Service as _;
 use crate::base_url::{BaseUrl, Host};
 use crate::failure::Failure;
 use crate::observe::Observer;
-use crate::tls;
+use crate::{dns, tls};
 
 /// Bytes of an answer's head; a proxy's cookies fit in, a flood does not.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
@@ -71,10 +72,9 @@ impl Default for TimeOuts {
 /// # Errors
 /// When nobody does, or not in the time that a connection has (WIRE-7).
 pub async fn knock(host: &str, port: u16) -> io::Result<()> {
-    let opened = tokio::time::timeout(
-        TimeOuts::default().connect,
-        TcpStream::connect((host, port)),
-    );
+    let opened = tokio::time::timeout(TimeOuts::default().connect, async {
+        TcpStream::connect(&*dns::lookup(host, port).await?).await
+    });
     opened.await?.map(drop)
 }
 
@@ -469,11 +469,12 @@ impl Shared {
             Host::Name(name) => name,
         };
         let started = Instant::now();
-        let found = tokio::net::lookup_host((name.as_str(), port))
-            .await
-            .map_err(Failure::Dns)?;
+        let found = dns::lookup(name, port).await.map_err(Failure::Dns)?;
         observer.dns(started.elapsed());
-        Ok(found.filter(|address| self.base.allows(address)).collect())
+        Ok(found
+            .into_iter()
+            .filter(|address| self.base.allows(address))
+            .collect())
     }
 
     /// A way through a proxy to the portal, whose name the proxy looks up.
@@ -484,7 +485,10 @@ impl Shared {
         let portal: Uri = format!("https://{}", self.base.authority())
             .parse()
             .map_err(|error| failed(Box::new(error)))?;
-        let mut connector = HttpConnector::new();
+        let resolver = tower::service_fn(|name: Name| async move {
+            dns::lookup(name.as_str(), 0).await.map(Vec::into_iter)
+        });
+        let mut connector = HttpConnector::new_with_resolver(resolver);
         connector.set_local_address(source);
         let mut tunnel = Tunnel::new(proxy.clone(), connector);
         let open = tunnel.call(portal).await;

@@ -18,6 +18,8 @@ pub const PATH: &str = "/etc/pbx-agent/config.yaml";
 /// More than this is no configuration, in bytes.
 const BYTES_MAX: usize = 64 * 1024;
 
+const BOM: char = '\u{feff}';
+
 const TOKEN: &str = "enrollment_token";
 
 /// The configuration of an agent.
@@ -226,7 +228,7 @@ fn members(text: &str) -> Result<Map<String, Value>, ConfigRefused> {
         reject_unsupported_tags: true,
         with_snippet: false,
     };
-    match serde_saphyr::from_str_with_options(text, options) {
+    match serde_saphyr::from_str_with_options(text.trim_start_matches(BOM), options) {
         Ok(Value::Object(members)) => Ok(members),
         Ok(_) => Err(ConfigRefused::Shape),
         Err(error) => Err(ConfigRefused::Syntax(Place(
@@ -241,43 +243,64 @@ fn members(text: &str) -> Result<Map<String, Value>, ConfigRefused> {
 /// The same text without the enrollment token (ENR-5). Comments, other keys and their order stay.
 ///
 /// # Errors
-/// When the text is no configuration, or the token stands there in a way that cannot be taken out line by line.
+/// When the text is no configuration, or the token stands there in a way that cannot be removed.
 pub fn without_token(text: &str) -> Result<String, ConfigRefused> {
     let mut due = members(text)?;
-    if due.remove(TOKEN).is_none() {
+    let Some(token) = due.remove(TOKEN) else {
         return Ok(text.to_owned());
-    }
-    let mut kept = String::with_capacity(text.len());
-    let mut is_in_token = false;
-    for line in text.split_inclusive('\n') {
-        // What belongs to a key is indented; a comment or the next key is not.
-        is_in_token = match line.chars().next() {
-            Some(' ' | '\t' | '\r' | '\n') => is_in_token,
-            _ => is_of_token(line),
-        };
-        if !is_in_token {
-            kept.push_str(line);
-        }
-    }
-    // Whatever the text looked like: what is left says the same without the token, or it is not taken.
-    let left = members(&kept).or_else(|refused| match due.is_empty() {
-        true => Ok(Map::new()),
-        false => Err(refused),
-    })?;
-    match left == due {
-        true => Ok(kept),
-        false => Err(ConfigRefused::Value {
+    };
+    // An edit is used only if the result parses to the same settings without the token.
+    let is_flow = text
+        .lines()
+        .any(|line| line.trim_start_matches([BOM, ' ', '-']).starts_with('{'));
+    let entries = without_token_entry(text, token.as_str().unwrap_or_default()).filter(|_| is_flow);
+    let mut edits = entries.chain([without_token_lines(text)]);
+    edits
+        .find(|edit| members(edit).map_or(due.is_empty(), |left| left == due))
+        .ok_or(ConfigRefused::Value {
             key: TOKEN,
             why: "it must stand on a line of its own, as `enrollment_token: …`, to be deleted",
-        }),
-    }
+        })
 }
 
-/// Whether a line begins the token's member.
-fn is_of_token(line: &str) -> bool {
-    let key = line.split(':').next().unwrap_or_default().trim_end();
-    let key = key.trim_matches(|char| matches!(char, '"' | '\''));
-    key == TOKEN && line.contains(':')
+/// Block style: removes the token's line and the more deeply indented lines after it.
+fn without_token_lines(text: &str) -> String {
+    let mut token_indent = None;
+    let lines = text.trim_start_matches(BOM).split_inclusive('\n');
+    lines
+        .filter(|line| {
+            let indent = line.len() - line.trim_start().len();
+            if !line.trim().is_empty() && token_indent.is_none_or(|it| indent <= it) {
+                let key = line
+                    .split_once(':')
+                    .map(|(key, _)| key.trim().trim_matches(QUOTES));
+                token_indent = (key == Some(TOKEN)).then_some(indent);
+            }
+            token_indent.is_none()
+        })
+        .collect()
+}
+
+const QUOTES: [char; 2] = ['"', '\''];
+
+/// JSON and flow style: candidate edits that remove the token's entry with one adjacent comma.
+fn without_token_entry(text: &str, token: &str) -> impl Iterator<Item = String> {
+    text.match_indices(TOKEN).filter_map(move |(at, _)| {
+        let before = text[..at].trim_end_matches(QUOTES);
+        let value = text[at + TOKEN.len()..]
+            .trim_start_matches(QUOTES)
+            .trim_start()
+            .strip_prefix(':')?;
+        let after = value
+            .trim_start()
+            .trim_start_matches(QUOTES)
+            .strip_prefix(token)?
+            .trim_start_matches(QUOTES);
+        Some(match after.trim_start().strip_prefix(',') {
+            Some(after) => [before, after.trim_start()].concat(),
+            None => [before.trim_end().strip_suffix(',').unwrap_or(before), after].concat(),
+        })
+    })
 }
 
 #[cfg(test)]
@@ -402,5 +425,34 @@ ca_file: /etc/ssl/lab.pem
         let on_one_line = "{portal: a, enrollment_token: canary-token}\n";
         let refused = without_token(on_one_line).unwrap_err().to_string();
         assert!(refused.contains("a line of its own"), "{refused}");
+    }
+
+    #[test]
+    fn the_token_is_removed_from_indented_json_and_bom_files() {
+        for (text, expected) in [
+            (
+                "  portal: P\n  enrollment_token: T\n  # note\n  cluster_id: c\n  node_name: n\n",
+                "  portal: P\n  # note\n  cluster_id: c\n  node_name: n\n",
+            ),
+            (
+                "\u{feff}enrollment_token: T\r\nportal: P\r\ncluster_id: c\r\nnode_name: n",
+                "portal: P\r\ncluster_id: c\r\nnode_name: n",
+            ),
+            (
+                r#"{"portal":"P","enrollment_token":"T","cluster_id":"c","node_name":"n"}"#,
+                r#"{"portal":"P","cluster_id":"c","node_name":"n"}"#,
+            ),
+            (
+                "{\"portal\": \"P\", \"cluster_id\": \"c\", \"node_name\": \"n\",\n\t\"enrollment_token\": \"T\"\n}",
+                "{\"portal\": \"P\", \"cluster_id\": \"c\", \"node_name\": \"n\"\n}",
+            ),
+        ] {
+            let fill = |text: &str| {
+                text.replace('P', "https://a.example")
+                    .replace('T', "pbx_enroll_0123456789abcdef")
+            };
+            assert!(Config::parse(&fill(text)).unwrap().agent.token.is_some());
+            assert_eq!(without_token(&fill(text)), Ok(fill(expected)));
+        }
     }
 }

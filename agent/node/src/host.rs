@@ -6,6 +6,8 @@
 //! - [`systemd`]: units, over D-Bus.
 //! - [`programs`]: the agent's own programs, and the timer that puts the one before back.
 //! - `k3s`: the files that k3s reads.
+//! - `service`: configuring and restarting k3s; `join`: settings that a joining server must share.
+//! - `retention`: which old snapshots and datastores are deleted.
 //! - `operations`: what changes a whole cluster or what a node boots, out of the next three and the API.
 //! - `datastore`: the cluster's state on the node, its snapshots, restores of it.
 //! - `bucket`: where snapshots are kept besides.
@@ -23,13 +25,17 @@ mod datastore;
 mod diagnose;
 pub mod download;
 mod efi;
+mod join;
 mod k3s;
 mod log;
 mod operations;
 pub mod programs;
+mod retention;
+mod service;
 pub mod slots;
 pub mod systemd;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -48,14 +54,15 @@ use agent_core::pbx::facts::Observation;
 use agent_core::pbx::k3s::secrets;
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
 use agent_core::pbx::task::{Done, KeySlot, Secrets, Task};
-use agent_core::port;
-use agent_drive::crash_point;
+use agent_core::port::{self, Clock as _};
 use agent_drive::files::{Outlives, Root, replace};
 use agent_drive::http_portal::Signer;
+use agent_drive::{NodeClock, crash_point};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentVersion, ClusterId, NodeName, ServerId};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollAnswer};
-use protocol::pbx::sync::{ApiState, BootReport, K3sReport};
+use protocol::pbx::operation::DrainOptions;
+use protocol::pbx::sync::{ApiState, BootReport, K3sReport, UnitState};
 use protocol::seal::{Sealed, seal};
 use protocol::sign::{Signature, rotation_proof_bytes};
 use rand::rngs::{StdRng, SysError, SysRng};
@@ -73,6 +80,7 @@ use self::slots::Slots;
 use self::systemd::{UnitRefused, Units};
 use crate::config::{self, Config};
 use crate::records::Records;
+use crate::server_id::Binding;
 use crate::state::{Found, StateFolder};
 
 const BOOTSTRAP: &str = "bootstrap.json";
@@ -82,8 +90,7 @@ const METADATA: &str = "http://169.254.169.254/hetzner/v1/metadata/instance-id";
 
 /// k3s goes through its manifests every 15 s; after so long it has since the last `.skip`, in seconds.
 const MANIFESTS_PASS_SECONDS: u64 = 17;
-/// Between two looks at an API that is waited for, in milliseconds.
-const LOOK_EVERY_MS: u64 = 1_000;
+const RESTART_WAITS: &str = "the k3s restart is waiting";
 
 /// A node under an agent. A copy is another handle to the same.
 #[derive(Clone)]
@@ -100,6 +107,8 @@ struct Parts<'a> {
     agent_version: AgentVersion,
     /// What was wrong from the start on.
     problems: Vec<String>,
+    /// Problems that come and go, with their causes.
+    current_problems: Mutex<BTreeMap<&'static str, String>>,
     units: Units,
     downloads: Downloads,
     programs: Programs,
@@ -161,6 +170,7 @@ impl<'a> Node<'a> {
             boot,
             agent_version,
             problems: problems.into_iter().chain(unknown).collect(),
+            current_problems: Mutex::default(),
             units: Units::of(root).await?,
             downloads,
             programs: Programs::of(root),
@@ -174,6 +184,51 @@ impl<'a> Node<'a> {
     fn records(&self) -> MutexGuard<'_, Records<'a>> {
         let records = &self.0.records;
         records.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the provider's server ID and compares it with the stored one.
+    ///
+    /// # Errors
+    /// When the metadata service gives no ID.
+    pub async fn verify_server(&self) -> Result<Binding, String> {
+        let id = self.read_server_id().await.map_err(|Undone(cause)| cause);
+        self.set_problem("cannot verify the server ID", id.clone().err());
+        let (last_seen, stored) = (id?, Binding::read(&self.0.root));
+        let binding = Binding {
+            enrolled: stored.map_or(last_seen, |it| it.enrolled),
+            last_seen,
+        };
+        if stored != Some(binding)
+            && let Err(error) = binding.write(self.0.folder)
+        {
+            tracing::warn!("cannot store the server ID: {error}");
+        }
+        Ok(binding)
+    }
+
+    async fn read_server_id(&self) -> Result<ServerId, Undone> {
+        let url = &self.0.metadata_url;
+        let text = self.0.downloads.word(url).await?;
+        text.parse().map(ServerId).map_err(|_| {
+            Undone(format!(
+                "{url} returned {text:.40}; expected a numeric server ID"
+            ))
+        })
+    }
+
+    fn current_problems(&self) -> MutexGuard<'_, BTreeMap<&'static str, String>> {
+        self.0
+            .current_problems
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a problem to the reports, or removes it if there is no cause.
+    fn set_problem(&self, problem: &'static str, cause: Option<String>) {
+        match cause {
+            Some(cause) => self.current_problems().insert(problem, cause),
+            None => self.current_problems().remove(problem),
+        };
     }
 
     /// The run of k3s that is under way.
@@ -207,14 +262,13 @@ impl<'a> Node<'a> {
                 crash_point!("keys.promoted");
             }
             Task::ReadServerId => {
-                let url = &self.0.metadata_url;
-                let said = self.0.downloads.word(url).await?;
-                let number = said.parse::<u64>().map_err(|_| {
-                    Undone(format!(
-                        "{url}: it says {said:.40}, expected the server's number"
-                    ))
-                })?;
-                return Ok(Done::ServerId(ServerId(number)));
+                let id = self.read_server_id().await?;
+                Binding {
+                    enrolled: id,
+                    last_seen: id,
+                }
+                .write(folder)?;
+                return Ok(Done::ServerId(id));
             }
             Task::StoreBootstrap(answer) => {
                 let (mut file, _) = folder.record(BOOTSTRAP)?;
@@ -233,10 +287,7 @@ impl<'a> Node<'a> {
                 }
                 crash_point!("enroll.token.dropped");
             }
-            Task::WriteK3sConfig => {
-                let answer = self.bootstrap()?;
-                k3s.write(&answer, |sealed| self.records().open_sealed(sealed))?;
-            }
+            Task::WriteK3sConfig => self.configure_k3s().await?,
             Task::StartK3s => {
                 if !k3s.are_written() {
                     return Err(undone("k3s is not configured yet"));
@@ -246,23 +297,22 @@ impl<'a> Node<'a> {
                 units.start(k3s::UNIT).await?;
                 crash_point!("k3s.started");
             }
-            Task::RestartK3s => {
-                if !k3s.are_written() {
-                    return Err(undone("k3s is not configured yet"));
-                }
-                units.restart(k3s::UNIT).await?;
-                crash_point!("k3s.restarted");
-            }
-            Task::WaitApi => {
-                // The engine's deadline ends it.
-                while cluster.version().await.is_err() {
-                    wait(Duration::from_millis(LOOK_EVERY_MS)).await;
-                }
-            }
+            Task::RestartK3s => return self.restart_k3s().await,
+            Task::WaitApi => self.wait_for_api(tell).await,
             Task::WriteSecrets(Secrets::Bootstrap) => {
                 self.write_secrets(&self.bootstrap()?.secrets).await?;
             }
-            Task::WriteSecrets(Secrets::Document(secrets)) => self.write_secrets(secrets).await?,
+            Task::WriteSecrets(Secrets::Document(secrets)) => {
+                self.write_secrets(secrets).await?;
+                // Failed upkeep is reported, but must not hold up the add-ons.
+                let failure = cluster.reconcile_editors().await.err();
+                self.set_problem(
+                    "cannot update the edit role",
+                    failure.map(|it| it.summary()),
+                );
+                let failure = cluster.retry_exhausted_jobs().await.err();
+                self.set_problem("cannot retry Helm jobs", failure.map(|it| it.summary()));
+            }
             Task::WriteDropIns(wanted) => {
                 k3s.write_drop_ins(wanted, self.k3s_run().await?.as_deref())?;
                 let restart_pending = k3s.are_unread_by(self.k3s_run().await?.as_deref());
@@ -339,9 +389,21 @@ impl<'a> Node<'a> {
                 return Ok(Done::Cordoned { pods });
             }
             Task::Evict(node) => {
-                let left = cluster.evict(node).await?;
+                let left = cluster.drain(node, DrainOptions::default()).await?;
+                return Ok(Done::Evicted {
+                    left: left.into_iter().map(|(pod, _)| pod).collect(),
+                });
+            }
+            Task::Drain(node, options) => {
+                let left = cluster.drain(node, *options).await?;
+                let left: Vec<String> = left
+                    .iter()
+                    .map(|(pod, reason)| format!("{pod} ({reason})"))
+                    .collect();
+                left.iter().for_each(|pod| tell(pod));
                 return Ok(Done::Evicted { left });
             }
+            Task::Uncordon(node) => cluster.uncordon(node).await?,
             Task::ConfirmGone { node, silent_ms } => {
                 let uid = cluster
                     .silent(node, Duration::from_millis(*silent_ms))
@@ -354,14 +416,14 @@ impl<'a> Node<'a> {
                 let forgotten = cluster.forget_silent(&self.0.name, grace).await?;
                 return Ok(Done::NodesForgotten(forgotten));
             }
-            Task::StopK3s(what_for) => self.stop_k3s(what_for).await?,
+            Task::StopK3s(what_for) => self.stop_k3s(what_for, tell).await?,
             Task::SaveSnapshot { name } => return self.save_snapshot(name, tell).await,
             Task::ConfirmSnapshot { name, s3 } => return self.confirm_snapshot(name, s3).await,
             Task::ResetRestore { snapshot, source } => {
                 self.reset(task, snapshot, source, tell).await?;
             }
             Task::ListBucket(access) => return self.list_bucket(access).await,
-            Task::ClearDatastore(params) => self.clear_datastore(task, params).await?,
+            Task::ClearDatastore(params) => self.clear_datastore(task, params, tell).await?,
             Task::InspectNode => return self.inspect().await,
             Task::FetchImage(image) => slots.fetch(image, &self.0.downloads).await?,
             Task::StageSlot { image, keep } => self.stage(image, keep).await?,
@@ -456,6 +518,23 @@ async fn wait(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
+/// The node's wall clock.
+fn now() -> jiff::Timestamp {
+    jiff::Timestamp::from_millisecond(NodeClock::start().now().wall.unix_ms()).unwrap_or_default()
+}
+
+/// Whether a file of any size contains `text`.
+fn file_contains(file: &Path, text: &str) -> io::Result<bool> {
+    let (mut file, mut window) = (File::open(file)?, Vec::new());
+    while file.by_ref().take(64 * 1024).read_to_end(&mut window)? > 0 {
+        if memchr::memmem::find(&window, text.as_bytes()).is_some() {
+            return Ok(true);
+        }
+        window.drain(..window.len().saturating_sub(text.len()));
+    }
+    Ok(false)
+}
+
 /// The hash of a file of any size.
 fn hash_of(file: &Path) -> io::Result<Sha256Hex> {
     let mut open = File::open(file)?;
@@ -482,9 +561,27 @@ impl port::Host<Agent> for Node<'_> {
         let run = self.k3s_run().await.unwrap_or_default();
         let unit = unit.unwrap_or_else(|refused| {
             problems.push(refused.to_string());
-            protocol::pbx::sync::UnitState::Inactive
+            UnitState::Inactive
         });
-        let version = cluster.version().await.ok();
+        let restart_pending = k3s.are_unread_by(run.as_deref());
+        let version = cluster.version().await;
+        match (unit, &version) {
+            (UnitState::Active, Err(error)) => problems.push(error.summary()),
+            // Read again: the drop-ins may have changed, and the turn been taken, during the request.
+            (UnitState::Active, Ok(_)) if !k3s.are_unread_by(run.as_deref()) => {
+                cluster.end_restart_turn(&self.0.name).await
+            }
+            _ => {}
+        }
+        let version = version.ok();
+        if !restart_pending {
+            self.set_problem(RESTART_WAITS, None);
+        }
+        problems.extend(
+            self.current_problems()
+                .iter()
+                .map(|(problem, cause)| format!("{problem}: {cause}")),
+        );
         if !folder.keep_reserve() {
             let path = folder.path().display();
             problems.push(format!("{path}: no room for the next record; free some"));
@@ -499,7 +596,9 @@ impl port::Host<Agent> for Node<'_> {
                 },
                 version,
             },
-            restart_pending: k3s.are_unread_by(run.as_deref()),
+            // k3s may have been restarted during the requests.
+            restart_pending: k3s.are_unread_by(run.as_deref())
+                && self.k3s_run().await.unwrap_or_default() == run,
             problems,
         }
     }

@@ -5,13 +5,16 @@
 //! - [`state`]: the state directory, whose files are whole whenever the power goes.
 //! - [`records`]: what an agent knows after a start: who it is, its keys, and what it was at.
 //! - [`host`]: the node itself, which does the engine's tasks.
+//! - [`server_id`]: detects a disk that was cloned to another server.
 //! - [`status`]: what an agent says of itself to people.
 //! - [`uninstall`]: taking it off the node.
 
 pub mod checkin;
+mod child;
 pub mod config;
 pub mod host;
 pub mod records;
+pub mod server_id;
 pub mod state;
 pub mod status;
 pub mod uninstall;

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::Config;
 use crate::host::programs;
 use crate::records::{self, NotRemembered, Remembered};
+use crate::server_id::Binding;
 use crate::state::{StateFolder, Unusable};
 
 /// Where the running agent leaves its last report.
@@ -128,6 +129,9 @@ impl Status {
             Some(reason) => Some(reason.to_string()),
             None => (is_nobody && !has_token).then(|| NOBODY.to_owned()),
         };
+        let idle_reason = Binding::read(root)
+            .and_then(Binding::mismatch)
+            .or(idle_reason);
         let runs = StateFolder::is_held(root);
         if runs == Some(false) {
             problems.push(NOT_RUNNING.to_owned());
@@ -139,9 +143,9 @@ impl Status {
             node_name: config.as_ref().map(|it| it.agent.node_name.to_string()),
             portal: config.as_ref().map(|it| it.portal.to_string()),
             enrolled: identity.is_some() && durable.enrollment.is_none(),
-            idle_reason,
+            idle_reason: idle_reason.clone(),
             leader: runs != Some(false)
-                && durable.idle.is_none()
+                && idle_reason.is_none()
                 && report.as_ref().is_some_and(|report| report.leader),
             last_sync: answered_at,
             document: document(&durable, report.as_ref().map(|report| &report.document)),

@@ -13,6 +13,7 @@ use agent_drive::files::Root;
 use crate::host::programs::{self, AGENT_UNIT};
 use crate::host::systemd::{UNITS, UnitRefused, Units};
 use crate::records;
+use crate::server_id::Binding;
 use crate::state::{self, StateFolder, Unusable};
 use crate::status::REPORT;
 
@@ -107,8 +108,11 @@ fn is_ours(unit: &Path) -> bool {
 pub async fn uninstall(root: &Root, units: &Units) -> Result<Vec<Leftover>, Refused> {
     let leftovers = leftovers(root);
     let operates = || match records::peek(root).ok().and_then(|it| it.durable.operation) {
-        Some(running) => Err(Refused::Operates(running.offer.id.to_string())),
-        None => Ok(()),
+        // A clone never continues the operation of the original.
+        Some(running) if Binding::read(root).and_then(Binding::mismatch).is_none() => {
+            Err(Refused::Operates(running.offer.id.to_string()))
+        }
+        _ => Ok(()),
     };
     operates()?;
     let unit = Leftover::Unit(root.path(UNITS).join(AGENT_UNIT));

@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use agent_core::pbx::Agent;
 use agent_core::pbx::facts::BootFacts;
@@ -18,6 +20,7 @@ use agent_node::config::Config;
 use agent_node::host::download::Downloads;
 use agent_node::host::{Node, drawn, programs};
 use agent_node::records::{Records, Remembered};
+use agent_node::server_id::Binding;
 use agent_node::state::StateFolder;
 use agent_node::status::Reporting;
 use anyhow::Context as _;
@@ -100,7 +103,7 @@ async fn drive<'a>(
     let world = World {
         portal: HttpPortal::new(&transport, spoken, node.clone(), ()),
         host: node.clone(),
-        store: node,
+        store: node.clone(),
         clock: NodeClock::start(),
         watch: Reporting::of(root),
     };
@@ -114,8 +117,42 @@ async fn drive<'a>(
             _ = interrupted.recv() => {}
         }
     };
-    let driver = Driver::<Agent, _, _, _, _, _>::boot(Arc::new(durable), facts, seed, world);
+    let mut stop = pin!(stop);
     tracing::info!("pbx-agent {} runs", build::version());
-    driver.run_until(stop).await;
+    let retry_interval = Duration::from_millis(facts.limits.backoff_ms_min);
+    let mut is_verified = true;
+    let mut binding = Binding::read(root);
+    if binding.is_some() || durable.identity.is_some() {
+        match node.verify_server().await {
+            Ok(current) => binding = Some(current),
+            // An outage of the metadata service must not take the node out of management.
+            Err(cause) => {
+                tracing::warn!("cannot verify the server ID, will retry: {cause}");
+                is_verified = false;
+            }
+        }
+    }
+    let clone_detected = async {
+        let mut retry = tokio::time::interval(retry_interval);
+        while !is_verified && binding.and_then(Binding::mismatch).is_none() {
+            retry.tick().await;
+            if let Ok(current) = node.verify_server().await {
+                (binding, is_verified) = (Some(current), true);
+            }
+        }
+        match binding.and_then(Binding::mismatch) {
+            Some(reason) => reason,
+            None => std::future::pending().await,
+        }
+    };
+    let driver = Driver::<Agent, _, _, _, _, _>::boot(Arc::new(durable), facts, seed, world);
+    let reason = tokio::select! {
+        biased;
+        reason = clone_detected => reason,
+        _ = driver.run_until(&mut stop) => return Ok(()),
+    };
+    tracing::error!("{reason}");
+    // Exiting would only make systemd restart the agent.
+    stop.await;
     Ok(())
 }

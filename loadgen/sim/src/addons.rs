@@ -150,7 +150,10 @@ impl AddonsApi<'_> {
         } = self;
         let obstacles = *obstacles;
         addons.pass_time(now, costs, obstacles);
-        let objects = addons.objects.iter().filter(|(_, it)| it.is_managed);
+        let objects = addons
+            .objects
+            .iter()
+            .filter(|(id, it)| it.is_managed || it.is_applied || id.kind() == ObjectKind::Secret);
         let seen = |(id, object): (&ObjectId, &SimObject)| SeenObject {
             id: id.clone(),
             addon: object.addon.clone(),

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use agent_core::limits::RESTART_TURN_MS;
 use agent_core::pbx::lease::{Holder, Lease, ResourceVersion, Servers};
 use agent_core::pbx::task::{Account, AccountName, Uid};
 use agent_core::time::Monotonic;
@@ -31,6 +32,8 @@ pub struct SimCluster {
     bucket: Bucket,
     /// Tokens that were issued; whether one works is asked of the data (OP-7).
     tokens: Vec<Token>,
+    /// The holder of the restart Lease, and when the Lease expires.
+    restarting: Option<Box<(NodeName, Monotonic)>>,
     uids: u64,
 }
 
@@ -119,8 +122,26 @@ impl SimCluster {
         }
         if !self.serving.contains(node) {
             self.serving.insert(node.clone());
+            self.restarting.take_if(|turn| turn.0 == *node);
         }
         self.seen(node, now);
+    }
+
+    /// Takes the restart Lease, unless another server holds it or is down. The Lease is released when the server is back.
+    pub(crate) fn take_restart_turn(&mut self, node: &NodeName, now: Monotonic) -> bool {
+        let is_taken = self
+            .restarting
+            .as_deref()
+            .is_some_and(|(holder, until)| holder != node && now < *until);
+        if is_taken
+            || self
+                .nodes()
+                .any(|other| other != node && !self.serving.contains(other))
+        {
+            return false;
+        }
+        self.restarting = Some(Box::new((node.clone(), now.plus_ms(RESTART_TURN_MS))));
+        true
     }
 
     /// A server's k3s no longer serves.
@@ -387,6 +408,23 @@ impl SimCluster {
         ))
     }
 
+    /// Undoes [`SimCluster::cordon`]. Returns false if there is no such Node.
+    pub(crate) fn uncordon(&mut self, node: &NodeName) -> Result<bool, ApiDown> {
+        Ok(self
+            .api()?
+            .nodes
+            .get_mut(node)
+            .map(|found| found.cordoned = false)
+            .is_some())
+    }
+
+    /// Puts a pod under a disruption budget that allows no eviction.
+    pub fn guard_pod(&mut self, node: &NodeName, name: &str) {
+        for pod in self.data.pods_of(node) {
+            pod.guarded |= pod.name == name;
+        }
+    }
+
     /// Whether nothing new comes onto a node.
     pub fn is_cordoned(&self, node: &NodeName) -> bool {
         self.data.nodes.get(node).is_some_and(|node| node.cordoned)
@@ -480,18 +518,14 @@ impl Data {
         }
     }
 
-    /// What runs on a node: two pods that can be moved, and one that a disruption budget guards.
+    /// What runs on a node: initially three pods that can be evicted.
     fn pods_of(&mut self, node: &NodeName) -> &mut Vec<Pod> {
         self.pods.entry(node.clone()).or_insert_with(|| {
-            let pod = |name: &str, guarded| Pod {
+            let pod = |name: &str| Pod {
                 name: format!("default/{name}-{node}"),
-                guarded,
+                guarded: false,
             };
-            vec![
-                pod("shop", false),
-                pod("queue", false),
-                pod("database", true),
-            ]
+            vec![pod("shop"), pod("queue"), pod("database")]
         })
     }
 }

@@ -29,9 +29,11 @@ use agent_core::pbx::addon::seen::Fingerprint;
 use agent_core::pbx::boot::{Health, NodeFacts, Rollout};
 use agent_core::pbx::diagnostics::{self, Section};
 use agent_core::pbx::facts::Observation;
-use agent_core::pbx::k3s::{DropIn, token_hash};
+use agent_core::pbx::k3s::{DropIn, s3_endpoint, token_hash};
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::pbx::task::{Bucket, Done, KeySlot, RestoreSource, Secrets, StopFor, Task};
+use agent_core::pbx::task::{
+    Bucket, Done, DropIns, KeySlot, RestoreSource, Secrets, StopFor, Task,
+};
 use agent_core::time::Monotonic;
 use litemap::LiteMap;
 use protocol::hash::Sha256Hex;
@@ -254,6 +256,7 @@ struct Bootstrap {
     token: Sealed,
     agent_token: Sealed,
     secrets: Arc<BootstrapSecrets>,
+    drop_ins: Option<Box<DropIns>>,
     /// The first-start manifests that are an add-on's.
     manifests: Box<[(AddonName, Fingerprint)]>,
 }
@@ -265,6 +268,7 @@ impl From<&EnrollAnswer> for Bootstrap {
             token: answer.k3s.token.clone(),
             agent_token: answer.k3s.agent_token.clone(),
             secrets: Arc::new(answer.secrets.clone()),
+            drop_ins: answer.host.as_ref().map(|host| Box::new(host.into())),
             manifests: manifests
                 .filter_map(|it| Some((addon_of(it)?, addons::fingerprint_of(&it.content))))
                 .collect(),
@@ -274,7 +278,9 @@ impl From<&EnrollAnswer> for Bootstrap {
 
 impl Bootstrap {
     fn sealed(&self) -> [&Sealed; 5] {
-        let BootstrapSecrets { hcloud_token, s3 } = &*self.secrets;
+        let BootstrapSecrets {
+            hcloud_token, s3, ..
+        } = &*self.secrets;
         let (token, agent_token) = (&self.token, &self.agent_token);
         [
             token,
@@ -537,11 +543,12 @@ impl SimHost {
             | Task::ListAccounts
             | Task::DeleteAccounts(_)
             | Task::Cordon(_)
+            | Task::Uncordon(_)
             | Task::DeleteNode { .. } => costs.api_call_ms,
             Task::ListBucket(_) => costs.bucket_ms,
             Task::CollectDiagnostics => costs.collect_ms,
             Task::ClearDatastore(_) => costs.k3s_stop_ms + costs.file_ms,
-            Task::Evict(_) => costs.evict_ms,
+            Task::Evict(_) | Task::Drain(..) => costs.evict_ms,
             Task::InspectNode | Task::CheckHealth => 2 * costs.api_call_ms,
             Task::FetchImage(_) => costs.fetch_ms,
             Task::StageSlot { .. } => costs.stage_ms,
@@ -557,6 +564,9 @@ impl SimHost {
             });
         let is_begun = !matches!(self.mishap, Some(Mishap::Fails(_) | Mishap::Crash(0)));
         if let (Task::RestartK3s, K3s::Up { .. }, true) = (task, self.k3s, is_begun) {
+            if !self.cluster().take_restart_turn(&self.server.node, now) {
+                return self.server.costs.api_call_ms;
+            }
             self.k3s = K3s::RESTARTING;
             self.cluster().withdraw(&self.server.node);
         }
@@ -794,6 +804,10 @@ impl SimHost {
                         .ok_or_else(|| format!("k3s.{name} in bootstrap.json does not open"))?;
                 }
                 effects.next()?;
+                for DropIn { name, content } in bootstrap.drop_ins.iter().flat_map(|it| it.files())
+                {
+                    self.drop_ins.insert(name, content);
+                }
                 self.k3s_configured = true;
                 Ok(Done::Plain)
             }
@@ -827,6 +841,10 @@ impl SimHost {
             Task::RestartK3s => {
                 if !self.k3s_configured {
                     return Err(NO_CONFIG.into());
+                }
+                // `begin` leaves k3s running unless it gets the restart Lease.
+                if matches!(self.k3s, K3s::Up { .. }) && self.k3s != K3s::RESTARTING {
+                    return Ok(Done::RestartDeferred);
                 }
                 effects.next()?;
                 self.start_k3s(now);
@@ -993,6 +1011,7 @@ impl SimHost {
                 Ok(Done::Plain)
             }
             Task::ListBucket(s3) => {
+                s3_endpoint(&s3.endpoint)?;
                 let key = self.open_one(&s3.access_key);
                 let (Some(key), Some(_)) = (key, self.open_one(&s3.secret_key)) else {
                     return Err("the keys of the bucket do not open".into());
@@ -1021,7 +1040,14 @@ impl SimHost {
                 let pods = pods.ok_or_else(|| format!("there is no Node {node}"))?;
                 Ok(Done::Cordoned { pods })
             }
-            Task::Evict(node) => {
+            Task::Uncordon(node) => {
+                effects.next()?;
+                match self.cluster().uncordon(node)? {
+                    true => Ok(Done::Plain),
+                    false => Err(format!("there is no Node {node}").into()),
+                }
+            }
+            Task::Evict(node) | Task::Drain(node, _) => {
                 loop {
                     let Some(pod) = self.cluster().next_to_evict(node)? else {
                         break;

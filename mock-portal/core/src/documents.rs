@@ -46,6 +46,9 @@ pub struct SecretsInput {
     /// The token of the cloud provider.
     #[serde(serialize_with = "in_clear")]
     pub hcloud_token: ClearOrSealed,
+    /// Name or ID of the private Hetzner network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hcloud_network: Option<String>,
     /// Access to the bucket of snapshots.
     pub s3: S3Input,
 }
@@ -143,6 +146,7 @@ impl SecretsInput {
     pub(crate) fn seal(&self, seal: &mut impl FnMut(&ClearOrSealed) -> Sealed) -> BootstrapSecrets {
         BootstrapSecrets {
             hcloud_token: seal(&self.hcloud_token),
+            hcloud_network: self.hcloud_network.clone(),
             s3: S3Access {
                 endpoint: self.s3.endpoint.clone(),
                 region: self.s3.region.clone(),

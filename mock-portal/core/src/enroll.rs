@@ -296,6 +296,7 @@ fn bootstrap(
             agent_token: seal(&cluster.secrets.k3s_agent_token),
         },
         secrets: secrets.seal(&mut seal),
+        host: document.map(|input| input.host.clone()),
         manifests: vec![FirstManifest {
             name: ManifestName::new("pbx-hcloud-ccm.yaml")
                 .expect("a name of the protocol's example"),

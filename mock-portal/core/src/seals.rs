@@ -164,6 +164,7 @@ impl Seals {
             k3s_agent_token: secret(),
             bootstrap: SecretsInput {
                 hcloud_token: secret(),
+                hcloud_network: None,
                 s3: S3Input {
                     endpoint: "https://s3.invalid".to_owned(),
                     region: "fsn1".to_owned(),

@@ -639,7 +639,11 @@ const WINDOW: Members = Members(&[
     ("duration_minutes", Inside::Free),
     ("time_zone", Inside::Free),
 ]);
-const SECRETS: Members = Members(&[("hcloud_token", Inside::Free), ("s3", Inside::Object(&S3))]);
+const SECRETS: Members = Members(&[
+    ("hcloud_token", Inside::Free),
+    ("hcloud_network", Inside::Free),
+    ("s3", Inside::Object(&S3)),
+]);
 const S3: Members = Members(&[
     ("endpoint", Inside::Free),
     ("region", Inside::Free),

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::ProtocolVersion;
+use super::sync::HostConfig;
 use crate::hash::Sha256Hex;
 use crate::id::{
     AgentId, AgentVersion, Arch, ClusterId, EnrollmentToken, ManifestName, NodeName,
@@ -54,6 +55,9 @@ pub struct EnrollAnswer {
     pub secrets: BootstrapSecrets,
     /// Manifests that k3s applies at its first start (FILE-11).
     pub manifests: Vec<FirstManifest>,
+    /// The host configuration, if already known. It takes effect at the first start of k3s, without a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostConfig>,
 }
 
 impl EnrollAnswer {
@@ -93,6 +97,9 @@ pub struct K3sBootstrap {
 pub struct BootstrapSecrets {
     /// The token of the cloud provider.
     pub hcloud_token: Sealed,
+    /// Name or ID of the private Hetzner network, if the cluster has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hcloud_network: Option<String>,
     /// Access to the bucket of snapshots.
     pub s3: S3Access,
 }

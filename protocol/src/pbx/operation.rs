@@ -153,7 +153,10 @@ impl OperationKind {
 
     /// Whether the kind is accepted while the Kubernetes API is down (OPS-6).
     pub fn runs_without_api(&self) -> bool {
-        matches!(self, Self::ClusterRestore | Self::DiagCollect)
+        matches!(
+            self,
+            Self::ClusterRestore | Self::DiagCollect | Self::ServerRejoin
+        )
     }
 }
 
@@ -244,6 +247,11 @@ pub enum ParamsRefusal {
 }
 
 impl OperationOffer {
+    /// The optional parameters of a `node.drain`.
+    pub fn drain_options(&self) -> Result<DrainOptions, JsonRefusal> {
+        json::parse(self.params.get().as_bytes())
+    }
+
     /// The second stage: the parameters, by kind. A secret in clear is named as such even where another mistake stands
     /// before it (OPS-10).
     pub fn params(&self) -> Result<Params, ParamsRefusal> {
@@ -258,7 +266,10 @@ impl OperationOffer {
             OperationKind::S3Verify => json::parse(bytes).map(Params::S3Verify),
             OperationKind::DiagCollect => json::parse(bytes).map(Params::DiagCollect),
             OperationKind::ServerRejoin => json::parse(bytes).map(Params::ServerRejoin),
-            OperationKind::NodeDrain => json::parse(bytes).map(Params::NodeDrain),
+            OperationKind::NodeDrain => self
+                .drain_options()
+                .and_then(|_| json::parse(bytes))
+                .map(Params::NodeDrain),
             OperationKind::NodeForget => json::parse(bytes).map(Params::NodeForget),
             OperationKind::Unknown(kind) => {
                 return Err(ParamsRefusal::Unsupported {
@@ -463,6 +474,20 @@ pub struct ServerRejoinParams {
 pub struct NodeParams {
     /// The node.
     pub node: NodeName,
+}
+
+/// Optional parameters of `node.drain`, sent beside `node`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct DrainOptions {
+    /// Also evict pods that no controller will recreate.
+    pub force: bool,
+    /// Also evict pods with an `emptyDir` volume, whose data is lost.
+    pub delete_emptydir_data: bool,
+    /// How long to wait for pods to leave: 300 by default, at most 1,500.
+    pub timeout_seconds: Option<u64>,
+    /// Evict nothing, and undo the cordon of an earlier drain.
+    pub uncordon: bool,
 }
 
 /// The result of an operation that succeeded, one type a kind.

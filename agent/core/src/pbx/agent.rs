@@ -632,7 +632,7 @@ impl Agent {
         {
             return;
         }
-        self.shared.conditions = Some(Conditions::from(&seen));
+        self.shared.conditions = Some(Conditions::of(&seen, &self.shared.journal));
         if seen.api_is_up() {
             self.shared.k3s_restarted_at = None;
             self.lead.api_is_up(&self.shared);

@@ -16,10 +16,10 @@ use super::addon::Addons;
 use super::document::Document;
 use super::durable::TakenDocument;
 use super::lead::Leadership;
-use super::read_lately;
 use super::shared::{Conditions, Shared};
 use super::task::{DocumentStep, Done, DropIns, Secrets, Task};
 use super::window::Window;
+use super::{cron, k3s, read_lately};
 use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
 use crate::machine::{TaskFailure, Wake, WakeReason};
@@ -69,6 +69,8 @@ struct Waiting {
     /// A time in which the window is known to be closed, up to its next opening: fleets wait for days, and calendars are
     /// dear.
     closed: Range<Timestamp>,
+    /// The restart had to wait for another server. It is tried again in the next cycle.
+    is_deferred: bool,
 }
 
 impl Waiting {
@@ -170,6 +172,9 @@ impl Converge {
     /// soon as it does, be it after a restart of k3s or a restore; and while an add-on waits for something, the cluster's
     /// configuration is applied at every cycle (ADD-12).
     pub(super) fn cycle_begins(&mut self, shared: &Shared) {
+        if let Some(waiting) = &mut self.waiting {
+            waiting.is_deferred = false;
+        }
         let may_change = shared.may_change_cluster();
         if !may_change {
             self.addons = None;
@@ -252,7 +257,9 @@ impl Converge {
             return false;
         };
         let is_idle = shared.journal.operation.is_none();
-        is_idle && (waiting.is_open(time) || mutant!("restarts-k3s-at-any-time"))
+        is_idle
+            && !waiting.is_deferred
+            && (waiting.is_open(time) || mutant!("restarts-k3s-at-any-time"))
     }
 
     /// Looks what is to be done, from what the node shows: every 10 minutes the cluster's configuration is applied again
@@ -324,6 +331,7 @@ impl Converge {
             self.waiting = Some(Box::new(Waiting {
                 window: window.unwrap_or_else(|_| Window::never()),
                 closed: Timestamp::MIN..Timestamp::MIN,
+                is_deferred: false,
             }));
             if self.force.is_none() {
                 self.desired = None;
@@ -394,12 +402,7 @@ impl Converge {
         }
         let task = match step {
             DocumentStep::WriteDropIns => {
-                let host = &self.read(&taken)?.host;
-                Task::WriteDropIns(DropIns {
-                    snapshot_schedule: host.snapshot_schedule.clone(),
-                    snapshot_retention: host.snapshot_retention,
-                    ingress_mode: Some(host.ingress_mode.clone()).filter(is_known),
-                })
+                Task::WriteDropIns(DropIns::from(&self.read(&taken)?.host))
             }
             DocumentStep::LetGoOfManifests => {
                 let addons = self.read(&taken)?.addons.iter();
@@ -451,6 +454,12 @@ impl Converge {
             (&result, &mut shared.conditions)
         {
             seen.restart_pending = *restart_pending;
+        }
+        if result == Ok(Done::RestartDeferred) {
+            if let Some(waiting) = &mut self.waiting {
+                waiting.is_deferred = true;
+            }
+            return;
         }
         let is_over = match step {
             DocumentStep::WriteDropIns
@@ -560,7 +569,16 @@ fn failed_parts(desired: &DesiredState) -> Option<String> {
         .then(|| format!("host.ingress_mode {mode} is unknown; its drop-in stays as it is"));
     let window = Window::read(&desired.maintenance_window).err();
     let window = window.map(|refused| format!("{refused}; k3s is not restarted"));
-    let failed: Vec<String> = mode.into_iter().chain(window).collect();
+    let schedule = cron::validate(&desired.host.snapshot_schedule).err();
+    let schedule = schedule.map(|why| {
+        format!("host.snapshot_schedule is invalid: {why}; the previous schedule stays")
+    });
+    let endpoint = k3s::s3_endpoint(&desired.secrets.s3.endpoint).err();
+    let endpoint = endpoint.map(|why| format!("secrets.s3.endpoint is invalid: {why}"));
+    let failed: Vec<String> = [mode, window, schedule, endpoint]
+        .into_iter()
+        .flatten()
+        .collect();
     (!failed.is_empty()).then(|| failed.join("; "))
 }
 

@@ -4,10 +4,11 @@
 use protocol::hash::Sha256Hex;
 use protocol::id::ClusterId;
 use protocol::pbx::enroll::BootstrapSecrets;
-use protocol::pbx::sync::IngressMode;
+use protocol::pbx::sync::{HostConfig, IngressMode};
 use protocol::seal::Sealed;
 
 use super::addon::object::MANAGED_LABEL;
+use super::cron;
 use super::task::DropIns;
 
 /// A drop-in: a file of k3s's configuration folder, as a whole.
@@ -19,9 +20,20 @@ pub struct DropIn {
     pub content: String,
 }
 
+impl From<&HostConfig> for DropIns {
+    fn from(host: &HostConfig) -> Self {
+        Self {
+            snapshot_schedule: host.snapshot_schedule.clone(),
+            snapshot_retention: host.snapshot_retention,
+            ingress_mode: Some(host.ingress_mode.clone())
+                .filter(|mode| !matches!(mode, IngressMode::Unknown(_))),
+        }
+    }
+}
+
 impl DropIns {
     /// The drop-ins that are to be there with this content. One that is not among them stays as it is: that of an ingress
-    /// mode that nobody knows (WIRE-5).
+    /// mode that is unknown (WIRE-5), or of an invalid schedule.
     pub fn files(&self) -> Vec<DropIn> {
         // A text in JSON's quotes is one in YAML, whatever is in it.
         let schedule = serde_json::Value::from(self.snapshot_schedule.as_str());
@@ -34,14 +46,17 @@ impl DropIns {
         };
         let ingress = match &self.ingress_mode {
             Some(IngressMode::Bundled) => Some(""),
-            Some(IngressMode::Addon) => Some("disable:\n- traefik\n- servicelb\n"),
+            Some(IngressMode::Addon) => Some("disable+:\n- traefik\n- servicelb\n"),
             Some(IngressMode::Unknown(_)) | None => None,
         };
         let ingress = ingress.map(|content| DropIn {
             name: "50-pbx-ingress.yaml",
             content: content.to_owned(),
         });
-        [snapshots].into_iter().chain(ingress).collect()
+        let snapshots = cron::validate(&self.snapshot_schedule)
+            .is_ok()
+            .then_some(snapshots);
+        snapshots.into_iter().chain(ingress).collect()
     }
 }
 
@@ -68,31 +83,39 @@ pub enum Value<'a> {
 }
 
 /// The Secrets of a cluster (FILE-17). Neither is ever deleted (ADD-5).
-pub fn secrets<'a>(cluster: &'a ClusterId, of: &'a BootstrapSecrets) -> [SecretOf<'a>; 2] {
+pub fn secrets<'a>(_cluster: &'a ClusterId, of: &'a BootstrapSecrets) -> [SecretOf<'a>; 2] {
     use Value::{Clear, Sealed};
     let s3 = &of.s3;
+    let (host, insecure) = s3_endpoint(&s3.endpoint).unwrap_or((&s3.endpoint, false));
+    let network = of
+        .hcloud_network
+        .as_deref()
+        .map(|network| ("network", Clear(network)));
     [
         SecretOf {
             name: "hcloud",
             kind: "Opaque",
             label: MANAGED_LABEL,
-            keys: vec![
-                ("token", Sealed(&of.hcloud_token)),
-                ("network", Clear(cluster.as_str())),
-            ],
+            keys: [("token", Sealed(&of.hcloud_token))]
+                .into_iter()
+                .chain(network)
+                .collect(),
         },
         SecretOf {
             name: "pbx-etcd-s3",
             kind: "etcd.k3s.cattle.io/s3-config-secret",
             label: MANAGED_LABEL,
-            keys: vec![
-                ("etcd-s3-endpoint", Clear(&s3.endpoint)),
+            keys: [
+                ("etcd-s3-endpoint", Clear(host)),
                 ("etcd-s3-region", Clear(&s3.region)),
                 ("etcd-s3-bucket", Clear(&s3.bucket)),
                 ("etcd-s3-folder", Clear(&s3.folder)),
                 ("etcd-s3-access-key", Sealed(&s3.access_key)),
                 ("etcd-s3-secret-key", Sealed(&s3.secret_key)),
-            ],
+            ]
+            .into_iter()
+            .chain(insecure.then_some(("etcd-s3-insecure", Clear("true"))))
+            .collect(),
         },
     ]
 }
@@ -107,6 +130,24 @@ pub fn token_hash(token: &str) -> String {
     let mut hash = Sha256Hex::of(password.as_bytes()).to_string();
     hash.truncate(12);
     hash
+}
+
+/// Splits an S3 endpoint into `host[:port]`, the only form that k3s accepts, and whether it uses plain HTTP.
+///
+/// # Errors
+/// When k3s cannot use the endpoint.
+pub fn s3_endpoint(endpoint: &str) -> Result<(&str, bool), &'static str> {
+    let endpoint = endpoint.trim();
+    let (scheme, host) = endpoint.split_once("://").unwrap_or(("https", endpoint));
+    let host = host.trim_end_matches('/');
+    let insecure = scheme.eq_ignore_ascii_case("http");
+    if !insecure && !scheme.eq_ignore_ascii_case("https")
+        || host.is_empty()
+        || host.contains(['/', '?', '#', '@', ' '])
+    {
+        return Err("k3s needs http(s)://HOST[:PORT], without a path or credentials");
+    }
+    Ok((host, insecure))
 }
 
 #[cfg(test)]
@@ -165,6 +206,7 @@ mod tests {
         let a_box = |byte| Sealed::from_bytes(vec![byte; 64]);
         let of = BootstrapSecrets {
             hcloud_token: a_box(1),
+            hcloud_network: Some("net-1".to_owned()),
             s3: S3Access {
                 endpoint: "https://fsn1.example".to_owned(),
                 region: "fsn1".to_owned(),
@@ -216,6 +258,24 @@ mod tests {
         assert_eq!(hash, "b9f195c5cc7e");
         for token in ["K10abc::server:swordfish", "K10::swordfish"] {
             assert_eq!(token_hash(token), hash);
+        }
+    }
+
+    #[test]
+    fn s3_endpoints_lose_their_scheme() {
+        assert_eq!(
+            s3_endpoint("HTTPS://s3.example/ "),
+            Ok(("s3.example", false))
+        );
+        assert_eq!(s3_endpoint("http://[::1]:9000"), Ok(("[::1]:9000", true)));
+        assert_eq!(s3_endpoint("s3.example:443"), Ok(("s3.example:443", false)));
+        for unusable in [
+            "",
+            "s3://bucket",
+            "https://s3.example/bucket",
+            "https://a:b@s3.example",
+        ] {
+            assert!(s3_endpoint(unusable).is_err(), "{unusable}");
         }
     }
 }

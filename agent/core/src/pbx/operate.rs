@@ -238,6 +238,10 @@ impl Operate {
     fn must_wait(&self, shared: &Shared, task: &Task) -> bool {
         let now = shared.now.monotonic;
         let is_up = shared.conditions.is_some_and(|seen| seen.api_is_up);
+        // The health gate needs the hash of the booted image, which the first observation brings.
+        if *task == Task::CheckHealth && shared.conditions.is_none() {
+            return true;
+        }
         let comes_up = match self.waits() {
             Waits::Look(at) if now < at => return true,
             Waits::Nothing | Waits::Look(_) => shared.k3s_comes_up(),
@@ -327,6 +331,12 @@ impl Operate {
         done: Done,
         time: Timestamp,
     ) -> Result<Progress, Failure> {
+        if matches!(done, Done::Health(_))
+            && shared.conditions.is_some_and(|seen| seen.is_wrong_image)
+        {
+            let why = "the booted image does not match image_sha256 of the release; the node will return to the previous image";
+            return Err(why.to_owned().into());
+        }
         let limits = Arc::clone(&shared.facts.limits);
         steps::done(shared.journal.change(), done, time, &limits)
     }

@@ -8,6 +8,7 @@ use protocol::time::Timestamp;
 use super::durable::Durable;
 use super::facts::{BootFacts, Observation};
 use super::lead::Leadership;
+use super::steps::upgrade;
 use crate::journal::Journal;
 use crate::machine::FieldPath;
 use crate::note::Note;
@@ -49,11 +50,14 @@ pub(super) struct Conditions {
     pub(super) api_is_up: bool,
     /// Whether a drop-in was written that k3s has not read yet (SYNC-5).
     pub(super) restart_pending: bool,
+    /// The boot entry of the running upgrade was booted, but its image has another hash than the manifest's (OP-6).
+    pub(super) is_wrong_image: bool,
 }
 
-impl From<&Observation> for Conditions {
-    fn from(seen: &Observation) -> Self {
+impl Conditions {
+    pub(super) fn of(seen: &Observation, durable: &Durable) -> Self {
         Self {
+            is_wrong_image: upgrade::is_wrong_image(durable, &seen.boot),
             api_is_up: seen.api_is_up(),
             restart_pending: seen.restart_pending,
         }
@@ -75,8 +79,10 @@ impl Shared {
     /// Whether the Kubernetes API is down because this agent has restarted k3s. After a while it is down for another reason.
     pub(super) fn k3s_comes_up(&self) -> bool {
         let restarted = |at| self.now.monotonic.since(at).as_millis();
+        // Five minutes: an operation that waits for the API keeps a restore from starting.
+        let grace_ms = self.facts.limits.long_task_ms_max / 6;
         self.k3s_restarted_at
-            .is_some_and(|at| restarted(at) < u128::from(self.facts.limits.long_task_ms_max))
+            .is_some_and(|at| restarted(at) < u128::from(grace_ms))
     }
 
     /// Whether the portal was heard a moment ago.

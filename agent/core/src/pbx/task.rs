@@ -10,7 +10,7 @@ use std::sync::Arc;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AddonName, AgentVersion, EntryName, NodeName, ServerId, SnapshotName};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollAnswer, S3Access};
-use protocol::pbx::operation::{DiagCollectResult, Role, ServerRejoinParams};
+use protocol::pbx::operation::{DiagCollectResult, DrainOptions, Role, ServerRejoinParams};
 use protocol::pbx::sync::IngressMode;
 use protocol::seal::{Kubeconfig, Sealed, SealingPublicKey};
 use protocol::sign::{Signature, SigningPublicKey};
@@ -45,7 +45,8 @@ pub enum Task {
     RestartK3s,
     /// Waits until the Kubernetes API answers, or the deadline.
     WaitApi,
-    /// Writes the Secrets `kube-system/hcloud` and `kube-system/pbx-etcd-s3` (FILE-17).
+    /// Writes the Secrets `kube-system/hcloud` and `kube-system/pbx-etcd-s3` (FILE-17). For a document, also does the leader's
+    /// periodic upkeep: updates the bindings of the `edit` role and retries exhausted Helm jobs.
     WriteSecrets(Secrets),
     /// Writes k3s's drop-ins where they differ (FILE-16): [`Done::DropIns`].
     WriteDropIns(DropIns),
@@ -190,6 +191,10 @@ pub enum Task {
     Cordon(NodeName),
     /// Moves what runs on a node elsewhere, as far as it may be moved: [`Done::Evicted`] (OP-12).
     Evict(NodeName),
+    /// [`Task::Evict`] with options. Each remaining pod is followed by the reason in parentheses.
+    Drain(NodeName, DrainOptions),
+    /// Undoes [`Task::Cordon`]. Fails if the node was cordoned by other means.
+    Uncordon(NodeName),
     /// Watches whether a node is silent: [`Done::Gone`]. Fails if it reports (OP-12, R45).
     ConfirmGone {
         /// The node.
@@ -248,6 +253,11 @@ pub struct AccountName {
 pub struct SubjectHash(String);
 
 impl SubjectHash {
+    /// The hash that names new accounts. It ignores letter case and surrounding whitespace.
+    pub fn canonical(subject: &str) -> Self {
+        Self::of(&subject.trim().to_lowercase())
+    }
+
     /// Of a subject.
     pub fn of(subject: &str) -> Self {
         let mut hash = Sha256Hex::of(subject.as_bytes()).to_string();
@@ -291,7 +301,9 @@ impl Task {
             | Self::ListAccounts
             | Self::DeleteAccounts(_)
             | Self::Cordon(_)
+            | Self::Uncordon(_)
             | Self::Evict(_)
+            | Self::Drain(..)
             | Self::ConfirmGone { .. }
             | Self::DeleteNode { .. }
             | Self::InspectNode => true,
@@ -355,6 +367,7 @@ impl Task {
             | Self::ListBucket(_)
             | Self::CollectDiagnostics
             | Self::Cordon(_)
+            | Self::Uncordon(_)
             | Self::DeleteNode { .. }
             | Self::InspectNode
             | Self::CheckHealth
@@ -376,7 +389,8 @@ impl Task {
             | Self::FetchImage(_)
             | Self::StageSlot { .. }
             | Self::Reboot { .. }
-            | Self::Evict(_) => limits.long_task_ms_max,
+            | Self::Evict(_)
+            | Self::Drain(..) => limits.long_task_ms_max,
             Self::CheckProgram(_) => limits.program_check_ms_max,
             Self::ForgetStaleNodes { grace_ms: ms } | Self::ConfirmGone { silent_ms: ms, .. } => {
                 limits.task_ms_max.saturating_add(*ms)
@@ -494,6 +508,8 @@ pub enum Done {
         /// Whether k3s runs and has not read all of them (SYNC-5).
         restart_pending: bool,
     },
+    /// Of [`Task::RestartK3s`]: not restarted, because another server is restarting or is not ready.
+    RestartDeferred,
     /// Of [`Task::RequestToken`].
     TokenIssued {
         /// The token, sealed to the agent's own key.
@@ -546,6 +562,7 @@ impl Done {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Plain => "plain",
+            Self::RestartDeferred => "restart deferred",
             Self::Keys { .. } => "keys",
             Self::ServerId(_) => "server ID",
             Self::SnapshotSaved { .. } => "snapshot saved",

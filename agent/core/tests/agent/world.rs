@@ -864,9 +864,11 @@ impl Node {
                     .map(str::to_owned)
                     .into(),
             },
-            Task::Evict(_) => Done::Evicted {
+            Task::Uncordon(_) => Done::Plain,
+            Task::Drain(_, options) if options.timeout_seconds == Some(0) => Done::Evicted {
                 left: vec!["a/database".to_owned()],
             },
+            Task::Evict(_) | Task::Drain(..) => Done::Evicted { left: Vec::new() },
             Task::ConfirmGone { .. } => Done::Gone {
                 uid: self.gone_uid.clone(),
             },
@@ -935,7 +937,8 @@ pub(crate) fn name(task: &Task) -> &'static str {
         Task::CheckHealth => "CheckHealth",
         Task::Commit { .. } => "Commit",
         Task::Cordon(_) => "Cordon",
-        Task::Evict(_) => "Evict",
+        Task::Evict(_) | Task::Drain(..) => "Evict",
+        Task::Uncordon(_) => "Uncordon",
         Task::ConfirmGone { .. } => "ConfirmGone",
         Task::DeleteNode { .. } => "DeleteNode",
     }
@@ -1039,6 +1042,7 @@ pub(crate) fn sealed(text: &str) -> Sealed {
 pub(crate) fn secrets(tag: &str) -> BootstrapSecrets {
     BootstrapSecrets {
         hcloud_token: sealed(&format!("{tag} hcloud")),
+        hcloud_network: None,
         s3: S3Access {
             endpoint: "https://fsn1.example".into(),
             region: "fsn1".into(),
@@ -1052,6 +1056,7 @@ pub(crate) fn secrets(tag: &str) -> BootstrapSecrets {
 
 pub(crate) fn enroll_answer() -> EnrollAnswer {
     EnrollAnswer {
+        host: None,
         agent_id: AgentId::new("agt_1").unwrap(),
         portal_time: Timestamp::from_unix_ms(START_MS),
         release: "2026.11.1".parse().unwrap(),

@@ -39,6 +39,7 @@ use tokio::process::Command;
 use super::owners::Owners;
 use super::records::Records;
 use super::{mailboxes, volumes};
+use crate::child;
 use crate::host::systemd::Units;
 
 /// Where programs are looked for (facts of the original: what it calls missing).
@@ -240,15 +241,15 @@ impl<'a> Host<'a> {
             true => self.path(word).into_os_string(),
             false => word.into(),
         });
-        let output = Command::new(program)
-            .args(arguments)
-            .env_clear()
-            .env("PATH", PROGRAMS.join(":"))
-            .env("LC_ALL", "C")
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output()
-            .await?;
+        let output = child::output(
+            Command::new(program)
+                .args(arguments)
+                .env_clear()
+                .env("PATH", PROGRAMS.join(":"))
+                .env("LC_ALL", "C"),
+            child::LINES_MAX,
+        )
+        .await?;
         // What a program finds wrong it says there; the other output may be its configuration, with passwords.
         let said = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {

@@ -3,18 +3,20 @@
 use std::path::Path;
 use std::time::Duration;
 
+use agent_core::pbx::k3s::s3_endpoint;
+use jiff::Timestamp;
 use protocol::id::SnapshotName;
 use protocol::pbx::enroll::S3Access;
 use protocol::seal::{Sealed, Secret};
-use reqwest::header::CONTENT_LENGTH;
-use reqwest::{Method, StatusCode};
+use reqwest::header::{CONTENT_LENGTH, DATE};
+use reqwest::{Method, Response, StatusCode};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 
 use super::download::{DownloadRefused, Downloads, good};
 
 /// For so long a request is good that was signed.
-const SIGNED_SECONDS: u64 = 60;
+const SIGNED_SECONDS: u64 = 900;
 /// No snapshot is larger, in bytes: etcd's own limit for its data.
 const SNAPSHOT_BYTES_MAX: u64 = 8 << 30;
 
@@ -66,16 +68,17 @@ impl<'a> Bucket<'a> {
         let (Some(id), Some(key)) = (text(&id), text(&key)) else {
             return Err(BucketRefused::Unopenable);
         };
-        // k3s takes it without a scheme as well.
-        let endpoint = match access.endpoint.contains("://") {
-            true => access.endpoint.clone(),
-            false => format!("https://{}", access.endpoint),
-        };
         let refused = |why: String| BucketRefused::Endpoint {
             endpoint: access.endpoint.clone(),
             why,
         };
-        let endpoint = endpoint.parse().map_err(|why| refused(format!("{why}")))?;
+        // An endpoint that k3s cannot use must not pass `s3.verify`.
+        let (host, insecure) =
+            s3_endpoint(&access.endpoint).map_err(|why| refused(why.to_owned()))?;
+        let scheme = if insecure { "http" } else { "https" };
+        let endpoint = format!("{scheme}://{host}")
+            .parse()
+            .map_err(|why| refused(format!("{why}")))?;
         let (name, region) = (access.bucket.clone(), access.region.clone());
         let place = rusty_s3::Bucket::new(endpoint, UrlStyle::Path, name, region);
         Ok(Self {
@@ -84,6 +87,34 @@ impl<'a> Bucket<'a> {
             folder: access.folder.trim_matches('/').to_owned(),
             downloads,
         })
+    }
+
+    /// Sends a signed request. If the service rejects it and its clock differs, signs again with the service's time.
+    async fn send<'b>(
+        &self,
+        method: Method,
+        action: &impl S3Action<'b>,
+        named: &str,
+    ) -> Result<Response, DownloadRefused> {
+        let signed = |time| action.sign_with_time(Duration::from_secs(SIGNED_SECONDS), &time);
+        let local = super::now();
+        let response = self
+            .downloads
+            .ask(method.clone(), signed(local), named)
+            .await?;
+        let date = response
+            .headers()
+            .get(DATE)
+            .and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+        match (
+            response.status().as_u16(),
+            date.and_then(|date| Timestamp::try_from(date).ok()),
+        ) {
+            (400 | 401 | 403, Some(remote)) if remote.as_second() != local.as_second() => {
+                self.downloads.ask(method, signed(remote), named).await
+            }
+            _ => Ok(response),
+        }
     }
 
     /// The key of a snapshot's object.
@@ -102,8 +133,8 @@ impl<'a> Bucket<'a> {
     /// The size of a snapshot in it, in bytes; none where it has none.
     pub(super) async fn size_of(&self, name: &SnapshotName) -> Result<Option<u64>, BucketRefused> {
         let (key, named) = (self.key(name), self.location(name));
-        let url = signed(&self.place.head_object(Some(&self.credentials), &key));
-        let answer = self.downloads.ask(Method::HEAD, url, &named).await?;
+        let head = self.place.head_object(Some(&self.credentials), &key);
+        let answer = self.send(Method::HEAD, &head, &named).await?;
         if answer.status() == StatusCode::NOT_FOUND {
             return Ok(None);
         }
@@ -119,9 +150,9 @@ impl<'a> Bucket<'a> {
         file: &Path,
     ) -> Result<(), BucketRefused> {
         let (key, named) = (self.key(name), self.location(name));
-        let url = signed(&self.place.get_object(Some(&self.credentials), &key));
-        let fetched = self.downloads.fetch(url, &named, SNAPSHOT_BYTES_MAX, file);
-        fetched.await?;
+        let get = self.place.get_object(Some(&self.credentials), &key);
+        let response = self.send(Method::GET, &get, &named).await?;
+        Downloads::save(response, &named, SNAPSHOT_BYTES_MAX, file).await?;
         Ok(())
     }
 
@@ -137,10 +168,7 @@ impl<'a> Bucket<'a> {
             if let Some(from) = from {
                 list.with_continuation_token(from);
             }
-            let answer = self
-                .downloads
-                .ask(Method::GET, signed(&list), &named)
-                .await?;
+            let answer = self.send(Method::GET, &list, &named).await?;
             let text = good(answer, &named).await?.text().await;
             let no_list = |why: String| BucketRefused::NoList {
                 named: named.clone(),
@@ -156,8 +184,4 @@ impl<'a> Bucket<'a> {
             }
         }
     }
-}
-
-fn signed<'a>(action: &impl S3Action<'a>) -> reqwest::Url {
-    action.sign(Duration::from_secs(SIGNED_SECONDS))
 }

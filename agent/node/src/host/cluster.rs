@@ -1,405 +1,346 @@
-//! The Kubernetes API of the node's own k3s: whether it answers, the Secrets that k3s looks for, the Lease of the leader.
+//! The client for the Kubernetes API of the node's k3s. Each submodule covers one area of the API.
 //!
-//! - `addons`: the objects of add-ons.
-//! - `access`: the ServiceAccounts of people, and their tokens.
-//! - `health`: how it does before an upgrade and after it.
-//! - `nodes`: Nodes that are emptied, watched and deleted.
-//!
-//! It is reached as k3s's own kubeconfig says, which is read again whenever it no longer does: k3s renews its certificates.
-//! Nothing is tried twice here, and everything has an end: the engine has deadlines for tasks, and its own ideas about when to
-//! try again.
+//! The client is built from k3s's kubeconfig, and rebuilt after a connection or authentication error because k3s renews its
+//! certificates. The engine owns deadlines and retries.
 
 mod access;
 mod addons;
+mod drain;
+mod edit_role;
 mod health;
+mod helm;
+mod leases;
+mod managed;
 mod nodes;
 
+use std::fmt::Debug;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use agent_core::pbx::k3s::{SecretOf, Value as SecretValue};
-use agent_core::pbx::lease::{Lease, LeaseCall, LeaseReply, ResourceVersion, Servers};
 use agent_core::pbx::task::Uid;
+use agent_drive::dns;
 use agent_drive::files::Root;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use http::header::{ACCEPT, CONTENT_TYPE};
-use http::{HeaderValue, Method, Request};
+use http::{Request, Uri};
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::{
+    DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions,
+};
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::{Client, Config};
+use kube::{Api, Client, Config, Resource, ResourceExt as _};
 use protocol::id::NodeName;
-use protocol::seal::{Sealed, Secret};
-use protocol::time::Timestamp;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use super::download::causes;
 use super::k3s::KUBECONFIG;
 
-/// The one name under which an agent writes: what it leaves out, the API server takes away, whichever agent leads.
+/// All agents write as one field manager, so that a new leader owns the fields of the previous one.
 const FIELD_MANAGER: &str = "pbx-agent";
-/// What is of the agents themselves, and of nobody's add-on.
+/// The namespace of the agents' Leases and of issued ServiceAccounts.
 const NAMESPACE: &str = "pbx-system";
-const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/pbx-system/leases";
-const LEASE: &str = "pbx-agent-leader";
-const SERVERS: &str = "/api/v1/nodes?labelSelector=node-role.kubernetes.io%2Fcontrol-plane";
-/// A look at whether it answers, in milliseconds: others wait for what it shows.
-const LOOK_MS_MAX: u64 = 3_000;
+const KUBE_SYSTEM: &str = "kube-system";
+/// Timeout of the requests that a sync waits for.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The API of a node's k3s.
+/// The API of a k3s server.
 pub(super) struct Cluster {
     kubeconfig: PathBuf,
-    /// The client, while it does.
+    /// Replaces the kubeconfig's server.
+    server: Option<Uri>,
     client: Mutex<Option<Client>>,
+    /// Whether other servers existed when the API last responded.
+    has_peers: AtomicBool,
+    /// True at first, because an earlier process may have taken the restart Lease.
+    may_hold_restart_lease: AtomicBool,
 }
 
-/// What the API did not do.
+/// A failed request.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ApiRefused {
-    /// There is no way to it: k3s has not written its kubeconfig, or it cannot be read.
-    #[error("{}: {why}", .path.display())]
-    NoWay {
-        /// The kubeconfig.
-        path: PathBuf,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// It does not answer.
-    #[error("the Kubernetes API does not answer: {0}")]
-    Down(String),
-    /// It answers no.
-    #[error("the Kubernetes API answers {code}: {message}")]
-    No {
-        /// The status.
-        code: u16,
-        /// Its words.
-        message: String,
-    },
-    /// It answers something that was not asked for.
-    #[error("the Kubernetes API answers with another thing: {0}")]
-    Strange(String),
-    /// A secret that was sealed to other keys.
-    #[error("{0} does not open")]
-    Unopenable(String),
-    /// A node that was to be silent.
-    #[error("{0} reports: it is not gone")]
-    Reports(NodeName),
+pub(super) enum ApiError {
+    #[error("cannot use {}: {cause}", .path.display())]
+    Kubeconfig { path: PathBuf, cause: String },
+    #[error("cannot reach the Kubernetes API: {0}")]
+    Unreachable(String),
+    #[error(
+        "the Kubernetes API rejected the client certificate in {KUBECONFIG} ({0}); check the node's clock, and restart k3s to renew the certificate"
+    )]
+    Credentials(String),
+    #[error("the Kubernetes API returned {code}: {message}")]
+    Status { code: u16, message: String },
+    #[error(
+        "the CustomResourceDefinition {0} is not installed; enable the controller or add-on that provides it"
+    )]
+    MissingCrd(String),
+    #[error("unexpected response from the Kubernetes API: {0}")]
+    Unexpected(String),
+    #[error("cannot decrypt {0}")]
+    Undecryptable(String),
+    #[error("node {0} is still sending heartbeats; shut it down first")]
+    NodeAlive(NodeName),
+    #[error(
+        "node {0} was not cordoned by a drain of this agent version; use `kubectl uncordon {0}`"
+    )]
+    ForeignCordon(NodeName),
+    #[error(
+        "k3s did not remove the etcd member {0}; check that server_url names another server and that etcd has a quorum"
+    )]
+    MemberRemains(String),
 }
+
+type Result<T> = std::result::Result<T, ApiError>;
+
+/// A resource type that can be read and written.
+trait Kind: Resource + Clone + Debug + Serialize + DeserializeOwned {}
+impl<K: Resource + Clone + Debug + Serialize + DeserializeOwned> Kind for K {}
 
 impl Cluster {
     pub(super) fn of(root: &Root) -> Self {
         Self {
             kubeconfig: root.path(KUBECONFIG),
+            server: None,
             client: Mutex::new(None),
+            has_peers: false.into(),
+            may_hold_restart_lease: true.into(),
         }
     }
 
-    /// The version of k3s, if the API is ready; what it says itself, since a node may have another program than it runs.
-    pub(super) async fn version(&self) -> Result<String, ApiRefused> {
-        let asked = async {
-            let ready = self.client().await?.request_text(get("/readyz")).await;
-            ready.map_err(|error| self.refused(error))?;
-            self.ask(get("/version")).await
-        };
-        let version: Value = within(LOOK_MS_MAX, asked).await?;
-        let version = version["gitVersion"].as_str();
-        version
-            .map(str::to_owned)
-            .ok_or_else(|| ApiRefused::Strange("no gitVersion".to_owned()))
-    }
-
-    /// Writes a Secret, as it is to be (FILE-17). One that is so already is left alone by the API server.
-    pub(super) async fn write_secret(
-        &self,
-        secret: &SecretOf<'_>,
-        open: impl Fn(&Sealed) -> Option<Secret>,
-    ) -> Result<(), ApiRefused> {
-        let mut data = serde_json::Map::new();
-        for (key, value) in &secret.keys {
-            let text = match value {
-                SecretValue::Clear(text) => BASE64.encode(text),
-                SecretValue::Sealed(sealed) => {
-                    let opened = open(sealed);
-                    let unopenable =
-                        || ApiRefused::Unopenable(format!("{} of {}", key, secret.name));
-                    BASE64.encode(opened.ok_or_else(unopenable)?.expose())
-                }
-            };
-            data.insert((*key).to_owned(), Value::from(text));
+    /// Another server of the same cluster, reached with this node's credentials.
+    pub(super) fn peer(root: &Root, server: Uri) -> Self {
+        Self {
+            server: Some(server),
+            ..Self::of(root)
         }
-        let (label, value) = secret.label;
-        // `data` and not `stringData`: nobody would own what the latter becomes.
-        let wanted = json!({
-            "apiVersion": "v1",
-            "kind": "Secret",
-            "metadata": {"name": secret.name, "namespace": "kube-system", "labels": {label: value}},
-            "type": secret.kind,
-            "data": data,
-        });
-        let path = format!("/api/v1/namespaces/kube-system/secrets/{}", secret.name);
-        self.apply(&path, &wanted).await.map(drop)
     }
 
-    /// Reads or writes the Lease, and tells whether the cluster has several servers (SYNC-6).
-    pub(super) async fn lease(
-        &self,
-        node: &NodeName,
-        call: &LeaseCall,
-    ) -> Result<LeaseReply, ApiRefused> {
-        let path = format!("{LEASES}/{LEASE}");
-        let answered = match call {
-            LeaseCall::Read => {
-                let found = self.find(&path).await?;
-                found.as_ref().map(lease_of).transpose()?
-            }
-            LeaseCall::Write {
-                holder,
-                renewed_at,
-                duration_ms,
-                over,
-            } => {
-                let mut wanted = json!({
-                    "apiVersion": "coordination.k8s.io/v1",
-                    "kind": "Lease",
-                    "metadata": {"name": LEASE, "namespace": "pbx-system"},
-                    "spec": {
-                        "holderIdentity": holder.to_string(),
-                        "leaseDurationSeconds": duration_ms.div_ceil(1_000),
-                        "renewTime": micro_time(*renewed_at),
-                    },
-                });
-                let written = match over {
-                    // The API server compares: whoever was faster is not written over.
-                    Some(ResourceVersion(version)) => {
-                        wanted["metadata"]["resourceVersion"] = Value::from(&**version);
-                        self.ask(with(Method::PUT, &path, &wanted)).await
-                    }
-                    None => self.first_lease(&wanted).await,
-                };
-                match written {
-                    Err(ApiRefused::No {
-                        code: 404 | 409, ..
-                    }) => return Ok(LeaseReply::Conflict),
-                    written => Some(lease_of(&written?)?),
-                }
-            }
-        };
-        let servers = self.servers(node).await?;
-        let lease = answered.map(std::sync::Arc::new);
-        Ok(match (call, lease) {
-            (LeaseCall::Write { .. }, Some(lease)) => LeaseReply::Written { lease, servers },
-            (_, lease) => LeaseReply::Read { lease, servers },
+    /// The version of the running k3s, if its API is ready.
+    pub(super) async fn version(&self) -> Result<String> {
+        promptly(async {
+            self.probe("/readyz").await?;
+            Ok(self
+                .checked(self.client().await?.apiserver_version().await)?
+                .git_version)
         })
+        .await
     }
 
-    /// The Lease did not exist; its namespace may not either.
-    async fn first_lease(&self, wanted: &Value) -> Result<Value, ApiRefused> {
-        let made = self.ask(with(Method::POST, LEASES, wanted)).await;
-        let Err(ApiRefused::No { code: 404, .. }) = made else {
-            return made;
-        };
-        self.ensure_namespace().await?;
-        self.ask(with(Method::POST, LEASES, wanted)).await
+    async fn probe(&self, path: &'static str) -> Result<()> {
+        let mut request = Request::new(Vec::new());
+        *request.uri_mut() = Uri::from_static(path);
+        self.checked(self.client().await?.request_text(request).await)
+            .map(drop)
     }
 
-    async fn ensure_namespace(&self) -> Result<(), ApiRefused> {
-        let wanted = json!({
-            "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE},
-        });
-        let path = format!("/api/v1/namespaces/{NAMESPACE}");
-        self.apply(&path, &wanted).await.map(drop)
+    async fn all<K: Resource<DynamicType = ()>>(&self) -> Result<Api<K>> {
+        Ok(Api::all(self.client().await?))
     }
 
-    /// The other servers that are up.
-    pub(super) async fn other_servers(&self, own: &NodeName) -> Result<Vec<String>, ApiRefused> {
-        let nodes = within(LOOK_MS_MAX, self.list(SERVERS)).await?;
-        let is_up = |node: &&Value| condition(node, "Ready", "True").is_some();
-        let others = nodes.iter().filter(|node| name_of(node) != own.as_str());
-        let up = others.filter(is_up).map(|node| name_of(node).to_owned());
-        Ok(up.collect())
-    }
-
-    async fn servers(&self, own: &NodeName) -> Result<Servers, ApiRefused> {
-        let nodes = self.list(SERVERS).await?;
-        let is_other = |node: &Value| name_of(node) != own.as_str();
-        Ok(match nodes.iter().any(is_other) {
-            true => Servers::Several,
-            false => Servers::OnlyThis,
-        })
-    }
-
-    /// Server-side apply, with force: a hand's change is written over. Answers the object as it is then.
-    async fn apply(&self, path: &str, wanted: &Value) -> Result<Value, ApiRefused> {
-        self.apply_with(path, wanted, "").await
-    }
-
-    async fn apply_with(
+    async fn namespaced<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
         &self,
-        path: &str,
-        wanted: &Value,
-        more: &str,
-    ) -> Result<Value, ApiRefused> {
-        let path =
-            format!("{path}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict{more}");
-        let mut request = with(Method::PATCH, &path, wanted);
-        let kind = HeaderValue::from_static("application/apply-patch+yaml");
-        request.headers_mut().insert(CONTENT_TYPE, kind);
-        self.ask(request).await
+        namespace: &str,
+    ) -> Result<Api<K>> {
+        Ok(Api::namespaced(self.client().await?, namespace))
     }
 
-    /// An object, if it is there.
-    async fn find(&self, path: &str) -> Result<Option<Value>, ApiRefused> {
-        match self.ask(get(path)).await {
-            Err(ApiRefused::No { code: 404, .. }) => Ok(None),
+    async fn ensure_namespace(&self) -> Result<()> {
+        let namespace = Namespace {
+            metadata: named(NAMESPACE),
+            ..Namespace::default()
+        };
+        self.apply(&self.all().await?, &namespace).await.map(drop)
+    }
+
+    async fn apply<K: Kind>(&self, api: &Api<K>, object: &K) -> Result<K> {
+        self.checked(
+            api.patch(&object.name_any(), &apply_params(), &Patch::Apply(object))
+                .await,
+        )
+    }
+
+    /// Unlike `Api::get_opt`, also accepts the plain-text 404 of a kind that is not installed.
+    async fn find<K: Kind>(&self, api: &Api<K>, name: &str) -> Result<Option<K>> {
+        match self.checked(api.get(name).await) {
+            Err(ApiError::Status { code: 404, .. }) => Ok(None),
             found => found.map(Some),
         }
     }
 
-    /// All objects of a path; of a kind that the cluster does not know there are none.
-    async fn list(&self, path: &str) -> Result<Vec<Value>, ApiRefused> {
-        self.items(get(path)).await
-    }
-
-    /// The same without what is in them.
-    async fn list_metadata(&self, path: &str) -> Result<Vec<Value>, ApiRefused> {
-        const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
-        let mut request = get(path);
-        let only = HeaderValue::from_static(METADATA);
-        request.headers_mut().insert(ACCEPT, only);
-        self.items(request).await
-    }
-
-    async fn items(&self, request: Request<Vec<u8>>) -> Result<Vec<Value>, ApiRefused> {
-        let mut list: Value = match self.ask(request).await {
-            Err(ApiRefused::No { code: 404, .. }) => return Ok(Vec::new()),
-            list => list?,
-        };
-        match list["items"].take() {
-            Value::Array(items) => Ok(items),
-            _ => Err(ApiRefused::Strange("a list without items".to_owned())),
+    /// Lists by label selector. A kind that is not installed has no objects.
+    async fn list<K: Kind>(&self, api: &Api<K>, labels: &str) -> Result<Vec<K>> {
+        match self.checked(api.list(&ListParams::default().labels(labels)).await) {
+            Err(ApiError::Status { code: 404, .. }) => Ok(Vec::new()),
+            list => Ok(list?.items),
         }
     }
 
-    /// Deletes an object in the background, if it is there and is the one that was seen.
-    async fn delete_if(&self, path: &str, uid: &Uid) -> Result<(), ApiRefused> {
-        let only = json!({"preconditions": {"uid": uid}, "propagationPolicy": "Background"});
-        match self.ask::<Value>(with(Method::DELETE, path, &only)).await {
-            Err(ApiRefused::No {
+    async fn list_metadata<K: Kind>(&self, api: &Api<K>, labels: &str) -> Result<Vec<ObjectMeta>> {
+        let list = self.checked(
+            api.list_metadata(&ListParams::default().labels(labels))
+                .await,
+        )?;
+        Ok(list.into_iter().map(|item| item.metadata).collect())
+    }
+
+    /// Deletes an object, unless it is gone or has been replaced.
+    async fn delete<K: Kind>(&self, api: &Api<K>, name: &str, uid: &Uid) -> Result<()> {
+        let params = DeleteParams::background().preconditions(Preconditions {
+            uid: Some(uid.0.clone()),
+            resource_version: None,
+        });
+        match self.checked(api.delete(name, &params).await) {
+            Err(ApiError::Status {
                 code: 404 | 409, ..
             }) => Ok(()),
             deleted => deleted.map(drop),
         }
     }
 
-    async fn ask<T: serde::de::DeserializeOwned>(
-        &self,
-        request: Request<Vec<u8>>,
-    ) -> Result<T, ApiRefused> {
-        let answered = self.client().await?.request(request).await;
-        answered.map_err(|error| self.refused(error))
+    fn unusable(&self, error: impl std::error::Error) -> ApiError {
+        ApiError::Kubeconfig {
+            path: self.kubeconfig.clone(),
+            cause: error.to_string(),
+        }
     }
 
-    async fn client(&self) -> Result<Client, ApiRefused> {
-        let kept = self.kept().clone();
-        if let Some(client) = kept {
-            return Ok(client);
+    fn read_kubeconfig(&self) -> Result<Kubeconfig> {
+        Kubeconfig::read_from(&self.kubeconfig).map_err(|error| self.unusable(error))
+    }
+
+    async fn client(&self) -> Result<Client> {
+        if let Some(client) = &*self.cached() {
+            return Ok(client.clone());
         }
-        let no_way = |why: String| ApiRefused::NoWay {
-            path: self.kubeconfig.clone(),
-            why,
-        };
-        let file =
-            Kubeconfig::read_from(&self.kubeconfig).map_err(|why| no_way(why.to_string()))?;
-        let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await;
-        let mut config = config.map_err(|why| no_way(why.to_string()))?;
-        // Up to a quarter of an hour of hidden tries would be longer than any task has.
+        let config =
+            Config::from_custom_kubeconfig(self.read_kubeconfig()?, &KubeConfigOptions::default())
+                .await;
+        let mut config = config.map_err(|error| self.unusable(error))?;
+        // kube's own retries can last longer than a task may.
         config.default_retry = false;
         config.proxy_url = None;
-        let client = Client::try_from(config).map_err(|why| no_way(why.to_string()))?;
-        *self.kept() = Some(client.clone());
+
+        // kube would resolve a host name through libc, which a static binary must avoid.
+        let url = self.server.as_ref().unwrap_or(&config.cluster_url);
+        let (scheme, host) = (
+            url.scheme_str().unwrap_or("https"),
+            url.host().unwrap_or_default(),
+        );
+        let found = dns::lookup(
+            host,
+            url.port_u16()
+                .unwrap_or(if scheme == "http" { 80 } else { 443 }),
+        )
+        .await;
+        let found = found.map_err(|error| ApiError::Unreachable(error.to_string()))?;
+        let address = found
+            .first()
+            .ok_or_else(|| ApiError::Unreachable(format!("{host} has no address")))?;
+        config
+            .tls_server_name
+            .get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());
+        config.cluster_url = format!("{scheme}://{address}{}", url.path())
+            .parse::<Uri>()
+            .map_err(|error| self.unusable(error))?;
+
+        let client = Client::try_from(config).map_err(|error| self.unusable(error))?;
+        *self.cached() = Some(client.clone());
         Ok(client)
     }
 
-    fn refused(&self, error: kube::Error) -> ApiRefused {
-        match error {
-            kube::Error::Api(status) => {
-                if status.code == 401 {
-                    *self.kept() = None;
-                }
-                ApiRefused::No {
-                    code: status.code,
-                    message: status.message.clone(),
-                }
+    /// Converts an error, and discards the client if a new kubeconfig might help.
+    fn checked<T>(&self, result: kube::Result<T>) -> Result<T> {
+        result.map_err(|error| {
+            let error = ApiError::classify(&error);
+            if matches!(error, ApiError::Credentials(_) | ApiError::Unreachable(_)) {
+                *self.cached() = None;
             }
-            kube::Error::SerdeError(why) => ApiRefused::Strange(why.to_string()),
-            other => {
-                *self.kept() = None;
-                ApiRefused::Down(super::download::causes(&other))
-            }
-        }
+            error
+        })
     }
 
-    fn kept(&self) -> std::sync::MutexGuard<'_, Option<Client>> {
+    fn cached(&self) -> MutexGuard<'_, Option<Client>> {
         self.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-async fn within<T>(
-    ms: u64,
-    asked: impl Future<Output = Result<T, ApiRefused>>,
-) -> Result<T, ApiRefused> {
-    let asked = tokio::time::timeout(Duration::from_millis(ms), asked).await;
-    asked.unwrap_or_else(|_| Err(ApiRefused::Down(format!("not within {ms} ms"))))
+impl ApiError {
+    /// Whether this node has no credentials for the server, or does not trust its CA.
+    pub(super) fn is_untrusted(&self) -> bool {
+        match self {
+            Self::Kubeconfig { .. } | Self::Credentials(_) => true,
+            Self::Unreachable(cause) => cause.contains("invalid peer certificate"),
+            _ => false,
+        }
+    }
+
+    /// The error on one line. Of a `/readyz` response, only the failed checks are shown.
+    pub(super) fn summary(&self) -> String {
+        let text = self.to_string();
+        let failed: Vec<&str> = text
+            .split("[-]")
+            .skip(1)
+            .filter_map(|it| it.split(' ').next())
+            .collect();
+        match failed.is_empty() {
+            true => format!("{:.300}", text.lines().next().unwrap_or_default()),
+            false => format!("readiness checks fail: {:.300}", failed.join(", ")),
+        }
+    }
+
+    fn classify(error: &kube::Error) -> Self {
+        match error {
+            kube::Error::Api(status) if status.code == 401 => {
+                Self::Credentials("401 Unauthorized".to_owned())
+            }
+            kube::Error::Api(status) => Self::Status {
+                code: status.code,
+                message: status.message.clone(),
+            },
+            kube::Error::SerdeError(cause) => Self::Unexpected(cause.to_string()),
+            other => Self::Unreachable(causes(other)),
+        }
+    }
 }
 
-fn get(path: &str) -> Request<Vec<u8>> {
-    request(Method::GET, path, Vec::new())
-}
-
-fn with(method: Method, path: &str, body: &Value) -> Request<Vec<u8>> {
-    let mut request = request(method, path, body.to_string().into_bytes());
-    let kind = HeaderValue::from_static("application/json");
-    request.headers_mut().insert(CONTENT_TYPE, kind);
-    request
-}
-
-fn request(method: Method, path: &str, body: Vec<u8>) -> Request<Vec<u8>> {
-    let request = Request::builder().method(method).uri(path).body(body);
-    request.expect("paths are constants and names of a checked alphabet")
-}
-
-/// A text of an object; empty where there is none.
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
-fn name_of(object: &Value) -> &str {
-    object["metadata"]["name"].as_str().unwrap_or_default()
-}
-
-/// The message of a condition of an object, if it stands so.
-fn condition(object: &Value, kind: &str, is: &str) -> Option<String> {
-    let conditions = object["status"]["conditions"].as_array()?;
-    let found = (conditions.iter()).find(|it| it["type"] == kind && it["status"] == is)?;
-    Some(text(&found["message"]))
-}
-
-fn lease_of(object: &Value) -> Result<Lease, ApiRefused> {
-    let version = object["metadata"]["resourceVersion"].as_str();
-    let version = version.ok_or_else(|| ApiRefused::Strange("no resourceVersion".to_owned()))?;
-    let spec = &object["spec"];
-    let renewed_at = spec["renewTime"].as_str();
-    let renewed_at = renewed_at.and_then(|time| time.parse::<jiff::Timestamp>().ok());
-    let renewed_at = renewed_at.map(|time| Timestamp::from_unix_ms(time.as_millisecond()));
-    Ok(Lease {
-        holder: spec["holderIdentity"].as_str().unwrap_or_default().into(),
-        renewed_at: renewed_at.unwrap_or(Timestamp::from_unix_ms(0)),
-        version: ResourceVersion(version.into()),
+async fn promptly<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+    let response = tokio::time::timeout(PROBE_TIMEOUT, request).await;
+    response.unwrap_or_else(|_| {
+        Err(ApiError::Unreachable(format!(
+            "no response in {PROBE_TIMEOUT:?}"
+        )))
     })
 }
 
-/// Kubernetes's MicroTime has exactly six digits behind the second.
-fn micro_time(at: Timestamp) -> String {
-    let ms = at.unix_ms();
-    let time = jiff::Timestamp::from_millisecond(ms).unwrap_or_default();
-    time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+fn apply_params() -> PatchParams {
+    PatchParams::apply(FIELD_MANAGER)
+        .force()
+        .validation_strict()
+}
+
+fn post_params() -> PostParams {
+    PostParams {
+        field_manager: Some(FIELD_MANAGER.to_owned()),
+        ..PostParams::default()
+    }
+}
+
+fn named(name: &str) -> ObjectMeta {
+    ObjectMeta {
+        name: Some(name.to_owned()),
+        ..ObjectMeta::default()
+    }
+}
+
+fn uid(object: &impl Resource) -> Uid {
+    Uid(object.meta().uid.clone().unwrap_or_default())
+}
+
+/// `namespace/name`.
+fn qualified_name(object: &impl Resource) -> String {
+    format!(
+        "{}/{}",
+        object.namespace().unwrap_or_default(),
+        object.name_any()
+    )
 }

@@ -10,6 +10,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
+use agent_core::limits::OPERATION_LOG_BYTES_MAX;
 use agent_core::machine::Evidence;
 use agent_core::pbx::task::Done;
 use agent_drive::crash_point;
@@ -25,16 +26,18 @@ use zeroize::Zeroizing;
 
 use super::bucket::{Bucket, BucketRefused};
 use super::download::Fetched;
-use super::hash_of;
+use super::k3s::{ENCRYPTION, K3sFiles};
 use super::systemd::{UNITS, UnitRefused, Units};
+use super::{file_contains, hash_of};
+use crate::child;
 
 /// Where the image has k3s.
 const PROGRAMS: [&str; 2] = ["/usr/local/bin/k3s", "/usr/bin/k3s"];
 /// All that k3s is given of an environment.
 const PATHS: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// etcd's files, and the snapshots of them.
-const DATA: &str = "/var/lib/rancher/k3s/server/db";
-const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
+pub(super) const DATA: &str = "/var/lib/rancher/k3s/server/db";
+pub(super) const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 /// What came of restores.
 const RESTORES: &str = "/var/lib/pbx-agent/restore";
 /// Where a snapshot lies that was fetched or unpacked, until it is restored.
@@ -125,11 +128,11 @@ struct Reset {
 
 impl Reset {
     fn is_complete(&self) -> bool {
-        self.ended.exists() && fs::read_to_string(&self.log).is_ok_and(|log| log.contains(RESET))
+        self.ended.exists() && file_contains(&self.log, RESET).unwrap_or(false)
     }
 
     fn last_line(&self) -> String {
-        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        let log = child::read_log(&self.log).unwrap_or_default();
         last_line(&log)
     }
 }
@@ -137,6 +140,18 @@ impl Reset {
 impl Datastore {
     pub(super) fn of(root: &Root) -> Self {
         Self(root.clone())
+    }
+
+    /// Whether k3s has run on this node before.
+    pub(super) fn exists(&self) -> bool {
+        ["etcd", "state.db"]
+            .iter()
+            .any(|name| self.0.path(DATA).join(name).exists())
+    }
+
+    /// Deletes the snapshot that was downloaded or unpacked for a restore.
+    pub(super) fn discard_fetched(&self) {
+        let _ = fs::remove_dir_all(self.0.path(FETCHED));
     }
 
     fn program(&self) -> Result<PathBuf, DatastoreRefused> {
@@ -151,14 +166,15 @@ impl Datastore {
         tell: Tell<'_>,
     ) -> Result<SnapshotName, DatastoreRefused> {
         let program = self.program()?;
-        let run = Command::new(&program)
-            .args(["etcd-snapshot", "save", "--name", name.as_str()])
-            .env_clear()
-            .env("PATH", PATHS)
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output();
-        let output = run.await.map_err(failed(&program, "starting it"))?;
+        let run = child::output(
+            Command::new(&program)
+                .args(["etcd-snapshot", "save", "--name", name.as_str()])
+                .env_clear()
+                .env("PATH", PATHS),
+            child::LINES_MAX,
+        )
+        .await;
+        let output = run.map_err(failed(&program, "starting it"))?;
         let said = String::from_utf8_lossy(&output.stderr);
         said.lines().for_each(tell);
         if !output.status.success() {
@@ -252,7 +268,13 @@ impl Datastore {
         self.be_the_first()?;
         let restore = format!("--cluster-reset-restore-path={}", snapshot.display());
         // The keys of the bucket are not k3s's affair here: it refuses them in a Secret, and a command line shows them.
-        let words = ["server", "--cluster-reset", &restore, "--etcd-s3=false"];
+        let words = [
+            "server",
+            "--cluster-reset",
+            &restore,
+            "--etcd-s3=false",
+            "--server=",
+        ];
         let text = format!(
             "\
 [Unit]
@@ -302,15 +324,25 @@ StandardOutput=append:{}
                 }
             }
         };
-        let log = fs::read_to_string(&reset.log).unwrap_or_default();
+        let log = child::read_log(&reset.log).unwrap_or_default();
         log.lines().for_each(tell);
+        if fs::metadata(&reset.log).is_ok_and(|it| it.len() > OPERATION_LOG_BYTES_MAX as u64) {
+            // The shortened log must still show whether the reset completed.
+            let marker = if reset.is_complete() { RESET } else { "" };
+            let _ = replace(
+                &reset.log,
+                0o600,
+                format!("{log}\n{marker}\n").as_bytes(),
+                Outlives::PowerLoss,
+            );
+        }
         ended?;
         crash_point!("restore.ended");
         if !reset.is_complete() {
             return Err(DatastoreRefused::NotReset(reset.last_line()));
         }
         // What was fetched is in the bucket; here it would only need room.
-        let _ = fs::remove_dir_all(self.0.path(FETCHED));
+        self.discard_fetched();
         Ok(())
     }
 
@@ -345,6 +377,7 @@ StandardOutput=append:{}
         operation: &OperationId,
         server_url: &str,
         token: &Secret,
+        encrypts: Option<bool>,
     ) -> Result<(), DatastoreRefused> {
         let token =
             Zeroizing::new(Value::from(token.expose_text().unwrap_or_default()).to_string());
@@ -352,6 +385,9 @@ StandardOutput=append:{}
             "server: {}\ncluster-init: false\n",
             Value::from(server_url)
         ));
+        if let Some(encrypts) = encrypts {
+            text.push_str(&format!("{ENCRYPTION}: {encrypts}\n"));
+        }
         text.push_str("token: ");
         text.push_str(&token);
         text.push('\n');
@@ -386,12 +422,16 @@ StandardOutput=append:{}
 
     /// A server that had joined another one founds the cluster from now on; with the token that they share.
     fn be_the_first(&self) -> Result<(), DatastoreRefused> {
-        let Ok(text) = fs::read_to_string(self.0.path(JOIN)).map(Zeroizing::new) else {
+        if !K3sFiles::of(&self.0).settings().contains_key("server") {
             return Ok(());
-        };
-        let token = text.lines().find(|line| line.starts_with("token: "));
-        let mut kept = Zeroizing::new(token.unwrap_or_default().to_owned());
-        kept.push('\n');
+        }
+        let text = Zeroizing::new(fs::read_to_string(self.0.path(JOIN)).unwrap_or_default());
+        // An empty value overrides a `server` in config.yaml.
+        let mut kept = Zeroizing::new("server: \"\"\ncluster-init: true\n".to_owned());
+        kept.extend(
+            text.split_inclusive('\n')
+                .filter(|line| !line.starts_with("server:") && !line.starts_with("cluster-init:")),
+        );
         self.write_join(&kept)
     }
 
@@ -563,7 +603,9 @@ mod tests {
         assert_eq!(datastore.join_evidence(&first), Evidence::NotStarted);
         let token = Secret::from(b"a\"b".to_vec());
         for _ in 0..2 {
-            datastore.join(&first, "https://n-2:6443", &token).unwrap();
+            datastore
+                .join(&first, "https://n-2:6443", &token, None)
+                .unwrap();
             assert_eq!(
                 datastore.join_evidence(&first),
                 Evidence::Completed(Done::Plain)

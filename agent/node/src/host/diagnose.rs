@@ -12,6 +12,7 @@ use tokio::process::Command;
 use super::programs::AGENT_UNIT;
 use super::systemd::Units;
 use super::{Parts, k3s};
+use crate::child;
 
 const JOURNALCTL: &str = "/usr/bin/journalctl";
 
@@ -60,14 +61,15 @@ async fn journal(root: &Root, unit: &str) -> String {
     if !root.is_of_node() {
         return format!("{unit} has no log beneath a directory");
     }
-    let run = Command::new(JOURNALCTL)
-        .args(["--unit", unit, "--lines", &SECTION_LINES_MAX.to_string()])
-        .args(["--output", "short-iso", "--no-pager", "--quiet"])
-        .env_clear()
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output();
-    match run.await {
+    let run = child::output(
+        Command::new(JOURNALCTL)
+            .args(["--unit", unit, "--lines", &SECTION_LINES_MAX.to_string()])
+            .args(["--output", "short-iso", "--no-pager", "--quiet"])
+            .env_clear(),
+        SECTION_LINES_MAX,
+    )
+    .await;
+    match run {
         Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
         Err(error) => format!("{JOURNALCTL}: {error}"),
     }

@@ -11,6 +11,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use agent_drive::dns::Resolver;
 use agent_drive::files::{self, Outlives};
 use agent_drive::tls::{TlsRefused, Trust, client_config};
 use protocol::hash::Sha256Hex;
@@ -23,6 +24,8 @@ use sha2::{Digest as _, Sha256};
 pub struct Downloads {
     /// By the node's trust, by the proxy of the configuration.
     outside: Client,
+    /// The same, following redirects. Only for downloads whose hash is verified.
+    artifacts: Client,
     /// The metadata service's address is the provider's own network: never by a proxy.
     inside: Client,
 }
@@ -87,21 +90,30 @@ impl Downloads {
         let tls = client_config(trust).map_err(|why: TlsRefused| client(why.to_string()))?;
         let builder = || {
             Client::builder()
+                .dns_resolver(Resolver)
                 .tls_backend_preconfigured(tls.clone())
                 .no_proxy()
                 .redirect(reqwest::redirect::Policy::none())
                 .connect_timeout(Duration::from_secs(CONNECT_SECONDS_MAX))
                 .read_timeout(Duration::from_secs(REQUEST_SECONDS_MAX))
         };
-        let mut outside = builder();
-        if let Some(proxy) = proxy {
-            let proxy = reqwest::Proxy::all(proxy).map_err(|why| client(causes(&why)))?;
-            outside = outside.proxy(proxy);
-        }
+        let proxy = proxy
+            .map(reqwest::Proxy::all)
+            .transpose()
+            .map_err(|why| client(causes(&why)))?;
+        let outside = || match &proxy {
+            Some(proxy) => builder().proxy(proxy.clone()),
+            None => builder(),
+        };
         let built =
             |builder: reqwest::ClientBuilder| builder.build().map_err(|why| client(causes(&why)));
         Ok(Self {
-            outside: built(outside)?,
+            outside: built(outside())?,
+            artifacts: built(
+                outside()
+                    .redirect(reqwest::redirect::Policy::default())
+                    .referer(false),
+            )?,
             inside: built(builder())?,
         })
     }
@@ -117,7 +129,7 @@ impl Downloads {
         sha256: Sha256Hex,
     ) -> Result<Vec<u8>, DownloadRefused> {
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        let bytes = get(&self.outside, url, size).await?;
+        let bytes = get(&self.artifacts, url, size).await?;
         let came = Fetched {
             size: bytes.len() as u64,
             sha256: Sha256Hex::of(&bytes),
@@ -157,7 +169,23 @@ impl Downloads {
         size_max: u64,
         file: &Path,
     ) -> Result<Fetched, DownloadRefused> {
-        let mut answer = good(ask(&self.outside, Method::GET, url, named).await?, named).await?;
+        Self::save(
+            ask(&self.artifacts, Method::GET, url, named).await?,
+            named,
+            size_max,
+            file,
+        )
+        .await
+    }
+
+    /// Writes the body of a successful response to a file.
+    pub(super) async fn save(
+        response: Response,
+        named: &str,
+        size_max: u64,
+        file: &Path,
+    ) -> Result<Fetched, DownloadRefused> {
+        let mut answer = good(response, named).await?;
         let part = file.with_added_extension("partial");
         let on_disk = |error: io::Error| failed(named, format!("{}: {error}", part.display()));
         let _ = fs::remove_file(&part);
@@ -188,7 +216,11 @@ fn failed(what: &str, why: impl Into<String>) -> DownloadRefused {
     }
 }
 
-async fn get(client: &Client, url: &str, bytes_max: usize) -> Result<Vec<u8>, DownloadRefused> {
+pub(super) async fn get(
+    client: &Client,
+    url: &str,
+    bytes_max: usize,
+) -> Result<Vec<u8>, DownloadRefused> {
     let parsed = url.parse().map_err(|why| failed(url, format!("{why}")))?;
     let mut answer = good(ask(client, Method::GET, parsed, url).await?, url).await?;
     let mut bytes = Vec::new();

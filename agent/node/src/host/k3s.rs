@@ -12,13 +12,15 @@ use agent_drive::files::{Outlives, Root, replace};
 use protocol::id::AddonName;
 use protocol::pbx::enroll::EnrollAnswer;
 use protocol::seal::{Sealed, Secret};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 /// The unit that the image has for it.
 pub(super) const UNIT: &str = "k3s.service";
 /// How its API is reached.
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
+
+pub(super) const ENCRYPTION: &str = "secrets-encryption";
 
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DROP_INS: &str = "/etc/rancher/k3s/config.yaml.d";
@@ -50,6 +52,38 @@ impl K3sFiles {
     /// Those of a node.
     pub(super) fn of(root: &Root) -> Self {
         Self(root.clone())
+    }
+
+    /// The settings as k3s reads them: the main file, then the drop-ins by name. Unreadable files are left to k3s to report.
+    pub(super) fn settings(&self) -> Map<String, Value> {
+        let drop_ins = fs::read_dir(self.0.path(DROP_INS))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        let mut files: Vec<PathBuf> = drop_ins
+            .filter(|path| {
+                path.extension()
+                    .is_some_and(|it| it == "yaml" || it == "yml")
+            })
+            .collect();
+        files.sort();
+        files.insert(0, self.0.path(CONFIG));
+        let read =
+            |path| match serde_saphyr::from_str(&Zeroizing::new(fs::read_to_string(path).ok()?)) {
+                Ok(Value::Object(settings)) => Some(settings),
+                _ => None,
+            };
+        files.iter().filter_map(read).flatten().collect()
+    }
+
+    /// The server token that a reset would use. A rejoin or a rotation may have replaced the one from the enrollment.
+    pub(super) fn token(&self) -> Option<Zeroizing<String>> {
+        match self.settings().remove("token") {
+            Some(Value::String(token)) if !token.is_empty() => Some(token),
+            _ => fs::read_to_string(self.0.path("/var/lib/rancher/k3s/server/token")).ok(),
+        }
+        .map(Zeroizing::new)
     }
 
     /// Whether k3s was configured.

@@ -12,16 +12,20 @@ use agent_drive::crash_point;
 use agent_drive::transport::knock;
 use jiff::Timestamp;
 use protocol::id::{EntryName, OperationId, SnapshotName};
-use protocol::pbx::enroll::S3Access;
+use protocol::pbx::enroll::{K3sBootstrap, S3Access};
 use protocol::pbx::operation::ServerRejoinParams;
 use protocol::seal::{Sealed, Secret};
 
 use super::bucket::Bucket;
+use super::cluster::Cluster;
 use super::datastore::Tell;
-use super::{Node, Undone, in_file, k3s, undone};
+use super::{Node, Undone, file_contains, in_file, k3s, retention, undone};
 
 /// Where the kernel says when it has started.
 const KERNEL: &str = "/proc/stat";
+
+const FOREIGN_SNAPSHOT: &str =
+    "the snapshot was taken with another token than this node's; choose a snapshot of this cluster";
 
 impl Node<'_> {
     fn opened(&self, sealed: &Sealed) -> Option<Secret> {
@@ -72,23 +76,29 @@ impl Node<'_> {
                 "{location} has {size} bytes, and the copy on this node {}",
                 own.size
             ))),
-            Some(size) => Ok(Done::SnapshotConfirmed {
-                size,
-                sha256: own.sha256,
-                location,
-            }),
+            Some(size) => {
+                retention::prune_snapshots(&self.0.root, &bucket).await;
+                Ok(Done::SnapshotConfirmed {
+                    size,
+                    sha256: own.sha256,
+                    location,
+                })
+            }
         }
     }
 
     /// Everything that can be seen to be wrong is seen before k3s stops (R37).
-    pub(super) async fn stop_k3s(&self, what_for: &StopFor) -> Result<(), Undone> {
+    pub(super) async fn stop_k3s(&self, what_for: &StopFor, log: Tell<'_>) -> Result<(), Undone> {
         match what_for {
             StopFor::Restore {
                 snapshot,
                 source,
                 token_hash,
             } => {
-                self.is_token_of(token_hash.as_deref())?;
+                let own_hash = self.own_token_hash()?;
+                if token_hash.as_ref().is_some_and(|hash| *hash != own_hash) {
+                    return Err(undone(FOREIGN_SNAPSHOT));
+                }
                 // With the API down nobody can tell, and a restore is what helps then.
                 let others = self.0.cluster.other_servers(&self.0.name).await;
                 if let Some(other) = others.unwrap_or_default().first() {
@@ -96,9 +106,18 @@ impl Node<'_> {
                         "k3s still runs on {other}: stop it there first"
                     )));
                 }
-                self.ready(snapshot, source).await?;
+                // k3s stores its bootstrap data under the token's hash, but looks for it only after replacing the datastore.
+                let file = self.ready(snapshot, source).await?;
+                let key = format!("/bootstrap/{own_hash}");
+                if !tokio::task::spawn_blocking(move || file_contains(&file, &key)).await?? {
+                    self.0.datastore.discard_fetched();
+                    return Err(undone(FOREIGN_SNAPSHOT));
+                }
             }
-            StopFor::Rejoin(params) => drop(self.joinable(params).await?),
+            StopFor::Rejoin(params) => {
+                self.joinable(params).await?;
+                self.leave_etcd(params, log).await?;
+            }
         }
         self.0.units.stop(k3s::UNIT).await?;
         crash_point!("k3s.stopped");
@@ -117,16 +136,30 @@ impl Node<'_> {
         Ok(self.0.datastore.ready(name, bucket.as_ref()).await?)
     }
 
-    fn is_token_of(&self, hash: Option<&str>) -> Result<(), Undone> {
-        let Some(wanted) = hash else { return Ok(()) };
-        let token = self.opened(&self.bootstrap()?.k3s.token);
-        let token = token.ok_or_else(|| undone("k3s.token in bootstrap.json does not open"))?;
-        match token_hash(token.expose_text().unwrap_or_default()) == wanted {
-            true => Ok(()),
-            false => Err(undone(
-                "the snapshot was taken with another token than this node's",
-            )),
+    fn own_token_hash(&self) -> Result<String, Undone> {
+        let token = self.0.k3s.token().ok_or_else(|| {
+            undone("cannot find the server token; set `token` in k3s's config.yaml")
+        })?;
+        Ok(token_hash(token.trim()))
+    }
+
+    /// Removes this server's etcd member, which would make k3s reject the rejoin as a duplicate. It happens before k3s stops,
+    /// because a cluster of two needs this server for its quorum.
+    async fn leave_etcd(&self, params: &ServerRejoinParams, log: Tell<'_>) -> Result<(), Undone> {
+        let peer = Cluster::peer(&self.0.root, params.server_url.parse()?);
+        match peer.etcd_member(&self.0.name).await {
+            Ok(Some(member)) => {
+                log(&format!("removing etcd member {member}"));
+                peer.remove_etcd_member(&self.0.name, member).await?;
+            }
+            Ok(None) => {}
+            // Credentials that the target does not know mean that this server was no member there.
+            Err(error) if error.is_untrusted() => {
+                log(&format!("cannot check for an old etcd member: {error}"))
+            }
+            Err(error) => return Err(error.into()),
         }
+        Ok(())
     }
 
     /// The token, if a server stands that takes it.
@@ -165,22 +198,40 @@ impl Node<'_> {
             .0
             .datastore
             .reset(operation, &snapshot, &self.0.units, tell);
-        Ok(reset.await?)
+        reset.await?;
+        retention::prune_datastores(&self.0.root);
+        Ok(())
     }
 
     pub(super) async fn clear_datastore(
         &self,
         task: &Recorded<Task>,
         params: &ServerRejoinParams,
+        log: Tell<'_>,
     ) -> Result<(), Undone> {
         let operation = operation(task)?;
         let token = self.joinable(params).await?;
+        let tokens = K3sBootstrap {
+            token: params.token.clone(),
+            ..self.bootstrap()?.k3s
+        };
+        let encrypts = match self.cluster_encrypts(&params.server_url, &tokens).await {
+            Ok(encrypts) => Some(encrypts),
+            Err(Undone(cause)) => {
+                log(&format!("{cause}; keeping this server's setting"));
+                self.0
+                    .k3s
+                    .settings()
+                    .get(k3s::ENCRYPTION)
+                    .and_then(|it| it.as_bool())
+            }
+        };
         // As above.
         self.0.units.stop(k3s::UNIT).await?;
         Ok(self
             .0
             .datastore
-            .join(operation, &params.server_url, &token)?)
+            .join(operation, &params.server_url, &token, encrypts)?)
     }
 
     pub(super) async fn inspect(&self) -> Result<Done, Undone> {
@@ -197,7 +248,7 @@ impl Node<'_> {
             k3s_version,
             helm_jobs: cluster.helm_jobs().await?,
             node_ready: status.is_ready,
-            deployments: cluster.rollouts(self.booted_at()?).await?,
+            deployments: cluster.rollouts(&self.0.name, self.booted_at()?).await?,
         })))
     }
 
@@ -213,7 +264,7 @@ impl Node<'_> {
             kubelet_version: status.and_then(|it| it.kubelet_version),
             etcd_healthy: cluster.has_healthy_etcd().await,
             deployments: cluster
-                .rollouts(self.booted_at()?)
+                .rollouts(&self.0.name, self.booted_at()?)
                 .await
                 .unwrap_or_default(),
         })))

@@ -22,6 +22,7 @@ use tokio::process::Command;
 use super::download::{DownloadRefused, Downloads};
 use super::hash_of;
 use super::systemd::{UNITS, UnitRefused, Units};
+use crate::child;
 use crate::state::{self, Found, StateFolder, Unusable};
 
 /// The agent's own unit (FILE-2).
@@ -150,16 +151,12 @@ impl Programs {
             said,
             expected: version.clone(),
         };
-        let run = Command::new(&path)
-            .arg("version")
-            .env_clear()
-            .stdin(Stdio::null())
-            .stderr(Stdio::null())
-            .kill_on_drop(true)
-            .output();
-        let output = run
-            .await
-            .map_err(|error| says(format!("does not run: {error}")))?;
+        let run = child::output(
+            Command::new(&path).arg("version").env_clear(),
+            child::LINES_MAX,
+        )
+        .await;
+        let output = run.map_err(|error| says(format!("does not run: {error}")))?;
         if !output.status.success() {
             return Err(says(format!("ended with {}", output.status)));
         }

@@ -10,6 +10,8 @@ use mock_portal::{Config, Running, Server};
 use portal_core::Settings;
 use portal_core::manager::KeyInput;
 use serde_json::{Value, json};
+use testcontainers::ImageExt as _;
+use testcontainers::core::Mount;
 use tokio::runtime::Runtime;
 
 use crate::container::{Container, image, is_static};
@@ -44,8 +46,10 @@ impl Host {
     pub(crate) fn new(about: &[&str], settings: &str) -> Self {
         let image = image(env!("CARGO_MANIFEST_DIR"), about);
         // dnsmasq hands out addresses, which takes this right.
-        let rights = ["--cap-add", "NET_ADMIN", "--volume", "/mnt/volumes"];
-        let container = Container::start(&image, &rights);
+        let container = Container::start(&image, |it| {
+            it.with_cap_add("NET_ADMIN")
+                .with_mount(Mount::volume_mount("", "/mnt/volumes"))
+        });
         let address = container.gateway();
         let runtime = Runtime::new().unwrap();
         let mut config = Config::new(Settings::of_seed(1));
@@ -74,7 +78,11 @@ impl Host {
         host.container
             .copy(&format!("{packaging}/share"), "/usr/share/opensource-agent");
         let key = host.portal.manager.make_key(KeyInput { admin: true }).key;
-        let manager = &host.portal.manager_url;
+        host.container.enable_myhostname();
+        let manager = host
+            .portal
+            .manager_url
+            .replace(&address.to_string(), "lab.test");
         host.write(
             "/etc/environment",
             &format!("SITE_ID=1\nMANAGER_URL={manager}\nAPI_KEY={key}\n{settings}"),

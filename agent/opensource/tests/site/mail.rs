@@ -83,7 +83,8 @@ fn a_mail_host_moves_signs_and_keeps_mail() {
     let arrived = "cat /var/vmail/b2/Maildir/new/* 2> /dev/null || true";
     host.until("it arrives", |host| !host.sh(arrived).is_empty());
     let message = host.sh(arrived);
-    let link = format!("List-Unsubscribe: <{}/u/k1>", host.portal.manager_url);
+    let port = host.portal.manager_url.rsplit(':').next().unwrap();
+    let link = format!("List-Unsubscribe: <http://lab.test:{port}/u/k1>");
     assert!(message.contains(&link), "{message}");
     // The signature is the domain's, and covers what the helper has added.
     let verify = "cat /var/vmail/b2/Maildir/new/* > /tmp/message

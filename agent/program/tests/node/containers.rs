@@ -38,7 +38,7 @@ fn node_image() -> String {
 impl Node {
     /// A node that has started, with the agent's files on it and its unit enabled.
     fn new() -> Self {
-        let container = Container::start(&node_image(), &[]);
+        let container = Container::start(&node_image(), |it| it);
         let lab = Lab::secured(container.gateway());
         let unit = include_str!("../../../packaging/pbx-agent.service");
         lab.write("etc/systemd/system/pbx-agent.service", unit);
@@ -175,6 +175,8 @@ fn a_node_with_systemd_lives() {
 
 /// The reset is a unit of its own: it goes on when the agent dies, which waits for it afterwards and has no other.
 fn is_restored_without_its_agent(node: &Node) {
+    node.lab
+        .prepare_snapshot(&node.exec(&["cat", "/etc/rancher/k3s/config.yaml"]));
     node.exec(&["touch", "/hold"]);
     let restore = serde_json::json!({"snapshot": "snapshot", "source": "s3"});
     let id = node.lab.post("cluster.restore", &restore);
@@ -192,6 +194,83 @@ fn is_restored_without_its_agent(node: &Node) {
     assert_eq!(view["state"], "succeeded", "{view}");
     let log = node.exec(&["cat", &format!("/var/lib/pbx-agent/restore/{id}.log")]);
     assert_eq!(log.matches("has been reset").count(), 1, "{log}");
+}
+
+#[test]
+fn cloud_init_installs_with_a_read_only_usr_and_names_resolve_without_nss() {
+    let container = Container::start(&node_image(), |it| it);
+    let lab = Lab::secured(container.gateway());
+    for file in ["etc/pbx-agent/config.yaml", "etc/rancher/k3s/k3s.yaml"] {
+        lab.write(
+            file,
+            &lab.read(file).replace(
+                &format!("http://{}", container.gateway()),
+                "http://lab.test",
+            ),
+        );
+    }
+    lab.write("etc/systemd/system/k3s.service", K3S);
+    lab.write(
+        "srv/usr/lib/pbx-agent/pbx-agent.service",
+        include_str!("../../../packaging/pbx-agent.service"),
+    );
+    lab.write_program(
+        "srv/usr/lib/pbx-agent/install",
+        include_str!("../../../packaging/install"),
+    );
+    let node = Node { container, lab };
+    node.until("systemd is up", |node| node.is_up());
+    node.enable_myhostname();
+    node.copy(&format!("{}/.", node.lab.path("").display()), "/");
+    node.copy(is_static(PROGRAM), "/srv/usr/lib/pbx-agent/pbx-agent");
+    let pack = "tar -c -C /srv usr | gzip -1 | tee /run/pbx-agent.tar.gz | sha256sum";
+    let hash = node.exec(&["sh", "-c", pack]);
+    node.exec(&["mount", "--bind", "-o", "ro", "/usr", "/usr"]);
+    assert_eq!(node.status_of(&["touch", "/usr/lib/probe"]), Some(1));
+
+    let (_, script) = include_str!("../../../packaging/cloud-init.yaml")
+        .split_once("  - |\n")
+        .unwrap();
+    node.exec(&["sh", "-c", &script.replace("REPLACE", &hash[..64])]);
+    node.until("the first sync", |node| node.report()["k3s"]["api"] == "up");
+}
+
+// rule SYNC-5
+#[test]
+fn a_hanging_restart_does_not_block_a_restore() {
+    let node = Node::new();
+    node.until("the first sync", |node| !node.report().is_null());
+    node.lab
+        .prepare_snapshot(&node.exec(&["cat", "/etc/rancher/k3s/config.yaml"]));
+    node.exec(&[
+        "sed",
+        "-i",
+        "s/Type=exec/Type=notify\\nTimeoutStartSec=0/",
+        "/etc/systemd/system/k3s.service",
+    ]);
+    node.exec(&["systemctl", "daemon-reload"]);
+    node.lab.set_document("2026.11.1", "1.4.0");
+    node.until("the restart hangs", |node| {
+        node.report()["k3s"]["unit"] == "activating"
+    });
+    node.exec(&[
+        "sed",
+        "-i",
+        "s/Type=notify/Type=exec/",
+        "/etc/systemd/system/k3s.service",
+    ]);
+    let id = node.lab.post(
+        "cluster.restore",
+        &serde_json::json!({"snapshot": "snapshot", "source": "s3"}),
+    );
+    node.until("the restore", |node| {
+        serde_json::json!(node.lab.portal.control().operation(&id).unwrap())["state"] == "succeeded"
+    });
+    assert!(
+        !node
+            .exec(&["journalctl", "-u", "pbx-agent"])
+            .contains("not done by its deadline")
+    );
 }
 
 const SCENARIO: &str = r#"

@@ -68,7 +68,7 @@ tasks! {
     WriteDropIns LookAtAddons LetGoOfManifests ApplyAddon EmptyPlatform DeleteAddon SaveSnapshot ConfirmSnapshot
     ResetRestore ForgetStaleNodes PromoteKeys FetchProgram CheckProgram KeepProgram ArmRollback SwapPrograms CommitProgram
     EnsureAccount RequestToken SealKubeconfig ListAccounts DeleteAccounts ListBucket CollectDiagnostics ClearDatastore
-    InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Evict ConfirmGone DeleteNode
+    InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Uncordon Drain Evict ConfirmGone DeleteNode
 }
 
 /// A place inside a task at which it breaks off.
@@ -346,6 +346,7 @@ fn comparable(done: &Done) -> String {
     match done {
         Done::ServerId(_)
         | Done::DropIns { .. }
+        | Done::Evicted { .. }
         | Done::Accounts(_)
         | Done::Applications(_)
         | Done::NodesForgotten(_) => format!("{done:?}"),
@@ -427,6 +428,7 @@ fn story<H: Host>(host: &mut H, lab: &Lab) -> Vec<(&'static str, String)> {
     };
     let keys = enrolls(&mut story, lab);
     let secrets = secrets(lab, &keys);
+    lab.prepare_snapshot(&lab.read("etc/rancher/k3s/config.yaml"));
     configures(&mut story, &secrets);
     gives_access(&mut story, &keys, &secrets);
     loses_a_server(&mut story);
@@ -529,7 +531,10 @@ fn gives_access<H: Host>(story: &mut Story<'_, H>, keys: &KeyHandle, secrets: &B
 fn loses_a_server<H: Host>(story: &mut Story<'_, H>) {
     let own: NodeName = NODE.parse().unwrap();
     story.does(Task::Cordon(own.clone()));
-    story.does(Task::Evict(own));
+    story.does(Task::Evict(own.clone()));
+    story.does(Task::Drain(own.clone(), Default::default()));
+    story.does(Task::Uncordon(own));
+    story.refuses(Task::Uncordon(OTHER.parse().unwrap()));
     story.refuses(Task::Cordon(OTHER.parse().unwrap()));
     story.host.other_serves(false);
     let node: NodeName = OTHER.parse().unwrap();

@@ -176,7 +176,8 @@ async fn answer(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
         (Method::GET, "/version", _) => axum::Json(json!({"gitVersion": VERSION})).into_response(),
         (Method::GET, _, Some(object)) => axum::Json(object).into_response(),
         (Method::GET, _, None) if is_folder(&path) => {
-            axum::Json(json!({"items": objects.list(&path, &query)})).into_response()
+            axum::Json(json!({"metadata": {}, "items": objects.list(&path, &query)}))
+                .into_response()
         }
         (Method::GET, _, None) | (Method::PUT, _, None) | (Method::DELETE, _, None) => {
             refused(StatusCode::NOT_FOUND, &path)
@@ -189,6 +190,12 @@ async fn answer(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
             }
         }
         (Method::PATCH, _, Some(mut there)) if is_merge => {
+            let fields = body["spec"].as_object().into_iter().flatten();
+            let fields: Value = fields
+                .map(|(key, _)| (format!("f:{key}"), json!({})))
+                .collect();
+            there["metadata"]["managedFields"] =
+                json!([{"manager": "pbx-agent", "fieldsV1": {"f:spec": fields}}]);
             merge(&mut there, body);
             axum::Json(objects.put(&path, there)).into_response()
         }
@@ -208,7 +215,8 @@ async fn answer(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
         }
         (Method::POST, _, _) if path.ends_with("/token") => {
             let spec = json!({"expirationSeconds": body["spec"]["expirationSeconds"]});
-            let token = json!({"spec": spec, "status": {"token": TOKEN}});
+            let token =
+                json!({"spec": spec, "status": {"token": TOKEN, "expirationTimestamp": WHEN}});
             axum::Json(token).into_response()
         }
         (Method::POST, _, _) => {

@@ -379,6 +379,8 @@ fn at_rest() -> Node {
     });
     node.lab.set_document("2026.11.1", "1.4.0");
     node.until("the document", is_in_force);
+    node.lab
+        .prepare_snapshot(&node.lab.read("etc/rancher/k3s/config.yaml"));
     node
 }
 
@@ -523,6 +525,8 @@ fn life(trouble: Trouble, seed: Option<u64>) -> (BTreeSet<String>, usize) {
 
 /// A snapshot, a restore of it, another image, and the joining of another server.
 fn operate_on_the_cluster(node: &mut Node) {
+    node.lab
+        .prepare_snapshot(&node.lab.read("etc/rancher/k3s/config.yaml"));
     let saved = node.operate("snapshot.save", &json!({"name": "nightly"}));
     let snapshot = &saved["result"]["name"];
     assert_eq!(

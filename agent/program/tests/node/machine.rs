@@ -44,7 +44,8 @@ case "$1 $2" in
 esac
 "#;
 
-/// An S3 service with one bucket, `b`. It knows a key by its ID and checks no signature.
+/// An S3 service with one bucket, `b`. It knows a key by its ID and checks no signature. Its clock is an hour ahead of the
+/// node's, and it rejects requests that were signed with another time.
 pub(crate) fn bucket(folder: PathBuf) -> Router {
     let answer = move |uri: Uri| {
         let answered = answer(&folder, &uri);
@@ -58,6 +59,15 @@ fn answer(folder: &Path, uri: &Uri) -> Response {
     if !query.contains(&format!("X-Amz-Credential={KEY_ID}%2F")) {
         let why = "<Error><Code>InvalidAccessKeyId</Code></Error>";
         return (StatusCode::FORBIDDEN, why).into_response();
+    }
+    #[expect(clippy::disallowed_methods, reason = "the service has its own clock")]
+    let now = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(1);
+    let earliest = (now - jiff::SignedDuration::from_mins(15))
+        .strftime("%Y%m%dT%H%M%SZ")
+        .to_string();
+    if query.split_once("X-Amz-Date=").unwrap().1 < earliest.as_str() {
+        let date = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
+        return (StatusCode::FORBIDDEN, [("date", date)]).into_response();
     }
     let key = uri.path().strip_prefix("/b/").unwrap_or_default();
     if !key.is_empty() {
@@ -81,10 +91,22 @@ fn answer(folder: &Path, uri: &Uri) -> Response {
 }
 
 impl Lab {
-    /// Gives the node a k3s, and one snapshot, which the bucket has as well.
+    /// Installs the k3s script.
     pub(crate) fn install_k3s(&self) {
         self.write_program("usr/local/bin/k3s", K3S);
-        let mut snapshot = vec![7; 4096];
+    }
+
+    /// Creates a snapshot of the cluster with this k3s configuration, on the node and in the bucket.
+    pub(crate) fn prepare_snapshot(&self, config: &str) {
+        let token = config
+            .lines()
+            .find_map(|line| line.strip_prefix("token: "))
+            .unwrap();
+        let hash = agent_core::pbx::k3s::token_hash(token.trim_matches('"'));
+        // The key straddles the boundary of two reads.
+        let mut snapshot = vec![7; 65_530];
+        snapshot.extend(format!("/bootstrap/{hash}").bytes());
+        snapshot.resize(17 * 4096, 7);
         let hash = Sha256::digest(&snapshot);
         snapshot.extend_from_slice(&hash);
         fs::write(self.path("snapshot"), &snapshot).unwrap();

@@ -248,6 +248,7 @@ fn causes(error: reqwest::Error) -> String {
 /// An HTTP client for token and control calls. It follows no redirect and reaches loopback without the proxy.
 pub(crate) fn http_client(client: &Client, timeout: Duration) -> Result<reqwest::Client, String> {
     let mut builder = reqwest::Client::builder()
+        .dns_resolver(agent_drive::dns::Resolver)
         .tls_backend_preconfigured(client.tls()?)
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())

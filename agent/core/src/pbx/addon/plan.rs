@@ -519,7 +519,7 @@ impl Round {
         }
     }
 
-    /// The objects of an add-on: with its labels, and of a name that was recorded before it was applied (ADD-5).
+    /// The objects of an add-on: with its labels or applied by an agent, and of a name that was recorded before it was applied (ADD-5).
     fn objects_of<'a>(
         &'a self,
         shared: &'a Shared,
@@ -527,11 +527,17 @@ impl Round {
     ) -> impl Iterator<Item = (&'a SeenObject, &'a KeptObject)> {
         let kept = shared.journal.addons.iter().find(|kept| kept.name == *name);
         let kept = kept.map_or(&[][..], |kept| &kept.objects);
+        // A hand edit of the labels does not change whose object it is. The names of add-on Secrets are reserved.
+        let is_relabelled = move |seen: &SeenObject| {
+            let others = shared.journal.addons.iter().filter(|it| it.name != *name);
+            (seen.is_applied || seen.id.kind() == ObjectKind::Secret)
+                && !others.flat_map(|it| &it.objects).any(|it| it.id == seen.id)
+        };
         let ours = self
             .seen
             .objects
             .iter()
-            .filter(|seen| seen.addon == name.as_str());
+            .filter(move |seen| seen.addon == name.as_str() || is_relabelled(seen));
         ours.filter_map(|seen| Some((seen, kept.iter().find(|kept| kept.id == seen.id)?)))
     }
 
@@ -655,6 +661,7 @@ impl Round {
             self.keeps_its_place(shared, name, object)?;
             self.guard(shared, name, object);
         }
+        inherit_failure_policy(&mut objects, self.seen.offers_retry);
         let mut own = self
             .objects_of(shared, name)
             .filter(|(seen, _)| !seen.is_deleting);
@@ -837,6 +844,32 @@ impl Round {
             id: seen.id.clone(),
             uid: seen.uid.clone(),
         })
+    }
+}
+
+/// A HelmChartConfig overrides its chart's failure policy, and the API server defaults it to `reinstall`, which uninstalls a
+/// release after a failed upgrade. So it gets the policy of the add-on's chart, or a safe one for a chart of k3s.
+fn inherit_failure_policy(objects: &mut [Object], offers_retry: bool) {
+    let policies: BTreeMap<String, Value> = objects
+        .iter()
+        .filter_map(|object| match (object.id.kind(), &object.content) {
+            (ObjectKind::HelmChart, Content::Spec(spec)) => Some((
+                object.id.name().to_owned(),
+                spec.get("failurePolicy")?.clone(),
+            )),
+            _ => None,
+        })
+        .collect();
+    let safe = Value::from(if offers_retry { "retry" } else { "abort" });
+    for object in objects {
+        if let (ObjectKind::HelmChartConfig, Content::Spec(spec)) =
+            (object.id.kind(), &mut object.content)
+        {
+            spec.insert(
+                "failurePolicy".to_owned(),
+                policies.get(object.id.name()).unwrap_or(&safe).clone(),
+            );
+        }
     }
 }
 

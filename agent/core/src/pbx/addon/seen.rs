@@ -34,7 +34,7 @@ pub struct Release {
 /// What a look has shown.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct AddonsSeen {
-    /// All objects of ADD-2's kinds with the label `pbx.io/managed=true` (ADD-3), by name.
+    /// All objects of ADD-2's kinds with the label `pbx.io/managed=true` (ADD-3) or applied by an agent, by name.
     pub objects: Vec<SeenObject>,
     /// Those of the releases asked for that have a release Secret of Helm's and no HelmChart any more, of whoever's.
     pub releases: Vec<Release>,

@@ -42,7 +42,7 @@ pub(super) fn issuing(
         return None;
     };
     let name = AccountName {
-        subject: SubjectHash::of(&params.subject),
+        subject: SubjectHash::canonical(&params.subject),
         role: params.role,
     };
     Some(Doing::Task(match (step, token) {
@@ -123,7 +123,9 @@ pub(super) fn remember(durable: &mut Durable, params: &AccessRevokeParams, time:
     let revocations = durable.revocations.get_or_insert_default();
     match params {
         AccessRevokeParams::Subject(subject) => {
-            revocations.revoke(SubjectHash::of(subject), time);
+            for hash in hashes(subject) {
+                revocations.revoke(hash, time);
+            }
         }
         AccessRevokeParams::Everyone => revocations.revoke_everyone(time),
     }
@@ -153,12 +155,15 @@ pub(super) fn revoked(
     match (&*accounts, params, done) {
         (None, Ok(Params::AccessRevoke(params)), Done::Accounts(found)) => {
             let whose = match params {
-                AccessRevokeParams::Subject(subject) => Some(SubjectHash::of(&subject)),
+                AccessRevokeParams::Subject(subject) => Some(hashes(&subject)),
                 AccessRevokeParams::Everyone => None,
             };
             let found = found.into_iter().map(|account| account.name);
-            let is_meant =
-                |name: &AccountName| whose.as_ref().is_none_or(|whose| name.subject == *whose);
+            let is_meant = |name: &AccountName| {
+                whose
+                    .as_ref()
+                    .is_none_or(|whose| whose.contains(&name.subject))
+            };
             *accounts = Some(found.filter(is_meant).collect());
             Ok(Progress::More)
         }
@@ -185,4 +190,9 @@ pub(super) fn still_revoked(durable: &Durable, accounts: Vec<Account>) -> Vec<Ac
 
 pub(super) fn names(accounts: &[AccountName]) -> Vec<String> {
     accounts.iter().map(AccountName::to_string).collect()
+}
+
+/// The hashes that a subject's accounts can have. Version 0.1.0 hashed the subject as it was written.
+fn hashes(subject: &str) -> [SubjectHash; 2] {
+    [SubjectHash::canonical(subject), SubjectHash::of(subject)]
 }

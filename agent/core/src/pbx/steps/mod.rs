@@ -130,7 +130,11 @@ pub(super) fn doing(durable: &Durable, running: &RunningOperation, limits: &Limi
         Params::S3Verify(s3) => bucket::doing(step, s3),
         Params::DiagCollect(_) => diagnose::doing(step),
         Params::ServerRejoin(params) => servers::rejoining(step, params),
-        Params::NodeDrain(params) => servers::draining(step, params),
+        Params::NodeDrain(params) => running
+            .offer
+            .drain_options()
+            .ok()
+            .and_then(|options| servers::draining(step, params, options)),
         Params::NodeForget(params) => servers::forgetting(step, params, data, limits),
         Params::ClusterUpgrade(params) => upgrade::doing(durable, step, params, data, limits),
     };

@@ -1,8 +1,8 @@
 //! `server.rejoin`, `node.drain` and `node.forget`: clusters of several servers (OP-12).
 
 use protocol::pbx::operation::{
-    NodeDrainResult, NodeForgetResult, NodeParams, OperationResult, Reason, ServerRejoinParams,
-    ServerRejoinResult, Step,
+    DrainOptions, NodeDrainResult, NodeForgetResult, NodeParams, OperationResult, Reason,
+    ServerRejoinParams, ServerRejoinResult, Step,
 };
 
 use super::{Doing, Failure, Progress, other_answer};
@@ -36,10 +36,12 @@ pub(super) fn rejoin_result(facts: &BootFacts) -> OperationResult {
     })
 }
 
-pub(super) fn draining(step: Step, params: NodeParams) -> Option<Doing> {
+pub(super) fn draining(step: Step, params: NodeParams, options: DrainOptions) -> Option<Doing> {
     match step {
+        Step::Cordon if options.uncordon => Some(Doing::Task(Task::Uncordon(params.node))),
+        Step::Evict if options.uncordon => Some(Doing::Nothing),
         Step::Cordon => Some(Doing::Task(Task::Cordon(params.node))),
-        Step::Evict => Some(Doing::Task(Task::Evict(params.node))),
+        Step::Evict => Some(Doing::Task(Task::Drain(params.node, options))),
         Step::Report => Some(Doing::Nothing),
         _ => None,
     }
@@ -51,6 +53,16 @@ pub(super) fn drained(step: Step, data: &mut StepData, done: Done) -> Result<Pro
     };
     match (step, done) {
         (Step::Cordon, Done::Cordoned { pods: found }) => *pods = Some(found),
+        (Step::Cordon, Done::Plain) => (*pods, *left) = (Some(Vec::new()), Some(Vec::new())),
+        (Step::Evict, Done::Evicted { left }) if !left.is_empty() => {
+            const NAMED_MAX: usize = 20;
+            let named = left[..left.len().min(NAMED_MAX)].join("; ");
+            return Err(format!(
+                "{} pod(s) remain, and the node stays cordoned: {named}",
+                left.len()
+            )
+            .into());
+        }
         (Step::Evict, Done::Evicted { left: stayed }) => *left = Some(stayed),
         (_, done) => return Err(other_answer(&done)),
     }

@@ -12,6 +12,7 @@ use protocol::pbx::operation::{
     Step,
 };
 use protocol::pbx::release::Manifest;
+use protocol::pbx::sync::BootReport;
 use protocol::verified::ManifestRejected;
 
 use super::{Doing, Failure, Progress, bucket, other_answer, snapshot};
@@ -169,6 +170,18 @@ pub(super) fn done(
         }
         (_, done) => Err(other_answer(&done)),
     }
+}
+
+/// Whether the node booted the running upgrade's entry with an image other than the manifest's.
+pub(in crate::pbx) fn is_wrong_image(durable: &Durable, boot: &BootReport) -> bool {
+    let Some(StepData::ClusterUpgrade(upgrade)) = durable.operation.as_ref().map(|it| &it.data)
+    else {
+        return false;
+    };
+    upgrade
+        .image
+        .as_ref()
+        .is_some_and(|image| image.entry == boot.entry && image.image_sha256 != boot.image_sha256)
 }
 
 /// Whether the new entry runs. If not, the node went back, and that is the end of it (OP-6).

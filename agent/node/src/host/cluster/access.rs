@@ -1,127 +1,125 @@
-//! People's access to the cluster: a ServiceAccount each, bound to what its role may do, and tokens of it that end by themselves
-//! (OP-7, OP-8).
-//!
-//! The accounts stand in the agents' own namespace, with a label of their own; when access was asked for stands on each (R60).
+//! Issued access: a ServiceAccount for each subject and role, its bindings, and expiring tokens (OP-7, OP-8).
 
-use agent_core::pbx::task::{Account, AccountName, Uid};
+use agent_core::pbx::task::{Account, AccountName};
 use agent_drive::crash_point;
-use http::Method;
-use kube::config::Kubeconfig;
+use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
+use k8s_openapi::api::core::v1::ServiceAccount;
+use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleRef, Subject};
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
 use protocol::id::NodeName;
 use protocol::pbx::operation::Role;
 use protocol::seal::Secret;
 use protocol::time::Timestamp;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{ApiRefused, Cluster, NAMESPACE, name_of, text, with};
+use super::{ApiError, Cluster, NAMESPACE, Result, named, post_params, uid};
 
-const ACCOUNTS: &str = "/api/v1/namespaces/pbx-system/serviceaccounts";
-const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
-const LABEL: &str = "pbx.io/access";
-/// When access was asked for, in milliseconds of Unix time.
+pub(super) const LABEL: &str = "pbx.io/access";
+/// When access was requested, in Unix milliseconds. After a restore it shows whether a revocation came later.
 const ASKED_AT: &str = "pbx.io/asked-at";
-/// Where k3s serves its API to the outside, if its own kubeconfig does not say.
+/// The API's port if the kubeconfig names none.
 const PORT: u16 = 6443;
 
-/// A token of an account.
-pub(in super::super) struct Token {
-    pub(in super::super) text: Secret,
-    pub(in super::super) lifetime_seconds: u64,
+pub(in crate::host) struct Token {
+    pub(in crate::host) text: Secret,
+    pub(in crate::host) lifetime_seconds: u64,
 }
 
 impl Cluster {
-    /// Makes an account that may do what its role says; one that is there stays as it is.
-    pub(in super::super) async fn ensure_account(
-        &self,
-        account: &Account,
-    ) -> Result<(), ApiRefused> {
+    /// Creates an account unless it exists, and binds it to its role.
+    pub(in crate::host) async fn ensure_account(&self, account: &Account) -> Result<()> {
         let name = account.name.to_string();
         self.ensure_namespace().await?;
-        let path = format!("{ACCOUNTS}/{name}");
-        if self.find(&path).await?.is_none() {
-            let wanted = json!({
-                "apiVersion": "v1",
-                "kind": "ServiceAccount",
-                "metadata": {
-                    "name": name,
-                    "namespace": NAMESPACE,
-                    "labels": {LABEL: "true"},
-                    "annotations": {ASKED_AT: account.asked_at.unix_ms().to_string()},
-                },
-            });
-            self.apply(&path, &wanted).await?;
+        let api = self.namespaced(NAMESPACE).await?;
+        if self.find(&api, &name).await?.is_none() {
+            let mut wanted = ServiceAccount {
+                metadata: labelled(&name),
+                ..ServiceAccount::default()
+            };
+            wanted
+                .annotations_mut()
+                .insert(ASKED_AT.to_owned(), account.asked_at.unix_ms().to_string());
+            self.apply(&api, &wanted).await?;
         }
         crash_point!("access.account");
-        let may = match account.name.role {
-            Role::Admin => "cluster-admin",
-            Role::Edit => "edit",
-            Role::View => "view",
-        };
-        let wanted = json!({
-            "apiVersion": "rbac.authorization.k8s.io/v1",
-            "kind": "ClusterRoleBinding",
-            "metadata": {"name": name, "labels": {LABEL: "true"}},
-            "roleRef": {
-                "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": may,
-            },
-            "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": NAMESPACE}],
-        });
-        self.apply(&format!("{BINDINGS}/{name}"), &wanted).await?;
+        match account.name.role {
+            Role::Admin => self.bind_cluster_wide(&name, "cluster-admin").await?,
+            Role::View => self.bind_cluster_wide(&name, "view").await?,
+            Role::Edit => self.reconcile_editors().await?,
+        }
         crash_point!("access.bound");
         Ok(())
     }
 
-    /// Asks for a token. How long it lives in truth the API says.
-    pub(in super::super) async fn token_of(
+    pub(super) async fn bind_cluster_wide(&self, account: &str, role: &str) -> Result<()> {
+        let api = self.all::<ClusterRoleBinding>().await?;
+        // A binding's role is immutable, and version 0.1.0 bound `edit` cluster-wide.
+        if let Some(old) = self.find(&api, account).await?
+            && old.role_ref.name != role
+        {
+            self.delete(&api, account, &uid(&old)).await?;
+        }
+        let binding = ClusterRoleBinding {
+            metadata: labelled(account),
+            role_ref: cluster_role(role),
+            subjects: Some(vec![subject(account)]),
+        };
+        self.apply(&api, &binding).await.map(drop)
+    }
+
+    /// Requests a token. The API server may grant another lifetime.
+    pub(in crate::host) async fn token_of(
         &self,
         account: &AccountName,
         seconds: u64,
-    ) -> Result<Token, ApiRefused> {
-        let wanted = json!({
-            "apiVersion": "authentication.k8s.io/v1",
-            "kind": "TokenRequest",
-            "spec": {"expirationSeconds": seconds},
-        });
-        let path = format!("{ACCOUNTS}/{account}/token");
-        let mut made: Value = self.ask(with(Method::POST, &path, &wanted)).await?;
-        let granted = made["spec"]["expirationSeconds"].as_u64();
-        match made["status"]["token"].take() {
-            Value::String(token) => Ok(Token {
-                text: Secret::from(token),
-                lifetime_seconds: granted.unwrap_or(seconds),
-            }),
-            _ => Err(ApiRefused::Strange(
-                "a TokenRequest without a token".to_owned(),
-            )),
-        }
+    ) -> Result<Token> {
+        let request = TokenRequest {
+            spec: TokenRequestSpec {
+                expiration_seconds: seconds.try_into().ok(),
+                ..TokenRequestSpec::default()
+            },
+            ..TokenRequest::default()
+        };
+        let api = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
+        let issued = self.checked(
+            api.create_token_request(&account.to_string(), &post_params(), &request)
+                .await,
+        )?;
+        let status = issued
+            .status
+            .ok_or_else(|| ApiError::Unexpected("a TokenRequest without a token".to_owned()))?;
+        Ok(Token {
+            text: status.token.into(),
+            lifetime_seconds: issued
+                .spec
+                .expiration_seconds
+                .map_or(seconds, i64::unsigned_abs),
+        })
     }
 
-    /// A kubeconfig of a token, for somebody outside: with the node's address there, and the authority that the node itself
-    /// trusts.
-    pub(in super::super) async fn kubeconfig_of(
+    /// A kubeconfig for use outside the node, with the node's address and the cluster's CA.
+    pub(in crate::host) async fn kubeconfig_of(
         &self,
         token: &Secret,
         own: &NodeName,
-    ) -> Result<Secret, ApiRefused> {
-        let node = self.find(&format!("/api/v1/nodes/{own}")).await?;
-        let node = node.unwrap_or_default();
-        let addresses = node["status"]["addresses"].as_array();
-        let address = |kind: &str| {
-            let found = addresses?.iter().find(|it| it["type"] == kind)?;
-            found["address"].as_str()
-        };
-        let address = address("ExternalIP").or_else(|| address("InternalIP"));
-        let address =
-            address.ok_or_else(|| ApiRefused::Strange(format!("the Node {own} has no address")))?;
+    ) -> Result<Secret> {
+        let addresses = self
+            .node(own)
+            .await?
+            .and_then(|node| node.status?.addresses)
+            .unwrap_or_default();
+        let found = ["ExternalIP", "InternalIP"]
+            .into_iter()
+            .find_map(|kind| addresses.iter().find(|it| it.type_ == kind));
+        let address = &found
+            .ok_or_else(|| ApiError::Unexpected(format!("the Node {own} has no address")))?
+            .address;
         let host = match address.contains(':') {
             true => format!("[{address}]"),
-            false => address.to_owned(),
+            false => address.clone(),
         };
-        let file = Kubeconfig::read_from(&self.kubeconfig);
-        let file = file.map_err(|why| ApiRefused::NoWay {
-            path: self.kubeconfig.clone(),
-            why: why.to_string(),
-        })?;
+        let file = self.read_kubeconfig()?;
         let cluster = file.clusters.into_iter().find_map(|it| it.cluster);
         let (server, authority) = cluster.map_or((None, None), |it| {
             (it.server, it.certificate_authority_data)
@@ -144,38 +142,64 @@ impl Cluster {
         Ok(Secret::from(kubeconfig.to_string()))
     }
 
-    /// The accounts of people that there are.
-    pub(in super::super) async fn accounts(&self) -> Result<Vec<Account>, ApiRefused> {
+    /// The accounts that agents have issued.
+    pub(in crate::host) async fn accounts(&self) -> Result<Vec<Account>> {
         let found = self
-            .list(&format!("{ACCOUNTS}?labelSelector={LABEL}%3Dtrue"))
+            .list::<ServiceAccount>(&self.namespaced(NAMESPACE).await?, "")
             .await?;
-        Ok(found.iter().filter_map(account_of).collect())
+        Ok(found
+            .iter()
+            .filter_map(|account| {
+                let asked_at = account
+                    .annotations()
+                    .get(ASKED_AT)
+                    .and_then(|ms| ms.parse().ok());
+                Some(Account {
+                    name: AccountName::read(&account.name_any())?,
+                    asked_at: Timestamp::from_unix_ms(asked_at.unwrap_or(0)),
+                })
+            })
+            .collect())
     }
 
-    /// Deletes an account, and its tokens with it.
-    pub(in super::super) async fn delete_account(
-        &self,
-        account: &AccountName,
-    ) -> Result<(), ApiRefused> {
-        // First the account: from then on no token of it counts.
-        for path in [ACCOUNTS, BINDINGS].map(|folder| format!("{folder}/{account}")) {
-            if let Some(found) = self.find(&path).await? {
-                let uid = Uid(text(&found["metadata"]["uid"]));
-                self.delete_if(&path, &uid).await?;
-            }
-            crash_point!("access.deleted");
+    /// Deletes an account, which invalidates its tokens, and then its bindings.
+    pub(in crate::host) async fn delete_account(&self, account: &AccountName) -> Result<()> {
+        let name = account.to_string();
+        let accounts = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
+        if let Some(found) = self.find(&accounts, &name).await? {
+            self.delete(&accounts, &name, &uid(&found)).await?;
         }
-        Ok(())
+        crash_point!("access.deleted");
+        let bindings = self.all::<ClusterRoleBinding>().await?;
+        if let Some(found) = self.find(&bindings, &name).await? {
+            self.delete(&bindings, &name, &uid(&found)).await?;
+        }
+        self.unbind_editors(|_, account| account == name)
+            .await
+            .map(drop)
     }
 }
 
-/// Only what is called as an agent calls it: anything else with that label is somebody's own.
-fn account_of(object: &Value) -> Option<Account> {
-    let name = AccountName::read(name_of(object))?;
-    let asked_at = object["metadata"]["annotations"][ASKED_AT].as_str();
-    let asked_at = asked_at.and_then(|ms| ms.parse().ok()).unwrap_or(0);
-    Some(Account {
-        name,
-        asked_at: Timestamp::from_unix_ms(asked_at),
-    })
+pub(super) fn labelled(name: &str) -> ObjectMeta {
+    ObjectMeta {
+        labels: Some([(LABEL.to_owned(), "true".to_owned())].into()),
+        ..named(name)
+    }
+}
+
+pub(super) fn cluster_role(name: &str) -> RoleRef {
+    RoleRef {
+        api_group: "rbac.authorization.k8s.io".to_owned(),
+        kind: "ClusterRole".to_owned(),
+        name: name.to_owned(),
+    }
+}
+
+pub(super) fn subject(account: &str) -> Subject {
+    Subject {
+        kind: "ServiceAccount".to_owned(),
+        name: account.to_owned(),
+        namespace: Some(NAMESPACE.to_owned()),
+        api_group: None,
+    }
 }

@@ -1,13 +1,17 @@
-//! How a node's cluster does, as an upgrade asks before and after it (OP-5, OP-6).
+//! Cluster health before and after an upgrade (OP-5, OP-6).
 
 use agent_core::pbx::boot::{BootId, Rollout};
 use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use kube::core::{Selector, SelectorExt as _};
 use protocol::id::NodeName;
-use serde_json::Value;
 
-use super::{ApiRefused, Cluster, LOOK_MS_MAX, condition, get, name_of, within};
+use super::nodes::is_ready;
+use super::{Cluster, KUBE_SYSTEM, Result, promptly};
 
-/// What a Node says of itself.
+/// The parts of a Node's status that an upgrade checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::host) struct NodeStatus {
     pub(in crate::host) is_ready: bool,
@@ -16,98 +20,107 @@ pub(in crate::host) struct NodeStatus {
 }
 
 impl Cluster {
-    pub(in crate::host) async fn status_of(
-        &self,
-        node: &NodeName,
-    ) -> Result<NodeStatus, ApiRefused> {
-        let object = self.find(&format!("/api/v1/nodes/{node}")).await?;
-        let object = object.unwrap_or_default();
-        let info = |key: &str| {
-            object["status"]["nodeInfo"][key]
-                .as_str()
-                .map(str::to_owned)
-        };
+    pub(in crate::host) async fn status_of(&self, node: &NodeName) -> Result<NodeStatus> {
+        let node = self.node(node).await?.unwrap_or_default();
+        let info = node
+            .status
+            .as_ref()
+            .and_then(|status| status.node_info.as_ref());
         Ok(NodeStatus {
-            is_ready: condition(&object, "Ready", "True").is_some(),
-            boot_id: info("bootID").map(BootId),
-            kubelet_version: info("kubeletVersion"),
+            is_ready: is_ready(&node),
+            boot_id: info.map(|it| BootId(it.boot_id.clone())),
+            kubelet_version: info.map(|it| it.kubelet_version.clone()),
         })
     }
 
-    /// Whether the API server reaches a healthy etcd.
     pub(in crate::host) async fn has_healthy_etcd(&self) -> bool {
-        let asked = async {
-            let said = self.client().await?.request_text(get("/readyz/etcd")).await;
-            said.map_err(|error| self.refused(error))
-        };
-        within(LOOK_MS_MAX, asked).await.is_ok()
+        promptly(self.probe("/readyz/etcd")).await.is_ok()
     }
 
-    /// Helm's jobs that are under way.
-    pub(in crate::host) async fn helm_jobs(&self) -> Result<Vec<String>, ApiRefused> {
-        let jobs = self.list("/apis/batch/v1/jobs").await?;
-        let is_helm = |job: &&Value| {
-            let name = name_of(job);
-            name.starts_with("helm-install-") || name.starts_with("helm-delete-")
-        };
-        let is_active = |job: &&Value| job["status"]["active"].as_u64().unwrap_or(0) > 0;
-        let active = jobs.iter().filter(is_helm).filter(is_active);
-        Ok(active.map(|job| name_of(job).to_owned()).collect())
-    }
-
-    /// The Deployments of `kube-system`, on a node that was booted then.
+    /// The Deployments of `kube-system`, as seen from a node that booted at `booted_at`.
     pub(in crate::host) async fn rollouts(
         &self,
+        node: &NodeName,
         booted_at: Timestamp,
-    ) -> Result<Vec<Rollout>, ApiRefused> {
-        const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/kube-system/deployments";
-        let deployments = self.list(DEPLOYMENTS).await?;
-        let pods = self.list("/api/v1/namespaces/kube-system/pods").await?;
-        let rollouts = deployments.iter().map(|it| rollout(it, &pods, booted_at));
-        Ok(rollouts.collect())
+    ) -> Result<Vec<Rollout>> {
+        let deployments = self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
+        let pods = self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
+        Ok(deployments
+            .iter()
+            .map(|it| rollout(it, &pods, node.as_str(), booted_at))
+            .collect())
     }
 }
 
-fn rollout(deployment: &Value, pods: &[Value], booted_at: Timestamp) -> Rollout {
-    let (metadata, spec, status) = (
-        &deployment["metadata"],
-        &deployment["spec"],
-        &deployment["status"],
-    );
-    let wanted = spec["replicas"].as_u64().unwrap_or(1);
-    let has = |key: &str| status[key].as_u64().unwrap_or(0) == wanted;
-    let is_seen = status["observedGeneration"].as_u64() >= metadata["generation"].as_u64();
-    let labels = spec["selector"]["matchLabels"].as_object();
-    let is_of = |pod: &&Value| {
-        labels.is_some_and(|labels| {
-            (labels.iter()).all(|(key, value)| pod["metadata"]["labels"][key] == *value)
-        })
-    };
-    let is_of_this_boot = |pod: &Value| {
-        let containers = pod["status"]["containerStatuses"].as_array();
+fn replicas(deployment: &Deployment) -> i32 {
+    deployment
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.replicas)
+        .unwrap_or(1)
+}
+
+/// Whether the current generation has all its replicas updated and available.
+fn is_available(deployment: &Deployment) -> bool {
+    deployment.status.as_ref().is_some_and(|status| {
+        status.observed_generation >= deployment.metadata.generation
+            && [status.updated_replicas, status.available_replicas]
+                .iter()
+                .all(|count| count.unwrap_or(0) == replicas(deployment))
+    })
+}
+
+/// Whether the Deployment is available and no old replica is left.
+pub(super) fn is_rolled_out(deployment: &Deployment) -> bool {
+    is_available(deployment)
+        && deployment
+            .status
+            .as_ref()
+            .and_then(|it| it.replicas)
+            .unwrap_or(0)
+            == replicas(deployment)
+}
+
+fn rollout(deployment: &Deployment, pods: &[Pod], node: &str, booted_at: Timestamp) -> Rollout {
+    let selector = deployment
+        .spec
+        .as_ref()
+        .and_then(|spec| Selector::try_from(spec.selector.clone()).ok());
+    // Only the status of pods on the rebooted node can be stale. Pods elsewhere were not restarted.
+    let is_running = |pod: &&Pod| {
+        let is_elsewhere = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.node_name.as_deref())
+            .is_some_and(|name| name != node);
+        let containers = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.container_statuses.as_ref());
         containers.is_some_and(|containers| {
             containers.iter().all(|container| {
-                let at = container["state"]["running"]["startedAt"].as_str();
-                at.and_then(|at| at.parse::<Timestamp>().ok())
-                    .is_some_and(|at| at >= booted_at)
+                let started = container
+                    .state
+                    .as_ref()
+                    .and_then(|state| state.running.as_ref()?.started_at.as_ref());
+                started.is_some_and(|at| is_elsewhere || at.0 >= booted_at)
             })
         })
     };
-    let running = pods
+    let selected = pods
         .iter()
-        .filter(is_of)
-        .filter(|pod| is_of_this_boot(pod))
-        .count() as u64;
+        .filter(|pod| selector.as_ref().is_some_and(|it| it.matches(pod.labels())));
     Rollout {
-        name: name_of(deployment).to_owned(),
-        available: is_seen && has("updatedReplicas") && has("availableReplicas"),
-        of_this_boot: running >= wanted,
+        name: deployment.name_any(),
+        available: is_available(deployment),
+        of_this_boot: selected.filter(is_running).count()
+            >= replicas(deployment).unsigned_abs() as usize,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -129,14 +142,26 @@ mod tests {
         };
         let booted_at: Timestamp = "2026-12-01T12:00:00Z".parse().unwrap();
         let (before, since) = ("2026-12-01T11:59:59Z", "2026-12-01T12:00:20Z");
+        let on = |node: &str| {
+            let mut pod = pod("dns", before);
+            pod["spec"] = json!({"nodeName": node});
+            pod
+        };
         for (deployment, pod, is_available, is_of_this_boot) in [
+            (deployment(1, 3), on("n-1"), true, false),
+            (deployment(1, 3), on("n-2"), true, true),
             (deployment(1, 3), pod("dns", since), true, true),
             (deployment(1, 3), pod("dns", before), true, false),
             (deployment(1, 3), pod("other", since), true, false),
             (deployment(0, 3), pod("dns", since), false, true),
             (deployment(1, 2), pod("dns", since), false, true),
         ] {
-            let rollout = rollout(&deployment, std::slice::from_ref(&pod), booted_at);
+            let rollout = rollout(
+                &from_value(deployment.clone()).unwrap(),
+                &[from_value(pod.clone()).unwrap()],
+                "n-1",
+                booted_at,
+            );
             let expected = (is_available, is_of_this_boot);
             assert_eq!(
                 (rollout.available, rollout.of_this_boot),

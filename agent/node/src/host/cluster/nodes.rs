@@ -1,129 +1,138 @@
-//! Nodes that are emptied, watched and deleted (OP-4, OP-12).
+//! Cluster membership: other servers, dead Nodes and etcd members (OP-4, OP-12).
 //!
-//! Whether a node lives is told by its own Lease, which its kubelet renews every few seconds: the Node's conditions say the same
-//! only once a controller has noticed, and after a restore they are the snapshot's.
+//! Liveness is read from the kubelet's Lease. A Node's conditions lag behind it, and after a restore they are the snapshot's.
 
-use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use agent_core::pbx::task::Uid;
 use agent_drive::crash_point;
-use http::Method;
-use http::header::CONTENT_TYPE;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::ResourceExt as _;
+use kube::api::{Patch, PatchParams};
 use protocol::id::NodeName;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::super::wait;
-use super::{ApiRefused, Cluster, name_of, text, with};
+use super::{ApiError, Cluster, FIELD_MANAGER, Result, promptly, uid};
+use crate::host::wait;
 
-const NODES: &str = "/api/v1/nodes";
-const HEARTBEATS: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-/// Between two looks at what still runs on a node, and how many there are: five minutes.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-const LOOKS_MAX: u32 = 150;
+// Node annotations of k3s's etcd member controller.
+const MEMBER: &str = "etcd.k3s.cattle.io/node-name";
+const REMOVE: &str = "etcd.k3s.cattle.io/remove";
+const REMOVED: &str = "etcd.k3s.cattle.io/removed-node-name";
+const REMOVAL_SECONDS_MAX: u32 = 90;
 
 impl Cluster {
-    /// Lets nothing new onto a node; what runs there and may be moved, as `namespace/name`.
-    pub(in super::super) async fn cordon(
-        &self,
-        node: &NodeName,
-    ) -> Result<Vec<String>, ApiRefused> {
-        let closed = json!({"spec": {"unschedulable": true}});
-        let mut request = with(Method::PATCH, &format!("{NODES}/{node}"), &closed);
-        let kind = http::HeaderValue::from_static("application/merge-patch+json");
-        request.headers_mut().insert(CONTENT_TYPE, kind);
-        self.ask::<Value>(request).await?;
-        crash_point!("drain.cordoned");
-        self.movable(node).await
+    pub(super) async fn node(&self, name: &NodeName) -> Result<Option<Node>> {
+        self.find(&self.all().await?, name.as_str()).await
     }
 
-    async fn movable(&self, node: &NodeName) -> Result<Vec<String>, ApiRefused> {
-        let pods = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
-        let pods = self.list(&pods).await?;
-        let name =
-            |pod: &Value| format!("{}/{}", text(&pod["metadata"]["namespace"]), name_of(pod));
-        Ok(pods
+    pub(super) async fn patch_node(&self, name: &NodeName, patch: serde_json::Value) -> Result<()> {
+        let api = self.all::<Node>().await?;
+        self.checked(
+            api.patch(
+                name.as_str(),
+                &PatchParams::apply(FIELD_MANAGER),
+                &Patch::Merge(patch),
+            )
+            .await,
+        )
+        .map(drop)
+    }
+
+    /// The other servers.
+    pub(super) async fn peers(&self, own: &NodeName) -> Result<Vec<Node>> {
+        let mut servers: Vec<Node> = self
+            .list(&self.all().await?, "node-role.kubernetes.io/control-plane")
+            .await?;
+        servers.retain(|node| node.name_any() != own.as_str());
+        self.has_peers.store(!servers.is_empty(), Relaxed);
+        Ok(servers)
+    }
+
+    /// The names of the other servers that are Ready.
+    pub(in crate::host) async fn other_servers(&self, own: &NodeName) -> Result<Vec<String>> {
+        let peers = promptly(self.peers(own)).await?;
+        Ok(peers
             .iter()
-            .filter(|pod| is_movable(pod))
-            .map(name)
+            .filter(|node| is_ready(node))
+            .map(Node::name_any)
             .collect())
     }
 
-    /// Has what runs on a node moved elsewhere, as far as its owners allow; what is left after some minutes.
-    pub(in super::super) async fn evict(&self, node: &NodeName) -> Result<Vec<String>, ApiRefused> {
-        let mut left = self.movable(node).await?;
-        let mut leaving = BTreeSet::new();
-        for _ in 0..LOOKS_MAX {
-            if left.is_empty() {
-                break;
-            }
-            for pod in &left {
-                if !leaving.contains(pod) && self.is_evicted(pod).await? {
-                    leaving.insert(pod.clone());
-                }
-            }
-            wait(LOOK_EVERY).await;
-            left = self.movable(node).await?;
-        }
-        Ok(left)
+    /// The name of a server's etcd member, unless it has been removed.
+    pub(in crate::host) async fn etcd_member(&self, node: &NodeName) -> Result<Option<String>> {
+        let node = promptly(self.node(node)).await?.unwrap_or_default();
+        let annotations = node.annotations();
+        Ok(annotations
+            .get(MEMBER)
+            .filter(|member| annotations.get(REMOVED) != Some(member))
+            .cloned())
     }
 
-    /// Whether a pod goes; a disruption budget may not let it go yet.
-    async fn is_evicted(&self, pod: &str) -> Result<bool, ApiRefused> {
-        let (namespace, name) = pod.split_once('/').unwrap_or_default();
-        let wanted = json!({
-            "apiVersion": "policy/v1",
-            "kind": "Eviction",
-            "metadata": {"name": name, "namespace": namespace},
-        });
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
-        match self.ask::<Value>(with(Method::POST, &path, &wanted)).await {
-            Err(ApiRefused::No { code: 429, .. }) => Ok(false),
-            Err(ApiRefused::No { code: 404, .. }) => Ok(true),
-            evicted => evicted.map(|_| true),
-        }
-    }
-
-    /// Watches a node for so long; the Node that was silent, if there is one.
-    pub(in super::super) async fn silent(
+    /// Has k3s remove a server's etcd member. The Node keeps its labels and pods.
+    pub(in crate::host) async fn remove_etcd_member(
         &self,
         node: &NodeName,
-        watched: Duration,
-    ) -> Result<Option<Uid>, ApiRefused> {
-        let Some(there) = self.find(&format!("{NODES}/{node}")).await? else {
+        member: String,
+    ) -> Result<()> {
+        self.patch_node(
+            node,
+            json!({"metadata": {"annotations": {REMOVE: "true", REMOVED: null}}}),
+        )
+        .await?;
+        for _ in 0..REMOVAL_SECONDS_MAX {
+            wait(Duration::from_secs(1)).await;
+            // Requests can fail while etcd elects a leader.
+            if matches!(self.etcd_member(node).await, Ok(None)) {
+                return Ok(());
+            }
+        }
+        // A request left behind could remove the member at any later time.
+        self.patch_node(node, json!({"metadata": {"annotations": {REMOVE: null}}}))
+            .await?;
+        Err(ApiError::MemberRemains(member))
+    }
+
+    /// Confirms that a node sends no heartbeat for `period`. Returns its UID, if the Node exists.
+    pub(in crate::host) async fn silent(
+        &self,
+        node: &NodeName,
+        period: Duration,
+    ) -> Result<Option<Uid>> {
+        let Some(found) = self.node(node).await? else {
             return Ok(None);
         };
         let before = self.heartbeat(node).await?;
-        wait(watched).await;
+        wait(period).await;
         match self.heartbeat(node).await? == before {
-            true => Ok(Some(Uid(text(&there["metadata"]["uid"])))),
-            false => Err(ApiRefused::Reports(node.clone())),
+            true => Ok(Some(uid(&found))),
+            false => Err(ApiError::NodeAlive(node.clone())),
         }
     }
 
-    /// Deletes all Nodes but one that say nothing for so long; which.
-    pub(in super::super) async fn forget_silent(
+    /// Deletes the other Nodes that send no heartbeat within `grace`, and returns their names.
+    pub(in crate::host) async fn forget_silent(
         &self,
         own: &NodeName,
         grace: Duration,
-    ) -> Result<Vec<NodeName>, ApiRefused> {
-        let nodes = self.list(NODES).await?;
+    ) -> Result<Vec<NodeName>> {
         let mut others = Vec::new();
-        for node in &nodes {
-            // A name that no agent's node can have is of a node that is not ours to judge.
-            if let Ok(name) = name_of(node).parse::<NodeName>()
+        for node in self.list::<Node>(&self.all().await?, "").await? {
+            // A name that the protocol does not allow belongs to a node that no agent manages.
+            if let Ok(name) = node.name_any().parse::<NodeName>()
                 && name != *own
             {
-                let heartbeat = self.heartbeat(&name).await?;
-                others.push((name, Uid(text(&node["metadata"]["uid"])), heartbeat));
+                others.push((self.heartbeat(&name).await?, name, uid(&node)));
             }
         }
-        if others.is_empty() {
-            return Ok(Vec::new());
+        if !others.is_empty() {
+            wait(grace).await;
         }
-        wait(grace).await;
         let mut forgotten = Vec::new();
-        for (name, uid, before) in others {
+        for (before, name, uid) in others {
             if self.heartbeat(&name).await? == before {
                 self.forget(&name, &uid).await?;
                 forgotten.push(name);
@@ -132,29 +141,26 @@ impl Cluster {
         Ok(forgotten)
     }
 
-    async fn heartbeat(&self, node: &NodeName) -> Result<Option<Value>, ApiRefused> {
-        let lease = self.find(&format!("{HEARTBEATS}/{node}")).await?;
-        Ok(lease.map(|mut lease| lease["spec"]["renewTime"].take()))
+    async fn heartbeat(&self, node: &NodeName) -> Result<Option<MicroTime>> {
+        let lease = self
+            .find::<Lease>(&self.namespaced("kube-node-lease").await?, node.as_str())
+            .await?;
+        Ok(lease.and_then(|lease| lease.spec?.renew_time))
     }
 
-    /// Deletes a Node, if it is still that one.
-    pub(in super::super) async fn forget(
-        &self,
-        node: &NodeName,
-        uid: &Uid,
-    ) -> Result<(), ApiRefused> {
-        self.delete_if(&format!("{NODES}/{node}"), uid).await?;
+    /// Deletes a Node, unless it has been replaced.
+    pub(in crate::host) async fn forget(&self, node: &NodeName, uid: &Uid) -> Result<()> {
+        self.delete::<Node>(&self.all().await?, node.as_str(), uid)
+            .await?;
         crash_point!("node.deleted");
         Ok(())
     }
 }
 
-/// Not what is bound to its node, and not what has ended.
-fn is_movable(pod: &Value) -> bool {
-    let owners = pod["metadata"]["ownerReferences"].as_array();
-    let is_bound = |owner: &Value| owner["kind"] == "DaemonSet" || owner["kind"] == "Node";
-    let has_ended = ["Succeeded", "Failed"]
-        .map(Value::from)
-        .contains(&pod["status"]["phase"]);
-    !has_ended && !owners.is_some_and(|owners| owners.iter().any(is_bound))
+pub(super) fn is_ready(node: &Node) -> bool {
+    let mut conditions = node
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|it| it.type_ == "Ready" && it.status == "True")
 }

@@ -1,0 +1,172 @@
+//! The Leases that servers coordinate through: leadership (SYNC-6), and whose turn it is to restart k3s (SYNC-5).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use agent_core::limits::RESTART_TURN_MS;
+use agent_core::pbx::lease::{self, LeaseCall, LeaseReply, ResourceVersion, Servers};
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
+use protocol::id::NodeName;
+use protocol::time::Timestamp;
+
+use super::nodes::is_ready;
+use super::{ApiError, Cluster, NAMESPACE, Result, named, post_params, promptly};
+use crate::host::now;
+
+const LEADER: &str = "pbx-agent-leader";
+const RESTART: &str = "pbx-agent-restart";
+
+impl Cluster {
+    /// Reads or writes the leader's Lease, and reports whether the cluster has other servers.
+    pub(in crate::host) async fn lease(
+        &self,
+        node: &NodeName,
+        call: &LeaseCall,
+    ) -> Result<LeaseReply> {
+        let lease = match call {
+            LeaseCall::Read => self.read_lease(LEADER).await?,
+            LeaseCall::Write {
+                holder,
+                renewed_at,
+                duration_ms,
+                over,
+            } => {
+                let spec = held_by(holder.to_string(), renewed_at.unix_ms(), *duration_ms);
+                match self.write_lease(LEADER, spec, over.as_ref()).await? {
+                    None => return Ok(LeaseReply::Conflict),
+                    written => written,
+                }
+            }
+        };
+        let servers = match self.peers(node).await?.is_empty() {
+            true => Servers::OnlyThis,
+            false => Servers::Several,
+        };
+        Ok(match (call, lease.map(Arc::new)) {
+            (LeaseCall::Write { .. }, Some(lease)) => LeaseReply::Written { lease, servers },
+            (_, lease) => LeaseReply::Read { lease, servers },
+        })
+    }
+
+    /// Takes the restart Lease, or returns why the restart must wait.
+    pub(in crate::host) async fn take_restart_turn(
+        &self,
+        node: &NodeName,
+    ) -> std::result::Result<(), String> {
+        let obstacle = promptly(async {
+            let peers = self.peers(node).await?;
+            if peers.is_empty() {
+                return Ok(None);
+            }
+            if let Some(down) = peers.iter().find(|peer| !is_ready(peer)) {
+                return Ok(Some(format!("server {} is not Ready", down.name_any())));
+            }
+            let (current, now_ms) = (self.read_lease(RESTART).await?, now().as_millisecond());
+            if let Some(lease) = &current
+                && *lease.holder != *node.as_str()
+                && now_ms
+                    < lease
+                        .renewed_at
+                        .unix_ms()
+                        .saturating_add_unsigned(RESTART_TURN_MS)
+            {
+                return Ok(Some(format!("server {} is restarting", lease.holder)));
+            }
+            self.may_hold_restart_lease.store(true, Relaxed);
+            let spec = held_by(node.to_string(), now_ms, RESTART_TURN_MS);
+            let written = self
+                .write_lease(RESTART, spec, current.as_ref().map(|it| &it.version))
+                .await?;
+            Ok(written
+                .is_none()
+                .then(|| "another server is restarting".to_owned()))
+        });
+        match obstacle.await {
+            Ok(obstacle) => obstacle.map_or(Ok(()), Err),
+            Err(error) if self.has_peers.load(Relaxed) => Err(error.to_string()),
+            // A single server needs no turn, and the restart may be what repairs its API.
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Releases the restart Lease if this server holds it. Makes no request once that is settled.
+    pub(in crate::host) async fn end_restart_turn(&self, node: &NodeName) {
+        if !self.may_hold_restart_lease.swap(false, Relaxed) {
+            return;
+        }
+        let released = promptly(async {
+            if let Some(lease) = self.read_lease(RESTART).await?
+                && *lease.holder == *node.as_str()
+            {
+                self.write_lease(RESTART, LeaseSpec::default(), Some(&lease.version))
+                    .await?;
+            }
+            Ok(())
+        })
+        .await;
+        self.may_hold_restart_lease
+            .fetch_or(released.is_err(), Relaxed);
+    }
+
+    async fn read_lease(&self, name: &str) -> Result<Option<lease::Lease>> {
+        Ok(self
+            .find(&self.namespaced(NAMESPACE).await?, name)
+            .await?
+            .map(summary))
+    }
+
+    /// Replaces version `over`, or creates the Lease. Returns `None` if another writer was first.
+    async fn write_lease(
+        &self,
+        name: &str,
+        spec: LeaseSpec,
+        over: Option<&ResourceVersion>,
+    ) -> Result<Option<lease::Lease>> {
+        let api = self.namespaced(NAMESPACE).await?;
+        let lease = Lease {
+            metadata: ObjectMeta {
+                resource_version: over.map(|it| it.0.to_string()),
+                ..named(name)
+            },
+            spec: Some(spec),
+        };
+        let written = match over {
+            Some(_) => api.replace(name, &post_params(), &lease).await,
+            None => {
+                self.ensure_namespace().await?;
+                api.create(&post_params(), &lease).await
+            }
+        };
+        match self.checked(written) {
+            Err(ApiError::Status {
+                code: 404 | 409, ..
+            }) => Ok(None),
+            written => Ok(Some(summary(written?))),
+        }
+    }
+}
+
+fn held_by(holder: String, renewed_ms: i64, duration_ms: u64) -> LeaseSpec {
+    LeaseSpec {
+        holder_identity: Some(holder),
+        lease_duration_seconds: duration_ms.div_ceil(1_000).try_into().ok(),
+        renew_time: jiff::Timestamp::from_millisecond(renewed_ms)
+            .ok()
+            .map(MicroTime),
+        ..LeaseSpec::default()
+    }
+}
+
+fn summary(lease: Lease) -> lease::Lease {
+    let spec = lease.spec.unwrap_or_default();
+    lease::Lease {
+        holder: spec.holder_identity.unwrap_or_default().into(),
+        renewed_at: Timestamp::from_unix_ms(
+            spec.renew_time.map_or(0, |time| time.0.as_millisecond()),
+        ),
+        version: ResourceVersion(lease.metadata.resource_version.unwrap_or_default().into()),
+    }
+}

@@ -1,0 +1,203 @@
+//! Writes managed objects so that no hand change survives (SYNC-3).
+//!
+//! Server-side apply resets only the fields that the agent sets. A replace then removes the fields that others added, and a
+//! Secret that cannot be updated is recreated. Finalizers and the labels and annotations of controllers stay.
+
+use std::collections::BTreeMap;
+
+use agent_core::pbx::addon::object::ObjectKind;
+use agent_core::pbx::addon::seen::Fingerprint;
+use agent_core::pbx::k3s::{SecretOf, Value as SecretValue};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use jiff::Timestamp;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
+use kube::{Api, ResourceExt as _};
+use protocol::hash::Sha256Hex;
+use protocol::seal::{Sealed, Secret};
+use serde_json::json;
+
+use super::{ApiError, Cluster, FIELD_MANAGER, Result, apply_params, post_params, uid};
+
+/// How often a replace is retried when a controller updates the object at the same time.
+const CONFLICTS_MAX: u32 = 5;
+
+impl Cluster {
+    pub(super) async fn api_of(&self, kind: ObjectKind) -> Result<Api<DynamicObject>> {
+        let client = self.client().await?;
+        Ok(match kind.namespace() {
+            Some(namespace) => Api::namespaced_with(client, namespace, &resource(kind)),
+            None => Api::all_with(client, &resource(kind)),
+        })
+    }
+
+    /// Writes one of the cluster's own Secrets (FILE-17).
+    pub(in crate::host) async fn write_secret(
+        &self,
+        secret: &SecretOf<'_>,
+        open: impl Fn(&Sealed) -> Option<Secret>,
+    ) -> Result<()> {
+        let mut data = BTreeMap::new();
+        for (key, value) in &secret.keys {
+            let encoded = match value {
+                SecretValue::Clear(text) => BASE64.encode(text),
+                SecretValue::Sealed(sealed) => {
+                    let opened = open(sealed).ok_or_else(|| {
+                        ApiError::Undecryptable(format!("{key} of {}", secret.name))
+                    })?;
+                    BASE64.encode(opened.expose())
+                }
+            };
+            data.insert(key, encoded);
+        }
+        // `data`, because applying `stringData` gives no ownership of the resulting fields.
+        let mut wanted = empty_object(ObjectKind::Secret, secret.name)
+            .data(json!({"type": secret.kind, "data": data}));
+        wanted
+            .labels_mut()
+            .insert(secret.label.0.to_owned(), secret.label.1.to_owned());
+        self.overwrite(ObjectKind::Secret, &wanted).await.map(drop)
+    }
+
+    /// Checks with a dry run that the API server accepts an object.
+    pub(super) async fn validate(&self, kind: ObjectKind, wanted: &DynamicObject) -> Result<()> {
+        let mut trial = wanted.clone();
+        if self.frozen_secret(kind, wanted).await?.is_some() {
+            trial.metadata.name = Some("pbx-dry-run".to_owned());
+        }
+        let api = self.api_of(kind).await?;
+        match self.checked(
+            api.patch(
+                &trial.name_any(),
+                &apply_params().dry_run(),
+                &Patch::Apply(&trial),
+            )
+            .await,
+        ) {
+            Err(ApiError::Status { code: 404, .. }) if kind != ObjectKind::Secret => {
+                let ApiResource { plural, group, .. } = resource(kind);
+                Err(ApiError::MissingCrd(format!("{plural}.{group}")))
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// Makes an object equal to `wanted`, and returns it as stored.
+    pub(super) async fn overwrite(
+        &self,
+        kind: ObjectKind,
+        wanted: &DynamicObject,
+    ) -> Result<DynamicObject> {
+        let (api, name) = (self.api_of(kind).await?, wanted.name_any());
+        if let Some(frozen) = self.frozen_secret(kind, wanted).await? {
+            self.validate(kind, wanted).await?;
+            let unblock = Patch::Merge(json!({"metadata": {"finalizers": null}}));
+            self.checked(api.patch(&name, &PatchParams::default(), &unblock).await)?;
+            self.delete(&api, &name, &uid(&frozen)).await?;
+        }
+        let mut conflicts = 0;
+        loop {
+            let live = self.apply(&api, wanted).await?;
+            if fingerprint(&live) == fingerprint(wanted) {
+                return Ok(live);
+            }
+            match self.checked(
+                api.replace(&name, &post_params(), &without_additions(&live, wanted))
+                    .await,
+            ) {
+                Err(ApiError::Status { code: 409, .. }) if conflicts < CONFLICTS_MAX => {
+                    conflicts += 1
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// The stored Secret, if it is immutable or has another type.
+    async fn frozen_secret(
+        &self,
+        kind: ObjectKind,
+        wanted: &DynamicObject,
+    ) -> Result<Option<DynamicObject>> {
+        if kind != ObjectKind::Secret {
+            return Ok(None);
+        }
+        let live = self
+            .find(&self.api_of(kind).await?, &wanted.name_any())
+            .await?;
+        Ok(live.filter(|live| {
+            live.data["type"] != wanted.data["type"] || live.data["immutable"] == true
+        }))
+    }
+}
+
+pub(super) fn resource(kind: ObjectKind) -> ApiResource {
+    let (group, version) = kind
+        .api_version()
+        .split_once('/')
+        .unwrap_or(("", kind.api_version()));
+    ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind.name()))
+}
+
+pub(super) fn empty_object(kind: ObjectKind, name: &str) -> DynamicObject {
+    let mut object = DynamicObject::new(name, &resource(kind));
+    object.metadata.namespace = kind.namespace().map(str::to_owned);
+    object
+}
+
+/// When an agent last changed the object, if one has applied it.
+pub(super) fn applied_at(object: &DynamicObject) -> Option<Timestamp> {
+    let ours = object.managed_fields().iter().find(|it| {
+        it.manager.as_deref() == Some(FIELD_MANAGER) && it.operation.as_deref() == Some("Apply")
+    })?;
+    Some(ours.time.as_ref().map(|time| time.0).unwrap_or_default())
+}
+
+/// Whether a label or annotation belongs to k3s, or to the controller that writes the object's status.
+fn is_from_controller(object: &DynamicObject, key: &str, value: &str) -> bool {
+    let entries = object.managed_fields();
+    let controllers = entries.iter().filter(|entry| {
+        entry
+            .manager
+            .as_ref()
+            .is_some_and(|name| !name.starts_with("kubectl"))
+            && entries.iter().any(|it| {
+                it.manager == entry.manager && it.subresource.as_deref() == Some("status")
+            })
+    });
+    let mut owned = controllers.filter_map(|entry| entry.fields_v1.as_ref()?.0.get("f:metadata"));
+    key.starts_with("objectset.rio.cattle.io/")
+        || (key, value) == ("helmcharts.cattle.io/managed-by", "helm-controller")
+        || owned.any(|fields| {
+            ["f:labels", "f:annotations"]
+                .iter()
+                .any(|map| fields[map].get(format!("f:{key}")).is_some())
+        })
+}
+
+fn without_additions(live: &DynamicObject, wanted: &DynamicObject) -> DynamicObject {
+    let mut clean = live.clone().data(wanted.data.clone());
+    if let Some(status) = live.data.get("status") {
+        clean.data["status"] = status.clone();
+    }
+    clean.labels_mut().retain(|key, value| {
+        wanted.labels().contains_key(key) || is_from_controller(live, key, value)
+    });
+    clean.annotations_mut().retain(|key, value| {
+        wanted.annotations().contains_key(key) || is_from_controller(live, key, value)
+    });
+    clean
+}
+
+/// A hash of everything that [`Cluster::overwrite`] resets.
+pub(super) fn fingerprint(object: &DynamicObject) -> Fingerprint {
+    let metadata = [object.labels(), object.annotations()].map(|map| {
+        map.iter()
+            .filter(|(key, value)| !is_from_controller(object, key, value))
+            .collect::<Vec<_>>()
+    });
+    let content = ["spec", "type", "data", "immutable"].map(|key| &object.data[key]);
+    let [a, b, c, d, e, f, g, h, ..] =
+        *Sha256Hex::of(json!([metadata, content]).to_string().as_bytes()).as_bytes();
+    Fingerprint(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
+}

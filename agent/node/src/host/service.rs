@@ -1,0 +1,113 @@
+//! Configures, restarts and monitors the k3s service (ENR-6, SYNC-5).
+
+use std::time::Duration;
+
+use agent_core::pbx::task::{Done, DropIns};
+use agent_drive::crash_point;
+use protocol::pbx::enroll::K3sBootstrap;
+use protocol::pbx::sync::UnitState;
+use serde_json::Value;
+
+use super::datastore::Tell;
+use super::{Node, Undone, join, k3s, undone, wait};
+
+const API_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After this long, systemd finishes a restart alone, so that a k3s that hangs cannot block a restore.
+const RESTART_WAIT: Duration = Duration::from_secs(15);
+
+impl Node<'_> {
+    /// Writes the configuration from the enrollment, with the agent's defaults.
+    pub(super) async fn configure_k3s(&self) -> Result<(), Undone> {
+        let mut answer = self.bootstrap()?;
+        let existing = self.0.k3s.settings();
+        for key in ["node-name", k3s::ENCRYPTION] {
+            if let Some(value) = existing.get(key) {
+                answer.k3s.config.entry(key).or_insert(value.clone());
+            }
+        }
+        // Neither setting can change on a server that already has data.
+        if !self.0.datastore.exists() {
+            answer
+                .k3s
+                .config
+                .entry("node-name")
+                .or_insert(self.0.name.as_str().into());
+            if !answer.k3s.config.contains_key(k3s::ENCRYPTION) {
+                let server = answer.k3s.config.get("server").or(existing.get("server"));
+                let encrypts = match server.and_then(Value::as_str).filter(|it| !it.is_empty()) {
+                    Some(server) => self.cluster_encrypts(server, &answer.k3s).await?,
+                    None => true,
+                };
+                answer
+                    .k3s
+                    .config
+                    .insert(k3s::ENCRYPTION.to_owned(), encrypts.into());
+            }
+        }
+        if let Some(host) = &answer.host {
+            self.0
+                .k3s
+                .write_drop_ins(&DropIns::from(host), self.k3s_run().await?.as_deref())?;
+        }
+        Ok(self
+            .0
+            .k3s
+            .write(&answer, |sealed| self.records().open_sealed(sealed))?)
+    }
+
+    pub(super) async fn cluster_encrypts(
+        &self,
+        server: &str,
+        k3s: &K3sBootstrap,
+    ) -> Result<bool, Undone> {
+        let open = |sealed| {
+            self.records()
+                .open_sealed(sealed)
+                .ok_or_else(|| undone("cannot decrypt the k3s tokens"))
+        };
+        let (token, agent_token) = (open(&k3s.token)?, open(&k3s.agent_token)?);
+        let found = join::encrypts_secrets(
+            server,
+            token.expose_text().unwrap_or_default(),
+            agent_token.expose_text().unwrap_or_default(),
+        )
+        .await;
+        found.map_err(|Undone(cause)| {
+            Undone(format!(
+                "cannot read the cluster's secrets-encryption setting: {cause}"
+            ))
+        })
+    }
+
+    /// Restarts k3s when it is this server's turn. A k3s that is not running needs no turn.
+    pub(super) async fn restart_k3s(&self) -> Result<Done, Undone> {
+        if !self.0.k3s.are_written() {
+            return Err(undone("k3s is not configured yet"));
+        }
+        if self.0.units.state(k3s::UNIT).await? == UnitState::Active
+            && let Err(reason) = self.0.cluster.take_restart_turn(&self.0.name).await
+        {
+            self.set_problem(super::RESTART_WAITS, Some(reason));
+            return Ok(Done::RestartDeferred);
+        }
+        tokio::time::timeout(RESTART_WAIT, self.0.units.restart(k3s::UNIT))
+            .await
+            .unwrap_or(Ok(()))?;
+        crash_point!("k3s.restarted");
+        Ok(Done::Plain)
+    }
+
+    /// Waits until the API is ready or the engine's deadline ends the task. Logs each new cause of the wait.
+    pub(super) async fn wait_for_api(&self, log: Tell<'_>) {
+        let mut logged = String::new();
+        while let Err(error) = self.0.cluster.version().await {
+            let line = format!("waiting for k3s: {}", error.summary());
+            if line != logged {
+                tracing::info!("{line}");
+                log(&line);
+                logged = line;
+            }
+            wait(API_POLL_INTERVAL).await;
+        }
+    }
+}

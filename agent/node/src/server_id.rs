@@ -1,0 +1,43 @@
+//! Detects a state directory that was copied to another server (ENR-2).
+//!
+//! The provider's server ID is stored at enrollment and compared at each start. A state directory from version 0.1.0 has no
+//! stored ID and adopts the first one that it reads.
+
+use agent_drive::files::Root;
+use protocol::id::ServerId;
+use serde::{Deserialize, Serialize};
+
+use crate::state::{self, StateFolder, Unusable};
+
+const FILE: &str = "server.json";
+
+/// The server that a state directory belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Binding {
+    pub(crate) enrolled: ServerId,
+    /// Stored so that a clone stays idle while the metadata service is down.
+    pub(crate) last_seen: ServerId,
+}
+
+impl Binding {
+    /// The stored binding, if there is one.
+    pub fn read(root: &Root) -> Option<Self> {
+        serde_json::from_str(state::peek(root, FILE)?.get()).ok()
+    }
+
+    pub(crate) fn write(self, folder: &StateFolder) -> Result<(), Unusable> {
+        folder
+            .record(FILE)?
+            .0
+            .write(&serde_json::value::to_raw_value(&self).expect("numbers are JSON"))
+    }
+
+    /// Why the agent must not run on this server, if it is a clone.
+    pub fn mismatch(self) -> Option<String> {
+        let (ServerId(enrolled), ServerId(current)) = (self.enrolled, self.last_seen);
+        (enrolled != current).then(|| format!(
+            "this disk was cloned: it enrolled on server {enrolled} and now runs on server {current}; \
+             run `pbx-agent uninstall --yes` and enroll with a new token"
+        ))
+    }
+}
