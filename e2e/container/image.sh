@@ -6,7 +6,7 @@ cd "$(dirname "$0")"
 
 name=$1
 suite=$2
-packages=systemd,systemd-sysv,dbus,ca-certificates,iproute2,procps${3:+,$3}
+packages=systemd,systemd-sysv,dbus,ca-certificates,iproute2,procps,libnss-myhostname${3:+,$3}
 tag="$name:$( (cat image.sh init; echo "$suite $packages") | sha256sum | cut -c1-12)"
 if ! docker image inspect "$tag" > /dev/null 2>&1; then
   # Without an engine there is nobody to take the image, and mmdebstrap ends the programs that wait for it, too.

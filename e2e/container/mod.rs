@@ -1,13 +1,18 @@
 //! A node with systemd that is a container, made of Debian's packages alone: for tests of programs that systemd starts.
 //!
-//! The machine that runs the test is at [`Container::gateway`].
+//! The machine that runs the test is at [`Container::gateway`], and is named `lab.test`.
 
 use std::path::Path;
 use std::process::{Command, Output};
 
+use testcontainers::core::{CgroupnsMode, ExecCommand, Host, Mount};
+use testcontainers::runners::SyncRunner as _;
+use testcontainers::{ContainerRequest, GenericImage, ImageExt as _};
+
 /// A container; it goes with the test.
 pub(crate) struct Container {
     pub(crate) id: String,
+    running: testcontainers::Container<GenericImage>,
 }
 
 pub(crate) fn docker(words: &[&str]) -> Output {
@@ -43,21 +48,30 @@ pub(crate) fn is_static(program: &'static str) -> &'static str {
 }
 
 impl Container {
-    /// Starts one; systemd may take a moment until it is up.
-    pub(crate) fn start(image: &str, options: &[&str]) -> Self {
-        let mut run = vec![
-            "run",
-            "--detach",
-            "--cap-add",
-            "SYS_ADMIN",
-            "--cgroupns=private",
-        ];
-        for folder in ["/run", "/run/lock", "/tmp"] {
-            run.extend(["--tmpfs", folder]);
+    /// Starts a container. systemd needs a moment more to come up.
+    pub(crate) fn start(
+        image: &str,
+        configure: impl FnOnce(ContainerRequest<GenericImage>) -> ContainerRequest<GenericImage>,
+    ) -> Self {
+        let (name, tag) = image.split_once(':').unwrap();
+        let mut request = GenericImage::new(name, tag)
+            .with_host("lab.test", Host::HostGateway)
+            .with_cap_add("SYS_ADMIN")
+            .with_cgroupns_mode(CgroupnsMode::Private);
+        for directory in ["/run", "/run/lock", "/tmp"] {
+            request = request.with_mount(Mount::tmpfs_mount(directory));
         }
-        run.extend(options);
-        run.push(image);
-        Self { id: told(&run) }
+        let running = configure(request).start().unwrap();
+        Self {
+            id: running.id().to_owned(),
+            running,
+        }
+    }
+
+    /// Enables an NSS module that crashes a static glibc.
+    pub(crate) fn enable_myhostname(&self) {
+        let script = "ls /usr/lib/*/libnss_myhostname.so.2 && sed -i 's/^hosts:.*/hosts: myhostname files dns/' /etc/nsswitch.conf";
+        self.exec(&["sh", "-c", script]);
     }
 
     /// Where its machine is.
@@ -89,24 +103,12 @@ impl Container {
     /// The power goes, and comes back.
     pub(crate) fn cut_power(&self) {
         told(&["kill", &self.id]);
-        told(&["start", &self.id]);
+        self.running.start().unwrap();
     }
 
     pub(crate) fn journal(&self) -> String {
-        let output = docker(&[
-            "exec",
-            &self.id,
-            "journalctl",
-            "--no-pager",
-            "--lines",
-            "60",
-        ]);
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    }
-}
-
-impl Drop for Container {
-    fn drop(&mut self) {
-        docker(&["rm", "--force", "--volumes", &self.id]);
+        let command = ExecCommand::new(["journalctl", "--no-pager", "--lines", "60"]);
+        let stdout = self.running.exec(command).unwrap().stdout_to_vec().unwrap();
+        String::from_utf8_lossy(&stdout).into_owned()
     }
 }

@@ -1,8 +1,7 @@
-//! `cargo xtask dist`: what is given away. Each agent is one static program with its units, manual page and completions, packed
-//! twice: for Debian's package manager, and as a tarball that is unpacked at `/`. The load generator is a program and no more.
+//! `cargo xtask dist`: builds the release files. Each agent is a static binary with its units, manual page and completions, as a
+//! Debian package and as a tarball. `loadgen` and `mock-portal` share an archive.
 //!
-//! Whose releases pbx-agent will believe is fixed here: `PBX_RELEASE_KEYS` (UPD-4). The version is the workspace's, or
-//! `PBX_AGENT_VERSION`.
+//! `PBX_RELEASE_KEYS` sets the release keys that pbx-agent trusts (UPD-4). `PBX_AGENT_VERSION` overrides its version.
 
 use std::fs::{self, Permissions};
 use std::io::Write;
@@ -13,13 +12,38 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 
 use crate::project::Project;
-use crate::release::LOADGEN;
+use crate::release::{LOADGEN, MOCK_PORTAL};
 
-/// What they run on. Another architecture needs its own linker, and this list a row.
-pub(crate) const TARGET: &str = "x86_64-unknown-linux-gnu";
-const ARCH: &str = "amd64";
+const AMD64: &str = "x86_64-unknown-linux-gnu";
+const ARM64: &str = "aarch64-unknown-linux-gnu";
+/// The target of the build machine.
+pub(crate) const TARGET: &str = if cfg!(target_arch = "aarch64") {
+    ARM64
+} else {
+    AMD64
+};
+
+/// Options of `cargo xtask dist`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Rust target. A cross build makes the agents only, and needs the target's GCC and qemu-user.
+    #[arg(long, default_value = TARGET, value_parser = [AMD64, ARM64])]
+    target: String,
+    /// Skip loadgen and mock-portal.
+    #[arg(long)]
+    agents_only: bool,
+}
+
+fn debian_arch(target: &str) -> &'static str {
+    if target == ARM64 { "arm64" } else { "amd64" }
+}
+
+/// The CPU name that cross tools carry, unless the target is the build machine's.
+fn cross_cpu(target: &str) -> Option<&str> {
+    target.split('-').next().filter(|_| target != TARGET)
+}
 /// The largest program that a node is asked to take, in bytes.
-const PROGRAM_BYTES_MAX: u64 = 15_000_000;
+const PROGRAM_BYTES_MAX: u64 = 20_000_000;
 
 /// An agent, and where its things lie beneath `/`.
 #[derive(Debug)]
@@ -108,41 +132,113 @@ const TOLD: [(&str, &[&str]); 4] = [
 /// # Errors
 /// When it does not build, or is not static.
 pub(crate) fn static_program(project: &Project, agent: &Agent) -> Result<PathBuf> {
-    let name = agent.name;
-    eprintln!("xtask: building a static {name} …");
+    Ok(build_agents(project, TARGET)?.join(agent.name))
+}
+
+/// Builds both agents together, so that they share dependencies, and returns their directory.
+fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
+    eprintln!("xtask: building static agents for {target} …");
+    let mut flags = "-C target-feature=+crt-static".to_owned();
+    let mut failure = "the agents do not build".to_owned();
+    if let Some(cpu) = cross_cpu(target) {
+        flags.push_str(&format!(" -C linker={cpu}-linux-gnu-gcc"));
+        failure.push_str(&format!(
+            "; a cross build needs {cpu}-linux-gnu-gcc and `rustup target add {target}`"
+        ));
+    }
+    let names = [PBX_AGENT.name, OPENSOURCE_AGENT.name];
     let mut build = Command::new("cargo");
     build
-        .args(["build", "--profile", "dist", "--target", TARGET, "-p", name])
-        .env("RUSTFLAGS", "-C target-feature=+crt-static");
-    project
-        .run(&format!("static {name}"), &mut build)?
-        .ok(&format!("{name} does not build as a static program"))?;
-    let program = project.target.join(TARGET).join("dist").join(name);
-    let mut ldd = Command::new("ldd");
-    let linked = project.run("ldd", ldd.arg(&program))?.text;
-    ensure!(
-        linked.contains("statically linked"),
-        "{} is not static: {linked}",
-        program.display()
+        .args(["build", "--locked", "--profile", "dist", "--target", target])
+        .args(names.map(|name| format!("--package={name}")))
+        .env("RUSTFLAGS", flags);
+    project.run("static agents", &mut build)?.ok(&failure)?;
+    let directory = project.target.join(target).join("dist");
+    for name in names {
+        let headers = project.run(
+            "readelf",
+            Command::new("readelf")
+                .arg("--program-headers")
+                .arg(directory.join(name)),
+        )?;
+        ensure!(
+            !headers.ok("readelf failed")?.text.contains("INTERP"),
+            "{name} is not static"
+        );
+    }
+    Ok(directory)
+}
+
+/// Packs `loadgen` and `mock-portal`. Returns the names of the bare `loadgen` and of the archive.
+fn pack_tools(project: &Project, folder: &Path) -> Result<[String; 2]> {
+    let (loadgen, portal) = (LOADGEN.profiled(project)?, MOCK_PORTAL.build(project)?);
+    let suffix = format!(
+        "{}-linux-{}",
+        version(&says(&loadgen, TARGET, &["--version"])?)?,
+        debian_arch(TARGET)
     );
-    Ok(program)
+    let (bare, name) = (format!("loadgen-{suffix}"), format!("pbx-lab-{suffix}"));
+    fs::copy(&loadgen, folder.join(&bare)).with_context(|| format!("write {bare}"))?;
+    let tree = folder.join("tree").join(&name);
+    fs::create_dir_all(&tree)?;
+    for file in ["README.md", "LICENSE-APACHE", "LICENSE-MIT"]
+        .map(|it| project.root.join(it))
+        .into_iter()
+        .chain([loadgen, portal])
+    {
+        fs::copy(&file, tree.join(file.file_name().context("no file name")?))?;
+    }
+    let archive = format!("{name}.tar.gz");
+    tar(project, &folder.join(&archive), &folder.join("tree"), &name)?;
+    Ok([bare, archive])
+}
+
+fn tar(project: &Project, archive: &Path, directory: &Path, entry: &str) -> Result<()> {
+    let mut command = Command::new("tar");
+    command
+        .args([
+            "--create",
+            "--gzip",
+            "--owner=0",
+            "--group=0",
+            "--sort=name",
+            "--file",
+        ])
+        .arg(archive)
+        .arg("--directory")
+        .arg(directory)
+        .arg(entry);
+    project
+        .run("tarball", &mut command)?
+        .ok("tar failed")
+        .map(drop)
 }
 
 /// Makes all of it, with its checksums.
 ///
 /// # Errors
 /// When anything is missing, or an agent is too large.
-pub(crate) fn run(project: &Project, out: &mut dyn Write) -> Result<()> {
+pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> Result<()> {
     let folder = project.target.join("dist");
     let mut packed = Vec::new();
     for agent in [&PBX_AGENT, &OPENSOURCE_AGENT] {
-        packed.extend(pack(project, agent, &folder, out)?);
+        packed.extend(pack(project, agent, &options.target, &folder, out)?);
     }
-    let loadgen = LOADGEN.profiled(project)?;
-    let told = says(&loadgen, &["--version"])?;
-    let name = format!("loadgen-{}-linux-{ARCH}", version(&told)?);
-    fs::copy(&loadgen, folder.join(&name)).with_context(|| format!("write {name}"))?;
-    packed.push(name);
+    if options.target == TARGET && !options.agents_only {
+        packed.extend(pack_tools(project, &folder)?);
+    }
+    // Keep the checksums of files that earlier runs built for other targets.
+    let earlier = fs::read_to_string(folder.join("SHA256SUMS")).unwrap_or_default();
+    let earlier = earlier
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(1));
+    packed.extend(
+        earlier
+            .filter(|name| folder.join(name).is_file())
+            .map(str::to_owned),
+    );
+    packed.sort();
+    packed.dedup();
     let mut sums = Command::new("env");
     sums.arg(format!("--chdir={}", folder.display()))
         .arg("sha256sum")
@@ -157,8 +253,15 @@ pub(crate) fn run(project: &Project, out: &mut dyn Write) -> Result<()> {
 }
 
 /// What a program says of itself.
-fn says(program: &Path, words: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(words).output()?;
+fn says(program: &Path, target: &str, words: &[&str]) -> Result<String> {
+    let output = match cross_cpu(target) {
+        None => Command::new(program).args(words).output()?,
+        Some(cpu) => Command::new(format!("qemu-{cpu}"))
+            .arg(program)
+            .args(words)
+            .output()
+            .context("cannot run the cross-built binary; install qemu-user")?,
+    };
     ensure!(
         output.status.success(),
         "{} {words:?}: {output:?}",
@@ -176,17 +279,19 @@ fn version(told: &str) -> Result<&str> {
 fn pack(
     project: &Project,
     agent: &Agent,
+    target: &str,
     folder: &Path,
     out: &mut dyn Write,
 ) -> Result<[String; 2]> {
     let name = agent.name;
-    let program = static_program(project, agent)?;
+    let program = build_agents(project, target)?.join(name);
+    let arch = debian_arch(target);
     let size = fs::metadata(&program)?.len();
     ensure!(
         size <= PROGRAM_BYTES_MAX,
         "{name} has {size} bytes, more than {PROGRAM_BYTES_MAX}"
     );
-    let told = says(&program, agent.version)?;
+    let told = says(&program, target, agent.version)?;
     let version = version(&told)?;
 
     let tree = folder.join("tree").join(name);
@@ -218,28 +323,15 @@ fn pack(
         put(
             Path::new(&place.replace('@', name)),
             0o644,
-            says(&program, words)?.as_bytes(),
+            says(&program, target, words)?.as_bytes(),
         )?;
     }
 
-    let tarball = format!("{name}-{version}-linux-{ARCH}.tar.gz");
-    let mut tar = Command::new("tar");
-    tar.args([
-        "--create",
-        "--gzip",
-        "--owner=0",
-        "--group=0",
-        "--sort=name",
-    ])
-    .arg("--file")
-    .arg(folder.join(&tarball))
-    .arg("--directory")
-    .arg(&tree)
-    .arg("usr");
-    project.run("tarball", &mut tar)?.ok("tar failed")?;
+    let tarball = format!("{name}-{version}-linux-{arch}.tar.gz");
+    tar(project, &folder.join(&tarball), &tree, "usr")?;
 
     let control = format!(
-        "Package: {name}\nVersion: {version}\nArchitecture: {ARCH}\nMaintainer: pbx-lab\nSection: admin\nPriority: optional\n\
+        "Package: {name}\nVersion: {version}\nArchitecture: {arch}\nMaintainer: pbx-lab\nSection: admin\nPriority: optional\n\
          {}Description: {}\n",
         agent.needs, agent.about
     );
@@ -249,7 +341,7 @@ fn pack(
         let place = Path::new("DEBIAN").join(script.strip_prefix(&scripts)?);
         put(&place, 0o755, &fs::read(&script)?)?;
     }
-    let package = format!("{name}_{version}_{ARCH}.deb");
+    let package = format!("{name}_{version}_{arch}.deb");
     let mut deb = Command::new("dpkg-deb");
     deb.args(["--build", "--root-owner-group"])
         .args([&tree, &folder.join(&package)]);

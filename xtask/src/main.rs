@@ -41,8 +41,8 @@ enum Chore {
     Bench(bench::Options),
     /// Run what takes longer than the tests may, part by part, and write docs/proofs.md.
     Prove(prove::Options),
-    /// Build what is given away: both agents, packed for Debian and as tarballs, and loadgen.
-    Dist,
+    /// Build the release files: Debian packages and tarballs of both agents, and an archive of loadgen and mock-portal.
+    Dist(dist::Options),
     /// Draw the pictures in the README anew.
     Pictures,
     /// Check the invariants of ARCHITECTURE.md and the promises of the documents.
@@ -65,7 +65,7 @@ fn run(cli: Cli) -> Result<()> {
         Chore::Test(options) => test::run(&project, &options, &mut io::stdout()),
         Chore::Bench(options) => bench::run(&project, &options, &mut io::stdout()),
         Chore::Prove(options) => prove::run(&project, &options, &mut io::stdout()),
-        Chore::Dist => dist::run(&project, &mut io::stdout()),
+        Chore::Dist(options) => dist::run(&project, &options, &mut io::stdout()),
         Chore::Pictures => pictures::run(&project, &mut io::stdout()),
         Chore::Tidy => tidy::run(&project.root, &mut io::stdout()).map(drop),
     }

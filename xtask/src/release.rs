@@ -44,6 +44,14 @@ pub(crate) const LOADGEN: Release = Release {
     ],
 };
 
+/// The mock portal.
+pub(crate) const MOCK_PORTAL: Release = Release {
+    name: "mock-portal",
+    package: "mock-portal",
+    cargo: &["build", "--release", "--bin", "mock-portal"],
+    work: &[],
+};
+
 impl Release {
     /// Builds it without profile-guided optimization.
     ///

@@ -75,6 +75,12 @@ pub(crate) const REFERENCE_PORTAL: PythonEnvironment = PythonEnvironment {
     packages: "e2e/reference_portal/requirements.txt",
 };
 
+/// The k3s stand-in, its test runner and its linters.
+pub(crate) const CLUSTER: PythonEnvironment = PythonEnvironment {
+    home: "python-cluster",
+    packages: "e2e/cluster/requirements.txt",
+};
+
 /// What k6 and Locust are.
 const PEERS: PythonEnvironment = PythonEnvironment {
     home: "python-peers",
@@ -129,6 +135,59 @@ impl Peer {
 /// When it cannot be installed.
 pub(crate) fn cargo_deny(project: &Project) -> Result<PathBuf> {
     cargo(project, &CARGO_DENY)
+}
+
+/// A search path with Kubernetes, etcd and SeaweedFS. `KUBEBUILDER_ASSETS` comes first; conda-forge supplies what is missing.
+///
+/// # Errors
+/// When a binary is missing and cannot be installed.
+pub(crate) fn kubernetes(project: &Project) -> Result<String> {
+    const BINARIES: &str = "kube-apiserver kube-controller-manager kubectl etcd etcdctl weed";
+    const PACKAGES: [&str; 4] = [
+        "kubernetes-server=1.34.3",
+        "kubernetes-client=1.34.3",
+        "etcd=3.4.16",
+        "seaweedfs=4.18",
+    ];
+    let home = project.tools.join("kubernetes-1.34.3");
+    let mut path = home.join("bin").display().to_string();
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the variable that envtest has established"
+    )]
+    if let Ok(assets) = std::env::var("KUBEBUILDER_ASSETS") {
+        path = format!("{assets}:{path}");
+    }
+    let find = format!("PATH=$0:$PATH; for name in {BINARIES}; do command -v $name || exit; done");
+    if !project
+        .run(
+            "find kubernetes",
+            Command::new("sh").args(["-c", &find, &path]),
+        )?
+        .success
+    {
+        let mut install = Command::new("micromamba");
+        install
+            .args([
+                "create",
+                "--yes",
+                "--quiet",
+                "--override-channels",
+                "--channel=conda-forge",
+                "--prefix",
+            ])
+            .arg(&home)
+            .args(PACKAGES)
+            .env("MAMBA_ROOT_PREFIX", project.tools.join("mamba"))
+            .env("MAMBA_REGISTER_ENVS", "false");
+        project
+            .run("install kubernetes", &mut install)
+            .and_then(|done| done.ok("micromamba failed"))
+            .with_context(|| {
+                format!("install micromamba, or put these into KUBEBUILDER_ASSETS: {BINARIES}")
+            })?;
+    }
+    Ok(path)
 }
 
 /// An engine for containers that runs. One that was started here ends with this.

@@ -4,7 +4,7 @@
 //! tier that did not run: silence is no success. A failed tier does not stop the others.
 
 pub(crate) mod count;
-mod own_portal;
+mod pytest;
 mod tiers;
 
 use std::fmt;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::count::{self, Count};
-use super::{Ending, own_portal};
+use super::{Ending, pytest};
 use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, Mutated, named_in};
 use crate::programs::{Build, compiled};
@@ -45,9 +45,9 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "python-lint",
-        proves: "ruff and mypy accept the reference portal",
-        at_least: 3,
-        run: own_portal::lint,
+        proves: "ruff and mypy accept the reference portal and the cluster tests",
+        at_least: 6,
+        run: pytest::lint,
     },
     Tier {
         name: "deny",
@@ -89,7 +89,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "own-portal",
         proves: "loadgen passes an independent portal behind nginx and fails its wrong variants",
         at_least: 38,
-        run: own_portal::test,
+        run: pytest::own_portal,
     },
     Tier {
         name: "fuzz",
@@ -102,6 +102,12 @@ pub(super) const TIERS: &[Tier] = &[
         proves: "who is wrong is noticed by name, and nobody has anything against the true ones",
         at_least: 550,
         run: mutants,
+    },
+    Tier {
+        name: "cluster",
+        proves: "pbx-agent works against real kube-apiserver, etcd and S3",
+        at_least: 30,
+        run: pytest::cluster,
     },
     Tier {
         name: "real-node",

@@ -1,0 +1,125 @@
+"""The command line of the k3s stand-in: snapshots and resets of a real etcd.
+
+Usage: k3s.py ROOT ARGUMENTS. It rejects what k3s rejects, at the same point: a wrong token, for example, is noticed only after
+the datastore has been replaced (pkg/cli/server/server.go, pkg/etcd and pkg/cluster/storage.go in k3s).
+"""
+
+import fcntl
+import hashlib
+import json
+import sys
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import yaml
+from minio import Minio
+
+from kube import Kube
+from processes import daemon, run, until, write
+
+
+class K3s:
+    """One server's files and etcd member. `standin.json` holds its ports."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.layout = json.loads((root / "standin.json").read_text())
+        self.db = root / "var/lib/rancher/k3s/server/db"
+        self.client, self.peer = (f"http://127.0.0.1:{self.layout[key]}" for key in ("etcd", "peer"))
+        self.kube = Kube(f"https://127.0.0.1:{self.layout['api']}", Path(self.layout["pki"]))
+
+    def config(self) -> dict[str, Any]:
+        main = self.root / "etc/rancher/k3s/config.yaml"
+        merged: dict[str, Any] = {}
+        for file in [main, *sorted(main.parent.glob("config.yaml.d/*.yaml"))]:
+            for key, value in (yaml.safe_load(file.read_text()) or {}).items():
+                name = key.removesuffix("+")
+                merged[name] = value if name == key else merged.get(name, []) + value
+        return merged
+
+    def bootstrap_key(self) -> str:
+        return "/bootstrap/" + hashlib.sha256(self.config()["token"].split(":")[-1].encode()).hexdigest()[:12]
+
+    def etcdctl(self, *arguments: object) -> str:
+        return run("etcdctl", f"--endpoints={self.client}", *arguments)
+
+    def members(self) -> dict[str, str]:
+        """Member IDs by name."""
+        return {row[2]: row[0] for row in (line.split(", ") for line in self.etcdctl("member", "list").splitlines())}
+
+    def new_member_name(self) -> str:
+        return f"{self.config().get('node-name', 'hostname')}-{uuid.uuid4().hex[:8]}"
+
+    def member_flags(self, name: str) -> list[str]:
+        return [
+            f"--name={name}",
+            f"--data-dir={self.db / 'etcd'}",
+            f"--initial-advertise-peer-urls={self.peer}",
+            f"--initial-cluster={name}={self.peer}",
+        ]
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Waits for the previous k3s to end, as `systemctl stop` would have."""
+        with (self.root / "k3s.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            yield
+
+    @contextmanager
+    def etcd(self, *flags: str) -> Iterator[None]:
+        urls = [
+            f"--listen-client-urls={self.client}",
+            f"--advertise-client-urls={self.client}",
+            f"--listen-peer-urls={self.peer}",
+        ]
+        with daemon(self.root / "etcd.log", "etcd", *self.member_flags((self.db / "name").read_text()), *urls, *flags):
+            yield
+
+    def save(self, base: str) -> None:
+        s3 = self.kube.secret(self.config()["etcd-s3-config-secret"])
+        if "/" in s3["etcd-s3-endpoint"]:
+            sys.exit("failed to initialize S3 client: Endpoint url cannot have fully qualified paths.")
+        client = Minio(
+            s3["etcd-s3-endpoint"],
+            s3["etcd-s3-access-key"],
+            s3["etcd-s3-secret-key"],
+            region=s3["etcd-s3-region"],
+            secure=s3.get("etcd-s3-insecure") != "true",
+        )
+        file = self.db / "snapshots" / f"{base}-{self.config()['node-name']}-{int(time.time())}"
+        file.parent.mkdir(exist_ok=True)
+        self.etcdctl("snapshot", "save", file)
+        client.fput_object(s3["etcd-s3-bucket"], f"{s3['etcd-s3-folder']}/{file.name}", str(file))
+        print(f'level=info msg="Snapshot {file.name} saved."', file=sys.stderr)
+
+    def reset(self, flags: list[str]) -> None:
+        config = self.config() | dict(flag.removeprefix("--").split("=", 1) for flag in flags)
+        snapshot = Path(config["cluster-reset-restore-path"])
+        if config.get("server"):
+            sys.exit("cannot perform cluster-reset while server URL is set")
+        if config["etcd-s3"] != "false":
+            sys.exit("cannot use S3 config secret when restoring snapshot")
+        if not snapshot.is_file() or snapshot.suffix == ".zip":
+            sys.exit("snapshot path does not exist")
+        with self.locked():
+            (self.db / "etcd").rename(self.db / f"etcd-old-{int(time.time())}")
+            name = write(self.db / "name", self.new_member_name()).read_text()
+            self.etcdctl("snapshot", "restore", snapshot, *self.member_flags(name))
+            with self.etcd():
+                if self.bootstrap_key() not in until(lambda: self.etcdctl("get", "--prefix", "/bootstrap/")):
+                    sys.exit("bootstrap data already found and encrypted with different token")
+        print("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now", file=sys.stderr)
+
+
+if __name__ == "__main__":
+    match sys.argv[2:]:
+        case ["etcd-snapshot", "save", "--name", base]:
+            K3s(Path(sys.argv[1])).save(base)
+        case ["server", "--cluster-reset", *flags]:
+            K3s(Path(sys.argv[1])).reset(flags)
+        case other:
+            sys.exit(f"the stand-in does not implement {other}")

@@ -1,0 +1,62 @@
+"""Starts the real components on loopback."""
+
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TypeVar
+
+T = TypeVar("T")
+
+# Below the ephemeral range, so that a port stays free while its server restarts.
+_ports = iter(range(20_000 + os.getpid() % 50 * 200, 32_000))
+
+
+def free_port() -> int:
+    for port in _ports:
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return port
+    raise RuntimeError("no free port")
+
+
+def write(path: Path, content: str | bytes) -> Path:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(content.encode() if isinstance(content, str) else content)
+    return path
+
+
+def run(*command: object, stdin: str = "") -> str:
+    done = subprocess.run([str(word) for word in command], input=stdin, capture_output=True, text=True, timeout=120)
+    if done.returncode:
+        raise ChildProcessError(f"{command}: {done.stderr}")
+    return done.stdout
+
+
+@contextmanager
+def daemon(log: Path, *command: object, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs a process for the duration of the block. It inherits no proxy and no credentials."""
+    with log.open("ab") as output:
+        environment = {"PATH": os.environ["PATH"], **(env or {})}
+        process = subprocess.Popen([str(word) for word in command], stdout=output, stderr=output, env=environment)
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+def until(condition: Callable[[], T]) -> T:
+    """Polls until the result is true. The limit only ends a test that hangs."""
+    deadline, last = time.monotonic() + 150, None
+    while time.monotonic() < deadline:
+        try:
+            if result := condition():
+                return result
+        except (OSError, LookupError) as error:
+            last = error
+        time.sleep(0.2)
+    raise AssertionError("the condition never became true") from last

@@ -1,0 +1,167 @@
+"""The stand-in for k3s.service: real etcd, kube-apiserver and kube-controller-manager.
+
+With `--root`, the agent records unit starts and stops in a directory instead of calling systemd. This service follows them.
+"""
+
+import base64
+import json
+import re
+import ssl
+import threading
+import time
+from contextlib import ExitStack, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+import controllers
+from k3s import K3s
+from processes import daemon, write
+
+UNIT = "run/pbx-agent/units/k3s.service"
+
+
+class Service:
+    def __init__(self, k3s: K3s, peers: dict[str, "Service"]) -> None:
+        self.k3s, self.peers = k3s, peers
+        # The configuration that each start has read.
+        self.starts: list[dict[str, Any]] = []
+        self.ready = False
+        self.closed = threading.Event()
+        self.supervisor = self.serve_supervisor()
+        self.url = f"https://127.0.0.1:{self.supervisor.server_port}"
+        peers[self.url] = self
+        self.thread = threading.Thread(target=self.follow_unit)
+        self.thread.start()
+
+    def close(self) -> None:
+        self.closed.set()
+        self.thread.join()
+        self.supervisor.shutdown()
+
+    def invocation(self) -> int | None:
+        with suppress(FileNotFoundError):
+            return (self.k3s.root / UNIT).stat().st_mtime_ns
+        return None
+
+    def follow_unit(self) -> None:
+        while not self.closed.wait(0.05):
+            if invocation := self.invocation():
+                try:
+                    with self.k3s.locked(), ExitStack() as processes:
+                        self.start(processes)
+                        while self.invocation() == invocation and not self.closed.wait(0.01):
+                            pass
+                        self.ready = False
+                except OSError as error:
+                    print(f"k3s failed to start: {error}")
+                    time.sleep(1)
+
+    def join(self, config: dict[str, Any]) -> list[str]:
+        """Names a new etcd member, and adds it to the cluster of `server` if one is set."""
+        name = write(self.k3s.db / "name", self.k3s.new_member_name()).read_text()
+        if not config.get("server"):
+            return []
+        peer = self.peers[config["server"]]
+        if any(config.get(key, False) != peer.starts[-1].get(key, False) for key in ("token", "secrets-encryption")):
+            raise OSError("critical configuration value mismatch between servers")
+        if name[:-8] in (member[:-8] for member in peer.k3s.members()):
+            raise OSError("duplicate node name found, please use a unique name for this node")
+        added = peer.k3s.etcdctl("member", "add", name, f"--peer-urls={self.k3s.peer}")
+        return ["--initial-cluster-state=existing", "--initial-cluster=" + re.findall('ETCD_INITIAL_CLUSTER="(.*)"', added)[0]]
+
+    def start(self, processes: ExitStack) -> None:
+        k3s, config = self.k3s, self.k3s.config()
+        root, pki = k3s.root, k3s.kube.pki
+        processes.enter_context(k3s.etcd(*([] if (k3s.db / "etcd").exists() else self.join(config))))
+        self.starts.append(config)
+        k3s.kube.write_kubeconfig(root / "etc/rancher/k3s/k3s.yaml", "agent")
+        audit = {
+            "apiVersion": "audit.k8s.io/v1",
+            "kind": "Policy",
+            "omitStages": ["RequestReceived"],
+            "rules": [{"level": "Metadata", "users": ["agent"]}],
+        }
+        flags = {
+            "etcd-servers": k3s.client,
+            "bind-address": "127.0.0.1",
+            "secure-port": k3s.layout["api"],
+            "advertise-address": "127.0.0.1",
+            "endpoint-reconciler-type": "none",
+            "service-cluster-ip-range": "10.43.0.0/16",
+            "authorization-mode": "RBAC",
+            "disable-admission-plugins": "ServiceAccount",
+            "tls-cert-file": pki / "server.crt",
+            "tls-private-key-file": pki / "server.key",
+            "client-ca-file": pki / "ca.crt",
+            "service-account-issuer": "https://kubernetes.default.svc",
+            "service-account-key-file": pki / "server.crt",
+            "service-account-signing-key-file": pki / "server.key",
+            "audit-policy-file": write(root / "audit.json", json.dumps(audit)),
+            "audit-log-path": root / "audit.log",
+        }
+        stopped = threading.Event()
+        thread = threading.Thread(target=self.reconcile, args=(config.get("node-name", "hostname"), stopped))
+        thread.start()
+        processes.callback(thread.join)
+        processes.enter_context(
+            daemon(root / "api.log", "kube-apiserver", *(f"--{key}={value}" for key, value in flags.items()))
+        )
+        processes.callback(stopped.set)
+
+    def reconcile(self, node: str, stopped: threading.Event) -> None:
+        k3s, kube = self.k3s, self.k3s.kube
+        with ExitStack() as processes:
+            while not stopped.wait(0.3):
+                try:
+                    if not self.ready:
+                        if not kube.request("GET", "/readyz").ok:
+                            continue
+                        controllers.register_node(k3s, node)
+                        controllers.define_helm(kube)
+                        k3s.etcdctl("put", k3s.bootstrap_key(), "certificates")
+                        if not self.starts[-1].get("server"):
+                            flags = [
+                                f"--kubeconfig={kube.write_kubeconfig(k3s.root / 'admin.yaml', 'test')}",
+                                "--leader-elect=false",
+                                "--secure-port=0",
+                            ]
+                            flags.append("--controllers=clusterrole-aggregation,disruption,namespace,serviceaccount")
+                            processes.enter_context(daemon(k3s.root / "controllers.log", "kube-controller-manager", *flags))
+                        self.ready = True
+                    controllers.kubelet(kube, node)
+                    controllers.remove_members(k3s, node)
+                    controllers.helm(kube)
+                except (OSError, LookupError) as error:
+                    write(k3s.root / "last-controller-error.log", repr(error))
+        self.ready = False
+
+    def serve_supervisor(self) -> ThreadingHTTPServer:
+        """k3s's own endpoints. Other requests go to the API server if they carry a client certificate."""
+        service, kube = self, self.k3s.kube
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                config, status, body = service.starts[-1], 401, b""
+                login = base64.b64encode(f"node:{config['agent-token'].split(':')[-1]}".encode()).decode()
+                if self.path == "/cacerts":
+                    status, body = 200, (kube.pki / "ca.crt").read_bytes()
+                elif self.path == "/v1-k3s/config" and self.headers["Authorization"] == f"Basic {login}":
+                    status, body = 200, json.dumps({"EncryptSecrets": config.get("secrets-encryption", False)}).encode()
+                elif self.request.getpeercert():
+                    sent = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "null")
+                    response = kube.request(self.command, self.path, sent, "merge-patch+json")
+                    status, body = response.status_code, response.content
+                self.send_response(status)
+                self.send_header("Content-Length", str(len(body)))
+                self.end_headers()
+                self.wfile.write(body)
+
+            do_PATCH = do_GET
+
+        tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=kube.pki / "ca.crt")
+        tls.verify_mode = ssl.CERT_OPTIONAL
+        tls.load_cert_chain(kube.pki / "server.crt", kube.pki / "server.key")
+        server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        return server

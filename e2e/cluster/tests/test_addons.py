@@ -1,0 +1,156 @@
+"""Add-on states and hand changes."""
+
+import pytest
+
+from controllers import LONG_AGO
+from kube import CHARTS, JOBS, SECRETS
+from processes import until
+
+CHART = """
+apiVersion: helm.cattle.io/v1
+kind: HelmChart
+metadata: {name: NAME, namespace: kube-system}
+spec:
+  chart: NAME
+  version: {{ options.version | tojson }}
+"""
+CONFIG_AND_SECRET = """---
+apiVersion: helm.cattle.io/v1
+kind: HelmChartConfig
+metadata: {name: web, namespace: kube-system}
+spec: {valuesContent: "a: 1"}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: pbx-addon-web, namespace: kube-system}
+stringData: {values: original}
+"""
+PLATFORM = """
+apiVersion: platform.pbx.io/v1alpha1
+kind: Platform
+metadata: {name: c-1}
+spec: {components: [database]}
+"""
+WEB, WEB_SECRET, WEB_CONFIG = f"{CHARTS}/web", f"{SECRETS}/pbx-addon-web", f"{CHARTS[:-1]}configs/web"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def release(lab):
+    def addon(name, more="", **fields):
+        return {"name": name, "template": CHART.replace("NAME", name) + more, **fields}
+
+    health = {"deployments": [{"namespace": "kube-system", "name": "shop"}]}
+    addons = [
+        addon("web", CONFIG_AND_SECRET),
+        addon("shop", requires=["web"], health=health),
+        addon("rival", conflicts=["web"]),
+        addon("typo", "  chrat: x"),
+        addon("platform", template=PLATFORM),
+    ]
+    lab.desire(release=lab.publish(addons))
+
+
+def want(server, **versions):
+    """Sets the add-ons' versions. None switches one off."""
+    server.converge(
+        addons=[{"name": name, "enabled": bool(version), "options": {"version": version}} for name, version in versions.items()]
+    )
+
+
+def reaches(server, name, state, message=""):
+    until(
+        lambda: any(
+            (it["name"], it["state"]) == (name, state) and message in (it["message"] or "") for it in server.report()["addons"]
+        )
+    )
+
+
+def test_first_addon_is_applied_with_a_safe_failure_policy(server):
+    want(server, web="1")
+    reaches(server, "web", "applied")
+    assert [server.kube.get(path)["spec"]["failurePolicy"] for path in (WEB, WEB_CONFIG)] == ["retry", "retry"]
+
+
+def test_hand_changes_are_reverted_without_a_new_document(server):
+    kube = server.kube
+    want(server, web="1")
+    until(lambda: kube.get(WEB)["metadata"]["finalizers"])
+
+    def contents():
+        objects = [kube.get(path) for path in (WEB, WEB_CONFIG, WEB_SECRET, f"{SECRETS}/hcloud", f"{SECRETS}/pbx-etcd-s3")]
+        keys = ("spec", "data", "type", "immutable", "labels", "annotations", "finalizers")
+        return [{key: (it | it["metadata"]).get(key) for key in keys} for it in objects]
+
+    original = contents()
+    kube.patch(
+        WEB, spec={"version": "9", "set": {"a": "b"}}, metadata={"annotations": {"helmcharts.helm.cattle.io/unmanaged": ""}}
+    )
+    kube.patch(WEB_CONFIG, metadata={"labels": {"pbx.io/managed": None, "mine": "yes"}})
+    kube.patch(f"{SECRETS}/pbx-etcd-s3", stringData={"etcd-s3-skip-ssl-verify": "true"})
+    kube.patch(WEB_SECRET, stringData={"values": "edited"}, immutable=True)
+    kube.delete(f"{SECRETS}/hcloud")
+    kube.create(SECRETS, "hcloud", type="example.com/other")
+    until(lambda: contents() == original)
+
+
+def test_removed_means_gone_even_without_labels(server):
+    want(server, web="1")
+    for path in (WEB, WEB_CONFIG):
+        server.kube.patch(path, metadata={"labels": None})
+    server.kube.delete(WEB_SECRET)
+    server.kube.create(SECRETS, "pbx-addon-web", type="example.com/other")
+    want(server, web=None)
+    reaches(server, "web", "removed")
+    assert [server.kube.get(path) for path in (WEB, WEB_CONFIG, WEB_SECRET)] == [{}] * 3
+
+
+def test_requirements_conflicts_and_health(server):
+    want(server, shop="1", typo="1")
+    reaches(server, "shop", "failed", "requires add-on web")
+    reaches(server, "typo", "failed", "chrat")
+    want(server, web="1", shop="1", rival="1")
+    reaches(server, "rival", "failed", "conflicts with add-on web")
+    reaches(server, "shop", "pending", "health check")
+    server.create_available_deployment("shop")
+    reaches(server, "shop", "applied")
+    want(server, web=None, shop="1")
+    reaches(server, "web", "failed", "still required")
+    assert server.kube.get(WEB)
+
+
+def test_failed_upgrade_is_reported_and_an_exhausted_job_is_retried(server):
+    want(server, web="broken")
+    reaches(server, "web", "failed", "release web")
+    want(server, web="2")
+    reaches(server, "web", "applied")
+    want(server, web="missing")
+    reaches(server, "web", "failed", "release web")
+    path = f"{JOBS}/helm-install-web"
+    job = server.kube.get(path)
+    server.wait_for_syncs(2)
+    assert server.kube.get(path)["metadata"]["uid"] == job["metadata"]["uid"], "a recent failure is not retried yet"
+    server.kube.patch(
+        f"{path}/status", status={"conditions": [it | {"lastTransitionTime": LONG_AGO} for it in job["status"]["conditions"]]}
+    )
+    until(lambda: server.kube.get(path)["metadata"]["uid"] != job["metadata"]["uid"])
+
+
+def test_platform_needs_its_crd_and_is_removed_in_two_steps(server):
+    kube, platform = server.kube, "/apis/platform.pbx.io/v1alpha1/platforms/c-1"
+    applications = "/apis/apps.pbx.io/v1alpha1/namespaces/default/saasapplications"
+    want(server, platform="1")
+    reaches(server, "platform", "failed", "CustomResourceDefinition platforms.platform.pbx.io is not installed")
+    kube.define("apps.pbx.io", "v1alpha1", "SaaSApplication", {})
+    kube.define(
+        "platform.pbx.io", "v1alpha1", "Platform", {"components": {"type": "array", "items": {"type": "string"}}}, "Cluster"
+    )
+    reaches(server, "platform", "applied")
+    kube.create(applications, "blog", apiVersion="apps.pbx.io/v1alpha1", kind="SaaSApplication")
+    want(server, platform=None)
+    reaches(server, "platform", "failed", "default/blog")
+    kube.delete(f"{applications}/blog")
+    reaches(server, "platform", "pending", "Flux")
+    assert kube.get(platform)["spec"] == {"components": []}
+    kube.patch(f"{platform}/status", status={"observedGeneration": kube.get(platform)["metadata"]["generation"]})
+    reaches(server, "platform", "removed")
+    assert not kube.get(platform)

@@ -1,0 +1,69 @@
+"""Three servers, each with its own etcd member and API server."""
+
+import pytest
+from lab import Server
+
+from kube import NODES
+from processes import until
+
+TEMPO = "0.1"
+
+
+@pytest.fixture(scope="module")
+def servers(lab):
+    # Clusters founded by version 0.1.0 do not encrypt Secrets.
+    first = Server(lab, 1, {"secrets-encryption": False})
+    return [first, *(Server(lab, number, {"server": first.service.url}) for number in (2, 3))]
+
+
+def rejoin(server, target):
+    server.succeeds("server.rejoin", server_url=target.service.url, token=target.k3s.config()["token"])
+    until(lambda: server.service.ready)
+
+
+def test_servers_join_an_unencrypted_cluster_and_one_leads(servers):
+    assert [it.k3s.config()["secrets-encryption"] for it in servers] == [False] * 3
+    [leader] = until(lambda: [it for it in servers if it.report()["leader"]])
+    leader.running.close()
+    until(lambda: sum(it.report()["leader"] for it in servers if it is not leader) == 1)
+    leader.restart_agent()
+
+
+def test_servers_restart_one_at_a_time(servers, lab):
+    def is_up(server):
+        try:
+            return server.service.ready or server.kube.request("GET", "/readyz").ok
+        except OSError:
+            return False
+
+    def all_restarted():
+        down = [it for it in servers if not is_up(it)]
+        assert len(down) < 2 or any(is_up(it) for it in down)
+        return all(it.service.ready and it.service.starts[-1]["etcd-snapshot-retention"] == 7 for it in servers)
+
+    lab.desire(host=lab.document["host"] | {"snapshot_retention": 7})
+    until(all_restarted)
+    assert [len(it.service.starts) for it in servers] == [2, 2, 2]
+
+
+def test_rejoin_replaces_the_etcd_member(servers):
+    first, _, third = servers
+    before = first.k3s.members().keys()
+    rejoin(third, first)
+    assert [name[:3] for name in before ^ first.k3s.members().keys()] == ["n-3", "n-3"]
+
+
+def test_restore_on_a_joined_server_and_rejoin_of_the_others(servers):
+    first, second, third = servers
+    config_maps = "/api/v1/namespaces/default/configmaps"
+    first.kube.create(config_maps, "precious")
+    snapshot = first.succeeds("snapshot.save", name="three")["name"]
+    first.kube.delete(f"{config_maps}/precious")
+    assert "stop it there first" in second.fails("cluster.restore", snapshot=snapshot, source="s3")
+    for other in (first, third):
+        other.stop_k3s()
+    assert second.succeeds("cluster.restore", snapshot=snapshot, source="s3")["forgotten_nodes"] == ["n-1", "n-3"]
+    for other in (first, third):
+        rejoin(other, second)
+    assert all(it.kube.get(f"{config_maps}/precious") for it in servers)
+    assert len(second.k3s.members()) == len(second.kube.get(NODES)["items"]) == 3

@@ -1,0 +1,99 @@
+//! The tiers that are written in Python: the reference portal and the real cluster.
+
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+
+use super::Ending;
+use super::count::{Count, number_before};
+use crate::programs::Build;
+use crate::project::Project;
+use crate::tools;
+
+const DIRECTORY: &str = "e2e/reference_portal";
+
+const CLUSTER: &str = "e2e/cluster";
+
+pub(super) fn lint(project: &Project) -> Result<Ending> {
+    let packages = [
+        (DIRECTORY, &tools::REFERENCE_PORTAL),
+        (CLUSTER, &tools::CLUSTER),
+    ];
+    let checks: [&[&str]; 3] = [
+        &["ruff", "check"],
+        &["ruff", "format", "--check"],
+        &["mypy", "--strict", "--exclude", "/tests/"],
+    ];
+    for (directory, environment) in packages {
+        let python = tools::python(project, environment)?;
+        for check in checks {
+            let name = check.join(" ");
+            project
+                .run(
+                    &name,
+                    Command::new(&python).arg("-m").args(check).arg(directory),
+                )?
+                .ok(&format!("{name} failed"))?;
+        }
+    }
+    Ok(Ending::Ran(Count {
+        passed: checks.len() * packages.len(),
+        failed: 0,
+        what: "checks".to_owned(),
+    }))
+}
+
+pub(super) fn own_portal(project: &Project) -> Result<Ending> {
+    let find = "PATH=$PATH:/usr/sbin; command -v nginx && command -v openssl";
+    if !project
+        .run("find nginx", Command::new("sh").args(["-c", find]))?
+        .success
+    {
+        return Ok(Ending::NotRun("install nginx and openssl".to_owned()));
+    }
+    let mut pytest = Command::new(tools::python(project, &tools::REFERENCE_PORTAL)?);
+    Build::Plain.program(project, "mock-portal")?;
+    let loadgen = Build::Plain.program(project, "loadgen")?;
+    let binaries = loadgen.parent().context("loadgen is in no directory")?;
+    // The tests mostly wait, so more of them than there are cores can run at once.
+    pytest
+        .args([
+            "-m",
+            "pytest",
+            "--quiet",
+            "--numprocesses=5",
+            "--dist=worksteal",
+            DIRECTORY,
+        ])
+        .arg(format!("--binaries={}", binaries.display()));
+    run(project, "own-portal", &mut pytest)
+}
+
+pub(super) fn cluster(project: &Project) -> Result<Ending> {
+    let assets = match tools::kubernetes(project) {
+        Ok(assets) => assets,
+        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+    };
+    let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
+    pytest
+        .args(["-m", "pytest", "--quiet", "--tb=short", CLUSTER])
+        .arg(format!("--assets={assets}"))
+        .arg(format!(
+            "--agent={}",
+            Build::Lab.program(project, "pbx-agent")?.display()
+        ))
+        .arg(format!(
+            "--portal={}",
+            Build::Plain.program(project, "mock-portal")?.display()
+        ));
+    run(project, "cluster", &mut pytest)
+}
+
+fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Ending> {
+    let done = project.run(tier, pytest)?.ok("pytest failed")?;
+    Ok(Ending::Ran(Count {
+        passed: number_before(done.text.lines().last().unwrap_or_default(), "passed"),
+        failed: 0,
+        what: "tests".to_owned(),
+    }))
+}
