@@ -48,10 +48,10 @@ fn hide_secret(program: &Command, error: &mut clap::Error) {
 /// How log lines look.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable lines.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -83,7 +83,7 @@ pub fn log_filter(filter: &str) -> Result<EnvFilter, String> {
             let read = EnvFilter::builder().parse(filter);
             read.map_err(|error| error.to_string())
         }
-        Some(word) => Err(format!("`{word}` is no level ({})", LEVELS.join(", "))),
+        Some(word) => Err(format!("`{word}` is not a log level ({})", LEVELS.join(", "))),
     }
 }
 
@@ -273,7 +273,7 @@ mod tests {
 
     #[derive(Debug, Args)]
     struct Options {
-        /// How often.
+        /// The count.
         #[arg(long, env = "DOER_TIMES", default_value_t = 1)]
         times: u64,
         /// How it is opened.

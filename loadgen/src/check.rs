@@ -18,7 +18,7 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                 let file = &options.scenario.scenario;
                 let agents = counted(scenario.agents(), "agent");
                 let expected = counted(scenario.expect.len() as u64, "expectation");
-                answer(&format!("{file}: no mistake: {agents}, {expected}"));
+                answer(&format!("{file}: valid: {agents}, {expected}"));
                 for without_data in scenario.without_data(Host::Embedded) {
                     answer(&format!("{file}: NO_DATA ahead: {without_data}"));
                 }

@@ -9,14 +9,14 @@ use command_line::LogFormat;
 use console::options::{EXIT_CODES, LOG, ScenarioOptions, WorkerOptions, yes_or_no};
 use fleet::virtual_time::OTHERWISE;
 
-/// Runs fleets of real agents against a portal, and gives one verdict.
+/// Load-test a portal with a fleet of real agent engines and get a verdict.
 #[derive(Debug, Parser)]
 #[command(name = "loadgen", version, after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) struct Cli<C: Subcommand> {
     /// What to do.
     #[command(subcommand)]
     pub command: C,
-    /// What to log to stderr: a level, or target=level,… What agents note is counted; agent_drive=info tells each.
+    /// Log filter: a level, or target=level,… Use agent_drive=info to log every agent event.
     #[arg(
         long,
         global = true,
@@ -25,7 +25,7 @@ pub(crate) struct Cli<C: Subcommand> {
         env = "LOADGEN_LOG"
     )]
     pub log: String,
-    /// How to log.
+    /// Log format.
     #[arg(
         long,
         global = true,
@@ -41,7 +41,7 @@ pub(crate) struct Cli<C: Subcommand> {
 /// What the terminal is like.
 #[derive(Debug, Args)]
 pub(crate) struct TerminalOptions {
-    /// No colours; in the environment any word means that, an empty one nothing.
+    /// Disable colours. Any non-empty value of the variable does the same.
     #[arg(
         long,
         global = true,
@@ -52,7 +52,7 @@ pub(crate) struct TerminalOptions {
         env = "NO_COLOR"
     )]
     pub no_color: Option<String>,
-    /// The kind of terminal; one that is dumb, or none, has neither colours nor a live screen.
+    /// Terminal type. If it is dumb or unset, colours and the dashboard are disabled.
     #[arg(long, global = true, value_name = "KIND", env = "TERM")]
     pub term: Option<String>,
 }
@@ -73,16 +73,16 @@ impl TerminalOptions {
 // Lines that fit into 80 columns, since they are not wrapped by words that belong together.
 const EXAMPLES: &str = "\
 Examples:
-  loadgen run steady                        1,000 agents, and a mock portal
-  loadgen run steady --agents 100 --seed 7  fewer, and other ones
+  loadgen run steady                        1,000 agents against a mock portal
+  loadgen run steady --agents 100 --seed 7  100 agents with another seed
   loadgen run my.toml --portal https://portal.example --tokens tokens.jsonl \\
-    --i-own-this-target                     a portal of your own
-  loadgen sim steady                        the same in virtual time
-  loadgen list                              the scenarios that there are
-  loadgen explain steady                    what that would do
-  loadgen show steady > my.toml             its file, to write one's own from
-  loadgen check my.toml                     every mistake in it at once
-  loadgen view out/result.json              a run that is over, once more";
+    --i-own-this-target                     test your own portal
+  loadgen sim steady                        run in virtual time
+  loadgen list                              list the shipped scenarios
+  loadgen explain steady                    preview a scenario
+  loadgen show steady > my.toml             start a scenario of your own
+  loadgen check my.toml                     validate it
+  loadgen view out/result.json              replay a finished run";
 
 const RUN_EXAMPLES: &str = "\
 Examples:
@@ -99,8 +99,8 @@ Examples:
   loadgen sim steady --seed 17 --agents 10 --trace trace.jsonl
   loadgen sim steady --seeds 1..50 --json | jq -c 'select(.exit_code != 0)'
 
-The same seed is the same run, and its digest says so: in the notes, on stderr.
-Of several seeds the worst one's exit code counts.";
+A seed always gives the same run; compare the digest in the notes on stderr.
+With several seeds, the worst exit code is returned.";
 
 const CHECK_EXAMPLES: &str = "\
 Examples:
@@ -147,63 +147,63 @@ Examples:
 
 const VIEW_EXAMPLES: &str = "\
 Examples:
-  loadgen view out/result.json     on the screen, paused at the end; Space plays it
-  loadgen view out --screen off    in plain lines, the verdict last
+  loadgen view out/result.json     open the dashboard; Space replays the run
+  loadgen view out --screen off    print the summary
   ssh lab cat out/result.json | loadgen view /dev/stdin
 
-The file is a regular one, or a pipe that is open already: /dev/stdin, <(…).
+The input must be a regular file or an open pipe, such as /dev/stdin or <(…).
 
 Exit codes:
-  0    the file could be read, whatever the verdict was
-  2    it could not, or it contradicts itself
+  0    the file was read, regardless of its verdict
+  2    the file is unreadable or inconsistent
   130  interrupted";
 
 /// Whether there is a screen.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ScreenChoice {
-    /// Where stdout and stderr are terminals.
+    /// If stdout and stderr are terminals.
     #[default]
     Auto,
-    /// Where stderr is a terminal.
+    /// If stderr is a terminal.
     On,
-    /// Nowhere: plain lines.
+    /// Never; print plain lines.
     Off,
 }
 
 /// A command.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Runs a scenario and gives its verdict.
+    /// Run a scenario and print its verdict.
     #[command(after_help = format!("{RUN_EXAMPLES}\n\n{EXIT_CODES}"))]
     Run(ShownRunOptions),
-    /// Runs a scenario in virtual time: without waiting, without connections, and the same for the same seed.
-    #[command(after_help = format!("{SIM_EXAMPLES}\n\nOtherwise than live {OTHERWISE}.\n\n{EXIT_CODES}"))]
+    /// Run a scenario in virtual time: fast, without a network, and repeatable by seed.
+    #[command(after_help = format!("{SIM_EXAMPLES}\n\nUnlike in a live run, {OTHERWISE}.\n\n{EXIT_CODES}"))]
     Sim(SimOptions),
-    /// Reads a scenario and tells everything that is wrong with it.
+    /// Validate a scenario and list all errors.
     #[command(after_help = CHECK_EXAMPLES)]
     Check(CheckOptions),
-    /// Tells what a scenario would do and what it would take; nothing is run.
+    /// Show a scenario's load and resource needs without running it.
     #[command(after_help = EXPLAIN_EXAMPLES)]
     Explain(CheckOptions),
-    /// Lists the scenarios that come with the program.
+    /// List the shipped scenarios.
     #[command(after_help = LIST_EXAMPLES)]
     List(ListOptions),
-    /// Prints the file of a scenario that comes with the program, to write one's own from.
+    /// Print a shipped scenario's file.
     #[command(after_help = SHOW_EXAMPLES)]
     Show(ShowOptions),
-    /// Tells every key of a scenario file and what it means, in Markdown.
+    /// Print the scenario reference as Markdown.
     #[command(after_help = REFERENCE_EXAMPLES)]
     Reference,
-    /// Shows a run that is over: replays it in the terminal, or tells it in plain lines.
+    /// Replay a finished run in the terminal, or print its summary.
     #[command(after_help = VIEW_EXAMPLES)]
     View(ViewOptions),
-    /// Prints the JSON Schema of a file: for editors, and for programs that read results.
+    /// Print the JSON Schema of scenarios or results.
     #[command(after_help = SCHEMA_EXAMPLES)]
     Schema(SchemaOptions),
-    /// Prints what a shell needs to complete commands and options.
+    /// Print a shell completion script.
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions(CompletionsOptions),
-    /// Prints the manual page, or writes one for each command into a folder.
+    /// Print the manual page, or write one per command into a directory.
     #[command(after_help = MAN_EXAMPLES)]
     Man(ManOptions),
 }
@@ -213,7 +213,7 @@ pub(crate) enum Command {
 pub(crate) enum Called {
     #[command(flatten)]
     ByPeople(Box<Command>),
-    /// Is a part of a run that is split into processes; the run starts it, and speaks with it by standard input and output.
+    /// Internal: run one shard, controlled through stdin and stdout.
     #[command(hide = true)]
     Worker(WorkerOptions),
 }
@@ -221,7 +221,7 @@ pub(crate) enum Called {
 /// Options of `loadgen view`.
 #[derive(Debug, Args)]
 pub(crate) struct ViewOptions {
-    /// The result.json of a run, or the folder that it is in.
+    /// A result.json, or the directory that contains it.
     #[arg(value_name = "FILE|DIR")]
     pub result: PathBuf,
     #[command(flatten)]
@@ -246,11 +246,10 @@ pub(crate) struct ShownRunOptions {
 pub(crate) struct SimOptions {
     #[command(flatten)]
     pub scenario: ScenarioOptions,
-    /// A run for each of these seeds, the first and the last included. Those that do not pass are told, with how to run them
-    /// again. Without this, the scenario's own seed, or that of --seed.
+    /// Run once for each seed in this inclusive range, and print a command that repeats each failure.
     #[arg(long, value_name = "A..B", conflicts_with = "trace")]
     pub seeds: Option<Seeds>,
-    /// How much of the real wire lies between agents and portal; more of it takes longer.
+    /// How messages travel between agents and portal. More realistic modes are slower.
     #[arg(
         long,
         value_name = "WIRE",
@@ -259,18 +258,17 @@ pub(crate) struct SimOptions {
         env = "LOADGEN_WIRE"
     )]
     pub wire: WireChoice,
-    /// Writes every event before it happens, a JSON object a line: at_ms, agent, kind, what.
+    /// Write every event to FILE as JSON Lines with at_ms, agent, kind and what.
     #[arg(long, value_name = "FILE", env = "LOADGEN_TRACE")]
     pub trace: Option<PathBuf>,
-    /// Where result.json goes, of several seeds that of the first that does not pass; without, a folder of its own under
-    /// loadgen-results.
+    /// Directory for the results; with --seeds, of the first failing seed [default: a new one under loadgen-results].
     #[arg(long, value_name = "DIR", env = "LOADGEN_OUT")]
     pub out: Option<PathBuf>,
-    /// Runs agents and a portal of which this is wrong (protocol/src/mutant.rs).
+    /// Enable a deliberate defect in the agent or portal (protocol/src/mutant.rs).
     #[cfg(mutants)]
     #[arg(long, value_name = "NAME")]
     pub mutant: Option<String>,
-    /// The answer as JSON, an object a line for each seed.
+    /// Print one JSON line per seed.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     pub json: bool,
 }
@@ -297,9 +295,9 @@ impl FromStr for Seeds {
             }
             Some(seeds) if seeds.first <= seeds.last => Ok(seeds),
             Some(Self { first, last }) => Err(format!(
-                "it begins with the higher one: {last}..{first} is meant"
+                "the range is reversed; use {last}..{first}"
             )),
-            None => Err("two whole numbers are expected, as in 1..1000".to_owned()),
+            None => Err("expected two integers, such as 1..1000".to_owned()),
         }
     }
 }
@@ -307,19 +305,19 @@ impl FromStr for Seeds {
 /// How much of the real wire there is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WireChoice {
-    /// Values change hands.
+    /// Pass messages in memory, without serializing or signing them.
     #[default]
     Typed,
-    /// Requests and answers are written and read as JSON.
+    /// Serialize messages as JSON.
     Json,
-    /// All that HTTP carries, byte for byte, signed and verified.
+    /// Serialize as HTTP, and sign and verify every request.
     Signed,
 }
 
 /// The screen.
 #[derive(Debug, Args)]
 pub(crate) struct ScreenOptions {
-    /// A screen in the terminal.
+    /// When to show the terminal dashboard.
     #[arg(
         long,
         value_name = "WHEN",
@@ -328,7 +326,7 @@ pub(crate) struct ScreenOptions {
         env = "LOADGEN_SCREEN"
     )]
     pub screen: ScreenChoice,
-    /// Nothing but ASCII on the screen.
+    /// Use only ASCII characters in the dashboard.
     #[arg(long, env = "LOADGEN_ASCII", value_parser = yes_or_no())]
     pub ascii: bool,
 }
@@ -338,7 +336,7 @@ pub(crate) struct ScreenOptions {
 pub(crate) struct CheckOptions {
     #[command(flatten)]
     pub scenario: ScenarioOptions,
-    /// The answer as JSON, mistakes too.
+    /// Print JSON, including errors.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     pub json: bool,
 }
@@ -346,7 +344,7 @@ pub(crate) struct CheckOptions {
 /// Options of `loadgen list`.
 #[derive(Debug, Args)]
 pub(crate) struct ListOptions {
-    /// The list as JSON.
+    /// Print JSON.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     pub json: bool,
 }
@@ -354,7 +352,7 @@ pub(crate) struct ListOptions {
 /// Options of `loadgen schema`.
 #[derive(Debug, Args)]
 pub(crate) struct SchemaOptions {
-    /// Which file.
+    /// The file type.
     #[arg(value_enum)]
     pub file: SchemaOf,
 }
@@ -371,7 +369,7 @@ pub(crate) enum SchemaOf {
 /// Options of `loadgen show`.
 #[derive(Debug, Args)]
 pub(crate) struct ShowOptions {
-    /// Its name, as `loadgen list` tells it.
+    /// A name from `loadgen list`.
     #[arg(value_name = "NAME")]
     pub scenario: String,
 }
@@ -379,7 +377,7 @@ pub(crate) struct ShowOptions {
 /// Options of `loadgen completions`.
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsOptions {
-    /// Which shell.
+    /// The shell.
     #[arg(value_enum)]
     pub shell: Shell,
 }
@@ -387,7 +385,7 @@ pub(crate) struct CompletionsOptions {
 /// Options of `loadgen man`.
 #[derive(Debug, Args)]
 pub(crate) struct ManOptions {
-    /// Where the pages go, one for each command; without, the main one goes to stdout.
+    /// Output directory [default: print the main page to stdout].
     #[arg(value_name = "DIR")]
     pub folder: Option<PathBuf>,
 }

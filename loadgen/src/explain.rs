@@ -84,16 +84,16 @@ fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Vec<String> 
     part("Load", load(scenario, forecast));
     let missing = fit.missing.iter().map(|what| format!("missing: {what}"));
     let machine: Vec<String> = fit.told.iter().cloned().chain(missing).collect();
-    part("This machine, with the mock portal on it", machine);
+    part("Resources, including the mock portal", machine);
     let timeline = scenario.timeline.iter().map(|entry| {
         let at = Micros::from(entry.at).to_string();
         format!("{at:<11} {}", entry.text())
     });
-    part("Time line", timeline.collect());
+    part("Timeline", timeline.collect());
     part("Expected", expected(scenario));
     let referees = referees(scenario).map(|(referee, name)| format!("{:<2} {name}", referee.get()));
     part(
-        "Referees that must have had something to judge",
+        "Required invariants",
         referees.collect(),
     );
     if scenario.referees == Referees::Default {
@@ -106,7 +106,7 @@ fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Vec<String> 
                 None => format!("{number:<2} {name}: depends on {needs}"),
             }
         });
-        part("Referees that watch, and are not owed", not_owed.collect());
+        part("Optional invariants", not_owed.collect());
     }
     part("NO_DATA ahead", scenario.without_data(Host::Embedded));
     let ends = ends(scenario).map(|(exit, why)| format!("{:<3} {why}", exit.code()));
@@ -116,14 +116,14 @@ fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Vec<String> 
 
 fn agents(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {
     let all = format!(
-        "{} in {}, all chance from seed {}",
+        "{} in {}, seed {}",
         counted(forecast.agents, "agent"),
         counted(forecast.clusters, "cluster"),
         scenario.seed
     );
     let populations = forecast.populations.iter().map(|population| {
         format!(
-            "{}: {}, {} a cluster, a sync every {:.1} s",
+            "{}: {}, {} per cluster, a sync every {:.1} s",
             population.name,
             counted(population.agents, "agent"),
             counted(population.servers_per_cluster, "server"),
@@ -139,23 +139,23 @@ fn load(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {
     let window = scenario.window();
     vec![
         format!(
-            "{} long, judged from {} to {}",
+            "{} long, evaluated from {} to {}",
             Micros::from(scenario.duration),
             window.from,
             window.until
         ),
         format!(
-            "nodes are switched on within {}, at most {} in a second, first at {}; an agent begins when its node has booted",
+            "nodes power on within {}, at most {} per second, first at {}; each agent starts after its node boots",
             Micros((arrival.seconds * 1e6) as u64),
             grouped(arrival.peak_per_second),
             Micros::from_seconds(arrival.peak_at_second)
         ),
         format!(
-            "while they begin, at most about {}: first calls, and syncs of those that are there",
+            "during ramp-up, at most about {}, including first requests and syncs",
             a_second(forecast.arrival_calls_per_second)
         ),
         format!(
-            "once all are there, {} syncs; operations add calls as their steps come",
+            "in steady state, {} syncs; operations add further requests",
             a_second(forecast.syncs_per_second)
         ),
     ]
@@ -165,7 +165,7 @@ fn expected(scenario: &Scenario) -> Vec<String> {
     let texts = scenario.expect.iter().map(|expectation| {
         let mut text = expectation.text();
         if expectation.allow_empty {
-            text.push_str(", if there is anything to judge");
+            text.push_str(", if there is data");
         }
         text
     });
@@ -197,30 +197,30 @@ fn ends(scenario: &Scenario) -> impl Iterator<Item = (Exit, String)> {
         (Exit::Interrupted, "interrupted".to_owned()),
         (
             Exit::Preflight,
-            "this machine is too small, or the portal never answers".to_owned(),
+            "this machine is too small, or the portal never responds".to_owned(),
         ),
         (
             Exit::Broken,
-            "accounting does not add up, a referee saw a breach, or an identity is there twice"
+            "request counters disagree, an invariant is violated, or an identity is duplicated"
                 .to_owned(),
         ),
         (
             Exit::Overloaded,
             format!(
-                "1 % of the requests start more than {} late, or more than {} never",
+                "1 % of the requests start more than {} late, or more than {} never start",
                 Micros::from(limits.lateness_p99_at_most),
                 limits.dropped_share_at_most
             ),
         ),
-        (Exit::NotHeld, "an expectation does not hold".to_owned()),
+        (Exit::NotHeld, "an expectation fails".to_owned()),
         (
             Exit::NothingToJudge,
-            "an expectation, or a referee that is owed, had nothing to judge".to_owned(),
+            "an expectation or a required invariant has no data".to_owned(),
         ),
         (
             Exit::Held,
             format!(
-                "what is expected holds: {}",
+                "all expectations pass: {}",
                 counted(scenario.expect.len() as u64, "expectation")
             ),
         ),

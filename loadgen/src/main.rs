@@ -66,7 +66,7 @@ fn done(command: Command, terminal: &TerminalOptions, part: Program) -> Result<E
 fn log(filter: &str, format: LogFormat, colors: bool) -> Result<(), Usage> {
     let filter = command_line::log_filter(filter).map_err(|error| {
         Usage(format!(
-            "--log {filter:?} is no filter: {error}; write a level (info) or target=level,… (agent_drive=debug)"
+            "invalid --log {filter:?}: {error}; use a level (info) or target=level,… (agent_drive=debug)"
         ))
     })?;
     let subscriber = tracing_subscriber::fmt()

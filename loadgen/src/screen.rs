@@ -60,7 +60,7 @@ impl Show {
         Terminal::take(io::stderr())
             .inspect_err(|error| {
                 if self.choice == ScreenChoice::On {
-                    tell(&format!("screen: stderr gives none: {error}"));
+                    tell(&format!("screen: cannot use stderr: {error}"));
                 }
             })
             .ok()
@@ -103,7 +103,7 @@ pub(crate) fn show(
         Ok(thread) => Some(thread),
         Err(error) => {
             told::release();
-            tell(&format!("screen: the system gives it no thread: {error}"));
+            tell(&format!("screen: cannot start its thread: {error}"));
             None
         }
     }

@@ -53,7 +53,7 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
     {
         let trace = trace.display();
         return Err(Usage(format!(
-            "--trace {trace}: it is the scenario, which would be lost; name another file"
+            "--trace {trace}: this would overwrite the scenario; choose another file"
         )));
     }
     let (interrupts, runtime) = match onlooker() {
@@ -139,7 +139,7 @@ fn one(
                 biased;
                 ended = &mut running => break ended,
                 _ = interrupts.next() => {
-                    tell("interrupted: reporting what there is");
+                    tell("interrupted: reporting partial results");
                     progress.end();
                 }
                 _ = lines.tick() => {
@@ -176,7 +176,7 @@ fn one(
 fn open_trace(path: &Path) -> Result<Trace, String> {
     let file = File::create(path);
     let trace = file.map(|file| Trace::to(BufWriter::new(file)));
-    trace.map_err(|error| format!("--trace {}: it cannot be written: {error}", path.display()))
+    trace.map_err(|error| format!("--trace {}: cannot write: {error}", path.display()))
 }
 
 fn of_seed(seed: u64, decision: &Decision, result: Option<&Path>, again: &str) -> String {

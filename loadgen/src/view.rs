@@ -28,7 +28,7 @@ pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<E
     match on_screen(show, &result) {
         Ok(Some(exit)) => return Ok(exit),
         Ok(None) => {}
-        Err(error) => tell(&format!("screen: the system gives no room for it: {error}")),
+        Err(error) => tell(&format!("screen: cannot start: {error}")),
     }
     for line in in_words(&result, show.look()) {
         answer(&line);
@@ -112,10 +112,10 @@ fn latencies(result: &RunResult) -> Vec<String> {
     let endpoints = figures.endpoints.iter();
     let responses = endpoints
         .filter_map(|(endpoint, figures)| Some(of(endpoint.label(), figures.response.as_ref()?)));
-    let mut lines = vec![row(["response, judged", "ok", "p50", "p95", "p99", "max"])];
+    let mut lines = vec![row(["response, window", "ok", "p50", "p95", "p99", "max"])];
     lines.extend(responses);
     let lateness = figures.lateness.as_ref();
-    lines.extend(lateness.map(|times| of("lateness, judged", times)));
+    lines.extend(lateness.map(|times| of("lateness, window", times)));
     lines
 }
 
@@ -136,7 +136,7 @@ fn about(result: &RunResult) -> Vec<String> {
     ];
     let taken = &result.generator;
     lines.push(format!(
-        "took    {:.1} s of processor time, {} MiB and {} open files at most, in {}",
+        "used    {:.1} s of CPU time, at most {} MiB and {} open files, in {}",
         taken.cpu_us as f64 / 1e6,
         grouped(taken.rss_bytes_peak >> 20),
         grouped(taken.files_peak),

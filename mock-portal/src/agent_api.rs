@@ -108,7 +108,7 @@ impl Drop for Unanswered<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Aborted {
     /// The connection broke inside the body.
-    #[error("the body ended before its end")]
+    #[error("the body was truncated")]
     Broken,
     /// The body took longer than a whole request may (WIRE-7).
     #[error("the body was not complete within {} s", BODY_TIME_MAX.as_secs())]
@@ -372,7 +372,7 @@ impl AgentApi {
                 let explanation = said.code.map(|code| {
                     Box::new(Explanation {
                         rule: "MGR-3",
-                        expected: "a check-in that the Manager takes".to_owned(),
+                        expected: "a valid check-in".to_owned(),
                         came: code.to_owned(),
                         signature: None,
                     })
@@ -447,7 +447,7 @@ impl AgentApi {
         begun: Duration,
     ) -> Response<Full<Bytes>> {
         let detail = format!(
-            "{}: expected {}; got {} (the profile `friendly` lets it pass)",
+            "{}: expected {}; got {} (the profile `friendly` allows it)",
             explanation.rule, explanation.expected, explanation.came
         );
         let refused = Refused {

@@ -81,11 +81,11 @@ pub struct Entry {
     pub method: Method,
     /// Path and query, cut at 512 bytes.
     pub target: String,
-    /// The status of the answer; 0 where a fault has ended the connection in its place.
+    /// The response status; 0 if a fault closed the connection instead.
     pub status: u16,
-    /// The code of a refusal.
+    /// The error code.
     pub code: Option<ProblemCode>,
-    /// Whether a fault kept the answer, or its end, from arriving.
+    /// Whether a fault lost or truncated the response.
     pub lost: bool,
     /// From the head's arrival to the answer's hand-over, in microseconds: reading the body, deciding, encoding.
     pub latency_us: u64,
@@ -93,11 +93,11 @@ pub struct Entry {
     pub body: Kept,
     /// Which rule a refused request broke, what was expected and what came.
     pub explanation: Option<Box<Explanation>>,
-    /// The fault rules that struck it, by name.
+    /// The names of the fault rules that it triggered.
     pub faults: Vec<String>,
-    /// What is odd about it, though it was taken.
+    /// Anomalies of an accepted request.
     pub flags: Vec<Flag>,
-    /// The members of its body that this portal does not know, by their paths.
+    /// Paths of unknown body fields.
     pub unknown_members: Vec<String>,
 }
 
@@ -266,7 +266,7 @@ pub struct Filter {
     pub since: Option<u64>,
     /// At most so many: the oldest of them with `since`, else the newest.
     pub limit: usize,
-    /// With what is kept of their bodies.
+    /// Include the stored bodies.
     pub bodies: bool,
 }
 
@@ -275,12 +275,11 @@ pub struct Filter {
 pub struct Page {
     /// The entries.
     pub entries: Vec<Line>,
-    /// What to ask for next with `since`: everything up to this number was looked at.
+    /// The `since` value for the next page.
     pub next: u64,
-    /// How many entries are no longer there, since the start or the last reset.
+    /// Entries evicted since the start or the last reset.
     pub dropped: u64,
-    /// The number of the first entry that is still there, or else of the next one: whoever has read up to an earlier one has
-    /// missed those between.
+    /// The number of the oldest stored entry, or of the next one if the journal is empty.
     pub first: u64,
 }
 
@@ -292,9 +291,9 @@ pub struct Line {
     pub sequence: u64,
     /// When it was decided, by the machine's clock.
     pub at: Timestamp,
-    /// The agent that it said it is of.
+    /// The claimed agent ID.
     pub agent: Option<AgentId>,
-    /// Whether that was proved.
+    /// Whether the signature verified.
     pub proven: bool,
     /// The node that it came from, as far as that is known.
     pub node: Option<NodeName>,
@@ -306,36 +305,36 @@ pub struct Line {
     pub method: String,
     /// Path and query.
     pub target: String,
-    /// The status of the answer; 0 where a fault has ended the connection in its place.
+    /// The response status; 0 if a fault closed the connection instead.
     pub status: u16,
-    /// The code of a refusal.
+    /// The error code.
     pub code: Option<ProblemCode>,
-    /// Whether a fault kept the answer, or its end, from arriving.
+    /// Whether a fault lost or truncated the response.
     pub lost: bool,
-    /// How long it took here.
+    /// The processing time in microseconds.
     pub latency_us: u64,
     /// The body's hash.
     pub body_sha256: Option<Sha256Hex>,
-    /// What is kept of the body, when it was asked for.
+    /// The stored body, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
-    /// Why it was refused.
+    /// Why it was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub explanation: Option<Box<Explanation>>,
-    /// The fault rules that struck it, by name.
+    /// The names of the fault rules that it triggered.
     pub faults: Vec<String>,
-    /// What is odd about it, though it was taken.
+    /// Anomalies of an accepted request.
     pub flags: Vec<Flag>,
-    /// The members of its body that this portal does not know, by their paths; the first ten.
+    /// Paths of the first ten unknown body fields.
     pub unknown_members: Vec<String>,
 }
 
 /// What is odd about an agent, by the requests of it that the journal still has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Oddities {
-    /// What was odd about them, though they were taken.
+    /// Anomalies of accepted requests.
     pub flags: BTreeSet<Flag>,
-    /// The members of their bodies that this portal does not know, by their paths.
+    /// Paths of unknown body fields.
     pub unknown_members: BTreeSet<String>,
 }
 
@@ -343,11 +342,11 @@ pub struct Oddities {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "JournalFill")]
 pub struct Fill {
-    /// Entries that are there.
+    /// Stored entries.
     pub entries: u64,
-    /// Entries for which there is room, unless their bodies are large.
+    /// The maximum number of entries; fewer fit if bodies are large.
     pub capacity: u64,
-    /// Entries that are no longer there, since the start or the last reset.
+    /// Entries evicted since the start or the last reset.
     pub dropped: u64,
 }
 

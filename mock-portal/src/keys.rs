@@ -16,14 +16,14 @@ use zeroize::Zeroizing;
 pub enum KeyFileRefused {
     /// There is no line beside comments.
     #[error(
-        "it holds no key: expected one line, 32 secret bytes in base64, as `mock-portal keys make` writes it"
+        "no key found: expected one line with 32 secret bytes in base64, as `mock-portal keys make` writes it"
     )]
     Empty,
     /// There is more than one.
-    #[error("it holds {0} lines beside comments: expected one, 32 secret bytes in base64")]
+    #[error("found {0} non-comment lines: expected one, with 32 secret bytes in base64")]
     Several(usize),
     /// The line is something else.
-    #[error("line {0} is no key: expected 32 secret bytes in base64 with padding")]
+    #[error("line {0} is not a key: expected 32 secret bytes in base64 with padding")]
     NoKey(usize),
 }
 

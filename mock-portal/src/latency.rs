@@ -38,16 +38,16 @@ const BOUNDS_US: [u64; 12] = [
     25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 50_000, 100_000, 500_000,
 ];
 
-/// What people ask of a distribution.
+/// Summary of a latency distribution.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct LatencyLine {
     /// The endpoint.
     pub endpoint: Endpoint,
-    /// How many answers were measured.
+    /// The number of samples.
     pub count: u64,
-    /// Half of them took at most so long, in microseconds.
+    /// The median in microseconds.
     pub p50_us: u64,
-    /// 99 of a hundred took at most so long, in microseconds.
+    /// The 99th percentile in microseconds.
     pub p99_us: u64,
     /// The slowest, in microseconds.
     pub max_us: u64,

@@ -41,13 +41,13 @@ const NODE_IDLE: Duration = Duration::from_secs(5);
 /// How a server is to run.
 #[derive(Debug)]
 pub struct Config {
-    /// Where agents connect; port 0 picks a free one.
+    /// Address of the agent API; port 0 picks a free port.
     pub agents: SocketAddr,
     /// TLS for agents, or none.
     pub certificate: Option<Certificate>,
     /// How agents are treated: how much of their HTTP passes, and the fault rules that the portal begins with.
     pub profile: Profile,
-    /// Whether the profile may leave anything to chance.
+    /// Whether the profile's random faults are enabled.
     pub chance: bool,
     /// Whether hosts that check in from this machine need a key, as those elsewhere do.
     pub check_in_keys: bool,
@@ -99,7 +99,7 @@ pub enum StartError {
     Tls(#[from] TlsError),
     /// A control API that everybody could call.
     #[error(
-        "the control API would be open to everybody on {0}: it can revoke a fleet; set a lab token, or a loopback address"
+        "the control API would be exposed on {0} without authentication; set a lab token, or use a loopback address"
     )]
     OpenLab(SocketAddr),
     /// The data file cannot be used.
@@ -406,7 +406,7 @@ impl Serving {
         if !self.task.is_finished()
             && let Err(error) = (&mut self.task).await
         {
-            tracing::error!(%error, "serving an address ended in a panic");
+            tracing::error!(%error, "a listener panicked");
         }
     }
 }

@@ -28,15 +28,15 @@ const TARGET: Want = want("RFC 9112, 3.2.1", "a target that begins with the path
 const ONE_HOST: Want = want("RFC 9112, 3.2", "exactly one Host");
 const ONE_LENGTH: Want = want("RFC 9112, 6.1", "Content-Length or Transfer-Encoding");
 const EMPTY_GET: Want = want("RFC 9110, 9.3.1", "a GET without a body");
-const UNCODED: Want = want("RFC 9110, 8.4", "a body that is not coded");
+const UNCODED: Want = want("RFC 9110, 8.4", "a body without Content-Encoding");
 const EXPECTATION: Want = want("RFC 9110, 10.1.1", "no expectation but 100-continue");
 const TAKES_JSON: Want = want(
     "RFC 9110, 12.5.1",
-    "no Accept, or one that takes application/json",
+    "no Accept, or one that allows application/json",
 );
 
 /// What is looked at where the body is read.
-const NO_NUL: Want = want("RFC 8259, 9", "JSON whose texts have no U+0000");
+const NO_NUL: Want = want("RFC 8259, 9", "JSON strings without U+0000");
 
 /// What portals of a profile refuse of HTTP, a line each.
 pub fn told(profile: Profile) -> Vec<String> {
@@ -52,10 +52,10 @@ pub fn told(profile: Profile) -> Vec<String> {
         NO_NUL,
     ];
     match profile {
-        Profile::Friendly => vec!["refuses nothing of what `strict` refuses of HTTP".to_owned()],
+        Profile::Friendly => vec!["accepts the HTTP variations that `strict` rejects".to_owned()],
         Profile::Strict => (wants.iter())
             .map(|Want { rule, expected }| {
-                format!("wants {expected}, and refuses the rest ({rule})")
+                format!("requires {expected} ({rule})")
             })
             .collect(),
         // Their own words say that they are strict.
@@ -88,7 +88,7 @@ pub fn against(request: &Parts, content_length_line: bool) -> Option<Explanation
         count => return said(ONE_HOST, format!("{count} of them")),
     }
     if chunked && content_length_line {
-        let came = "both; a proxy and a server may each believe another one".to_owned();
+        let came = "both, which a proxy and a server may interpret differently".to_owned();
         return said(ONE_LENGTH, came);
     }
     let announces_body = chunked

@@ -60,7 +60,7 @@ pub enum TlsError {
     #[error("no certificate in it: expected PEM with BEGIN CERTIFICATE, the server's own first")]
     NoCertificate,
     /// A block of the text is not what it says.
-    #[error("its PEM cannot be read: {0}")]
+    #[error("invalid PEM: {0}")]
     Pem(rustls::pki_types::pem::Error),
     /// The text holds no private key in PEM.
     #[error("no private key in it: expected PEM with BEGIN PRIVATE KEY, not encrypted")]

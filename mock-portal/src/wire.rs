@@ -199,7 +199,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Watched<T> {
                 Some(Silence::Head) => {
                     return Poll::Ready(Err(io::Error::new(
                         io::ErrorKind::TimedOut,
-                        "a request's head was not complete in time",
+                        "timed out reading the request headers",
                     )));
                 }
             }

@@ -250,7 +250,7 @@ impl fmt::Display for EntityTag {
     }
 }
 
-serde_by_text!(EntityTag, "a tag as it stands in a header");
+serde_by_text!(EntityTag, "an entity tag");
 
 #[cfg(test)]
 mod tests {

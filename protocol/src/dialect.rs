@@ -23,7 +23,7 @@ pub struct Dialect {
 
 /// A dialect that no portal can speak; says which member and why.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{member} = {value:?} is refused: {why}")]
+#[error("invalid {member} = {value:?}: {why}")]
 pub struct DialectRefused {
     /// The member of the dialect.
     pub member: &'static str,
@@ -159,7 +159,7 @@ impl Dialect {
                 );
             }
             if members[..at].iter().any(|(_, before)| *before == name) {
-                return refused(member, name, "another member has that name");
+                return refused(member, name, "another field has that name");
             }
         }
         None

@@ -13,7 +13,7 @@ pub struct Sha256Hex([u8; 32]);
 
 /// A text that is not 64 lower-case hex digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no SHA-256: it must be exactly 64 lower-case hex digits")]
+#[error("{0:?} is not a SHA-256: it must be exactly 64 lower-case hex digits")]
 pub struct HashRefused(pub String);
 
 impl Sha256Hex {

@@ -18,7 +18,7 @@ use crate::words::{closed_words, schema, serde_by_text};
 
 /// A text that is no ID or name of its kind. Names the value (at most 80 characters of it) and what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} {value:?} is refused: it must be {alphabet}")]
+#[error("{what} {value:?} is invalid: it must be {alphabet}")]
 pub struct IdRefused {
     /// What the text was to name: `agent ID`, `release version` …
     pub what: &'static str,
@@ -246,11 +246,11 @@ macro_rules! number_newtype {
 }
 
 number_newtype!(
-    /// The number of a server at the cloud provider (ENR-2).
+    /// The cloud provider's server ID (ENR-2).
     ServerId
 );
 number_newtype!(
-    /// The number of a document; it only grows, 0 means none yet (SYNC-7).
+    /// A document's increasing version number; 0 means none yet (SYNC-7).
     Generation
 );
 
@@ -315,7 +315,7 @@ pub struct EnrollmentToken(Zeroizing<String>);
 /// A text that cannot be an enrollment token. Does not repeat it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the enrollment token is refused: it must be 1 to 512 characters without control characters"
+    "the enrollment token is invalid: it must be 1 to 512 characters without control characters"
 )]
 pub struct TokenRefused;
 

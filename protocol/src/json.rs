@@ -135,7 +135,7 @@ struct Place<'a>(&'a str);
 impl fmt::Display for Place<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(if self.0.is_empty() {
-            "the outermost value"
+            "the top-level value"
         } else {
             self.0
         })
@@ -225,7 +225,7 @@ mod tests {
             ("[1.]", Some(SyntaxFault::Expected("a digit"))),
             ("[.5]", Some(SyntaxFault::Expected("a value"))),
             ("[1e]", Some(SyntaxFault::Expected("a digit"))),
-            (r#""\x""#, Some(SyntaxFault::Expected("an escape of JSON"))),
+            (r#""\x""#, Some(SyntaxFault::Expected("a JSON escape"))),
             (
                 r#""\ud800""#,
                 Some(SyntaxFault::Expected("a whole surrogate pair")),
@@ -241,7 +241,7 @@ mod tests {
             (
                 "\"a\nb\"",
                 Some(SyntaxFault::Expected(
-                    "no control character, but its escape,",
+                    "an escaped control character",
                 )),
             ),
             ("\"a", Some(SyntaxFault::Ended)),
@@ -272,13 +272,13 @@ mod tests {
                     (
                         format!("\"{run}\u{1f}\""),
                         Some(SyntaxFault::Expected(
-                            "no control character, but its escape,",
+                            "an escaped control character",
                         )),
                     ),
                     (
                         format!("\"{run}\0{run}\""),
                         Some(SyntaxFault::Expected(
-                            "no control character, but its escape,",
+                            "an escaped control character",
                         )),
                     ),
                 ] {

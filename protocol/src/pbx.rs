@@ -58,7 +58,7 @@ impl Default for ProtocolVersion {
 
 /// A version of the protocol that is not spoken here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("protocol {0} is not spoken here; {current} is", current = ProtocolVersion::CURRENT.0)]
+#[error("protocol {0} is not supported; use {current}", current = ProtocolVersion::CURRENT.0)]
 pub struct UnspokenProtocol(pub u64);
 
 impl TryFrom<u64> for ProtocolVersion {

@@ -308,7 +308,7 @@ impl Visitor<'_> for IsMember {
     type Value = bool;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("the member sealed")
+        formatter.write_str("the field sealed")
     }
 
     fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<bool, E> {

@@ -105,7 +105,7 @@ impl SigningPublicKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum WeakKey {
     /// No point of the curve has this encoding.
-    #[error("the 32 bytes are no point of the curve")]
+    #[error("the 32 bytes are not a point on the curve")]
     NotOnCurve,
     /// The point has another, shorter spelling; accepting both would make one key look like two.
     #[error("the 32 bytes are not the canonical encoding of their point")]
@@ -180,7 +180,7 @@ pub struct Signature(pub [u8; 64]);
 
 /// A text that is not the canonical base64 of so many bytes (WIRE-6, KEY-2).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{value:?} is refused: it must be {length} bytes in standard base64 with padding")]
+#[error("{value:?} is invalid: it must be {length} bytes in standard base64 with padding")]
 pub struct Base64Refused {
     /// The text, cut at 80 characters.
     pub value: String,

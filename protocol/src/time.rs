@@ -38,7 +38,7 @@ pub struct Timestamp(i64);
 
 /// A text that is no moment in RFC 3339 UTC.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no time: it must be RFC 3339 in UTC, as 2026-11-30T01:02:03Z")]
+#[error("{0:?} is not a timestamp: it must be RFC 3339 in UTC, such as 2026-11-30T01:02:03Z")]
 pub struct TimeRefused(pub String);
 
 impl Timestamp {

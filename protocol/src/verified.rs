@@ -21,7 +21,7 @@ use crate::sign::{Signature, SigningKey, VerifyingKey};
 /// The payload type of a release manifest.
 pub const PAYLOAD_TYPE: &str = "application/vnd.pbx.release+json";
 
-/// A DSSE envelope as it travels: nothing in it is to be believed before [`ReleaseKeys::verify`].
+/// A DSSE envelope. Its content is untrusted until a signature has been verified.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SignedManifest {
     /// The manifest's bytes, in base64 on the wire.
@@ -31,17 +31,17 @@ pub struct SignedManifest {
     /// What the payload claims to be.
     #[serde(rename = "payloadType")]
     pub payload_type: String,
-    /// The signatures; one that counts is enough.
+    /// The signatures. One valid signature is enough.
     pub signatures: Vec<ManifestSignature>,
 }
 
 /// One signature of an envelope.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct ManifestSignature {
-    /// A hint at the key, which nobody has signed: every key is tried.
+    /// An unauthenticated key hint. Every trusted key is tried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyid: Option<String>,
-    /// The signature's bytes; of another length than 64 they are some other algorithm's and count for nothing.
+    /// The signature. Any length other than 64 bytes is ignored.
     #[serde(with = "base64_text")]
     #[schemars(schema_with = "crate::words::base64_schema")]
     pub sig: Arc<[u8]>,
@@ -71,13 +71,13 @@ pub enum ManifestRejected {
     #[error("the envelope holds {0:?}, not {PAYLOAD_TYPE}")]
     PayloadType(String),
     /// More signatures than are looked at.
-    #[error("the envelope has {0} signatures; at most {MANIFEST_SIGNATURES_MAX} are looked at")]
+    #[error("the envelope has {0} signatures; the limit is {MANIFEST_SIGNATURES_MAX}")]
     TooManySignatures(usize),
     /// No signature is a release key's.
-    #[error("no signature is of a release key built into this agent")]
+    #[error("no signature matches a release key built into this agent")]
     Signature,
     /// Signed, but not a manifest.
-    #[error("the signed payload is no manifest: {0}")]
+    #[error("the signed payload is not a manifest: {0}")]
     Payload(JsonRefusal),
     /// Signed, but of another release (UPD-6).
     #[error("the manifest of release {expected} names release {named}")]

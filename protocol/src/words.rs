@@ -7,7 +7,7 @@ use std::fmt;
 
 /// A word that is not in the list that its place allows.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} {word:?} is unknown; it is one of {known}", word = crate::id::shown(word))]
+#[error("{what} {word:?} is unknown; expected one of {known}", word = crate::id::shown(word))]
 pub struct UnknownWord {
     /// What the word was to name.
     pub what: &'static str,
@@ -183,7 +183,7 @@ macro_rules! open_words {
 
         $crate::words::words_serde!($Name, $what);
         $crate::words::schema!($Name, schemars::json_schema!({
-            "description": concat!("A word: ", $what, ". Another one than these may come (WIRE-5)."),
+            "description": concat!("A word: ", $what, ". Other values may be added (WIRE-5)."),
             "type": "string", "examples": [$($word,)+],
         }));
     };

@@ -44,10 +44,10 @@ use crate::mistake::{Suggestion, shown, suggest};
 use crate::share::Share;
 use crate::written;
 
-/// Something that is expected.
+/// An expectation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Expectation {
-    /// What.
+    /// A description.
     pub expected: Expected,
     /// Whether it is no fault when there is nothing to judge.
     pub allow_empty: bool,
@@ -70,7 +70,7 @@ pub enum Expected {
         outcome: Outcome,
         /// The percentile, above 1 and at most 100.
         percentile: f64,
-        /// The longest it may be.
+        /// The upper limit.
         at_most: Duration,
         /// In which part of the run.
         during: Stretch,
@@ -79,18 +79,18 @@ pub enum Expected {
     Count {
         /// Whose; of all endpoints if none is named.
         endpoint: Option<Endpoint>,
-        /// How they ended.
+        /// The request outcome.
         outcome: Outcome,
-        /// How many.
+        /// The count.
         limit: Limit<u64>,
         /// In which part of the run.
         during: Stretch,
     },
     /// Such a share of an endpoint's requests ended in some way.
     Share {
-        /// Whose.
+        /// The endpoint.
         endpoint: Endpoint,
-        /// How they ended.
+        /// The request outcome.
         outcome: Outcome,
         /// Which share.
         limit: Limit<Share>,
@@ -99,7 +99,7 @@ pub enum Expected {
     },
     /// So many successes a second.
     Throughput {
-        /// Whose.
+        /// The endpoint.
         endpoint: Endpoint,
         /// How many a second.
         limit: Limit<f64>,
@@ -108,7 +108,7 @@ pub enum Expected {
     },
     /// So many agents are enrolled at the end.
     Enrolled {
-        /// How many.
+        /// The count.
         limit: Limit<Headcount>,
     },
     /// Such a share of the agents has a document within such a time of its being set.
@@ -122,42 +122,42 @@ pub enum Expected {
     Staleness {
         /// The percentile of the gaps.
         percentile: f64,
-        /// The longest it may be.
+        /// The upper limit.
         at_most: Duration,
         /// In which part of the run.
         during: Stretch,
     },
     /// At most such a part of the expected syncs is missing.
     SyncDeficit {
-        /// Which part.
+        /// The time window.
         at_most: Share,
         /// In which part of the run.
         during: Stretch,
     },
     /// So many operations of a kind stand so at the end.
     Operations {
-        /// Which kind.
+        /// The operation kind.
         kind: OperationKind,
-        /// In which state.
+        /// The operation state.
         state: OperationEnd,
-        /// How many.
+        /// The count.
         limit: Limit<Headcount>,
     },
     /// So many agents have updated themselves to a version, and it stayed.
     Updated {
         /// The agent's version.
         to: AgentVersion,
-        /// How many.
+        /// The count.
         limit: Limit<Headcount>,
     },
     /// The portal has so many results of operations exactly once.
     Results {
-        /// How many.
+        /// The count.
         once: Headcount,
     },
     /// Such a share of the agents is back within such a time of a moment: has had a successful sync since.
     Recovery {
-        /// The moment, from the start of the run.
+        /// The point in time, since the start of the run.
         after: Duration,
         /// Which share.
         share: Share,
@@ -177,7 +177,7 @@ pub enum Expected {
     Retries {
         /// Whose; of all endpoints if none is named.
         endpoint: Option<Endpoint>,
-        /// How many.
+        /// The count.
         at_most: f64,
         /// In which part of the run.
         during: Stretch,
@@ -191,7 +191,7 @@ pub enum Expected {
     },
     /// There are at most so many identities beyond one an agent.
     DuplicateIdentities {
-        /// How many.
+        /// The count.
         at_most: u64,
     },
 }
@@ -247,15 +247,15 @@ pub struct Evidence<'a> {
     pub agents: u64,
     /// Those of them that update themselves: hosts that check in do not.
     pub updatable: u64,
-    /// Where every request went.
+    /// Request counters.
     pub account: &'a Account,
     /// Durations, inside the window.
     pub samples: &'a Samples,
     /// The same of each part of the run that an expectation names.
     pub excerpts: &'a [Excerpt],
-    /// The run by the second.
+    /// Per-second time series.
     pub series: &'a Series,
-    /// What the fleet went through.
+    /// Fleet-wide counters.
     pub fleet: &'a Fleet,
 }
 
@@ -546,7 +546,7 @@ impl Expected {
                     }
                     Time::Response => {
                         format!(
-                            "{percentile} % of {requests} that end `{outcome}` do within {at_most} of being due"
+                            "{percentile} % of {requests} with outcome `{outcome}` finish within {at_most} of being due"
                         )
                     }
                 }
@@ -581,7 +581,7 @@ impl Expected {
             Expected::Enrolled { limit } => format!("{} agents are enrolled", limit.heads()),
             Expected::Convergence { share, within } => {
                 let within = Micros::from(*within);
-                format!("{share} of the agents have a new document within {within}")
+                format!("{share} of the agents apply a new document within {within}")
             }
             Expected::Staleness {
                 percentile,
@@ -590,7 +590,7 @@ impl Expected {
             } => {
                 let at_most = Micros::from(*at_most);
                 match *percentile >= 100.0 {
-                    true => format!("no agent is longer than {at_most} without a successful sync"),
+                    true => format!("no agent goes longer than {at_most} without a successful sync"),
                     false => format!(
                         "{percentile} % of the gaps between successful syncs are at most {at_most}"
                     ),
@@ -607,7 +607,7 @@ impl Expected {
             }
             Expected::Results { once } => {
                 let how_many = Limit::Exactly(*once).heads();
-                format!("{how_many} results of operations are at the portal once")
+                format!("{how_many} operation results reach the portal exactly once")
             }
             Expected::Recovery {
                 after,
@@ -615,38 +615,38 @@ impl Expected {
                 within,
             } => {
                 let (after, within) = (Micros::from(*after), Micros::from(*within));
-                format!("from {after} on {share} of the agents are back within {within}")
+                format!("after {after}, {share} of the agents recover within {within}")
             }
             Expected::Agents { state, limit, .. } => {
                 let never = match limit {
                     Limit::AtMost(share) => format!("more than {share}"),
                     Limit::AtLeast(share) | Limit::Exactly(share) => format!("less than {share}"),
                 };
-                format!("never {never} of the agents are `{}`", state.label())
+                format!("at no time are {never} of the agents `{}`", state.label())
             }
             Expected::Retries {
                 endpoint, at_most, ..
             } => {
                 let ratio = Quantity::Ratio(*at_most);
                 let requests = requests(*endpoint);
-                format!("there are at most {ratio} as many {requests} as succeed")
+                format!("there are at most {ratio} as many {requests} as successes")
             }
             Expected::Peak { at_most, .. } => match at_most {
                 PeakLimit::Times(times, steady) => {
                     let (ratio, steady) = (Quantity::Ratio(*times), steady.to_string());
                     let text =
-                        format!("the busiest second is at most {ratio} the mean one {steady}");
-                    format!("{}, but for chance", text.trim_end())
+                        format!("the peak rate is at most {ratio} the mean rate {steady}");
+                    format!("{}, allowing for randomness", text.trim_end())
                 }
                 PeakLimit::OfFleet(share) => {
-                    format!("at most {share} of the agents call in one second, but for chance")
+                    format!("at most {share} of the agents send in any second, allowing for randomness")
                 }
             },
             Expected::DuplicateIdentities { at_most: 0 } => {
-                "no agent has an identity too many".to_owned()
+                "no agent has a duplicate identity".to_owned()
             }
             Expected::DuplicateIdentities { at_most } => {
-                format!("at most {} identities are one too many", grouped(*at_most))
+                format!("at most {} identities are duplicates", grouped(*at_most))
             }
         }
     }
@@ -763,7 +763,7 @@ fn check_latency(written: &written::Latency, reader: &mut Reader) {
         let endpoint = written.endpoint.good().map(At::place);
         let outcome = written.outcome.good().map(At::place);
         for place in endpoint.into_iter().chain(outcome) {
-            let what = "says nothing here: lateness is the generator's, a connection is made for no endpoint";
+            let what = "does not apply: lateness and connect time are not measured per endpoint";
             reader.unfit(&place, what, None);
         }
     }
@@ -774,7 +774,7 @@ fn check_seconds(place: &At<()>, duration: Option<&At<Duration>>, reader: &mut R
     let kept = Duration::from(BY_THE_SECOND);
     if let Some(duration) = duration.filter(|duration| duration.value > kept) {
         let kept = duration_text(kept);
-        let what = format!("is about single seconds, which are kept of runs of up to {kept} only");
+        let what = format!("needs per-second data, which is stored only for runs of up to {kept}");
         let suggestion = Suggestion::Write(format!("duration = \"{kept}\", or leave it out"));
         reader.unfit(&place.set_with(duration), what, Some(suggestion));
     }
@@ -800,7 +800,7 @@ fn check_recovery(
         && within.value.0 > left
     {
         let what = format!(
-            "is over {} after the start, and the run after {}",
+            "ends {} after the start, but the run ends after {}",
             duration_text(after.value.0 + within.value.0),
             duration_text(duration.value)
         );
@@ -817,7 +817,7 @@ fn steady(
     reader: &mut Reader,
 ) -> Option<Stretch> {
     if let (Some(steady), Some(_)) = (written.good(), of_fleet.good()) {
-        let what = "says nothing beside `at_most_of_fleet`, which is held against no other second";
+        let what = "cannot be combined with `at_most_of_fleet`, which needs no baseline";
         reader.unfit(steady, what, None);
     }
     match written.optional()? {
@@ -862,7 +862,7 @@ fn tell_least(share: &Slot<Share>, reader: &mut Reader) {
 /// Tells a limit that nothing can break.
 fn tell_if_always_held<T>(always_holds: bool, at: &At<T>, reader: &mut Reader) {
     if always_holds {
-        let what = "says nothing: whatever comes, it holds";
+        let what = "can never fail";
         reader.unfit(at, what, None);
     }
 }
@@ -920,7 +920,7 @@ fn only<T>(place: &At<()>, keys: Vec<(&str, Slot<T>)>, reader: &mut Reader) -> O
     match (written.next(), written.next()) {
         (Some(limit), None) => Some(limit),
         (None, _) => {
-            let what = format!("has no limit: {} is due", listed(&due));
+            let what = format!("has no limit: expected {}", listed(&due));
             reader.unfit(place, what, None);
             None
         }
@@ -948,7 +948,7 @@ impl Written for Headcount {
         match node.value {
             DeValue::String(text) if text == "all" => Some(Headcount::All),
             DeValue::String(text) => {
-                let what = format!("unknown word `{}`", shown(text));
+                let what = format!("unknown value `{}`", shown(text));
                 reader.wrong(node, what, Some(suggest(text, ["all"])));
                 None
             }

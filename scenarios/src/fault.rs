@@ -38,18 +38,18 @@ use crate::share::Share;
 type Requests = Count<1, 1_000_000_000>;
 
 table! {
-    /// Something that goes wrong: what, for whom, how often, and for how long.
+    /// A fault with its selection, frequency and duration.
     #[derive(Debug, Clone, PartialEq)]
     pub struct FaultRule {
-        /// What it is called, where it is counted and cleared. Another rule of that name gives way to it.
+        /// The name used for counting and clearing. It replaces any rule with the same name.
         name: String as Name, required;
-        /// Whom it strikes. Default everybody, always.
+        /// The affected requests or nodes. Default: all.
         when: When as When, or(When::default());
-        /// What goes wrong.
+        /// The fault to inject.
         fault: Fault as Fault, required;
-        /// How many times it strikes each agent at most. Default without end.
+        /// The maximum number of injections per agent. Default: unlimited.
         times: Option<u64> as Requests, maybe;
-        /// How long it is in force, or "until_cleared". Default 10m, so that nobody forgets a storm.
+        /// How long the rule is active, or "until_cleared". Default 10m.
         lasts: Lasting as Lasting, or(Lasting::For(FORGOTTEN));
     }
     checked by check
@@ -61,29 +61,28 @@ table! {
     pub struct When {
         /// Requests to this endpoint.
         endpoint: Option<Endpoint> as Endpoint, maybe;
-        /// Runs of this step, in whatever operation.
+        /// Runs of this step, in any operation.
         step: Option<Step> as Step, maybe;
         /// This agent.
         agent: Option<AgentId> as AgentId, maybe;
-        /// Nodes of this name, or of one of several: with * at its end all that begin so, with # those that go on with a
-        /// number.
+        /// One or more node names. A trailing * matches any suffix, and a trailing # a number.
         node: Option<Names> as Names, maybe;
-        /// Clusters, as `node` names nodes.
+        /// Cluster IDs, with the same patterns as `node`.
         cluster: Option<Names> as Names, maybe;
-        /// Nodes of the populations that have all of these labels. Scenarios alone know them.
+        /// Nodes of populations with all of these labels. Scenarios only.
         label: Option<BTreeMap<String, String>> as ByName<String>, maybe;
-        /// About such a part of the agents, and always the same ones: whether one is among them is drawn for each.
+        /// A random but fixed share of the agents, approximately this large.
         share: Option<Share> as Share, maybe;
-        /// Of each agent's requests since the rule came into force, from this one on; of its node's tasks, writes or starts
-        /// where the fault is about those. Default 1.
+        /// The first affected request of each agent, counted from the rule's start. Node faults count tasks, writes or starts.
+        /// Default 1.
         from: Option<u64> as Requests, maybe;
-        /// Of those requests, up to this one. Default without end.
+        /// The last affected request. Default: unlimited.
         to: Option<u64> as Requests, maybe;
-        /// One out of so many of those requests, the first of them first. Default 1.
+        /// Affect every Nth request, starting with the first. Default 1.
         every: Option<u64> as Requests, maybe;
-        /// In which part of the times that it could strike it does, by chance. Default 1.
+        /// The probability of each injection. Default 1.
         probability: Option<Share> as Share, maybe;
-        /// Not before so long after the rule came into force. Default 0s.
+        /// The delay between the rule's start and its first injection. Default 0s.
         after: Duration as Span, or(Duration::ZERO);
     }
 }
@@ -222,18 +221,18 @@ impl Fault {
             _ => false,
         };
         if is_nothing {
-            return Some("all of it is zero, so it does nothing");
+            return Some("all values are zero, so it has no effect");
         }
         match self {
             Self::Problem(problem)
                 if problem.release.is_some() && problem.code != ProblemCode::ProtocolTooOld =>
             {
-                Some("`release` belongs to `protocol_too_old` alone")
+                Some("`release` applies only to `protocol_too_old`")
             }
             Self::Problem(problem)
                 if problem.portal_time_offset_ms != 0 && problem.code != ProblemCode::ClockSkew =>
             {
-                Some("`portal_time_offset_ms` belongs to `clock_skew` alone")
+                Some("`portal_time_offset_ms` applies only to `clock_skew`")
             }
             _ => None,
         }
@@ -267,21 +266,21 @@ impl Fault {
 
     /// Why a rule with this fault cannot pick by something; nothing where it can.
     fn is_not_picked_by(&self, picks: Picks) -> Option<&'static str> {
-        const UNKNOWN: &str = "a connection is made before anybody knows whose it is and what for";
-        const NODE: &str = "it happens to nodes, which are known by their names";
-        const STATE: &str = "it is so or not for as long as the rule is in force";
+        const UNKNOWN: &str = "the agent and endpoint are unknown when a connection opens";
+        const NODE: &str = "node faults select by node name";
+        const STATE: &str = "it applies continuously while the rule is active";
         let site = self.site();
         match (site, picks) {
             // An address is closed for everybody or for nobody.
             (Site::Connection, Picks::Chance) => (*self == Self::Refuse).then_some(UNKNOWN),
             (Site::Connection, _) => Some(UNKNOWN),
-            (Site::Request | Site::Departure, Picks::Step) => Some("a request is of no step"),
+            (Site::Request | Site::Departure, Picks::Step) => Some("requests have no step"),
             (Site::Request, _) => None,
             (_, Picks::Agent) => Some(NODE),
             (Site::Api, Picks::Node) => Some("a cluster's servers share one API"),
             (Site::Departure, _) | (Site::Task, Picks::Step) => None,
-            (_, Picks::Endpoint) => Some("it is about no request"),
-            (_, Picks::Step) => Some("it is about no step"),
+            (_, Picks::Endpoint) => Some("it does not affect requests"),
+            (_, Picks::Step) => Some("it does not affect steps"),
             (_, Picks::Occasions | Picks::Chance) => site.is_state().then_some(STATE),
             (_, Picks::Node | Picks::Cluster) => None,
         }
@@ -340,7 +339,7 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     let mut is_right = true;
     for (key, picks, _) in written.into_iter().filter(|(_, _, is_there)| *is_there) {
         if let Some(why) = rule.fault.is_not_picked_by(picks) {
-            let what = format!("`when.{key}` says nothing about `{name}`: {why}");
+            let what = format!("`when.{key}` does not apply to `{name}`: {why}");
             reader.wrong(node, what, None);
             is_right = false;
         }
@@ -351,18 +350,18 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     }
     for (key, share) in [("share", share), ("probability", probability)] {
         if share.is_some_and(|share| share.get() == 0.0) {
-            let what = format!("`when.{key}` is 0: it would never strike");
+            let what = format!("`when.{key}` is 0: it would never trigger");
             reader.wrong(node, what, None);
             is_right = false;
         }
     }
     if rule.times.is_some() && rule.fault.site().is_state() {
-        let what = format!("`times` says nothing about `{name}`: it is a state, `lasts` ends it");
+        let what = format!("`times` does not apply to `{name}`, which is continuous; use `lasts`");
         reader.wrong(node, what, None);
         is_right = false;
     }
     if rule.times.is_some() && rule.fault == Fault::Refuse {
-        let what = "`times` says nothing about `refuse`: `lasts` ends it";
+        let what = "`times` does not apply to `refuse`; use `lasts`";
         reader.wrong(node, what, None);
         is_right = false;
     }
@@ -371,7 +370,7 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     {
         let (after, lasts) = (duration_text(rule.when.after), duration_text(lasts));
         let what = format!(
-            "`when.after` is {after}, and the rule is over after {lasts}: it would never strike"
+            "`when.after` is {after}, but the rule expires after {lasts}: it would never trigger"
         );
         reader.wrong(node, what, None);
         is_right = false;
@@ -386,7 +385,7 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     let has_no_id = matches!(endpoint, Some(Endpoint::Enroll | Endpoint::CheckIn))
         || matches!(rule.fault, Fault::Snapshot(_));
     if agent.is_some() && has_no_id {
-        let what = "`when.agent` is an ID, and whoever enrolls or checks in has none: `when.node` is known";
+        let what = "`when.agent` cannot match enrollments or check-ins, which carry no agent ID; use `when.node`";
         reader.wrong(node, what, None);
         is_right = false;
     }
@@ -398,7 +397,7 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     if let (Some(from), Some(to)) = (from, to)
         && from > to
     {
-        let what = format!("`when` is from request {from} to {to}: no request is both");
+        let what = format!("`when` selects requests {from} to {to}, an empty range");
         reader.wrong(node, what, None);
         is_right = false;
     }
@@ -425,8 +424,8 @@ impl Written for Lasting {
             DeValue::String(text) if text.as_ref() == UNTIL_CLEARED => Some(Self::UntilCleared),
             // Whoever writes a word does not mean a number with a unit.
             DeValue::String(text) if !text.contains(|char: char| char.is_ascii_digit()) => {
-                let what = format!("`{}` is no duration", shown(text));
-                let write = Suggestion::Write(format!("\"{UNTIL_CLEARED}\", or how long: \"10m\""));
+                let what = format!("`{}` is not a duration", shown(text));
+                let write = Suggestion::Write(format!("\"{UNTIL_CLEARED}\", or a duration such as \"10m\""));
                 reader.wrong(node, what, Some(write));
                 None
             }
@@ -463,7 +462,7 @@ impl Written for Names {
         };
         let patterns = Vec::<At<Pattern>>::read(node, reader)?;
         if patterns.is_empty() {
-            reader.wrong(node, "is empty: the rule would never strike", None);
+            reader.wrong(node, "is empty: the rule would never trigger", None);
             return None;
         }
         Some(Self(patterns.into_iter().map(|at| at.value).collect()))
@@ -507,7 +506,7 @@ impl Written for Pattern {
         };
         if start.contains(['*', '#']) || text.is_empty() {
             let text = shown(&text);
-            let what = format!("`{text}` is no name: * or # may only stand at its end");
+            let what = format!("`{text}` is not a valid name: * or # is allowed only at the end");
             reader.wrong(node, what, None);
             return None;
         }
@@ -657,8 +656,8 @@ impl Injection {
         };
         let why = match json {
             Value::Object(members) if !members.is_empty() => None,
-            Value::Object(_) => Some("is empty: a rule has a name and a fault"),
-            _ => Some("is no object: a rule has a name and a fault"),
+            Value::Object(_) => Some("is empty: a rule needs a name and a fault"),
+            _ => Some("is not an object: a rule needs a name and a fault"),
         };
         if let Some(why) = why {
             return Err(unsaid(why.to_owned()));

@@ -332,10 +332,10 @@ pub(crate) fn lone_word<'a>(
     }
     if keys.contains(&text) {
         let write = Suggestion::Write(format!("{{ {text} = … }}"));
-        reader.wrong(node, format!("`{text}` says too little alone"), Some(write));
+        reader.wrong(node, format!("`{text}` needs parameters"), Some(write));
     } else {
         let suggestion = suggest(text, words.iter().chain(keys).copied());
-        let what = format!("unknown word `{}`", shown(text));
+        let what = format!("unknown value `{}`", shown(text));
         reader.wrong(node, what, Some(suggestion));
     }
     Some(None)
@@ -355,7 +355,7 @@ pub(crate) fn only_key<'a, 'k>(
     {
         let write = Suggestion::Write(format!("\"{word}\" in place of the table"));
         let node = node.member_at(word, span);
-        reader.wrong(&node, "is a word that stands alone", Some(write));
+        reader.wrong(&node, "takes no parameters", Some(write));
         return None;
     }
     let table = Table::open(node, keys, reader)?;
@@ -365,13 +365,13 @@ pub(crate) fn only_key<'a, 'k>(
         [] => {
             // A key that was mistyped is told already; that the right one is missing follows from it.
             if table.members.is_empty() {
-                let what = format!("is empty: one of {} is due", listed(keys));
+                let what = format!("is empty: expected one of {}", listed(keys));
                 reader.wrong(node, what, None);
             }
             None
         }
         several => {
-            let what = format!("has {} at once: one of them is due", several.join(" and "));
+            let what = format!("has {}; only one is allowed", several.join(" and "));
             reader.wrong(node, what, None);
             None
         }

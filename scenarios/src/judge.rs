@@ -89,7 +89,7 @@ impl Scenario {
             };
             decision
                 .reason
-                .push_str(&format!("; besides, {first}{more}"));
+                .push_str(&format!("; also, {first}{more}"));
         }
         result.expectations = judgements;
         for report in &mut result.referees {
@@ -147,13 +147,13 @@ impl Scenario {
         });
         let told = nothing.map(|(_, step)| match &step.became {
             Became::Done(done) if done.refused > 0 => {
-                format!("the time line: {}: {done}", step.what)
+                format!("timeline: {}: {done}", step.what)
             }
             Became::Done(done) if done.meant == 0 => {
-                format!("the time line: it was for nobody: {}", step.what)
+                format!("a timeline step selected no agents: {}", step.what)
             }
-            Became::Done(_) => format!("the time line: it struck nobody: {}", step.what),
-            _ => format!("the time line: it never came to this: {}", step.what),
+            Became::Done(_) => format!("a fault never triggered: {}", step.what),
+            _ => format!("a timeline step was never reached: {}", step.what),
         });
         told.collect()
     }
@@ -174,7 +174,7 @@ impl Scenario {
         let allowed = self.generator.dropped_share_at_most;
         if total.dropped as f64 > allowed.get() * total.planned as f64 {
             told.push(format!(
-                "the generator could not keep up: it left {} of {} requests undone, {allowed} is allowed; {LESS}",
+                "the generator could not keep up: it dropped {} of {} requests, {allowed} is allowed; {LESS}",
                 grouped(total.dropped),
                 grouped(total.planned)
             ));
@@ -182,7 +182,7 @@ impl Scenario {
         for report in result.referees.iter().filter(|it| it.breaches > 0) {
             if let Some(latest) = self.too_late_for(report, result) {
                 told.push(format!(
-                    "the generator was up to {latest} late, which can have caused this: {}; {LESS}",
+                    "the generator was up to {latest} late, which may have caused this: {}; {LESS}",
                     breaches(report)
                 ));
             }
@@ -206,7 +206,7 @@ impl Scenario {
         {
             let missing = part.count - part.here();
             told.push(format!(
-                "{} of {} agents of `{}` are not in this result, so it cannot be judged",
+                "{} of {} agents of `{}` are missing from this result, so it cannot be evaluated",
                 grouped(missing),
                 grouped(part.count),
                 part.name
@@ -220,7 +220,7 @@ impl Scenario {
         let account = result.account_errors();
         let mut told: Vec<String> = account
             .iter()
-            .map(|error| format!("the account does not add up: {error}"))
+            .map(|error| format!("request counters are inconsistent: {error}"))
             .collect();
         let of_agents = result
             .referees
@@ -231,7 +231,7 @@ impl Scenario {
             let who = Broke::by(&result.fleet.doubled);
             let who = who.map_or_else(String::new, |who| format!(", broken {who}"));
             told.push(format!(
-                "{} identities are not one an agent{who}",
+                "{} identities are duplicated or shared between agents{who}",
                 grouped(result.fleet.duplicate_identities)
             ));
         }
@@ -260,15 +260,15 @@ impl Scenario {
             report.is_some_and(|report| report.judged > 0)
         };
         let why = match self.referees {
-            Referees::Named(_) => "`referees` names it",
-            Referees::Default => "this scenario owes it by default",
+            Referees::Named(_) => "`referees` requires it",
+            Referees::Default => "this scenario requires it by default",
         };
         owed.iter()
             .copied()
             .filter(|referee| !judged(referee.get()))
             .map(|referee| {
                 format!(
-                    "referee {} had nothing to judge, and {why}: {}",
+                    "invariant {} was never checked, but {why}: {}",
                     referee.get(),
                     self.remedy(referee)
                 )
@@ -278,7 +278,7 @@ impl Scenario {
 }
 
 /// What helps a generator that could not keep up.
-const LESS: &str = "fewer `--agents` or a machine with nothing else to do may help";
+const LESS: &str = "try fewer `--agents` or an idle machine";
 
 /// Whose portal the run was at.
 fn host_of(result: &RunResult) -> Host {
@@ -290,7 +290,7 @@ fn host_of(result: &RunResult) -> Host {
 
 fn interrupted(result: &RunResult) -> Vec<String> {
     match result.interrupted {
-        true => vec!["interrupted; this is the report so far".to_owned()],
+        true => vec!["interrupted; the report is partial".to_owned()],
         false => Vec::new(),
     }
 }
@@ -309,7 +309,7 @@ fn never_answered(total: &Line) -> Vec<String> {
         format!(", most often `{outcome}` ({})", grouped(*count))
     });
     vec![format!(
-        "the portal never answered: {} requests were sent{most}",
+        "the portal never responded: {} requests were sent{most}",
         grouped(total.started)
     )]
 }
@@ -322,10 +322,10 @@ fn breaches(report: &RefereeReport) -> String {
     };
     let first = report.broken.first();
     format!(
-        "referee {} ({}) saw {count}: {}",
+        "invariant {} ({}) had {count}: {}",
         report.number,
         report.name,
-        first.map_or("no word of it", String::as_str)
+        first.map_or("no details", String::as_str)
     )
 }
 

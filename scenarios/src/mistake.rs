@@ -164,7 +164,7 @@ impl fmt::Display for Mistake {
         match &self.suggestion {
             None => Ok(()),
             Some(Suggestion::DidYouMean(word)) => write!(f, "; did you mean `{word}`?"),
-            Some(Suggestion::OneOf(words)) => write!(f, "; it is one of {}", words.join(", ")),
+            Some(Suggestion::OneOf(words)) => write!(f, "; expected one of {}", words.join(", ")),
             Some(Suggestion::Write(text)) => write!(f, "; write {text}"),
         }
     }

@@ -46,7 +46,7 @@ pub enum Cost {
     Uniform {
         /// The shortest.
         from: Duration,
-        /// The longest.
+        /// The maximum.
         to: Duration,
     },
     /// Spread as a bell around the middle, and never below zero.
@@ -98,7 +98,7 @@ impl NodeModel {
         if let Some(drift) = written.clock_drift_ppm.good()
             && drift.value.least() <= STANDS_STILL_PPM
         {
-            let what = "lets the clock stand still or run backwards: -1000000 takes a second from each second";
+            let what = "would stop or reverse the clock; it must be above -1000000";
             reader.unfit(drift, what, None);
         }
         Some(NodeModel {
@@ -199,15 +199,15 @@ impl Spread {
 }
 
 crate::form::choice! {
-    /// Durations that differ.
+    /// A random duration.
     enum Picked {
         words {}
         tables {
-            /// Spread evenly between the shortest and the longest.
+            /// Uniform between a minimum and a maximum.
             Uniform(Two<Span>) = "uniform";
-            /// Spread as a bell: what half of them and what 99 % of them stay within.
+            /// Normal, given by median and 99th percentile.
             Normal(Two<Span>) = "normal";
-            /// Now and then much longer: what half of them and what 99 % of them stay within.
+            /// Log-normal, given by median and 99th percentile.
             LogNormal(Two<Span>) = "log_normal";
         }
     }
@@ -251,7 +251,7 @@ impl Written for Cost {
                     p99: to,
                 };
                 if from.is_zero() && matches!(picked, Picked::LogNormal(_)) {
-                    reader.wrong(node, "half of them cannot take no time at all", None);
+                    reader.wrong(node, "the median must be above zero", None);
                     return None;
                 }
                 Some(match picked {
@@ -305,7 +305,7 @@ impl<T: Written> Written for Two<T> {
         match <[T; 2]>::try_from(values) {
             Ok(pair) => Some(Self(pair)),
             Err(values) => {
-                let what = format!("has {} values, two are due", values.len());
+                let what = format!("has {} values, expected two", values.len());
                 reader.wrong(node, what, None);
                 None
             }

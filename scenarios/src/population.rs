@@ -58,7 +58,7 @@ pub(crate) fn check_spoken<T>(
     reader: &mut Reader,
 ) {
     if !populations.iter().any(|it| it.protocol == protocol) {
-        let what = format!("is about agents that speak `{protocol}`, and there are none");
+        let what = format!("applies to `{protocol}` agents, and there are none");
         reader.unfit(at, what, None);
     }
 }
@@ -68,9 +68,9 @@ pub(crate) fn check_spoken<T>(
 pub enum Arrival {
     /// All at the start.
     AllAtOnce,
-    /// One after the other, evenly.
+    /// Start at a constant rate.
     Ramp {
-        /// How long until all have begun.
+        /// The time until all have started.
         over: Duration,
     },
     /// Stage after stage, evenly within each. Their counts add up to the population's.
@@ -131,7 +131,7 @@ impl Population {
                 .or_else(|| written.wrong_images.good().map(At::place)),
         };
         if let Some(at) = is_of_others {
-            let what = format!("says nothing of agents that speak `{protocol}`");
+            let what = format!("does not apply to `{protocol}` agents");
             reader.unfit(&at, what, None);
         }
         let node = match written.node.optional()? {
@@ -178,7 +178,7 @@ impl Arrival {
         }
     }
 
-    /// How long until all have begun.
+    /// The time until all have started.
     pub fn length(&self) -> Duration {
         match self {
             Arrival::AllAtOnce => Duration::ZERO,
@@ -219,7 +219,7 @@ fn stages_of(
             (Some(Some(_)), Some(Some(_))) => {
                 reader.unfit(
                     &stage_place,
-                    "has `count` and `share` at once: one of them is due",
+                    "has both `count` and `share`; only one is allowed",
                     None,
                 );
                 whole = false;
@@ -240,13 +240,13 @@ fn stages_of(
     };
     let counts = match (counts.is_empty(), shares.is_empty()) {
         (true, true) => {
-            reader.unfit(&arrival, "is empty: a stage is due", None);
+            reader.unfit(&arrival, "is empty: expected at least one stage", None);
             return None;
         }
         (false, false) => {
             reader.unfit(
                 &arrival,
-                "has stages with `count` and stages with `share`: all of them say the same",
+                "mixes `count` and `share`; use the same key in all stages",
                 None,
             );
             return None;
@@ -256,7 +256,7 @@ fn stages_of(
             if sum != count {
                 let what = format!("adds up to {sum} agents, the population has {count}");
                 let suggestion = Suggestion::Write(
-                    "`share` in place of `count`, which fits every count".to_owned(),
+                    "`share` in place of `count`, which works for any fleet size".to_owned(),
                 );
                 reader.unfit(&arrival, what, Some(suggestion));
                 return None;

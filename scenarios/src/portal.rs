@@ -21,7 +21,7 @@ use crate::written;
 pub struct PortalSpec {
     /// How it treats what a real portal may refuse.
     pub profile: Profile,
-    /// Whether the profile may leave anything to chance.
+    /// Whether the profile's random faults are enabled.
     pub chance: bool,
     /// The document that every cluster has from the start; none if there is none.
     pub document: Option<DocumentSpec>,
@@ -161,7 +161,7 @@ pub struct AddonSpec {
     pub name: AddonName,
     /// Whether it is on.
     pub enabled: bool,
-    /// What its template is rendered with.
+    /// Options for its template.
     pub options: Map<String, Value>,
     /// What its chart reads from a Secret, in clear.
     pub secret_options: BTreeMap<String, ClearText>,

@@ -7,10 +7,15 @@
 
 use std::collections::BTreeSet;
 
+use record::invariant::NAMES;
 use record::result::Protocol;
+use serde_json::{Value, json};
+use toml::de::DeValue;
 
 use crate::expect::{Expectation, Expected};
 use crate::fault::kind::Fault;
+use crate::form::leaf::Count;
+use crate::form::{Node, Reader, Written};
 use crate::scenario::Scenario;
 use crate::skip::Skips;
 use crate::timeline::Action;
@@ -58,11 +63,11 @@ enum Part {
 impl Part {
     const fn text(self) -> &'static str {
         match self {
-            Part::PbxAgents => "agents that speak `pbx`",
+            Part::PbxAgents => "`pbx` agents",
             Part::Enrollments => "agents that enroll, or other steps that agents perform",
-            Part::Document => "a document, whose secrets it looks for",
-            Part::Operations => "an operation in the time line",
-            Part::Refusals => "a revocation, or a fault that answers 401, in the time line",
+            Part::Document => "a document with secrets",
+            Part::Operations => "an operation in the timeline",
+            Part::Refusals => "a revocation, or a fault that returns 401, in the timeline",
         }
     }
 
@@ -93,6 +98,17 @@ impl Part {
             }),
         }
     }
+}
+
+impl Written for RefereeNumber {
+fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
+let DeValue::String(name) = node.value else { return Self::new(Count::<1, 13>::read(node, reader)?.get().try_into().ok()?); };
+let index = NAMES.iter().position(|known| known == name);
+if index.is_none() { reader.mistyped(node, &format!("one of {}", NAMES.join(", "))); }
+Some(Self::ALL[index?])
+}
+
+fn schema() -> Value { json!({"anyOf": [{"type": "string", "enum": NAMES}, Count::<1, 13>::schema()]}) }
 }
 
 impl RefereeNumber {
@@ -141,12 +157,12 @@ impl RefereeNumber {
             5 => Need::Given(Part::Refusals),
             6 | 12 => Need::Given(Part::PbxAgents),
             9 => Need::Given(Part::Document),
-            2 => Need::Course("a destructive step, as `cluster.restore` has"),
+            2 => Need::Course("a destructive operation, such as `cluster.restore`"),
             4 => Need::Course("requests that are refused with 400"),
             7 => Need::Course("a document that agents apply"),
             8 => Need::Course("a k3s that is stopped or started"),
-            10 => Need::Course("the moment of the last fault, which only a simulation knows"),
-            _ => Need::Course("configurations of clusters that change"),
+            10 => Need::Course("the time of the last fault, which only a simulation knows"),
+            _ => Need::Course("a change to a cluster's configuration"),
         }
     }
 }
@@ -195,7 +211,7 @@ impl Scenario {
             .filter(|referee| is_idle(**referee))
             .map(|referee| {
                 format!(
-                    "referee {} will have nothing to judge, and `referees` names it: {}",
+                    "invariant {} cannot be checked, but `referees` requires it: {}",
                     referee.0,
                     self.remedy(*referee)
                 )
@@ -216,7 +232,7 @@ impl Scenario {
         untold
             .map(|it| {
                 let expected = it.expected.text();
-                format!("only the run's own portal tells whether {expected}: leave that out, or `allow_empty = true`")
+                format!("only the embedded portal can show whether {expected}; remove this, or set `allow_empty = true`")
             })
             .collect()
     }

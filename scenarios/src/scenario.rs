@@ -34,7 +34,7 @@ pub struct Scenario {
     pub name: String,
     /// What it shows, in a sentence; may be empty.
     pub about: String,
-    /// Where all chance comes from.
+    /// Seed for the random number generator.
     pub seed: u64,
     /// How long it runs.
     pub duration: Duration,
@@ -42,7 +42,7 @@ pub struct Scenario {
     pub warm_up: Duration,
     /// Who the agents are; at least one population.
     pub populations: Vec<Population>,
-    /// The portal that the run starts itself.
+    /// Settings of the embedded portal.
     pub portal: PortalSpec,
     /// What happens when, in the order of time.
     pub timeline: Vec<TimelineEntry>,
@@ -52,7 +52,7 @@ pub struct Scenario {
     pub referees: Referees,
     /// Capabilities that an external target may lack without preventing a PASS.
     pub optional: BTreeSet<Capability>,
-    /// What the generator itself must keep.
+    /// Limits on the generator's own performance.
     pub generator: GeneratorLimits,
     /// Its text without the secrets in it: what may be kept in a result. Reads as the same scenario but for them.
     pub text: String,
@@ -60,7 +60,7 @@ pub struct Scenario {
     pub overrides: Overrides,
 }
 
-/// What the generator itself must keep, or the run is overloaded and nothing is judged.
+/// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GeneratorLimits {
     /// How late 99 % of the requests inside the window may be started.
@@ -147,7 +147,7 @@ impl Scenario {
                     reader.found.push(Found {
                         origin: Origin::File(0..0),
                         key: String::new(),
-                        what: "cannot be used, and this program cannot say why: please report it"
+                        what: "is invalid for an unknown reason; please report this as a bug"
                             .to_owned(),
                         suggestion: None,
                     });
@@ -246,7 +246,7 @@ impl Scenario {
                 Origin::File(_) => warm_up.place(),
             };
             let what = format!(
-                "leaves nothing to judge: the warm-up is {}, the run {}",
+                "leaves nothing to evaluate: the warm-up is {}, the run {}",
                 duration_text(warm_up.value.0),
                 duration_text(duration.value.0)
             );
@@ -288,7 +288,7 @@ impl Scenario {
             Some(Some(numbers)) => Some(Referees::Named(
                 numbers
                     .into_iter()
-                    .filter_map(|at| RefereeNumber::new(u8::try_from(at.value.get()).ok()?))
+                    .map(|at| at.value)
                     .collect(),
             )),
             None => None,
@@ -355,9 +355,9 @@ fn merge(written: &mut written::Scenario, overrides: &Overrides, reader: &mut Re
                 reader.found.push(Found {
                     origin: Origin::Option(DURATION),
                     key: String::new(),
-                    what: format!("`{text}` is no duration: {why}"),
+                    what: format!("`{text}` is not a duration: {why}"),
                     suggestion: Some(Suggestion::Write(
-                        "it with its unit, as 90s or 1h30m".to_owned(),
+                        "it with a unit, such as 90s or 1h30m".to_owned(),
                     )),
                 });
             }
@@ -431,7 +431,7 @@ fn populations(
         return None;
     };
     if written.value.is_empty() {
-        reader.unfit(&written.place(), "is empty: a scenario has agents", None);
+        reader.unfit(&written.place(), "is empty: a scenario needs agents", None);
         return None;
     }
     let mut names = BTreeSet::new();
@@ -461,7 +461,7 @@ fn populations(
                 let before = total;
                 total += population.count;
                 if total > AGENTS_MAX && before <= AGENTS_MAX {
-                    let what = format!("makes it {total} agents together, more than {AGENTS_MAX}");
+                    let what = format!("brings the total to {total} agents, more than {AGENTS_MAX}");
                     reader.unfit(&here, what, None);
                 }
                 populations.push(population);
@@ -490,7 +490,7 @@ fn timeline(
             && !faults.insert(injection.rule.name.clone())
         {
             let what = format!("there are two faults `{}`", injection.rule.name);
-            let why = "another name: how often each strikes is counted by it";
+            let why = "a unique name; injections are counted by name";
             reader.unfit(action, what, Some(Suggestion::Write(why.to_owned())));
         }
         match (TimelineEntry::from_written(at.value, reader), &mut entries) {
@@ -518,8 +518,8 @@ fn check_keys(written: &written::Scenario, reader: &mut Reader) {
         let protocol = population.value.protocol.good();
         let is_host = protocol.is_some_and(|it| it.value == Protocol::CheckIn);
         if let (true, Some(wrong_keys)) = (is_host, population.value.wrong_keys.good()) {
-            let what = "does nothing where no key is asked for";
-            let instead = "`portal.check_in_keys = true` beside it";
+            let what = "has no effect unless the Manager requires keys";
+            let instead = "`portal.check_in_keys = true` as well";
             reader.unfit(
                 wrong_keys,
                 what,
@@ -632,7 +632,7 @@ fn expectations(
         return None;
     };
     if written.value.is_empty() {
-        let what = "is empty: without an expectation there is nothing to judge";
+        let what = "is empty: at least one expectation is required";
         reader.unfit(&written.place(), what, None);
         return None;
     }

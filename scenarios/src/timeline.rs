@@ -30,9 +30,9 @@ use crate::written;
 pub struct TimelineEntry {
     /// When, from the start of the run; with a condition, from when on it is looked at, each second.
     pub at: Duration,
-    /// What must be so.
+    /// A condition.
     pub once: Option<Condition>,
-    /// What.
+    /// A description.
     pub action: Action,
 }
 
@@ -42,9 +42,9 @@ choice! {
     pub enum Condition {
         words {}
         tables {
-            /// So large a part of the agents is in a state.
+            /// A share of the agents is in a state.
             Agents(AgentsAre) = "agents";
-            /// So many requests have ended in a way, since the start.
+            /// A number of requests has had an outcome since the start.
             Requests(RequestsEnded) = "requests";
         }
     }
@@ -54,12 +54,11 @@ table! {
     /// A part of the agents and what they are.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct AgentsAre {
-        /// The state: `waiting` for their arrival, `enrolling`, `healthy` (enrolled, and the last call succeeded), `updating`
-        /// themselves, `backing_off`, `told_to_wait`, `idle` (revoked or given up), `down`; or `operating`, `converged` (the newest
-        /// document is in force), `enrolled`, `connected` (a connection is open; virtual time has none), `in_flight` (an answer is
-        /// waited for).
+        /// The state: `waiting` (not started), `enrolling`, `healthy` (enrolled, last request succeeded), `updating`,
+        /// `backing_off`, `told_to_wait` (obeying Retry-After), `idle` (revoked or given up), `down`; or `operating`,
+        /// `converged` (newest document applied), `enrolled`, `connected` (never in virtual time), `in_flight`.
         state: Gauge as Gauge, required;
-        /// Which share of all agents at least.
+        /// The minimum share of all agents.
         share: Share as Share, required;
     }
 }
@@ -68,11 +67,11 @@ table! {
     /// Requests that have ended.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct RequestsEnded {
-        /// Whose. Default all.
+        /// The endpoint. Default all.
         endpoint: Option<Endpoint> as Endpoint, maybe;
-        /// How they ended. Default ok.
+        /// The request outcome. Default ok.
         outcome: Outcome as Outcome, or(Outcome::Ok);
-        /// How many requests at least.
+        /// The minimum number of requests.
         count: u64 as Count<1, { i64::MAX }>, required;
     }
 }
@@ -119,31 +118,31 @@ impl Condition {
 pub enum Action {
     /// Every cluster gets this document, under a new generation.
     SetDocument(Box<DocumentSpec>),
-    /// The site of each agent that checks in is described anew.
+    /// Replaces the site of every check-in agent.
     SetSite(SiteSpec),
     /// A share of the clusters gets an operation.
     Operation(OperationSpec),
     /// A share of the agents is revoked.
     Revoke {
-        /// Which share of all agents.
+        /// The share of all agents.
         share: Share,
     },
-    /// The portal forgets everything but its addresses and keys.
+    /// Clears the portal's state, except its addresses and keys.
     ResetPortal,
-    /// The portal ends and starts again.
+    /// Restarts the portal.
     RestartPortal {
-        /// Whether it still knows what it knew.
+        /// Whether it keeps its state.
         with_data: bool,
     },
     /// A release is published.
     Release(ReleaseSpec),
-    /// Something goes wrong from now on.
+    /// Adds a fault rule.
     Inject(Box<Injection>),
     /// The fault rule of this name is taken back; without a name, all of them.
     Clear(Option<String>),
-    /// A share of the nodes loses its power, and gets it back.
+    /// A share of the nodes loses power and reboots.
     Crash {
-        /// Which share of all agents.
+        /// The share of all agents.
         share: Share,
         /// How long they are without.
         lasts: Duration,
@@ -153,7 +152,7 @@ pub enum Action {
 /// An operation for a share of the clusters.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OperationSpec {
-    /// What is to be done.
+    /// The operation kind.
     pub kind: OperationKind,
     /// Its parameters, secrets in clear: the body of the control API. Checked against the kind.
     pub params: Map<String, Value>,
@@ -210,12 +209,12 @@ pub struct ReleaseSpec {
 
 words! {
     /// What is wrong with a program of the agent.
-    pub enum Defect ("defect of a program") {
-        /// It cannot be fetched as its manifest says it is.
+    pub enum Defect ("binary defect") {
+        /// The download does not match the manifest.
         OtherHash = "other_hash";
-        /// It does not even say its version.
+        /// The binary does not run.
         DoesNotRun = "does_not_run";
-        /// It says its version, and dies at each start.
+        /// It prints its version, but crashes at every start.
         DiesAtStart = "dies_at_start";
         /// It runs, and never reaches the portal.
         NeverSyncs = "never_syncs";
@@ -320,7 +319,7 @@ impl TimelineEntry {
                 if let Some(share) = share.good()
                     && share.value.of(agents) == 0
                 {
-                    let what = format!("takes nobody: there are {agents} agents");
+                    let what = format!("selects none of the {agents} agents");
                     reader.unfit(share, what, None);
                 }
             }
@@ -362,13 +361,13 @@ impl Action {
             Action::Operation(operation) => operation.text(),
             Action::Revoke { share } => format!("{share} of the agents are revoked"),
             Action::ResetPortal => {
-                "the portal forgets everything but its addresses and keys".to_owned()
+                "the portal is reset, except for its addresses and keys".to_owned()
             }
             Action::RestartPortal { with_data: true } => {
-                "the portal ends and starts again with what it knew".to_owned()
+                "the portal restarts and keeps its state".to_owned()
             }
             Action::RestartPortal { with_data: false } => {
-                "the portal ends and starts again without what it knew".to_owned()
+                "the portal restarts and loses its state".to_owned()
             }
             Action::Release(release) => {
                 let defect = match release.defect {
@@ -382,8 +381,8 @@ impl Action {
                 format!("release {} is published{floor}{defect}", release.version)
             }
             Action::Inject(injection) => injection.rule.text(),
-            Action::Clear(Some(name)) => format!("fault `{name}` is over"),
-            Action::Clear(None) => "all faults are over".to_owned(),
+            Action::Clear(Some(name)) => format!("fault `{name}` is cleared"),
+            Action::Clear(None) => "all faults are cleared".to_owned(),
             Action::Crash { share, lasts } => {
                 let lasts = match lasts.is_zero() {
                     true => "for a moment".to_owned(),
@@ -526,7 +525,7 @@ fn check_params(kind: &OperationKind, params: &At<Map<String, Value>>, reader: &
     };
     let unknown = params.value.keys().filter(|name| !told.contains(*name));
     for name in unknown.filter(|name| !known.contains_key(*name)) {
-        let what = format!("is no parameter of `{kind}`, or says nothing beside the others");
+        let what = format!("is not a parameter of `{kind}`, or has no effect with the others");
         let suggestion = match known.is_empty() {
             true => Suggestion::Write("`params = {}`: it has none".to_owned()),
             false => suggest(name, known.keys().map(String::as_str)),

@@ -32,29 +32,29 @@ form! {
     pub(crate) struct Scenario {
         /// Its name.
         name: Name, required;
-        /// What it shows, in a sentence.
+        /// A one-sentence description.
         about: String, optional;
-        /// Where all chance comes from. Default 1.
+        /// Seed for the random number generator. Default 1.
         seed: Number, optional;
         /// How long it runs.
         duration: Positive, required;
-        /// How long from the start nothing is judged, but for counts and the fleet's figures. Default 0s.
+        /// The initial period excluded from evaluation, except for counts and fleet statistics. Default 0s.
         warm_up: Span, optional;
-        /// The referees that it owes: one that judges nothing leaves the run without data. Default: of 6, 9 and 12 those that
-        /// the scenario gives something to judge (`loadgen explain` tells which).
-        referees: Vec<At<Count<1, 13>>>, optional;
+        /// Required invariants, by name or number. One that is never checked makes the verdict NO_DATA. Default: those of
+        /// `pacing`, `no-secret-leak` and `unique-signatures` that apply (see `loadgen explain`).
+        referees: Vec<At<crate::referees::RefereeNumber>>, optional;
         /// Capabilities that an external target may lack. Steps and expectations that need them are skipped, and the run can
         /// still pass. Default none: anything skipped makes the verdict NO_DATA.
         optional: Vec<At<Capability>>, optional;
-        /// Who the agents are.
+        /// The groups of agents.
         population: Vec<At<Population>>, required;
-        /// The portal that the run starts itself.
+        /// Settings of the embedded portal.
         portal: Portal, optional;
-        /// What happens when.
+        /// Actions during the run.
         timeline: Vec<At<Entry>>, optional;
-        /// What is expected. Without it there would be nothing to judge.
+        /// The expectations that decide the verdict.
         expect: Vec<At<Expect>>, required;
-        /// What the generator itself must keep, or the run is overloaded and nothing is judged.
+        /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
         generator: Generator, optional;
     }
 }
@@ -64,21 +64,21 @@ form! {
     pub(crate) struct Population {
         /// Its name, unique in the scenario. Its nodes are called NAME-1, NAME-2 and so on, their clusters clu_NAME-1 and so on.
         name: Name, required;
-        /// What its agents speak. Default pbx.
+        /// The agents' protocol. Default pbx.
         protocol: Protocol, optional;
         /// How many agents it has.
         count: Count<1, 1_000_000>, required;
         /// Servers that share one cluster. Default 1.
         servers_per_cluster: Count<1, 100>, optional;
-        /// Words by which faults can pick it, as {role = "edge"}.
+        /// Labels that fault rules can select, such as {role = "edge"}.
         labels: ByName<String>, optional;
         /// When its agents begin. Default all at once.
         arrival: Arrival, optional;
-        /// Scales every agent-side duration, never the wire's limits: 0.2 is five times the real pace. Default 1.
+        /// The time scale of agent-side durations: 0.2 is five times real speed. Protocol limits do not scale. Default 1.
         tempo: Ratio, optional;
-        /// The part of its agents that shows a key which nobody knows. Of those that check in only. Default 0.
+        /// The share of agents with an invalid API key. Check-in only. Default 0.
         wrong_keys: Share, optional;
-        /// The part of its agents whose nodes booted another image than their tokens name (ENR-8). Of `pbx` only. Default 0.
+        /// The share of nodes that booted an image other than their token's (ENR-8). `pbx` only. Default 0.
         wrong_images: Share, optional;
         /// The simulated nodes under its agents.
         node: NodeModel, optional;
@@ -93,7 +93,7 @@ choice! {
             AllAtOnce = "all_at_once";
         }
         tables {
-            /// One after the other, evenly.
+            /// Start at a constant rate.
             Ramp(Ramp) = "ramp";
             /// Stage after stage; the counts add up to the population's, or the shares to 1.
             Stages(Vec<At<Stage>>) = "stages";
@@ -102,9 +102,9 @@ choice! {
 }
 
 form! {
-    /// One after the other, evenly.
+    /// Start at a constant rate.
     pub(crate) struct Ramp {
-        /// How long until all have begun.
+        /// The time until all have started.
         over: Positive, required;
     }
 }
@@ -126,33 +126,33 @@ form! {
     pub(crate) struct NodeModel {
         /// From power on, or from a crash, to the agent's start.
         boot_time: Cost, optional;
-        /// What each task of the host takes that is no step of an operation. Default what it takes on a small server.
+        /// The duration of each host task outside operations. Default: typical for a small server.
         task_cost: Cost, optional;
-        /// What steps of operations take, by name. Default what each takes on a small server.
+        /// Durations of operation steps, by name. Default: typical for a small server.
         step_cost: ByWord<Step, Cost>, optional;
-        /// The part of a step's runs, in all operations together, that fail; by the step's name.
+        /// The failure rate of operation steps, by name.
         failure_share: ByWord<Step, Share>, optional;
         /// How far the clock is off, in milliseconds, or {uniform = [-500, 500]}.
         clock_offset_ms: Spread, optional;
-        /// How fast the clock drifts, in microseconds a second.
+        /// The clock drift in parts per million.
         clock_drift_ppm: Spread, optional;
-        /// The part of the agents that crash once during the run.
+        /// The share of agents that crash once during the run.
         crash_share: Share, optional;
     }
 }
 
 form! {
-    /// The portal that the run starts itself.
+    /// Settings of the embedded portal.
     pub(crate) struct Portal {
-        /// How it treats its agents. Default strict.
+        /// The behaviour profile. Default strict.
         profile: Profile, optional;
-        /// Whether the profile may leave anything to chance. Default true.
+        /// Whether the profile's random faults are enabled. Default true.
         chance: bool, optional;
         /// The document that every cluster has from the start.
         document: Document, optional;
-        /// What is in the site of each agent that checks in. Default three services.
+        /// The site of each check-in agent. Default: three services.
         site: Site, optional;
-        /// Whether agents that check in have to show a key, as those do that are not on the Manager's own machine. Default false.
+        /// Whether check-in agents need an API key, as remote hosts do. Default false.
         check_in_keys: bool, optional;
     }
 }
@@ -160,9 +160,9 @@ form! {
 form! {
     /// The site of an agent that checks in: each has one to itself.
     pub(crate) struct Site {
-        /// Web servers behind names of their own. Default 3.
+        /// The number of HTTP services. Default 3.
         services: Count<0, 10_000>, optional;
-        /// Whether one of their names cannot stand in a configuration: agents keep what they have, and say so. Default false.
+        /// Whether one service has an invalid name, which agents report. Default false.
         broken: bool, optional;
     }
 }
@@ -178,7 +178,7 @@ form! {
         host: Host, optional;
         /// When k3s may be restarted. Default two hours from 02:00 on Sundays in Berlin.
         maintenance_window: MaintenanceWindow, optional;
-        /// Secrets of the cluster. Default made-up ones, to be found in no text.
+        /// The cluster's secrets. Default: canary values that must appear in no output.
         secrets: Secrets, optional;
         /// Add-ons. Default none.
         addons: Vec<At<Addon>>, optional;
@@ -188,11 +188,11 @@ form! {
 form! {
     /// Settings of the host.
     pub(crate) struct Host {
-        /// When snapshots are taken, as cron says it.
+        /// The snapshot schedule, as a cron expression.
         snapshot_schedule: String, required;
         /// How many snapshots are kept.
         snapshot_retention: Count<1, 1_000>, required;
-        /// Who answers the cluster's ingress.
+        /// The ingress provider.
         ingress_mode: IngressMode, required;
     }
 }
@@ -246,9 +246,9 @@ form! {
         name: AddonName, required;
         /// Whether it is on. Default true.
         enabled: bool, optional;
-        /// What its template is rendered with.
+        /// Options for its template.
         options: JsonTable, optional;
-        /// What its chart reads from a Secret.
+        /// Options that its chart reads from a Secret.
         secret_options: ByName<ClearText>, optional;
     }
 }
@@ -262,32 +262,32 @@ pub(crate) struct Entry {
 }
 
 choice! {
-    /// What happens.
+    /// An action.
     pub(crate) enum Action {
         words {
-            /// The portal forgets everything but its addresses and keys.
+            /// Clears the portal's state, except its addresses and keys.
             ResetPortal = "reset_portal";
-            /// Nothing goes wrong any more: every fault rule is taken back.
+            /// Removes all fault rules.
             ClearFaults = "clear_faults";
         }
         tables {
             /// Every cluster gets this document.
             SetDocument(Box<Document>) = "set_document";
-            /// The site of each agent that checks in is described anew.
+            /// Replaces the site of every check-in agent.
             SetSite(Site) = "set_site";
             /// A share of the clusters gets an operation.
             Operation(Box<Operation>) = "operation";
             /// A share of the agents is revoked.
             Revoke(Revoke) = "revoke";
-            /// The portal ends and starts again.
+            /// Restarts the portal.
             RestartPortal(Restart) = "restart_portal";
             /// A release is published.
             Release(Release) = "release";
-            /// Something goes wrong from now on.
+            /// Adds a fault rule.
             Inject(Box<Injection>) = "inject";
-            /// The fault rule of this name is taken back.
+            /// Removes the named fault rule.
             Clear(Name) = "clear";
-            /// A share of the nodes loses its power, and gets it back.
+            /// A share of the nodes loses power and reboots.
             Crash(Crash) = "crash";
         }
     }
@@ -296,19 +296,19 @@ choice! {
 form! {
     /// An operation for a share of the clusters.
     pub(crate) struct Operation {
-        /// What is to be done.
+        /// The operation kind.
         kind: OperationKind, required;
-        /// Its parameters, secrets in clear. Default none.
+        /// Its parameters, with secrets as plain text. Default none.
         params: JsonTable, optional;
-        /// Which share of the clusters that it can be for: the same ones for each operation. Default 1.
+        /// The share of eligible clusters; the same ones for each operation. Default 1.
         share: Share, optional;
         /// The clusters of this population. Default all.
         population: Name, optional;
         /// The server of each cluster that is to run it: first or last. Default the portal's choice.
         target: ServerOf, optional;
-        /// The server of each cluster that it is about, for a kind with a parameter `node`: first or last.
+        /// For kinds with a `node` parameter, that server: first or last.
         node: ServerOf, optional;
-        /// Who agreed to it. Agents refuse `diag.collect` without.
+        /// The user's consent, required for `diag.collect`.
         consent: Consent, optional;
     }
 }
@@ -326,25 +326,25 @@ form! {
 form! {
     /// A share of the agents is revoked.
     pub(crate) struct Revoke {
-        /// Which share of all agents. Each time others are chosen, until everybody has had a turn.
+        /// The share of all agents. Successive steps select different agents until all have had a turn.
         share: Share, required;
     }
 }
 
 form! {
-    /// A share of the nodes loses its power, and gets it back.
+    /// A share of the nodes loses power and reboots.
     pub(crate) struct Crash {
-        /// Which share of all agents. Each time others are chosen, until everybody has had a turn.
+        /// The share of all agents. Successive steps select different agents until all have had a turn.
         share: Share, required;
-        /// How long they are without. Default 0s.
+        /// The duration of the outage. Default 0s.
         lasts: Span, optional;
     }
 }
 
 form! {
-    /// The portal ends and starts again.
+    /// Restarts the portal.
     pub(crate) struct Restart {
-        /// Whether it still knows what it knew.
+        /// Whether it keeps its state.
         with_data: bool, required;
     }
 }
@@ -356,61 +356,61 @@ form! {
         version: ReleaseVersion, required;
         /// The agent's version in it.
         agent_version: AgentVersion, required;
-        /// Its floor. Default the highest of the releases that there are.
+        /// Its rollback floor. Default: the highest so far.
         floor: Number, optional;
         /// The add-ons that it has. Default none.
         addons: Vec<At<AddonName>>, optional;
-        /// What is wrong with the agent's program in it. Default nothing.
+        /// A defect of its agent binary. Default none.
         defect: Defect, optional;
     }
 }
 
 form! {
-    /// What the generator itself must keep, or the run is overloaded and nothing is judged.
+    /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
     pub(crate) struct Generator {
-        /// How late 99 % of the requests may be started. Default 100ms.
+        /// The limit on the 99th percentile of request start delays. Default 100ms.
         lateness_p99_at_most: Positive, optional;
-        /// Which share of all requests that are due may be left undone. Default 0.001.
+        /// The share of scheduled requests that may be dropped. Default 0.001.
         dropped_share_at_most: Share, optional;
     }
 }
 
 choice! {
-    /// Something that is expected.
+    /// An expectation.
     pub(crate) enum Expect {
         words {}
         tables {
             /// A percentile of a duration.
             Latency(Box<Latency>) = "latency";
-            /// How many requests ended in some way, over the whole run or a part of it.
+            /// The number of requests with an outcome.
             Count(CountOf) = "count";
-            /// Which share of an endpoint's requests ended in some way.
+            /// The share of an endpoint's requests with an outcome.
             Share(ShareOf) = "share";
             /// Successes per second.
             Throughput(Throughput) = "throughput";
-            /// How many agents are enrolled at the end; whoever was revoked or forgotten counts until the portal has told it.
+            /// The number of enrolled agents at the end. A revoked agent counts until it learns of the revocation.
             Enrolled(Enrolled) = "enrolled";
             /// How fast documents reach the fleet.
             Convergence(Convergence) = "convergence";
             /// How long agents are without a successful sync.
             Staleness(Staleness) = "staleness";
-            /// Which part of the expected syncs is missing.
+            /// The share of expected syncs that is missing.
             SyncDeficit(SyncDeficit) = "sync_deficit";
-            /// How operations of a kind stand at the end.
+            /// The final states of operations of one kind.
             Operations(Box<Operations>) = "operations";
-            /// How many agents have updated themselves to a version, and have left it for no other.
+            /// The number of agents that updated to a version and stayed on it.
             Updated(Updated) = "updated";
             /// How many results of operations the portal has exactly once.
             Results(Results) = "results";
-            /// How soon everybody is back after a moment, as the end of an outage.
+            /// How fast agents sync again after a point in time, such as the end of an outage.
             Recovery(Recovery) = "recovery";
             /// How many agents are in a state, at any time.
             Agents(Agents) = "agents";
-            /// How many requests there are for each that succeeds.
+            /// Requests per success.
             Retries(Retries) = "retries";
-            /// The busiest second against the mean one, or against the fleet.
+            /// The peak request rate, relative to the mean rate or the fleet size.
             Peak(Box<Peak>) = "peak";
-            /// Identities beyond one an agent.
+            /// The number of duplicate identities.
             DuplicateIdentities(DuplicateIdentities) = "duplicate_identities";
         }
     }
@@ -419,21 +419,21 @@ choice! {
 form! {
     /// A percentile of a duration.
     pub(crate) struct Latency {
-        /// Which of the four times: lateness, connect, service, response.
+        /// The measured time: lateness, connect, service or response.
         of: Time, required;
-        /// Of service and response: whose. Default all.
+        /// For service and response, the endpoint. Default all.
         endpoint: Endpoint, optional;
-        /// Of service and response: of requests that ended so. Default ok.
+        /// For service and response, the request outcome. Default ok.
         outcome: Outcome, optional;
-        /// The percentile, as 99 or 99.9.
+        /// The percentile, such as 99 or 99.9.
         percentile: Percentile, required;
-        /// The longest it may be.
+        /// The upper limit.
         at_most: Positive, required;
-        /// Judges a part of the run: from this moment on, in whole seconds. Default the end of the warm-up.
+        /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -441,23 +441,23 @@ form! {
 }
 
 form! {
-    /// How many requests ended in some way, over the whole run or a part of it.
+    /// The number of requests with an outcome.
     pub(crate) struct CountOf {
-        /// Whose. Default all.
+        /// The endpoint. Default all.
         endpoint: Endpoint, optional;
-        /// How they ended.
+        /// The request outcome.
         outcome: Outcome, required;
-        /// No fewer requests, of all agents together.
+        /// The minimum number of requests, fleet-wide.
         at_least: Number, optional;
-        /// No more requests, of all agents together.
+        /// The maximum number of requests, fleet-wide.
         at_most: Number, optional;
-        /// So many requests, of all agents together.
+        /// The exact number of requests, fleet-wide.
         exactly: Number, optional;
-        /// Judges a part of the run: from this moment on, in whole seconds. Default the start.
+        /// The start of the evaluated window, in whole seconds. Default: the start of the run.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -465,21 +465,21 @@ form! {
 }
 
 form! {
-    /// Which share of an endpoint's requests ended in some way.
+    /// The share of an endpoint's requests with an outcome.
     pub(crate) struct ShareOf {
-        /// Whose.
+        /// The endpoint.
         endpoint: Endpoint, required;
-        /// How they ended.
+        /// The request outcome.
         outcome: Outcome, required;
-        /// No less of all agents' requests.
+        /// The minimum share, fleet-wide.
         at_least: Share, optional;
-        /// No more of all agents' requests.
+        /// The maximum share, fleet-wide.
         at_most: Share, optional;
-        /// Judges a part of the run: from this moment on, in whole seconds. Default the end of the warm-up.
+        /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -489,17 +489,17 @@ form! {
 form! {
     /// Successes per second.
     pub(crate) struct Throughput {
-        /// Whose.
+        /// The endpoint.
         endpoint: Endpoint, required;
-        /// No fewer a second, of all agents together.
+        /// The minimum rate, fleet-wide.
         at_least: Rate, optional;
-        /// No more a second, of all agents together.
+        /// The maximum rate, fleet-wide.
         at_most: Rate, optional;
-        /// Judges a part of the run: from this moment on, in whole seconds. Default the end of the warm-up.
+        /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -509,11 +509,11 @@ form! {
 form! {
     /// How many agents are enrolled at the end.
     pub(crate) struct Enrolled {
-        /// No fewer agents: a number, or "all".
+        /// The minimum number of agents, or "all".
         at_least: Headcount, optional;
-        /// So many agents: a number, or "all".
+        /// The exact number of agents, or "all".
         exactly: Headcount, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -523,11 +523,11 @@ form! {
 form! {
     /// How fast documents reach the fleet.
     pub(crate) struct Convergence {
-        /// Which share of the agents, for each document that is set; who is revoked or has given up owes none.
+        /// The share of agents that must apply each document. Agents that the scenario stopped are excluded.
         share: Share, required;
-        /// Within which time of the document's being set. An agent has it once it has reported so, with its next sync.
+        /// The time limit from setting the document until an agent reports it as applied.
         within: Positive, required;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -539,14 +539,14 @@ form! {
     pub(crate) struct Staleness {
         /// The percentile of the gaps. Default 100: every one of them.
         percentile: Percentile, optional;
-        /// The longest it may be. Who is revoked or has given up is not waited for.
+        /// The longest allowed gap. Agents that the scenario stopped are excluded.
         at_most: Positive, required;
-        /// Judges a part of the run: from this moment on, in whole seconds. A gap that reaches into it counts from its own
-        /// beginning. Default the start.
+        /// The start of the evaluated window, in whole seconds. A gap that overlaps it counts in full. Default: the start of
+        /// the run.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -554,16 +554,16 @@ form! {
 }
 
 form! {
-    /// Which part of the expected syncs is missing.
+    /// The share of expected syncs that is missing.
     pub(crate) struct SyncDeficit {
-        /// No more of the syncs that all agents together owe: each from its enrollment on, also while its node is down, until it
-        /// is revoked or gives up. Who is told to wait owes none meanwhile.
+        /// The maximum missing share, fleet-wide. Syncs are expected from enrollment on, even while a node is down, except
+        /// during stops and waits that the scenario intended.
         at_most: Share, required;
-        /// Judges a part of the run: from this moment on, in whole seconds. Default the end of the warm-up.
+        /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -571,19 +571,19 @@ form! {
 }
 
 form! {
-    /// How operations of a kind stand at the end.
+    /// The final states of operations of one kind.
     pub(crate) struct Operations {
-        /// Which kind.
+        /// The operation kind.
         kind: OperationKind, required;
-        /// In which state.
+        /// The operation state.
         state: OperationEnd, required;
-        /// No fewer operations, of all clusters together: a number, or "all" of that kind.
+        /// The minimum number of operations, fleet-wide, or "all" of that kind.
         at_least: Headcount, optional;
-        /// No more operations, of all clusters together.
+        /// The maximum number of operations, fleet-wide.
         at_most: Headcount, optional;
-        /// So many operations, of all clusters together: a number, or "all" of that kind.
+        /// The exact number of operations, fleet-wide, or "all" of that kind.
         exactly: Headcount, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -595,13 +595,13 @@ form! {
     pub(crate) struct Updated {
         /// The agent's version.
         to: AgentVersion, required;
-        /// No fewer agents: a number, or "all".
+        /// The minimum number of agents, or "all".
         at_least: Headcount, optional;
-        /// No more agents.
+        /// The maximum number of agents.
         at_most: Headcount, optional;
-        /// So many agents: a number, or "all".
+        /// The exact number of agents, or "all".
         exactly: Headcount, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -611,9 +611,9 @@ form! {
 form! {
     /// How many results of operations the portal has exactly once: none is lost, none told twice.
     pub(crate) struct Results {
-        /// Of so many operations that ended: a number, or "all".
+        /// The number of finished operations, or "all".
         once: Headcount, required;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -621,15 +621,15 @@ form! {
 }
 
 form! {
-    /// How soon everybody is back after a moment, as the end of an outage.
+    /// How fast agents sync again after a point in time, such as the end of an outage.
     pub(crate) struct Recovery {
-        /// The moment, from the start of the run. Who has not begun by then, or is idle, has not to come back.
+        /// The point in time, since the start of the run. Agents that start later, or that the scenario stopped, are excluded.
         after: Span, required;
-        /// Which share of the agents has a successful sync in time. Default 1: all of them.
+        /// The share of agents that must sync in time. Default 1.
         share: Share, optional;
-        /// Within which time of that moment.
+        /// The time limit after that point.
         within: Positive, required;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -639,17 +639,17 @@ form! {
 form! {
     /// How many agents are in a state, in each second of a run of up to two hours.
     pub(crate) struct Agents {
-        /// The state, in the words that `once.agents` of the time line explains.
+        /// The state, as in the timeline's `once.agents`.
         state: Gauge, required;
-        /// At no time a smaller share of all agents.
+        /// The minimum share of all agents at any time.
         at_least: Share, optional;
-        /// At no time a larger share of all agents.
+        /// The maximum share of all agents at any time.
         at_most: Share, optional;
-        /// Judges a part of the run: from this moment on, in whole seconds. Default the end of the warm-up.
+        /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -657,17 +657,17 @@ form! {
 }
 
 form! {
-    /// How many requests there are for each that succeeds.
+    /// Requests per success.
     pub(crate) struct Retries {
-        /// Whose. Default all.
+        /// The endpoint. Default all.
         endpoint: Endpoint, optional;
-        /// How many times as many requests as successes there may be: 1 where nothing fails.
+        /// The maximum ratio of requests to successes; 1 means no failures.
         at_most: Ratio, required;
-        /// Judges a part of the run: from this moment on, in whole seconds. Default the end of the warm-up.
+        /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -675,19 +675,19 @@ form! {
 }
 
 form! {
-    /// The busiest second against the mean one, or against the fleet.
+    /// The peak request rate, relative to the mean rate or the fleet size.
     pub(crate) struct Peak {
-        /// How many times the mean it may be; what chance adds to it in a small fleet is not held against it.
+        /// The maximum ratio of peak to mean, with an allowance for randomness in small fleets.
         at_most: Ratio, optional;
-        /// Which part of the agents may call in it, but for chance as well; one that calls twice counts twice.
+        /// The maximum requests in one second as a share of the fleet, with the same allowance.
         at_most_of_fleet: Share, optional;
-        /// The part of the run whose mean second it is held against. Default all that is judged.
+        /// The baseline period for the mean. Default: the evaluated window.
         steady: Steady, optional;
-        /// Judges a part of the run: from this moment on, in whole seconds. Default the end of the warm-up.
+        /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -697,19 +697,19 @@ form! {
 form! {
     /// A part of the run in which nothing happens.
     pub(crate) struct Steady {
-        /// From this moment on, in whole seconds. Default the end of the warm-up.
+        /// The start, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
-        /// Up to this moment. Default the end of the run.
+        /// The end of the window. Default: the end of the run.
         to: Positive, optional;
     }
 }
 
 form! {
-    /// Identities beyond one an agent.
+    /// The number of duplicate identities.
     pub(crate) struct DuplicateIdentities {
-        /// No more identities, of all agents together.
+        /// The maximum number, fleet-wide.
         at_most: Number, required;
-        /// Whether it holds when there is nothing to judge. Default false.
+        /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -731,21 +731,21 @@ impl crate::form::Written for Entry {
 
     fn schema() -> serde_json::Value {
         crate::form::table_schema(
-            "A moment, or a condition, and what happens then.",
+            "A time or condition, and the action that it triggers.",
             vec![
                 (
                     "at",
                     Span::schema(),
-                    "When, from the start of the run. With `once`, from when on; default 0s.",
+                    "Time since the start of the run. With `once`, the earliest time; default 0s.",
                     false,
                 ),
                 (
                     "once",
                     Condition::schema(),
-                    "What must be so first. It is looked at each second.",
+                    "A condition to wait for, checked every second.",
                     false,
                 ),
-                ("do", Action::schema(), "What happens.", true),
+                ("do", Action::schema(), "The action to perform.", true),
             ],
         )
     }

@@ -243,7 +243,7 @@ pub struct LeaseFailure {
 
 /// A sealed value that does not open.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("{field} does not open")]
+#[error("{field} cannot be decrypted")]
 pub struct Unopenable {
     /// Its member.
     pub field: FieldPath,

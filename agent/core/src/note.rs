@@ -299,9 +299,9 @@ impl fmt::Display for Note {
                     "not enrolled yet"
                 };
                 match (idle, operation) {
-                    (Some(why), _) => format!("starts, and stays idle: {why}"),
+                    (Some(why), _) => format!("starting idle: {why}"),
                     (None, Some(operation)) => {
-                        format!("starts, {identity}, with operation {operation} under way")
+                        format!("starting, {identity}, resuming operation {operation}")
                     }
                     (None, None) => format!("starts, {identity}"),
                 }
@@ -318,7 +318,7 @@ impl fmt::Display for Note {
                     .unwrap_or_default();
                 let wait = seconds(*wait_ms);
                 format!(
-                    "{endpoint} failed{status}: {why}; waits {wait} s after {failures} in a row"
+                    "{endpoint} failed{status}: {why}; retrying in {wait} s (consecutive failures: {failures})"
                 )
             }
             Self::PortalWait {
@@ -327,11 +327,11 @@ impl fmt::Display for Note {
                 raw_seconds,
                 wait_ms,
             } => format!(
-                "{endpoint} {status}: the portal says to wait {raw_seconds} s; waits {} s",
+                "{endpoint} {status}: Retry-After is {raw_seconds} s; retrying in {} s",
                 seconds(*wait_ms)
             ),
             Self::UnreadableRetryAfter { raw } => {
-                format!("the portal asks for a wait that cannot be read: {raw:?}")
+                format!("ignoring an invalid Retry-After: {raw:?}")
             }
             Self::RequestRefused {
                 endpoint,
@@ -340,20 +340,20 @@ impl fmt::Display for Note {
                 times,
             } => {
                 let detail = why(detail);
-                format!("{endpoint} was refused, {times} times by now: {code}{detail}")
+                format!("{endpoint} was rejected (attempt {times}): {code}{detail}")
             }
             Self::SignedAgain { endpoint } => {
-                format!("{endpoint} is signed again, with the next second")
+                format!("{endpoint}: signing again with the next timestamp")
             }
             Self::ClockCorrected { offset_ms } => {
-                format!("the portal's clock is taken as {offset_ms} ms from this node's")
+                format!("the portal's clock differs by {offset_ms} ms; using the portal's time")
             }
             Self::OtherKeyTried => {
-                "the key in use is refused; the other one on disk is tried".into()
+                "the current key was rejected; trying the other stored key".into()
             }
             Self::Revoked { code: Some(code) } => format!("the identity is revoked ({code}); idle"),
             Self::Revoked { code: None } => "the identity is revoked; idle".into(),
-            Self::RevocationLifted => "the portal knows the identity again".into(),
+            Self::RevocationLifted => "the portal accepts the identity again".into(),
             Self::ProtocolTooOld {
                 endpoint,
                 release: Some(release),
@@ -367,10 +367,10 @@ impl fmt::Display for Note {
                 format!("{endpoint}: the protocol is too old; the portal names no release")
             }
             Self::Enrolled { agent } => format!("enrolled as {agent}"),
-            Self::EnrollmentGivenUp { reason } => format!("enrollment given up: {reason}; idle"),
+            Self::EnrollmentGivenUp { reason } => format!("enrollment abandoned: {reason}; idle"),
             Self::NoToken => "neither an identity nor a token; idle".into(),
             Self::BootstrapUnopenable { field } => {
-                format!("{field} of the enrollment's answer does not open; asks again")
+                format!("cannot decrypt {field} in the enrollment response; retrying")
             }
             Self::Document {
                 generation,
@@ -384,7 +384,7 @@ impl fmt::Display for Note {
                     why(message)
                 )
             }
-            Self::AgentVersionWanted { wanted } => format!("the document wants agent {wanted}"),
+            Self::AgentVersionWanted { wanted } => format!("the desired state requires agent {wanted}"),
             Self::Addon(AddonReport {
                 name,
                 state,
@@ -393,7 +393,7 @@ impl fmt::Display for Note {
                 format!("add-on {name}: {state}{}", why(message))
             }
             Self::OperationAccepted { operation, kind } => {
-                format!("operation {operation} is taken: {kind}")
+                format!("operation {operation} accepted: {kind}")
             }
             Self::OperationEnded {
                 operation,
@@ -410,13 +410,13 @@ impl fmt::Display for Note {
                 )
             }
             Self::OperationAnsweredAgain { operation } => {
-                format!("operation {operation} has ended before, and is answered as it was then")
+                format!("operation {operation} already finished; resending its result")
             }
             Self::OperationChanged { operation } => {
-                format!("operation {operation} came again with other content; the first one counts")
+                format!("operation {operation} was resent with different content; keeping the original")
             }
             Self::OperationForAnother { operation, target } => {
-                format!("operation {operation} is for {target}; left alone")
+                format!("operation {operation} is for {target}; ignored")
             }
             Self::StepEnded {
                 operation,
@@ -426,7 +426,7 @@ impl fmt::Display for Note {
                 let how = if *succeeded { "succeeded" } else { "failed" };
                 format!("operation {operation}: step {step} {how}")
             }
-            Self::KeysRotated { key } => format!("keys are rotated; signs with {key}"),
+            Self::KeysRotated { key } => format!("keys rotated; now signing with {key}"),
             Self::EventsDropped { operation, count } => {
                 format!(
                     "the portal does not know operation {operation}; {count} events are dropped"
@@ -437,7 +437,7 @@ impl fmt::Display for Note {
                 sequence,
             } => {
                 format!(
-                    "the portal does not take event {sequence} of operation {operation}; given up"
+                    "the portal rejected event {sequence} of operation {operation}; dropping it"
                 )
             }
             Self::StoreFailed {
@@ -445,23 +445,23 @@ impl fmt::Display for Note {
                 failures,
                 wait_ms,
             } => format!(
-                "the record cannot be written, {failures} times by now: {message}; tries again in {} s",
+                "cannot save the state (attempt {failures}): {message}; retrying in {} s",
                 seconds(*wait_ms)
             ),
-            Self::StoreRecovered => "the record can be written again".into(),
-            Self::UpdateBegun { wanted } => format!("updates itself to {wanted}"),
+            Self::StoreRecovered => "the state can be saved again".into(),
+            Self::UpdateBegun { wanted } => format!("updating the agent to {wanted}"),
             Self::Updated { version } => format!("agent {version} stays"),
             Self::UpdateFailed { version, reason } => {
                 format!("update to {version} failed: {reason}")
             }
             Self::UpdateRefused { release, why } => {
-                format!("release {release} of the portal's 426 is not taken: {why}")
+                format!("cannot use release {release} from the 426 response: {why}")
             }
-            Self::Leadership { leads: true } => "leads its cluster".into(),
-            Self::Leadership { leads: false } => "no longer leads its cluster".into(),
+            Self::Leadership { leads: true } => "became the cluster leader".into(),
+            Self::Leadership { leads: false } => "no longer the cluster leader".into(),
             Self::K3sRestarted => "k3s was restarted, in the maintenance window".into(),
             Self::TaskFailed { work, message } => format!("{work} failed: {message}"),
-            Self::TaskOverdue { work } => format!("{work} is overdue; waited for"),
+            Self::TaskOverdue { work } => format!("{work} is past its deadline; still waiting"),
             Self::CheckIn(note) => note.to_string(),
         };
         formatter.write_str(&text)

@@ -40,7 +40,7 @@ pub enum Host {
 
 /// A base URL that is refused; says which part and what to write instead.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("portal address {url:?} is refused: {why}")]
+#[error("invalid portal URL {url:?}: {why}")]
 pub struct UrlRefused {
     /// The address as given, cut where it may hold a password.
     pub url: String,
@@ -78,7 +78,7 @@ impl BaseUrl {
             let cut = format!("{scheme}://…@…");
             return Err(refused(
                 &cut,
-                "a user name or password has no place in it: nobody would ask for them",
+                "it must not contain a user name or password",
             ));
         }
         if let Some(sign) = rest.chars().find(|c| matches!(c, '?' | '#')) {
@@ -108,7 +108,7 @@ impl BaseUrl {
             None => 80,
             Some(digits) => match digits.parse::<u16>() {
                 Ok(port) if port > 0 => port,
-                _ => return Err(refused(url, format!("{digits:?} is no port"))),
+                _ => return Err(refused(url, format!("{digits:?} is not a valid port"))),
             },
         };
         let path = uri.path().trim_end_matches('/');

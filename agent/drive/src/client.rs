@@ -271,7 +271,7 @@ fn read_text(option: &str, path: &Path) -> Result<String, String> {
     let read = File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
     let reason = match (read, std::str::from_utf8(&bytes)) {
-        (Err(error), _) => format!("it cannot be read: {error}"),
+        (Err(error), _) => format!("cannot read the file: {error}"),
         (Ok(length), _) if length > FILE_BYTES_MAX => {
             format!("it is larger than {} KiB", FILE_BYTES_MAX / 1024)
         }

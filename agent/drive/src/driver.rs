@@ -125,7 +125,7 @@ where
                         biased;
                         reply = host.lease(call) => reply,
                         () = self.world.clock.sleep_until(deadline.0) => Err(LeaseFailure {
-                            why: "nothing was said by the deadline".into(),
+                            why: "the request timed out".into(),
                         }),
                     };
                     (host, Input::Leased(ticket, replied))
@@ -340,7 +340,7 @@ impl<M: Machine> Job<M> {
                     biased;
                     done = performed => done,
                     () = clock.sleep_until(deadline.0) => Err(TaskFailure {
-                        message: "it was not done by its deadline, and was cut off".to_owned(),
+                        message: "the task timed out and was cancelled".to_owned(),
                         log_tail: log.tail(),
                     }),
                 };

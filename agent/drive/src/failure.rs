@@ -10,13 +10,13 @@ use record::Outcome;
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The portal's name did not resolve.
-    #[error("its name does not resolve: {0}")]
+    #[error("cannot resolve the host name: {0}")]
     Dns(io::Error),
     /// Nobody listens there.
     #[error("the connection was refused")]
     ConnectRefused,
     /// No connection, for another reason.
-    #[error("no connection: {0}")]
+    #[error("cannot connect: {0}")]
     ConnectOther(io::Error),
     /// No source port is left on this machine.
     #[error("no source port is left for a connection to the portal")]
@@ -28,25 +28,25 @@ pub enum Failure {
     #[error("TLS failed: {0}")]
     Tls(io::Error),
     /// No connection within the time-out (WIRE-7).
-    #[error("no connection in time")]
+    #[error("timed out while connecting")]
     TimedOutConnect,
     /// The connection broke after the request had begun.
     #[error("the connection broke: {0}")]
     Reset(io::Error),
     /// The connection ended inside the answer, or before it on a new connection.
-    #[error("the connection ended before the answer was whole")]
+    #[error("the connection closed before the response was complete")]
     ClosedEarly,
     /// A kept connection ended before any byte of the answer: the portal closed it while the request was on its way.
-    #[error("the kept connection was closed before the answer began")]
+    #[error("the reused connection closed before the response began")]
     StaleConnection,
     /// The answer is larger than WIRE-2 allows; nothing more of it was read.
-    #[error("the answer is larger than allowed")]
+    #[error("the response is too large")]
     AnswerTooLarge,
     /// What came is no HTTP.
-    #[error("the answer is no HTTP: {0}")]
+    #[error("the response is not valid HTTP: {0}")]
     NotHttp(hyper::Error),
     /// No whole answer within the time-out (WIRE-7).
-    #[error("no answer in time")]
+    #[error("timed out waiting for the response")]
     TimedOutAnswer,
 }
 

@@ -27,7 +27,7 @@ pub struct HttpManager<M = ()> {
 
 /// A key that cannot stand in a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an API key has printable ASCII characters only")]
+#[error("an API key must be printable ASCII")]
 pub struct KeyRefused;
 
 impl<M: Meter> HttpManager<M> {

@@ -80,7 +80,7 @@ impl Spoken {
             &hash,
         );
         let signature = signer.sign(&stamp.key, &signed).ok_or(Unreachable {
-            why: "the node does not hold the key that the request is to be signed with".into(),
+            why: "the signing key is missing on this node".into(),
         })?;
         let headers = &mut exchange.headers;
         headers.insert(&names.agent_id, value(stamp.agent.as_str()));

@@ -38,10 +38,10 @@ pub enum TlsRefused {
     #[error("no certificate in it: expected PEM with BEGIN CERTIFICATE")]
     NoCertificate,
     /// A block of the text is not what it says.
-    #[error("its PEM cannot be read: {0}")]
+    #[error("invalid PEM: {0}")]
     Pem(rustls::pki_types::pem::Error),
     /// A certificate cannot be an authority, or the platform's cannot be read.
-    #[error("no authority to trust: {0}")]
+    #[error("cannot load trusted CAs: {0}")]
     Roots(rustls::Error),
 }
 
@@ -82,7 +82,7 @@ pub fn against_pair(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
     };
     // A key of a kind that is unknown here may be one of the server's.
     match CertifiedKey::from_der(chain, key, &provider()) {
-        Err(rustls::Error::InconsistentKeys(_)) => Some("its key is another one's"),
+        Err(rustls::Error::InconsistentKeys(_)) => Some("the key does not match the certificate"),
         _ => None,
     }
 }

@@ -163,7 +163,7 @@ struct Secure {
 
 /// A host name that TLS cannot ask for.
 #[derive(Debug, thiserror::Error)]
-#[error("portal address {base}: its host is no name that a certificate can carry")]
+#[error("portal URL {base}: the host is not a valid TLS server name")]
 pub struct HostRefused {
     base: BaseUrl,
 }
@@ -413,7 +413,7 @@ impl Connection {
         }
         Err(failure.unwrap_or_else(|| {
             Failure::Dns(io::Error::other(
-                "it has no address that may be called; plain http is for loopback only",
+                "no usable address; plain http is for loopback only",
             ))
         }))
     }

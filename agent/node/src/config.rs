@@ -41,13 +41,13 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigRefused {
     /// Longer than any configuration.
-    #[error("it has more than {BYTES_MAX} bytes: it is no configuration of an agent")]
+    #[error("the file is larger than {BYTES_MAX} bytes; check that it is the agent's configuration")]
     TooLong,
     /// No YAML, or a member twice.
-    #[error("{0}it cannot be read as YAML: write `key: value` lines, each key once")]
+    #[error("{0}invalid YAML; write `key: value` lines, each key once")]
     Syntax(Place),
     /// Something else than `key: value` lines.
-    #[error("it has no `key: value` lines; at least {} are due", listed(&["portal", "cluster_id", "node_name"]))]
+    #[error("expected `key: value` lines; {} are required", listed(&["portal", "cluster_id", "node_name"]))]
     Shape,
     /// A key that means nothing.
     #[error("unknown key `{key}`: the keys are {}", listed(KEYS))]
@@ -59,7 +59,7 @@ pub enum ConfigRefused {
     #[error("`{0}` is missing")]
     Missing(&'static str),
     /// A value that a key cannot have.
-    #[error("`{key}` is refused: {why}")]
+    #[error("invalid `{key}`: {why}")]
     Value {
         /// The key.
         key: &'static str,
@@ -116,7 +116,7 @@ fn metadata_url(text: String) -> Result<String, ConfigRefused> {
         true => Ok(text),
         false => Err(ConfigRefused::Value {
             key: "metadata_url",
-            why: "it must be the whole URL of the server's number, as http://169.254.169.254/…",
+            why: "it must be the full URL that returns the server ID, such as http://169.254.169.254/…",
         }),
     }
 }
@@ -151,7 +151,7 @@ impl Config {
             Some(Value::String(word)) => Ok(Some(word)),
             Some(_) => Err(ConfigRefused::Value {
                 key,
-                why: "it must be a text, in quotes where YAML takes it for something else",
+                why: "it must be a string; put the value in quotes",
             }),
         };
         let portal = word("portal")?.ok_or(ConfigRefused::Missing("portal"))?;
@@ -162,7 +162,7 @@ impl Config {
                     _ if portal.contains('@') => "it must have no user name and no password",
                     _ if portal.contains(['?', '#']) => "it must end with its path",
                     _ => {
-                        "it must be a URL as https://agents.example.com; http:// goes to this machine only"
+                        "it must be a URL such as https://agents.example.com; http:// is allowed for loopback only"
                     }
                 },
             })?;
@@ -207,7 +207,7 @@ fn required<T>(
         why: match key {
             "cluster_id" => "it must be a cluster's ID, as the portal shows it",
             "node_name" => "it must be a node's name: a-z, 0-9, `-` and `.`",
-            _ => "it must be a token as the portal has made it",
+            _ => "it must be the token as the portal issued it",
         },
     })
 }
@@ -259,7 +259,7 @@ pub fn without_token(text: &str) -> Result<String, ConfigRefused> {
         .find(|edit| members(edit).map_or(due.is_empty(), |left| left == due))
         .ok_or(ConfigRefused::Value {
             key: TOKEN,
-            why: "it must stand on a line of its own, as `enrollment_token: …`, to be deleted",
+            why: "it must be on its own line, as `enrollment_token: …`, so that it can be removed after use",
         })
 }
 

@@ -370,7 +370,7 @@ impl<'a> Node<'a> {
             }
             Task::SealKubeconfig { token, recipient } => {
                 let token = self.records().open_sealed(token);
-                let token = token.ok_or_else(|| undone("the token does not open"))?;
+                let token = token.ok_or_else(|| undone("the token cannot be decrypted"))?;
                 let kubeconfig = cluster.kubeconfig_of(&token, &self.0.name).await?;
                 let sealed = seal(recipient, kubeconfig.expose(), &mut chance()?);
                 return Ok(Done::KubeconfigSealed(sealed));
@@ -584,7 +584,7 @@ impl port::Host<Agent> for Node<'_> {
         );
         if !folder.keep_reserve() {
             let path = folder.path().display();
-            problems.push(format!("{path}: no room for the next record; free some"));
+            problems.push(format!("{path}: no space to save the state; free some disk space"));
         }
         Observation {
             boot: self.0.boot.clone(),

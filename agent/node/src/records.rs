@@ -290,7 +290,7 @@ fn remember(who: Found<Who>, state: Found<Kept>) -> Result<(Who, Remembered), No
     let mut durable = match state {
         Found::Nothing if was_known => {
             problems.push(format!(
-                "{STATE}: it is gone, and with it what was under way"
+                "{STATE}: the file is missing, and any work in progress is lost"
             ));
             after_loss()
         }
@@ -309,7 +309,7 @@ fn remember(who: Found<Who>, state: Found<Kept>) -> Result<(Who, Remembered), No
         // Who cannot sign is nobody, whatever the record says.
         if are_gone(&known.active) {
             let agent = &known.agent_id;
-            problems.push(format!("{IDENTITY}: the private keys of {agent} are gone"));
+            problems.push(format!("{IDENTITY}: the private keys of {agent} are missing"));
             durable = Durable::after_loss(None, None);
         }
     } else if let Some(enrollment) = &mut durable.enrollment

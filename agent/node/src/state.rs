@@ -42,7 +42,7 @@ pub struct StateFolder {
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
     /// Another agent has it.
-    #[error("{}: another {program} runs on this node; wait for its end, or stop it", .path.display())]
+    #[error("{}: another {program} runs on this node; wait for it to exit, or stop it", .path.display())]
     AnotherRuns {
         /// The directory.
         path: PathBuf,
@@ -50,7 +50,7 @@ pub enum Unusable {
         program: &'static str,
     },
     /// It is another user's.
-    #[error("{}: {program} has no right to it: run it as root", .path.display())]
+    #[error("{}: permission denied for {program}; run it as root", .path.display())]
     NotAllowed {
         /// The directory.
         path: PathBuf,
@@ -92,12 +92,12 @@ impl StateFolder {
         };
         let mut folders = fs::DirBuilder::new();
         folders.recursive(true).mode(mode);
-        folders.create(&path).map_err(failed("making it"))?;
+        folders.create(&path).map_err(failed("creating it"))?;
         // One that was there before may have been opened to others. On a disk that cannot be written it stays as it is.
         let is_closed = fs::metadata(&path).is_ok_and(|it| it.mode() & 0o777 == mode);
         if !is_closed {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode))
-                .map_err(failed("closing it to others"))?;
+                .map_err(failed("restricting its permissions"))?;
         }
         let held = File::open(&path).map_err(failed("opening it"))?;
         match flock(&held, FlockOperation::NonBlockingLockExclusive) {
@@ -346,7 +346,7 @@ fn find<T>(
         (current, previous) => {
             let lost = match current {
                 Content::Broken(why) => why,
-                _ => "it is gone",
+                _ => "it is missing",
             };
             let kept = set_aside(path)?;
             match previous {
@@ -372,7 +372,7 @@ fn read<T>(
     let failed = |error: io::Error| match error.kind() {
         ErrorKind::PermissionDenied => Unusable::NotAllowed {
             path: path.to_owned(),
-            program: "whoever asks",
+            program: "this user",
         },
         _ => Unusable::Io {
             path: path.to_owned(),
@@ -392,12 +392,12 @@ fn read<T>(
         return Ok(Content::Broken("it is empty"));
     }
     let Ok(written) = serde_json::from_slice::<Written<'_>>(&text) else {
-        return Ok(Content::Broken("it is no record"));
+        return Ok(Content::Broken("it is not a state file"));
     };
     if written.schema > SCHEMA {
         // Whoever has written it reads it; to set it aside would lose it.
         let newer =
-            io::Error::other("a newer version of this agent has written it: start that one");
+            io::Error::other("a newer version of this agent wrote it; use that version");
         return Err(failed(newer));
     }
     if written.sha256 != Sha256Hex::of(written.record.get().as_bytes()) {
@@ -564,8 +564,8 @@ mod tests {
         let whole = fs::read_to_string(written(2).path("state.json")).unwrap();
         let rows = [
             (String::new(), "it is empty"),
-            (whole[..whole.len() / 2].to_owned(), "it is no record"),
-            ("\0".repeat(whole.len()), "it is no record"),
+            (whole[..whole.len() / 2].to_owned(), "it is not a state file"),
+            ("\0".repeat(whole.len()), "it is not a state file"),
             (whole.replace(":2}", ":3}"), "its checksum is wrong"),
         ];
         for (broken, why) in &rows {

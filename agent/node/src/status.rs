@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use agent_core::machine::{Action, Input, Ticket};
 use agent_core::pbx::Agent;
-use agent_core::pbx::durable::{Durable, EnrollStep};
+use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
 use agent_core::port::Watch;
 use agent_core::time::Now;
 use agent_drive::files::{Outlives, Root, replace};
@@ -44,6 +44,8 @@ pub struct Status {
     pub enrolled: bool,
     /// Why it sends nothing any more.
     pub idle_reason: Option<String>,
+/// A stable code for `idle_reason`.
+pub idle_code: Option<&'static str>,
     /// Whether it leads its cluster; false while it does not run.
     pub leader: bool,
     /// When the portal answered a sync last, since the node was started.
@@ -112,7 +114,7 @@ impl Status {
             if report.k3s.api == ApiState::Down {
                 let unit = report.k3s.unit;
                 problems.push(format!(
-                    "the API of this node's k3s does not answer; k3s.service is {unit}"
+                    "the Kubernetes API is not responding; k3s.service is {unit}"
                 ));
             }
         }
@@ -121,17 +123,16 @@ impl Status {
             durable
                 .undeliverable
                 .iter()
-                .map(|lost| format!("events of operation {} were never taken", lost.operation)),
+                .map(|lost| format!("events of operation {} could not be delivered", lost.operation)),
         );
         let has_token = config.as_ref().is_none_or(|it| it.agent.token.is_some());
         let is_nobody = identity.is_none() && durable.enrollment.is_none() && problems.is_empty();
         let idle_reason = match &durable.idle {
-            Some(reason) => Some(reason.to_string()),
-            None => (is_nobody && !has_token).then(|| NOBODY.to_owned()),
+            Some(reason) => Some((idle_code(reason), reason.to_string())),
+            None => (is_nobody && !has_token).then(|| ("no_token", NOBODY.to_owned())),
         };
-        let idle_reason = Binding::read(root)
-            .and_then(Binding::mismatch)
-            .or(idle_reason);
+        let cloned = Binding::read(root).and_then(Binding::mismatch);
+let (idle_code, idle_reason) = cloned.map(|reason| ("cloned_disk", reason)).or(idle_reason).unzip();
         let runs = StateFolder::is_held(root);
         if runs == Some(false) {
             problems.push(NOT_RUNNING.to_owned());
@@ -143,9 +144,9 @@ impl Status {
             node_name: config.as_ref().map(|it| it.agent.node_name.to_string()),
             portal: config.as_ref().map(|it| it.portal.to_string()),
             enrolled: identity.is_some() && durable.enrollment.is_none(),
-            idle_reason: idle_reason.clone(),
+            idle_reason, idle_code,
             leader: runs != Some(false)
-                && idle_reason.is_none()
+                && idle_code.is_none()
                 && report.as_ref().is_some_and(|report| report.leader),
             last_sync: answered_at,
             document: document(&durable, report.as_ref().map(|report| &report.document)),
@@ -162,6 +163,8 @@ impl Status {
         })
     }
 }
+
+fn idle_code(reason: &IdleReason) -> &'static str { match reason { IdleReason::Revoked { .. } => "revoked", IdleReason::TokenRefused { .. } => "token_rejected", IdleReason::EnrollmentRefused { .. } => "enrollment_rejected", IdleReason::ImageMismatch => "image_mismatch", IdleReason::IdentityLost => "identity_lost" } }
 
 /// Where the document stands: as the portal was told, unless the record has gone on since.
 fn document(durable: &Durable, told: Option<&DocumentReport>) -> Option<DocumentReport> {
@@ -187,20 +190,20 @@ const NOBODY: &str = "it has neither an identity nor a token";
 
 /// What stands beside what its records and its last report say.
 const NOT_RUNNING: &str =
-    "the agent does not run: `systemctl status pbx-agent` and its log say why";
+    "the agent is not running; see `systemctl status pbx-agent`";
 
 /// What an enrollment that is not through is at (ENR-1 to ENR-6).
 fn waits_for(step: EnrollStep) -> &'static str {
     match step {
         EnrollStep::MakeKeys | EnrollStep::ReadServerId | EnrollStep::Ask => {
-            "not enrolled: the portal has not taken it yet; the log says why"
+            "not enrolled: the portal has not accepted the node yet; see the log"
         }
         EnrollStep::StoreAnswer | EnrollStep::DropToken | EnrollStep::WriteK3s => {
-            "not enrolled: what the portal has answered is being written"
+            "not enrolled: saving the enrollment response"
         }
-        EnrollStep::StartK3s => "not enrolled: the portal has taken it, and k3s.service is started",
+        EnrollStep::StartK3s => "not enrolled: accepted by the portal, starting k3s.service",
         EnrollStep::WaitApi | EnrollStep::WriteSecrets => {
-            "not enrolled: the portal has taken it, and the API of this node's k3s is waited for"
+            "not enrolled: accepted by the portal, waiting for the Kubernetes API; see the log"
         }
     }
 }

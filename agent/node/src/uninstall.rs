@@ -49,7 +49,7 @@ impl fmt::Display for Leftover {
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     /// It would leave the node half way.
-    #[error("operation {0} runs on this node: wait for its end, then uninstall")]
+    #[error("operation {0} is running on this node; uninstall after it finishes")]
     Operates(String),
     /// Somebody else holds the state directory.
     #[error(transparent)]

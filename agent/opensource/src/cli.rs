@@ -7,48 +7,48 @@ use clap_complete::Shell;
 
 const ABOUT: &str = "\
 Examples:
-  opensource-agent                 one run, as the timer starts it every 30 s
-  opensource-agent check           what such a run would change, as a diff
+  opensource-agent                 check in once (the timer does this every 30 s)
+  opensource-agent check           show pending changes as a diff
   systemctl status opensource-agent.timer
   journalctl -u opensource-agent.service
 
 Environment (systemd reads it from /etc/environment):
-  SITE_ID          the site's number at its Manager (required)
-  MANAGER_URL      where the Manager is: http://192.168.1.10:3000 (required)
-  API_KEY          what the Manager is shown; its own machine needs none
-  AGENT_SERVICES   what is looked after [default: nginx,dnsmasq]
+  SITE_ID          the site's ID in the Manager (required)
+  MANAGER_URL      the Manager's URL, such as http://192.168.1.10:3000 (required)
+  API_KEY          the Manager's API key; not needed on its own machine
+  AGENT_SERVICES   service groups to manage [default: nginx,dnsmasq]
   STATE_DIRECTORY  [default: /var/lib/opensource-agent]
   LOG_LEVEL        error, warn, info or debug [default: info]
   On a mail host also MAIL_POSTFIX_DB_PASSWORD, MAIL_DOVECOT_DB_PASSWORD, MAIL_HELPER_DIR,
   MAIL_HELPER_SOCKET_DIR, OPENDKIM_SOCKET_DIR, VMAIL_DIR, GC_STATE_FILE, GC_RETENTION_MS
 
 Exit codes:
-  0 done, whatever came of the services; the Manager knows
-  1 the Manager did not answer or refused, or the host cannot be worked on
+  0 finished; service failures were reported to the Manager
+  1 the check-in failed, or the host's state is unusable
   2 wrong usage or settings";
 
-/// The agent of a site's host: checks in once, applies what the site's Manager says, and ends
+/// Check in with a site's Manager once and apply its nginx, dnsmasq and mail configuration
 #[derive(Debug, Parser)]
 #[command(name = "opensource-agent", version, after_help = ABOUT)]
 pub(crate) struct Cli {
-    /// Something else than a run.
+    /// A command to run instead of a check-in.
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// A directory in the place of the host's file system: its programs are run, and no unit is touched
+    /// Use DIR as the file system root, run programs from it, and leave systemd alone
     #[arg(long, global = true, value_name = "DIR", default_value = "/")]
     pub root: PathBuf,
 }
 
-/// What the program can be called for besides.
+/// Subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show what a run would change, and change nothing
+    /// Show what a run would change, without changing anything
     Check {
-        /// For programs
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Print what a shell needs to complete commands and options
+    /// Print a shell completion script
     Completions {
         /// The shell
         shell: Shell,

@@ -102,7 +102,7 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
         tracing::warn!("{problem}");
     }
     let facts = settings.facts.clone();
-    let seed = drawn().context("the system gives no chance")?;
+    let seed = drawn().context("cannot read the system's random source")?;
     let ending = Watched::default();
     runtime()?.block_on(async {
         let host = Host::open(root, records, settings.facts.clone()).await;
@@ -129,15 +129,15 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
         match driver.run_until(stop).await {
             Ended::Exited => Ok(()),
             Ended::Stopped => {
-                bail!("it was ended, or took longer than {RUN:?}; the next run goes on")
+                bail!("the run was interrupted or took longer than {RUN:?}; the next run continues")
             }
         }
     })?;
     match ending.take() {
         None | Some(Ending::Finished) => Ok(()),
         // The log has told why.
-        Some(Ending::Unreachable(_)) => bail!("nobody was told how this host is"),
-        Some(Ending::Refused(_)) => bail!("the check-in was refused"),
+        Some(Ending::Unreachable(_)) => bail!("the host's status could not be reported"),
+        Some(Ending::Refused(_)) => bail!("the check-in was rejected"),
     }
 }
 
@@ -222,7 +222,7 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    runtime.context("no runtime")
+    runtime.context("cannot start the async runtime")
 }
 
 /// Standard output holds answers only.

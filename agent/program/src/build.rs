@@ -49,7 +49,7 @@ fn public_keys() -> anyhow::Result<Vec<SigningPublicKey>> {
     let texts = texts.filter(|text| !text.is_empty());
     let key = |text: &str| {
         (text.parse::<SigningPublicKey>())
-            .with_context(|| format!("built with PBX_RELEASE_KEYS={text}, which is no key"))
+            .with_context(|| format!("built with an invalid PBX_RELEASE_KEYS={text}"))
     };
     texts.map(key).collect()
 }
@@ -86,7 +86,7 @@ pub(crate) fn told_as_json() -> anyhow::Result<serde_json::Value> {
 pub(crate) fn told() -> anyhow::Result<String> {
     let keys = key_ids()?;
     let keys = match keys.is_empty() {
-        true => "none: it believes no release, and never updates itself or the node".to_owned(),
+        true => "none; this build rejects every release, and never updates itself or the node".to_owned(),
         false => keys.join(", "),
     };
     Ok(format!("pbx-agent {}\nrelease keys: {keys}", version()))

@@ -10,10 +10,10 @@ use console::read::shipped_names;
 
 const EXAMPLES: &str = "\
 Examples:
-  sudo pbx-agent status              where this node stands, as JSON
-  pbx-agent version                  the version, and whose releases it believes
-  sudo pbx-agent uninstall           what would go; with --yes it goes, and k3s stays
-  pbx-agent simulate --help          agents that load a portal of yours; no node is needed
+  sudo pbx-agent status              print the node's status as JSON
+  pbx-agent version                  print the version and trusted release keys
+  sudo pbx-agent uninstall           list the files that --yes removes
+  pbx-agent simulate --help          load-test a portal with simulated agents
 
 Exit codes:
   0 done   1 failed   2 wrong usage   3 refused for safety, or another pbx-agent runs";
@@ -29,17 +29,17 @@ Faults are injected between the agents and the portal. Steps that change the
 portal's state need --control, and agents reject every document without
 --release-key.";
 
-/// The agent of a node: enrolls it, keeps it as its portal wants it, and runs operations
+/// Enroll a k3s server with its portal, keep it in the desired state, and run operations
 #[derive(Debug, Parser)]
 #[command(name = "pbx-agent", after_help = EXAMPLES)]
 pub(crate) struct Cli {
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
-    /// What to log to stderr: a level, or target=level,… [default: info; of simulated agents errors only]
+    /// Log filter: a level, or target=level,… [default: info; error for simulated agents]
     #[arg(long, global = true, value_name = "FILTER", env = "PBX_AGENT_LOG")]
     pub log: Option<String>,
-    /// How to log.
+    /// Log format.
     #[arg(
         long,
         global = true,
@@ -48,7 +48,7 @@ pub(crate) struct Cli {
         env = "PBX_AGENT_LOG_FORMAT"
     )]
     pub log_format: LogFormat,
-    /// A directory in the place of the node's file system: the agent touches nothing outside of it, and no unit.
+    /// Use DIR as the file system root, and leave systemd alone.
     #[arg(
         long,
         global = true,
@@ -59,57 +59,56 @@ pub(crate) struct Cli {
     pub root: PathBuf,
 }
 
-/// What the program can be called for.
+/// Subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     #[command(flatten)]
     Agent(AgentCommand),
-    /// Load a portal of yours with simulated agents, as a scenario says; nothing on this machine is touched.
+    /// Load-test a portal with simulated agents, without changing this machine.
     #[command(
         after_help = format!("{SIMULATE}\n\nShipped scenarios:\n  {}\n\n{EXIT_CODES}", shipped_names()),
         mut_arg("portal", |portal| portal.required(true).help("Base URL of the portal")),
         mut_arg("manager", |manager| manager.hide(true)),
         mut_arg("api_key_file", |file| file.hide(true)),
-        mut_arg("out", |out| out.help("Where result.json goes; without, nowhere")),
-        mut_arg("shards", |shards| shards.help("Processes that the agents are split into; without, as many as their \
-            connections need"))
+        mut_arg("out", |out| out.help("Directory for result.json [default: write no files]")),
+        mut_arg("shards", |shards| shards.help("Number of worker processes [default: as many as the open-file limit requires]"))
     )]
     Simulate(Box<RunOptions>),
-    /// Be a part of a simulation that is split into processes; it starts them.
+    /// Internal: run one shard of a simulation.
     #[command(hide = true)]
     Worker(WorkerOptions),
 }
 
-/// What the program does as the agent of this node, and what it says of itself.
+/// Subcommands that act on this node.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AgentCommand {
-    /// Be the agent of this node, for ever; what its systemd unit calls.
+    /// Run the agent. This is what the systemd unit starts.
     Run {
         /// TOML file with the portal's header names, base path and error fields, where they differ from the defaults.
         #[arg(long, value_name = "FILE", env = "PBX_AGENT_DIALECT")]
         dialect: Option<PathBuf>,
     },
-    /// Print where this node stands, as JSON without a secret.
+    /// Print the agent's status as JSON, without secrets.
     Status,
-    /// Print what would be removed of the agent, or remove it; k3s and its cluster stay.
+    /// List the agent's files, or remove them with --yes. k3s and the cluster are not changed.
     Uninstall {
-        /// Remove it.
+        /// Remove the files.
         #[arg(long)]
         yes: bool,
     },
-    /// Print the version, and the IDs of the release keys built in.
+    /// Print the version and the IDs of the trusted release keys.
     Version {
-        /// The answer as JSON.
+        /// Print JSON.
         #[arg(long, env = "PBX_AGENT_JSON", value_parser = yes_or_no())]
         json: bool,
     },
-    /// Put the previous program back, unless the new one has done well; what the rollback timer starts.
+    /// Internal: restore the previous binary unless the update was committed.
     #[command(hide = true)]
     Rollback,
-    /// Start the node anew from the image before, unless the new one was kept; what the timer of an upgrade starts.
+    /// Internal: reboot into the previous image unless the upgrade was committed.
     #[command(hide = true)]
     Return,
-    /// Print what a shell needs to complete commands and options.
+    /// Print a shell completion script.
     Completions {
         /// The shell.
         shell: Shell,

@@ -98,7 +98,7 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             let mut status = Status::of(root, build::version(), config)?;
             // It would not start.
             status.problems.extend(trust.map(|why| format!("{why:#}")));
-            let text = serde_json::to_string_pretty(&status).context("a status is JSON")?;
+            let text = serde_json::to_string_pretty(&status).context("cannot serialize the status")?;
             answer(&text)
         }
         AgentCommand::Uninstall { yes } => {
@@ -116,9 +116,9 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             })?;
             match done {
                 true => {
-                    tracing::warn!("the new pbx-agent did not do well: the previous one is back");
+                    tracing::warn!("the new pbx-agent did not sync in time; restored the previous version");
                 }
-                false => tracing::info!("the new pbx-agent stays"),
+                false => tracing::info!("the update was already committed"),
             }
             Ok(())
         }
@@ -130,8 +130,8 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
                 goes.map_err(anyhow::Error::from)
             })?;
             match goes {
-                true => tracing::warn!("the new image did not do well: the node starts anew"),
-                false => tracing::info!("no image is on trial: the one that runs stays"),
+                true => tracing::warn!("new image was not committed in time; rebooting into the previous image"),
+                false => tracing::info!("no upgrade is pending; keeping the running image"),
             }
             Ok(())
         }
@@ -155,7 +155,7 @@ fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<Config> {
         _ => told(),
     })?;
     // Anything else may have no end.
-    anyhow::ensure!(about.is_file(), "{}: it is no file", told());
+    anyhow::ensure!(about.is_file(), "{}: not a regular file", told());
     let text = fs::read_to_string(&path).with_context(told)?;
     Config::parse_for(&text, dialect).with_context(told)
 }
@@ -175,7 +175,7 @@ fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
     };
     let listed: Vec<String> = leftovers.iter().map(ToString::to_string).collect();
     if listed.is_empty() {
-        return answer("nothing of pbx-agent is on this node");
+        return answer("pbx-agent is not installed on this node");
     }
     let told = match yes {
         true => "removed:",
@@ -188,7 +188,7 @@ fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
 fn needs_root(command: &str, root: &Root) -> Result<(), Failure> {
     match root.is_of_node() && !rustix::process::geteuid().is_root() {
         true => Err(Failure::Failed(anyhow!(
-            "`{command}` needs root: call it with sudo"
+            "`{command}` needs root; run it with sudo"
         ))),
         false => Ok(()),
     }
@@ -198,7 +198,7 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    runtime.context("no runtime")
+    runtime.context("cannot start the async runtime")
 }
 
 /// Standard output holds answers only.
@@ -212,7 +212,7 @@ fn log(filter: &str, format: LogFormat) -> Result<(), Failure> {
     // What the Kubernetes API does not answer is told by whoever has asked, once.
     let all = format!("kube_client=off,{filter}");
     let filter = command_line::log_filter(&all).map_err(|error| {
-        let why = format!("--log {filter:?} is no filter: {error}; write a level, as info");
+        let why = format!("invalid --log {filter:?}: {error}; use a level such as info");
         Failure::Usage(anyhow!(why))
     })?;
     let log = tracing_subscriber::fmt()

@@ -107,7 +107,7 @@ async fn drive<'a>(
         clock: NodeClock::start(),
         watch: Reporting::of(root),
     };
-    let seed = drawn().context("the system gives no chance")?;
+    let seed = drawn().context("cannot read the system's random source")?;
     let seed = Seed(u64::from_ne_bytes(seed));
     let mut ended = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;

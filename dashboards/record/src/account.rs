@@ -21,34 +21,34 @@ use crate::bucket::Bucket;
 use crate::label::ByLabel;
 use crate::outcome::{Class, Outcome};
 
-/// The account of a run, a line for each endpoint.
+/// Request counters, by endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Account {
     lines: ByLabel<Endpoint, Line>,
 }
 
-/// The account of one endpoint, or of all together.
+/// Request counters of one endpoint, or of all.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Line {
-    /// Requests that were due.
+    /// Scheduled requests.
     pub planned: u64,
-    /// Requests that were due and that the generator did not start.
+    /// Scheduled requests that the generator did not start.
     pub dropped: u64,
     /// Requests that were started.
     pub started: u64,
-    /// How those that were started ended.
+    /// Started requests, by outcome.
     pub ended: ByLabel<Outcome, u64>,
 }
 
-/// What the portal counted itself. Over a restart or a reset of the portal the caller adds the counters of each life.
+/// The portal's own counters, summed across restarts and resets.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PortalCounters {
     /// Requests that reached it, by endpoint.
     pub received: ByLabel<Endpoint, u64>,
-    /// Answers that it gave, by endpoint and by `ok`, `not_modified` or the code's name.
+    /// Responses sent, by endpoint and by `ok`, `not_modified` or error code.
     pub answered: ByLabel<Endpoint, ByLabel<Outcome, u64>>,
-    /// How often each fault has struck, by the name of its rule.
+    /// Injection counts, by rule name.
     #[serde(default)]
     pub struck: BTreeMap<String, u64>,
 }
@@ -89,7 +89,7 @@ pub enum AccountError {
     },
     /// We hold answers that the portal did not give.
     #[error(
-        "{endpoint}: {ours} answers were `{outcome}`, but the portal gave only {portals} of them"
+        "{endpoint}: received {ours} `{outcome}` responses, but the portal sent only {portals}"
     )]
     NotGiven {
         /// Where.
@@ -103,7 +103,7 @@ pub enum AccountError {
     },
     /// The portal gave more answers than can have been lost.
     #[error(
-        "{endpoint}: the portal gave {portals} answers, {ours} arrived, and only {lost} can have been lost on the way"
+        "{endpoint}: the portal sent {portals} responses and {ours} arrived, but at most {lost} can have been lost"
     )]
     NotArrived {
         /// Where.
@@ -117,8 +117,7 @@ pub enum AccountError {
     },
     /// The portal answered what it had not received, or received what nobody sent.
     #[error(
-        "{endpoint}: the portal received {received} requests; by our account it was at least {at_least} and at most \
-         {at_most}"
+        "{endpoint}: the portal received {received} requests; the generator counted between {at_least} and {at_most}"
     )]
     Received {
         /// Where.

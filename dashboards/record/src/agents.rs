@@ -31,7 +31,7 @@ pub struct AgentsAsked {
     pub followed: Option<AgentName>,
 }
 
-/// An agent by its names, which are unique in a run.
+/// An agent's cluster and node name, unique within a run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct AgentName {
     /// Its cluster.
@@ -42,7 +42,7 @@ pub struct AgentName {
 
 labels! {
     /// Why an agent is idle.
-    pub enum IdleWhy as "reason to be idle" {
+    pub enum IdleWhy as "idle reason" {
         /// Its identity is revoked.
         Revoked = "revoked",
         /// Its token was refused too often.
@@ -107,9 +107,9 @@ pub struct AgentLog {
 /// Something that an agent has done, or that has happened to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentEvent {
-    /// When, from the start of the run.
+    /// Time since the start of the run.
     pub at: Micros,
-    /// What.
+    /// A description.
     pub what: String,
 }
 

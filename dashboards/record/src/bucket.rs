@@ -16,7 +16,7 @@ use crate::series::Width;
 /// What one worker has counted of one bucket.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Bucket {
-    /// When it began.
+    /// The start time.
     from: Micros,
     length: Micros,
     /// Intended → started, of requests that ended in it.
@@ -38,7 +38,7 @@ pub(crate) struct Calls {
 }
 
 impl Bucket {
-    /// When it began.
+    /// The start time.
     pub(crate) fn from(&self) -> Micros {
         self.from
     }

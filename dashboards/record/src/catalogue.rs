@@ -9,7 +9,7 @@ use crate::label::{Label, labels};
 labels! {
     /// A metric.
     pub enum Metric as "metric" {
-        /// Requests that were due.
+        /// Scheduled requests.
         LoadgenRequestsPlanned = "loadgen_requests_planned_total",
         /// Requests that were due and never started.
         LoadgenRequestsDropped = "loadgen_requests_dropped_total",
@@ -222,47 +222,47 @@ impl Metric {
     /// What it says, in one sentence.
     pub fn help(self) -> &'static str {
         match self {
-            Metric::LoadgenRequestsPlanned => "Requests that were due.",
-            Metric::LoadgenRequestsDropped => "Requests that were due and never started.",
+            Metric::LoadgenRequestsPlanned => "Scheduled requests.",
+            Metric::LoadgenRequestsDropped => "Scheduled requests that were never started.",
             Metric::LoadgenRequestsStarted => "Requests that were started.",
-            Metric::LoadgenRequestsEnded => "Requests that ended, by how.",
-            Metric::LoadgenLateness => "How late the generator started what was due.",
-            Metric::LoadgenService => "From the first byte of a request to the end of its answer.",
-            Metric::LoadgenResponse => "From when a request was due to the end of its answer.",
-            Metric::LoadgenConnect => "Making a connection, names, TCP and TLS together.",
-            Metric::LoadgenAgents => "Agents by what they are at the moment.",
-            Metric::AgentBoots => "Starts of an agent.",
-            Metric::AgentCalls => "Calls to the portal that ended, by how.",
-            Metric::AgentBackoffs => "Waits after a failure.",
+            Metric::LoadgenRequestsEnded => "Finished requests, by outcome.",
+            Metric::LoadgenLateness => "Delay between a request's scheduled and actual start.",
+            Metric::LoadgenService => "Time from the first request byte to the last response byte.",
+            Metric::LoadgenResponse => "Time from a request's scheduled start to the last response byte.",
+            Metric::LoadgenConnect => "Connection setup time, including DNS, TCP and TLS.",
+            Metric::LoadgenAgents => "Agents by current state.",
+            Metric::AgentBoots => "Agent starts.",
+            Metric::AgentCalls => "Finished requests to the portal, by outcome.",
+            Metric::AgentBackoffs => "Backoffs after a failure.",
             Metric::AgentPortalWaits => "Waits that the portal asked for.",
             Metric::AgentClockCorrections => "Corrections of the clock offset.",
             Metric::AgentResigns => "Requests signed once more with the next second.",
-            Metric::AgentRevocations => "Times that an agent took itself as revoked.",
-            Metric::AgentEnrollmentsGivenUp => "Times that an agent gave up its enrollment.",
+            Metric::AgentRevocations => "Revocations that agents detected.",
+            Metric::AgentEnrollmentsGivenUp => "Abandoned enrollments.",
             Metric::AgentEnrollments => "Enrollments completed.",
-            Metric::AgentProtocolTooOld => "Answers that said that the protocol is too old.",
-            Metric::AgentDocuments => "Documents that were dealt with, by the result reported.",
-            Metric::AgentOperations => "Operations that ended, by kind and how.",
-            Metric::AgentSteps => "Steps of operations that ended, by how.",
-            Metric::AgentKeyRotations => "Rotations of the keys completed.",
+            Metric::AgentProtocolTooOld => "Responses with status 426.",
+            Metric::AgentDocuments => "Processed documents, by result.",
+            Metric::AgentOperations => "Finished operations, by kind and state.",
+            Metric::AgentSteps => "Finished operation steps, by state.",
+            Metric::AgentKeyRotations => "Completed key rotations.",
             Metric::AgentEventsUndeliverable => {
-                "Events given up because the portal does not take them."
+                "Events dropped because the portal rejected them."
             }
-            Metric::AgentStoreFailures => "Durable records that could not be written.",
-            Metric::AgentTaskFailures => "Tasks of the host that failed.",
+            Metric::AgentStoreFailures => "Failed state writes.",
+            Metric::AgentTaskFailures => "Failed host tasks.",
             Metric::PortalRequests => "Requests that reached the portal.",
-            Metric::PortalAnswers => "Answers that the portal gave, by what they said.",
-            Metric::PortalAnswer => "From the whole request to the answer.",
+            Metric::PortalAnswers => "Responses sent by the portal, by outcome.",
+            Metric::PortalAnswer => "Time from the complete request to the response.",
             Metric::PortalAgents => "Agents by their state at the portal.",
-            Metric::PortalClusters => "Clusters that tokens have named.",
-            Metric::PortalTokens => "Tokens that were made and not used yet.",
-            Metric::PortalReplayMemory => "Signatures in the replay memory.",
-            Metric::PortalReplayCapacity => "Signatures for which the replay memory has room.",
-            Metric::PortalConnections => "Agents' connections that are open.",
+            Metric::PortalClusters => "Known clusters.",
+            Metric::PortalTokens => "Unused enrollment tokens.",
+            Metric::PortalReplayMemory => "Signatures in the replay cache.",
+            Metric::PortalReplayCapacity => "Capacity of the replay cache.",
+            Metric::PortalConnections => "Open agent connections.",
             Metric::PortalSeals => "Secrets that were sealed.",
             Metric::PortalOperations => "Operations by kind and state.",
-            Metric::PortalEventsRepeated => "Events that came again.",
-            Metric::PortalJournalDropped => "Requests that had to make room in the journal.",
+            Metric::PortalEventsRepeated => "Duplicate events.",
+            Metric::PortalJournalDropped => "Requests evicted from the journal.",
         }
     }
 }

@@ -76,7 +76,7 @@ impl Found {
         let (len, kept) = (result.series.len(), result.series.kept());
         if len > BUCKETS_MAX || kept > len {
             let what =
-                format!("it says {len}, but {kept} are there; at most {BUCKETS_MAX} are kept");
+                format!("the length is {len}, but {kept} entries exist; the limit is {BUCKETS_MAX}");
             self.push("series.len", what);
         }
     }
@@ -99,7 +99,7 @@ impl Found {
                 }
             }
             Value::Number(number) if number.as_u64().is_some_and(|n| n > COUNT_MAX) => {
-                let what = format!("{number} is more than any run counts, {COUNT_MAX}");
+                let what = format!("{number} exceeds the limit of {COUNT_MAX}");
                 self.push(path.clone(), what);
             }
             _ => {}
@@ -129,7 +129,7 @@ impl Found {
                     self.push(
                         format!("samples.cells.{endpoint}.{outcome}.count"),
                         format!(
-                            "{inside} ended so inside the window, but {count} in the whole run"
+                            "{inside} requests in the measurement window, but {count} in the whole run"
                         ),
                     );
                 }
@@ -139,11 +139,11 @@ impl Found {
             let field = format!("samples.cells.{endpoint}.{outcome}");
             let (response, service) = (cell.response.count(), cell.service.count());
             if outcome != Outcome::Aborted && response + cell.injected != cell.count {
-                let what = format!("it has {response} durations, but {} ended so", cell.count);
+                let what = format!("{response} durations for {} requests", cell.count);
                 self.push(format!("{field}.response"), what);
             }
             if service > cell.count {
-                let what = format!("it has {service} durations, but {} ended so", cell.count);
+                let what = format!("{service} durations for {} requests", cell.count);
                 self.push(format!("{field}.service"), what);
             }
         }
@@ -163,7 +163,7 @@ impl Found {
         if sum != u128::from(whole) {
             self.push(
                 format!("series.{column}.{label}"),
-                format!("the seconds add up to {sum}, but the account says {whole}"),
+                format!("the time series adds up to {sum}, but the total is {whole}"),
             );
         }
     }
@@ -204,7 +204,7 @@ impl Found {
             }
             (says, due) if says == due => {}
             (says, due) => {
-                let what = format!("it says {says}, but what was counted comes to {due}");
+                let what = format!("the value is {says}, but the counters give {due}");
                 self.push(path.clone(), what);
             }
         }
@@ -222,7 +222,7 @@ impl Found {
             };
             self.push(
                 format!("expectations[{at}].verdict"),
-                format!("it says `{verdict}`, but {figure} for {bound} is `{due}`"),
+                format!("the verdict is `{verdict}`, but {figure} for {bound} means `{due}`"),
             );
         }
     }
@@ -232,7 +232,7 @@ impl Found {
         if told as u64 > referee.breaches {
             self.push(
                 format!("referees[{at}].breaches"),
-                format!("it says {}, but {told} are told", referee.breaches),
+                format!("the count is {}, but {told} are listed", referee.breaches),
             );
         }
     }
@@ -242,7 +242,7 @@ impl Found {
         let count = population.count;
         let is_beyond = population.ranges.iter().any(|range| range.end() > count);
         if is_beyond || here > u128::from(count) {
-            let what = format!("they are of more agents than the population has, {count}");
+            let what = format!("more agents than the population's {count}");
             self.push(format!("populations[{at}].ranges"), what);
         }
     }
@@ -252,12 +252,12 @@ impl Found {
         let (code, verdict) = (result.exit_code, result.verdict);
         let mut exits = Exit::ALL.iter();
         let Some(exit) = exits.find(|exit| exit.code() == code && exit.verdict().is_some()) else {
-            self.push("exit_code", format!("no run ends with {code}"));
+            self.push("exit_code", format!("unknown exit code {code}"));
             return;
         };
         if exit.verdict() != Some(verdict) {
             let due = exit.verdict().map_or("none", Verdict::label);
-            let what = format!("it says `{verdict}`, but exit code {code} is `{due}`");
+            let what = format!("the verdict is `{verdict}`, but exit code {code} means `{due}`");
             self.push("verdict", what);
             return;
         }
@@ -268,12 +268,12 @@ impl Found {
         let rank = |exit: &Exit| rank(exit).unwrap_or(ORDER.len());
         for (due, why) in facts(result) {
             if rank(exit) > rank(&due) {
-                let what = format!("it says {code}, but {why}, which is {}", due.code());
+                let what = format!("the exit code is {code}, but {why}, which means {}", due.code());
                 self.push("exit_code", what);
             }
         }
         if let Some(missing) = missing(*exit, result) {
-            self.push("exit_code", format!("it says {code}, but {missing}"));
+            self.push("exit_code", format!("the exit code is {code}, but {missing}"));
         }
     }
 }
@@ -300,7 +300,7 @@ fn facts(result: &RunResult) -> Vec<(Exit, String)> {
     fact(
         Exit::NothingToJudge,
         is_unrefereed(result),
-        "a referee that is owed judged nothing",
+        "a required invariant was never checked",
     );
     let broken = why_broken(result).map(|why| (Exit::Broken, why));
     facts.extend(broken);
@@ -311,7 +311,7 @@ fn facts(result: &RunResult) -> Vec<(Exit, String)> {
 fn missing(exit: Exit, result: &RunResult) -> Option<&'static str> {
     let (holds, missing) = match exit {
         Exit::Interrupted => (result.interrupted, "it was not interrupted"),
-        Exit::Broken => (why_broken(result).is_some(), "nothing in it is broken"),
+        Exit::Broken => (why_broken(result).is_some(), "no invariant was violated"),
         Exit::NotHeld => (has_judged(result, Verdict::Fail), "no expectation failed"),
         Exit::NothingToJudge => (
             is_unrefereed(result)
@@ -321,11 +321,11 @@ fn missing(exit: Exit, result: &RunResult) -> Option<&'static str> {
                     Became::Done(done) => done.refused > 0 || step.became.came_to_nothing(),
                     Became::ToCome | Became::LeftOut => true,
                 }),
-            "everything in it was judged",
+            "everything was evaluated",
         ),
         Exit::Preflight => (
             is_unanswered(&result.account.total()),
-            "the portal has answered",
+            "the portal responded",
         ),
         // Only the scenario says how much the generator may be late.
         Exit::Held | Exit::Overloaded | Exit::Usage => (true, ""),
@@ -350,17 +350,17 @@ fn is_unrefereed(result: &RunResult) -> bool {
 /// An invariant that broke.
 fn why_broken(result: &RunResult) -> Option<String> {
     if let Some(error) = result.account_errors().first() {
-        return Some(format!("its account does not add up ({error})"));
+        return Some(format!("its request counters are inconsistent ({error})"));
     }
     let mut referees = result.referees.iter();
     if let Some(referee) = referees.find(|referee| referee.breaches > 0) {
-        return Some(format!("referee {} saw a breach", referee.number));
+        return Some(format!("invariant {} was violated", referee.number));
     }
     if !result.fleet.responses.violations.is_empty() {
         return Some("the portal violated the protocol".to_owned());
     }
     let duplicates = result.fleet.duplicate_identities;
-    (duplicates > 0).then(|| "an identity is there twice".to_owned())
+    (duplicates > 0).then(|| "an identity is duplicated".to_owned())
 }
 
 fn push_member(path: &mut String, name: &str) {
@@ -501,9 +501,9 @@ mod tests {
     fn an_exit_code_without_what_it_is_for_is_told() {
         let rows = [
             (1, "fail", "no expectation failed"),
-            (4, "aborted", "the portal has answered"),
-            (5, "no_data", "everything in it was judged"),
-            (6, "fail", "nothing in it is broken"),
+            (4, "aborted", "the portal responded"),
+            (5, "no_data", "everything was evaluated"),
+            (6, "fail", "no invariant was violated"),
             (130, "aborted", "it was not interrupted"),
         ];
         for (code, verdict, says) in rows {

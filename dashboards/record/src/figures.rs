@@ -18,93 +18,93 @@ use crate::outcome::{Class, Outcome};
 use crate::samples::Samples;
 use crate::series::Series;
 
-/// The figures of a run.
+/// Summary statistics of a run.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Figures {
     /// Successes, throughput and errors by endpoint, inside the window.
     pub endpoints: ByLabel<Endpoint, EndpointFigures>,
-    /// How late the generator was, inside the window.
+    /// Delay between scheduled and actual request starts, inside the window.
     pub lateness: Option<Distribution>,
-    /// How old the fleet's knowledge got.
+    /// Time between successful syncs.
     pub staleness: Option<Distribution>,
     /// How long documents took to reach the fleet; none if none was set.
     pub convergence: Option<ConvergenceFigures>,
-    /// The busiest second inside the window against the mean one; none without a request in it.
+    /// The peak request rate compared with the mean, inside the window; null without requests.
     pub peak: Option<Peak>,
-    /// Syncs expected against syncs done; none if none was expected.
+    /// Expected and completed syncs; null if none was expected.
     pub sync_deficit: Option<SyncDeficit>,
-    /// Whether so many requests failed in transport (more than 1 %) that the other figures say little.
+    /// Whether more than 1 % of the requests failed in transport, which makes the other statistics unreliable.
     pub suspect: bool,
 }
 
 /// One endpoint, inside the window.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointFigures {
-    /// Requests that ended, but for those cut off by the end of the run.
+    /// Finished requests, excluding those cut off by the end of the run.
     pub ended: u64,
-    /// Those that got what they asked for.
+    /// Successful requests.
     pub successes: u64,
-    /// Successes per second. Failures are no throughput.
+    /// Successful requests per second.
     pub successes_per_second: Option<f64>,
-    /// The share of what ended that did not get what it asked for.
+    /// The share of finished requests that failed.
     pub error_share: Option<f64>,
-    /// Intended → last byte, of successes.
+    /// Response time of successful requests, from scheduled start to last byte.
     pub response: Option<Distribution>,
 }
 
-/// A distribution in five figures.
+/// Summary of a distribution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Distribution {
-    /// How many durations it is of.
+    /// The number of samples.
     pub count: u64,
-    /// Half of them took no longer.
+    /// The median.
     pub p50: Micros,
-    /// 95 % of them took no longer.
+    /// The 95th percentile.
     pub p95: Micros,
-    /// 99 % of them took no longer.
+    /// The 99th percentile.
     pub p99: Micros,
-    /// The longest.
+    /// The maximum.
     pub max: Micros,
 }
 
 /// How long documents took to reach the fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConvergenceFigures {
-    /// Agents, once for each document that was set for them.
+    /// Expected applications: one per agent and document.
     pub owed: u64,
-    /// How many of those got there.
+    /// Completed applications.
     pub reached: u64,
-    /// When half of them had; none if they never did.
+    /// Time until half were applied; null if that never happened.
     pub p50: Option<Micros>,
-    /// When 95 % had.
+    /// Time until 95 % were applied.
     pub p95: Option<Micros>,
-    /// When 99 % had.
+    /// Time until 99 % were applied.
     pub p99: Option<Micros>,
-    /// When all had.
+    /// Time until all were applied.
     pub all: Option<Micros>,
 }
 
-/// The busiest second against the mean one.
+/// The peak request rate compared with the mean.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Peak {
-    /// When it began.
+    /// The start time.
     pub at: Micros,
-    /// Requests started in it, per second.
+    /// The peak rate, in requests per second.
     pub per_second: f64,
-    /// Requests started per second over the window, or over the part of the run that it is held against.
+    /// The mean rate over the window or the baseline period.
     pub mean_per_second: f64,
-    /// How many times the mean that is.
+    /// Peak divided by mean.
     pub ratio: f64,
 }
 
-/// Syncs expected against syncs done, inside the window. What keeps a slow portal from hiding behind fewer requests.
+/// Expected and completed syncs, inside the window. Reveals a slow portal that causes fewer requests.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SyncDeficit {
     /// Syncs that healthy agents would have made.
     pub expected: f64,
     /// Syncs that succeeded.
     pub done: u64,
-    /// The part of what was expected that is missing, agent by agent: one that makes more makes up for nobody.
+    /// The share of expected syncs that is missing. One agent's surplus does not offset another's deficit.
     pub share: f64,
 }
 

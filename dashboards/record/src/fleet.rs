@@ -20,51 +20,51 @@ use crate::responses::Responses;
 use crate::unwanted::Offenders;
 use crate::worst::Worst;
 
-/// What the fleet went through.
+/// Fleet-wide counters.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Fleet {
-    /// Agents that the scenario has.
+    /// Agents in the scenario.
     pub agents: u64,
-    /// Agents that hold an identity at the end, and have not given it up because the portal refuses it.
+    /// Agents with a usable identity at the end.
     pub enrolled: u64,
-    /// The others.
+    /// Agents that are not enrolled.
     #[serde(default)]
     pub not_enrolled: Worst,
-    /// Agents that sent nothing any more at the end: revoked, or given up.
+    /// Agents that were revoked or had given up by the end.
     pub idle: u64,
     /// Agents that crashed and booted again.
     pub crashes: u64,
     /// How they kept their syncs.
     #[serde(flatten)]
     pub syncs: Syncs,
-    /// How the fleet followed the documents that were set.
+    /// How fast agents applied new documents.
     pub convergence: Convergence,
-    /// How the fleet came back after each moment that the scenario names for it.
+    /// Recovery after each point in time that the scenario names.
     #[serde(default)]
     pub recoveries: Vec<Recovery>,
-    /// Calls made before the wait that their agent owed was over.
+    /// Requests sent before a required wait had passed.
     pub early_retries: u64,
     /// Requests that the portal had seen before (400 `replayed`).
     pub replays: u64,
-    /// Updates of the program that an agent began.
+    /// Agent updates that were started.
     pub update_attempts: u64,
-    /// Agents that updated themselves last to this version, and it stayed; versions that somebody has tried are here.
+    /// Agents by the version of their last committed update. Includes every attempted version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub updated: BTreeMap<String, u64>,
-    /// Agents that have not come to such a version.
+    /// Agents that did not reach that version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub not_updated: BTreeMap<String, Worst>,
-    /// Identities beyond one an agent, and agents beyond one an identity.
+    /// Surplus identities per agent, plus surplus agents per identity.
     pub duplicate_identities: u64,
-    /// Agents that had one too many, or one that another had before.
+    /// Agents with a duplicate or shared identity.
     #[serde(default)]
     pub doubled: Worst,
-    /// Operations handed out, by kind and by how they stand at the end.
+    /// Assigned operations, by kind and final state.
     pub operations: ByLabel<Kind, ByLabel<OperationEnd, u64>>,
-    /// Agents that took one which did not succeed, by its kind and how it stands.
+    /// Agents with an unsuccessful operation, by kind and state.
     #[serde(default)]
     pub unsuccessful: ByLabel<Kind, ByLabel<OperationEnd, Worst>>,
-    /// Agents that did what an expectation does not want.
+    /// Agents that violated an expectation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unwanted: Vec<Offenders>,
     /// Results of finished operations, by how often the portal has them.
@@ -72,7 +72,7 @@ pub struct Fleet {
     /// Agents with a result that the portal does not have, or has more than once.
     #[serde(default)]
     pub not_once: Worst,
-    /// How often fault rules of nodes have struck, by their names.
+    /// Injection counts of node faults, by rule name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub struck: BTreeMap<String, u64>,
     /// Agents that gave up or failed to enroll although the scenario did not intend it.
@@ -98,40 +98,40 @@ pub struct PopulationMetrics {
     pub fleet: Fleet,
 }
 
-/// How agents kept their syncs, in the run or a part of it.
+/// Sync regularity over the run or a time window.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Syncs {
-    /// How old the fleet's knowledge got, the warm-up included.
+    /// Time between successful syncs, including the warm-up.
     pub staleness: Staleness,
     /// Syncs that healthy agents would have made inside the window, in millionths of a sync: each agent's time since it
     /// enrolled or first failed to, over its mean interval. Stops and waits that the scenario intended are excluded.
     #[serde(rename = "syncs_expected_millionths")]
     pub expected_millionths: u64,
-    /// Those of them that agents did not make, as far as one is missing more than what its interval and its jitter explain.
+    /// Expected syncs that are missing beyond what interval and jitter explain, in millionths.
     #[serde(default, rename = "syncs_missing_millionths")]
     pub missing_millionths: u64,
-    /// Agents that made fewer of them than they should have, by the time that those stand for which are missing.
+    /// Agents with missing syncs, ranked by the time that those represent.
     #[serde(default, rename = "syncs_missing")]
     pub missing: Worst,
 }
 
-/// How old the fleet's knowledge got.
+/// Time between successful syncs.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Staleness {
-    /// Spans between two successful syncs of an agent, and from its last one to the end.
+    /// Gaps between an agent's successful syncs, and from its last one to the end.
     gaps: Histogram,
     /// The longest of them, to the microsecond.
     longest: Micros,
 }
 
-/// How the fleet followed the documents that were set: each document is owed by each agent of its cluster once.
+/// How fast agents applied new documents. Each agent of a cluster must apply each document once.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Convergence {
-    /// Agents, once for each document that was set for them.
+    /// Expected applications: one per agent and document.
     pub owed: u64,
-    /// From the document's being set to an agent's report that it (or a later one) is applied.
+    /// Time from setting a document until an agent reports it, or a later one, as applied.
     pub reached: Histogram,
-    /// The same of each document, in the order in which they were set.
+    /// The same for each document, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     documents: Vec<Followed>,
     /// Agents that an external target never sent a document. They count against the first document of the others.
@@ -139,13 +139,12 @@ pub struct Convergence {
     pub without_document: u64,
 }
 
-/// How the fleet followed one document.
+/// Convergence on one document.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 struct Followed {
     owed: u64,
     reached: Histogram,
-    /// For how long those had waited for it who did not get it, until the run was over or they asked for nothing any more:
-    /// whether they would have had it later is not known.
+    /// How long the agents that never applied it had waited when the run ended or they became idle.
     #[serde(default, skip_serializing_if = "Histogram::is_empty")]
     waited: Histogram,
 }
@@ -158,23 +157,23 @@ impl Followed {
     }
 }
 
-/// How the fleet came back after a moment, as the end of an outage: each agent owes a successful sync from then on.
+/// Recovery after a point in time, such as the end of an outage. Each agent must complete one sync after it.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Recovery {
-    /// The moment, from the start of the run.
+    /// The point in time, since the start of the run.
     pub after: Micros,
     /// Agents that had started by then, except those that the scenario meant to stop.
     pub owed: u64,
-    /// From that moment to the first successful sync of each.
+    /// Time from then to each agent's first successful sync.
     pub back: Histogram,
-    /// The agents that took longest, or were still away at the end.
+    /// The agents that took longest or never recovered.
     pub worst: Worst,
 }
 
 /// Results of finished operations, by how often the portal has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Results {
-    /// Exactly once, as it should be.
+    /// Delivered exactly once.
     pub once: u64,
     /// Finished at the agent, unknown at the portal.
     pub missing: u64,

@@ -12,40 +12,41 @@ use crate::micros::Micros;
 use crate::verdict::Verdict;
 use crate::worst::Worst;
 
-/// One expectation, judged.
+/// An evaluated expectation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Judgement {
-    /// The expectation as a person would say it.
+    /// A description of the expectation.
     pub text: String,
-    /// `pass`, `fail`, `no_data` or `skipped`; while a run goes on, `so_far` where its end alone will tell.
+    /// `pass`, `fail`, `no_data` or `skipped`; `so_far` during a run if the result can still change.
     pub verdict: Verdict,
-    /// What came; none without data. Where there is one, and the verdict is `no_data`, chance explains it in so small a fleet.
+    /// The measured value; null without data. A value with the verdict `no_data` is within the random variation of a small
+    /// fleet.
     pub figure: Option<Quantity>,
-    /// Of how many, where the figure is a part of them.
+    /// The total, if the value is a part of one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub of: Option<u64>,
-    /// What was expected of it.
+    /// The limit.
     pub bound: Bound,
-    /// Which part of the run the figure is of; for a skipped expectation, why it was skipped.
+    /// The evaluated time window, or why the expectation was skipped.
     #[serde(rename = "where")]
     pub place: String,
-    /// Where it broke; none where it did not, or where nobody knows.
+    /// Details of the violation, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broke: Option<Broke>,
 }
 
-/// Where an expectation broke: when, and at whom.
+/// When an expectation was violated, and by which agents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Broke {
-    /// The moment at which its bound was passed first, from the start of the run; none where only the end of what is judged tells.
+    /// The time of the first violation; null if it is known only at the end of the window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     at: Option<Micros>,
-    /// Single agents that broke it.
+    /// Agents that violated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     by: Option<Breakers>,
 }
 
-/// Agents that broke an expectation.
+/// Agents that violated an expectation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 struct Breakers {
     /// Some of them, the worst first.
@@ -54,31 +55,31 @@ struct Breakers {
     more: u64,
 }
 
-/// A figure with its unit.
+/// A value with its unit.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", tag = "unit", content = "value")]
 pub enum Quantity {
     /// A duration, in microseconds.
     Micros(Micros),
-    /// A number of things.
+    /// A count.
     Count(u64),
-    /// A part of a whole, 0 to 1.
+    /// A fraction from 0 to 1.
     Share(f64),
     /// Events per second.
     PerSecond(f64),
-    /// So many times as much.
+    /// A ratio.
     Ratio(f64),
 }
 
-/// The limit a figure is held against.
+/// The limit that a value is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Bound {
-    /// It must not be more.
+    /// An upper limit.
     AtMost(Quantity),
-    /// It must not be less.
+    /// A lower limit.
     AtLeast(Quantity),
-    /// It must be this.
+    /// An exact value.
     Exactly(Quantity),
 }
 
@@ -230,7 +231,7 @@ impl fmt::Display for Judgement {
         match &self.broke {
             Some(broke) => write!(f, ", broken {broke}"),
             None if self.verdict == Verdict::NoData && self.figure.is_some() => {
-                f.write_str(", which may be chance: the fleet is too small to tell")
+                f.write_str(", which may be random variation in a fleet this small")
             }
             None => Ok(()),
         }

@@ -23,14 +23,14 @@ use crate::snapshot::Percentiles;
 /// How many buckets of time are kept before their width doubles.
 pub const BUCKETS_MAX: usize = 512;
 
-/// What calls took, by the second in which they ended.
+/// Request durations, by the second in which they ended.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Latencies {
     /// Seconds that one bucket of time spans: a power of two.
     width_seconds: Width,
-    /// Intended → started, of all requests.
+    /// Delay from scheduled to actual start, for all requests.
     lateness: Row,
-    /// Intended → last byte in, of requests that got what they asked for.
+    /// Response time of successful requests.
     response: ByLabel<Endpoint, Row>,
     /// First byte out → last byte in, of the same.
     service: ByLabel<Endpoint, Row>,
@@ -39,7 +39,7 @@ pub struct Latencies {
 /// What is kept of what calls took.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kept {
-    /// Intended → started, of all requests.
+    /// Delay from scheduled to actual start, for all requests.
     Lateness,
     /// Intended → last byte in, of requests that got what they asked for; of all endpoints if none is named.
     Response(Option<Endpoint>),
@@ -47,7 +47,7 @@ pub enum Kept {
     Service(Option<Endpoint>),
 }
 
-/// One kind of duration, bucket of time by bucket of time. Buckets behind its end are empty.
+/// One kind of duration, by time bucket. Omitted trailing buckets are empty.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 struct Row(Vec<Sizes>);
@@ -376,7 +376,7 @@ impl TryFrom<Vec<u64>> for Sizes {
         let first = usize::try_from(*first).unwrap_or(SIZES);
         if counts.len() > SIZES || first > SIZES - counts.len() {
             return Err(format!(
-                "durations of a size beyond the last one, {}",
+                "durations beyond the last bucket, {}",
                 SIZES - 1
             ));
         }
@@ -384,7 +384,7 @@ impl TryFrom<Vec<u64>> for Sizes {
         let mut sizes = Sizes::default();
         for (place, count) in counts.iter().enumerate().filter(|(_, n)| **n > 0) {
             let count =
-                u32::try_from(*count).map_err(|_| format!("{count} durations of one size"))?;
+                u32::try_from(*count).map_err(|_| format!("{count} durations in one bucket"))?;
             sizes.add(first + place, count);
         }
         Ok(sizes)
@@ -400,9 +400,8 @@ impl JsonSchema for Sizes {
         json_schema!({
             "type": "array",
             "items": { "type": "integer", "minimum": 0 },
-            "description": "The first size, then how many durations there were of it, of the next one, and so on; empty \
-                without any. Sizes in µs: 0 to 7 themselves; from there on each octave has eight, so that size 8·o + s \
-                (o from 1, s from 0 to 7) begins at (8 + s)·2^(o - 1).",
+            "description": "The index of the first bucket, followed by the counts of consecutive buckets; empty without samples. Buckets 0 to \
+             7 are that many µs. Bucket 8·o + s (o from 1, s from 0 to 7) begins at (8 + s)·2^(o - 1) µs.",
         })
     }
 }

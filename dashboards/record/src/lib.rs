@@ -42,6 +42,7 @@ pub mod consistency;
 pub mod figures;
 pub mod fleet;
 pub mod histogram;
+pub mod invariant;
 pub mod judgement;
 pub mod label;
 pub mod latencies;

@@ -53,15 +53,15 @@ impl Micros {
     }
 }
 
-/// The part of a run that is judged: what was due from `from` on and before `until`. Warm-up lies before it, the time in
-/// which the last answers are waited for behind it.
+/// The measurement window: requests scheduled at or after `from` and before `until`. It excludes the warm-up and the final wait
+/// for responses.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 pub struct Window {
-    /// The first moment that counts.
+    /// The start, inclusive.
     pub from: Micros,
-    /// The first moment that no longer does.
+    /// The end, exclusive.
     pub until: Micros,
 }
 

@@ -13,7 +13,7 @@ use crate::label::{Label, named};
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
-    /// 200 with the body that was due.
+    /// 200 with a valid body.
     Ok,
     /// 304 of the check-in protocol: nothing has changed, which is a success.
     NotModified,
@@ -29,7 +29,7 @@ pub enum Outcome {
     StatusOther,
     /// The name of the portal did not resolve.
     Dns,
-    /// Nobody listens at the portal's address.
+    /// The connection was refused.
     ConnectRefused,
     /// The connection could not be made for another reason.
     ConnectOther,
@@ -41,7 +41,7 @@ pub enum Outcome {
     Tls,
     /// The connection was reset after the request had begun.
     Reset,
-    /// The connection ended inside the answer, or before it on a new connection.
+    /// The connection closed during the response, or before it on a new connection.
     ClosedEarly,
     /// A kept connection was closed before any byte of the answer: the keep-alive race (a 30 s poll against a 30 s idle
     /// time-out), no fault of the request.
@@ -163,33 +163,33 @@ impl Outcome {
     /// What it means, in a sentence; a code of the portal's table says it by its name.
     pub const fn means(self) -> Option<&'static str> {
         Some(match self {
-            Outcome::Ok => "200 with the body that was due",
+            Outcome::Ok => "200 with a valid body",
             Outcome::NotModified => "304 to a check-in: nothing has changed, which is a success",
             Outcome::BrokenAnswer => "200 whose body was short, not JSON or of the wrong shape",
             Outcome::Status3xx => "Another status from 300 to 399; a redirect is never followed",
             Outcome::Status4xx => {
-                "A status from 400 to 499 without one of the codes below: of a proxy, or of a Manager"
+                "A 4xx status without a protocol error code, from a proxy or a Manager"
             }
             Outcome::Status5xx => {
-                "A status from 500 to 599 without one of the codes below: of a proxy, or of a Manager"
+                "A 5xx status without a protocol error code, from a proxy or a Manager"
             }
             Outcome::StatusOther => "Any other status",
             Outcome::Dns => "The portal's name did not resolve",
-            Outcome::ConnectRefused => "Nobody listens at the portal's address",
-            Outcome::ConnectOther => "No connection, for another reason",
+            Outcome::ConnectRefused => "The connection was refused",
+            Outcome::ConnectOther => "Connecting failed for another reason",
             Outcome::ClientPorts => "No source port was left: the generator's limit",
             Outcome::ClientFiles => "No file descriptor was left: the generator's limit",
             Outcome::Tls => "The TLS handshake failed",
             Outcome::Reset => "The connection was reset after the request had begun",
             Outcome::ClosedEarly => {
-                "The connection ended inside the answer, or before it on a new connection"
+                "The connection closed during the response, or before it on a new connection"
             }
             Outcome::StaleConnection => {
-                "A connection that was kept ended before any byte of the answer: closed while it was idle, or reset"
+                "A reused connection closed before the first response byte"
             }
-            Outcome::AnswerTooLarge => "The answer was larger than an agent reads",
-            Outcome::TimedOutConnect => "No connection in time",
-            Outcome::TimedOutAnswer => "No whole answer in time",
+            Outcome::AnswerTooLarge => "The response exceeded the size limit",
+            Outcome::TimedOutConnect => "Connecting timed out",
+            Outcome::TimedOutAnswer => "The response timed out",
             Outcome::Aborted => "The run ended first",
             Outcome::Problem(_) => return None,
         })

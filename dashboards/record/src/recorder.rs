@@ -26,16 +26,16 @@ pub struct Recorder {
     recent: Recent,
 }
 
-/// What workers have counted.
+/// Request metrics.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Recorded {
     /// Whole run.
     pub account: Account,
     /// Whole run, by the second.
     pub series: Series,
-    /// What was due inside the window.
+    /// Requests scheduled inside the window.
     pub samples: Samples,
-    /// Parts that are judged by themselves.
+    /// Time windows that are evaluated separately.
     pub excerpts: Vec<Excerpt>,
 }
 

@@ -64,7 +64,7 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
         last.end = Some(End {
             verdict: result.verdict,
             reason: match result.figures.suspect {
-                true => format!("{}; the run is suspect, as its notes say", result.reason),
+                true => format!("{}; the run may be unreliable, see its notes", result.reason),
                 false => result.reason.clone(),
             },
         });

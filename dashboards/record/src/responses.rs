@@ -85,7 +85,7 @@ impl Violation {
     pub const fn text(self) -> &'static str {
         match self {
             Self::ClearSecret => "the portal sent a secret in clear text",
-            Self::UnopenableSecret => "the portal sent a secret that the agent's key does not open",
+            Self::UnopenableSecret => "the portal sent a secret that the agent cannot decrypt",
             Self::BadManifest => "the portal sent a manifest that does not verify",
             Self::UnreadableDocument => "the portal sent an unreadable document",
         }

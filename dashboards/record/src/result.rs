@@ -36,55 +36,55 @@ pub const SCHEMA: u32 = 1;
 /// How many breaches of one referee are kept in words. All are counted.
 pub const BREACHES_KEPT: usize = 20;
 
-/// A run and what came of it.
+/// The result of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RunResult {
-    /// [`SCHEMA`].
+    /// The version of the file format.
     pub schema: u32,
-    /// The word for it all.
+    /// The overall verdict.
     pub verdict: Verdict,
-    /// What the program exited with.
+    /// The exit code.
     pub exit_code: u8,
-    /// Why, in one line.
+    /// A one-line reason for the verdict.
     pub reason: String,
-    /// Whether it was ended from outside. What is here is what was known then.
+    /// Whether the run was interrupted, in which case the result is partial.
     pub interrupted: bool,
-    /// What ran, when and where.
+    /// The scenario, times and hosts of the run.
     pub run: RunInfo,
     /// The agents in it.
     pub populations: Vec<PopulationPart>,
-    /// What was expected of it, judged.
+    /// The evaluated expectations.
     pub expectations: Vec<Judgement>,
-    /// The rules that hold in every run, judged.
+    /// The checked invariants.
     pub referees: Vec<RefereeReport>,
-    /// What a person asks about it.
+    /// Summary statistics.
     pub figures: Figures,
-    /// What the fleet went through.
+    /// Fleet-wide counters.
     pub fleet: Fleet,
-    /// Where every request went.
+    /// Request counters.
     pub account: Account,
-    /// What the embedded portal counted; none with a foreign one.
+    /// The embedded portal's counters; null for an external target.
     pub portal: Option<PortalCounters>,
-    /// What the generator itself took.
+    /// The generator's resource usage.
     pub generator: Generator,
     /// Durations, inside the window.
     pub samples: Samples,
-    /// Parts of the run that an expectation names, each by itself.
+    /// Metrics for each time window that an expectation names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excerpts: Vec<Excerpt>,
-    /// The run by the second.
+    /// Per-second time series.
     pub series: Series,
-    /// What was to happen when, and what came of it, in the order of time.
+    /// The timeline's steps and their outcomes, in order.
     #[serde(default)]
     pub timeline: Vec<Step>,
     /// Capabilities that the external target lacked, each with the remedy.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub unavailable: Unavailable,
-    /// What a reader should know and no figure says.
+    /// Warnings and remarks.
     pub notes: BTreeSet<String>,
 }
 
-/// What ran, when and where.
+/// The scenario, times and hosts of the run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RunInfo {
     /// The scenario's name.
@@ -94,11 +94,11 @@ pub struct RunInfo {
     /// SHA-256 of that text.
     #[schemars(with = "String")]
     pub scenario_sha256: Sha256Hex,
-    /// What the command line set otherwise, option by option: `{"--agents": "100"}`.
+    /// Command-line overrides, such as `{"--agents": "100"}`.
     pub overrides: BTreeMap<String, String>,
-    /// Where all chance came from.
+    /// Seed for the random number generator.
     pub seed: u64,
-    /// What was judged of it.
+    /// The measurement window.
     pub window: Window,
     /// The base URL of the portal; none for the embedded one.
     pub portal: Option<String>,
@@ -106,17 +106,17 @@ pub struct RunInfo {
     pub versions: BTreeMap<String, String>,
     /// The commit that the program was built from, where it is known.
     pub commit: Option<String>,
-    /// When it began, by the wall clock.
+    /// The wall-clock start time.
     #[schemars(with = "String")]
     pub started_at: Timestamp,
-    /// When it ended, by the wall clock.
+    /// The wall-clock end time.
     #[schemars(with = "String")]
     pub ended_at: Timestamp,
     /// The machines that it ran on.
     pub hosts: BTreeSet<HostInfo>,
 }
 
-/// A machine that a part of a run was on.
+/// A machine that ran part of the load.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct HostInfo {
     /// Processors that the program could use.
@@ -144,43 +144,43 @@ labels! {
 pub struct PopulationPart {
     /// Its name in the scenario.
     pub name: String,
-    /// What it speaks.
+    /// The protocol.
     pub protocol: Protocol,
     /// How many agents the whole population has.
     pub count: u64,
-    /// Which of them are here: disjoint, in order, none touching the next.
+    /// The index ranges in this result: sorted, disjoint and not adjacent.
     pub ranges: Vec<IndexRange>,
 }
 
-/// Agents by their index in the population, which is also what their keys and seeds come from.
+/// A range of agent indexes. Keys and seeds are derived from the index.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 pub struct IndexRange {
     /// The first index.
     pub first: u64,
-    /// How many from there on.
+    /// The number of agents.
     pub count: u64,
 }
 
-/// What one referee saw.
+/// The result of one invariant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RefereeReport {
     /// Its number.
     pub number: u8,
-    /// What it watches over.
+    /// A description of the invariant.
     pub name: String,
-    /// Whether the scenario owes it: an owed one that judged nothing is `no_data`.
+    /// Whether the scenario requires it. A required invariant that was never checked gives `no_data`.
     pub owed: bool,
-    /// Events that it judged.
+    /// The number of checks.
     pub judged: u64,
-    /// Breaches among them.
+    /// The number of violations.
     pub breaches: u64,
-    /// The first [`BREACHES_KEPT`] of them in the order of their text.
+    /// Examples of violations, sorted by text.
     pub broken: BTreeSet<String>,
 }
 
-/// What the generator itself took, over all of its processes.
+/// The generator's resource usage, summed over its processes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Generator {
     /// Processes.
@@ -391,7 +391,7 @@ impl RunResult {
     }
 }
 
-const NOT_JUDGED: &str = "not judged yet";
+const NOT_JUDGED: &str = "not evaluated yet";
 
 impl RunInfo {
     fn same_run(&self, other: &RunInfo) -> Result<(), MergeError> {
@@ -528,7 +528,7 @@ fn merged_referees(
             Some(before) => {
                 if (&before.name, before.owed) != (&report.name, report.owed) {
                     return Err(MergeError::Differs {
-                        what: "a referee",
+                        what: "an invariant",
                         mine: format!("{} {} (owed: {})", before.number, before.name, before.owed),
                         theirs: format!(
                             "{} {} (owed: {})",
@@ -655,7 +655,7 @@ pub(crate) mod tests {
         result.expectations[0].bound = Bound::Exactly(Quantity::Count(10));
         result.decided(&Decision {
             exit: Exit::Held,
-            reason: "1 expectation held".to_owned(),
+            reason: "1 expectation passed".to_owned(),
         });
         result
     }

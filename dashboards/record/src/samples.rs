@@ -61,22 +61,22 @@ pub struct TlsTimes {
 /// Durations of requests.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Samples {
-    /// A cell for each endpoint and outcome that came.
+    /// One cell for each endpoint and outcome that occurred.
     cells: ByLabel<Endpoint, ByLabel<Outcome, Option<Box<Cell>>>>,
-    /// Intended → started, of every request that ended, whatever came of it.
+    /// Delay from scheduled to actual start, for every finished request.
     pub lateness: Histogram,
     /// Connections made.
     pub connections: Connections,
 }
 
-/// A part of the run that an expectation names, by itself.
+/// Metrics for a time window that an expectation names.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Excerpt {
-    /// Which part.
+    /// The time window.
     pub window: Window,
     /// The durations of requests that ended in it.
     pub samples: Samples,
-    /// How agents kept their syncs in it.
+    /// Sync regularity in the window.
     #[serde(default)]
     pub syncs: Syncs,
 }
@@ -84,23 +84,23 @@ pub struct Excerpt {
 /// The durations of one outcome at one endpoint.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Cell {
-    /// How many ended so.
+    /// The number of requests.
     pub count: u64,
     /// How many of them a fault produced in front of an external target. They have no durations.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub injected: u64,
-    /// First byte out → end; of those that came to send one.
+    /// Time from the first byte sent to the end, for requests that sent one.
     pub service: Histogram,
-    /// Intended → end. Empty for `aborted`: what was cut off has no duration.
+    /// Time from the scheduled start to the end. Empty for `aborted`.
     pub response: Histogram,
 }
 
 /// Connections made, by phase and kind.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Connections {
-    /// Whole time of those with a full TLS handshake, and of those without TLS.
+    /// Setup time of connections with a full TLS handshake or without TLS.
     pub full: Histogram,
-    /// Whole time of those that resumed a TLS session.
+    /// Setup time of connections that resumed a TLS session.
     pub resumed: Histogram,
     /// Resolving the portal's name.
     pub dns: Histogram,
@@ -167,7 +167,7 @@ impl Samples {
         })
     }
 
-    /// How many ended so.
+    /// The number of requests.
     pub fn count(&self, endpoint: Endpoint, outcome: Outcome) -> u64 {
         self.cell(endpoint, outcome).map_or(0, |cell| cell.count)
     }

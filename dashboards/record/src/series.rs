@@ -58,28 +58,28 @@ labels! {
     }
 }
 
-/// The run by the second.
+/// Per-second time series.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Series {
     /// Seconds that one bucket spans: a power of two.
     width_seconds: Width,
-    /// Buckets begun.
+    /// The number of buckets.
     len: usize,
     /// Requests by the second in which they were due.
     planned: ByLabel<Endpoint, Column>,
     /// Requests by the second in which they were started.
     started: ByLabel<Endpoint, Column>,
-    /// Requests by the second in which they ended, and how. Empty in files of versions that did not keep it.
+    /// Requests by outcome and by the second in which they ended. Empty in older files.
     #[serde(default)]
     ended: ByLabel<Endpoint, ByLabel<Outcome, Column>>,
     /// Readings of each gauge, one a second, added up over the bucket and over the shards.
     gauges: ByLabel<Gauge, Column>,
-    /// What calls took, by the second. Empty in files of versions that did not keep it.
+    /// Request durations over time. Empty in older files.
     #[serde(default)]
     latencies: Latencies,
 }
 
-/// One column. Buckets behind its end are zero.
+/// Values by time bucket. Omitted trailing buckets are zero.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 struct Column(Vec<u64>);

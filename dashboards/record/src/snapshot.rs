@@ -268,7 +268,7 @@ pub fn progress_line(snapshot: &Snapshot) -> String {
     );
     for (gauge, word) in [
         (Gauge::BackingOff, "backing off"),
-        (Gauge::ToldToWait, "told to wait"),
+        (Gauge::ToldToWait, "rate limited"),
         (Gauge::Idle, "idle"),
         (Gauge::Down, "down"),
     ] {

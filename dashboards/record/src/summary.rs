@@ -145,18 +145,18 @@ pub fn invariants(result: &RunResult) -> Vec<String> {
         .collect();
     let mut held = Vec::new();
     for referee in &result.referees {
-        let name = format!("referee {:<2} {}", referee.number, referee.name);
+        let name = format!("invariant {} ({})", crate::invariant::name(referee.number), referee.name);
         match (referee.judged, referee.breaches) {
             (judged, breaches @ 1..) => {
-                lines.push(format!("{name}: {judged} judged, {breaches} broken"));
+                lines.push(format!("{name}: {judged} checks, {breaches} violations"));
             }
-            (0, _) if referee.owed => lines.push(format!("{name}: not judged")),
+            (0, _) if referee.owed => lines.push(format!("{name}: not checked")),
             (0, _) => {}
-            _ => held.push(referee.number.to_string()),
+            _ => held.push(crate::invariant::name(referee.number)),
         }
     }
     if !held.is_empty() {
-        lines.push(format!("invariants that held: {}", held.join(", ")));
+        lines.push(format!("invariants passed: {}", held.join(", ")));
     }
     lines
 }

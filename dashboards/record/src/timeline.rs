@@ -36,41 +36,41 @@ labels! {
 /// The capabilities that a target lacks, each with the remedy.
 pub type Unavailable = BTreeMap<Capability, String>;
 
-/// A step of the time line.
+/// A timeline step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Step {
     /// When it is due, from the start of the run.
     pub due: Micros,
-    /// What, as a person would say it.
+    /// A description of the step.
     pub what: String,
-    /// What became of it.
+    /// The step's status.
     pub became: Became,
 }
 
-/// What became of a step.
+/// The status of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Became {
-    /// It is to come; of a run that is over, it never came.
+    /// Pending; in a finished run, never reached.
     ToCome,
     /// It was skipped because the external target cannot perform it.
     LeftOut,
-    /// It is done.
+    /// Performed.
     Done(Done),
 }
 
-/// How a step went.
+/// The outcome of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Done {
     /// When it was done, from the start of the run.
     pub at: Micros,
-    /// How many it was to be done to: clusters, agents or portals, whatever it is for.
+    /// The number of targets: clusters, agents or portals.
     pub meant: u64,
-    /// How many of those the portal refused.
+    /// The number that the portal rejected.
     pub refused: u64,
-    /// Why: the first [`REASONS_KEPT`] reasons in the order of their text.
+    /// Examples of rejection reasons, sorted by text.
     pub why: BTreeSet<String>,
-    /// Of a fault rule whose strikes can be counted: how many there were until the end of the run.
+    /// For a fault rule, its injection count at the end of the run, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub struck: Option<u64>,
 }
@@ -157,20 +157,20 @@ impl fmt::Display for Done {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let done = self.meant.saturating_sub(self.refused);
         match (self.meant, self.refused) {
-            (0, 0) => return f.write_str("done, to nobody: its share is of none"),
+            (0, 0) => return f.write_str("done, but its share selected no agents"),
             (1, 0) => {
                 f.write_str("done")?;
                 return match self.struck {
                     None => Ok(()),
-                    Some(0) => f.write_str(", and struck nobody"),
-                    Some(struck) => write!(f, ", and struck {} times", grouped(struck)),
+                    Some(0) => f.write_str(", never triggered"),
+                    Some(struck) => write!(f, ", triggered {} times", grouped(struck)),
                 };
             }
             (0 | 1, _) => f.write_str("refused")?,
-            (_, 0) => return write!(f, "done to all {}", grouped(done)),
+            (_, 0) => return write!(f, "applied to all {}", grouped(done)),
             (meant, refused) => write!(
                 f,
-                "done to {} of {}, {} refused",
+                "applied to {} of {}, {} rejected",
                 grouped(done),
                 grouped(meant),
                 grouped(refused)
@@ -205,7 +205,7 @@ mod tests {
         let rows = [
             (done(1, 1, &[]), "done"),
             (done(1, 1_000, &[]), "done to all 1,000"),
-            (done(1, 0, &[]), "done, to nobody: its share is of none"),
+            (done(1, 0, &[]), "done, but its share selected no agents"),
             (done(1, 1, &["why"]), "refused: why"),
             (struck(0), "done, and struck nobody"),
             (struck(1_200), "done, and struck 1,200 times"),

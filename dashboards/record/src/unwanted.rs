@@ -15,34 +15,34 @@ use crate::samples::Sample;
 use crate::series::Gauge;
 use crate::worst::Worst;
 
-/// Something that an expectation does not want of an agent, or wants little of.
+/// Agent behaviour that an expectation limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unwanted {
-    /// Of requests: whose; of all endpoints if none is named.
+    /// The endpoint; null for all.
     pub endpoint: Option<Endpoint>,
-    /// What is wrong.
+    /// The kind of violation.
     pub what: Wrong,
     /// The part of the run that it belongs to.
     pub during: During,
 }
 
-/// What is wrong with a request, or with what an agent is.
+/// A kind of violation by a request or an agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Wrong {
-    /// It ended so.
+    /// The request had this outcome.
     Ended(Outcome),
-    /// It did not get what it asked for.
+    /// The request failed.
     Unsuccessful,
-    /// It ended so, and took longer than this from the first byte out.
+    /// The request had this outcome and exceeded this service time.
     Service(Outcome, Micros),
-    /// It ended so, and took longer than this since it was due.
+    /// The request had this outcome and exceeded this response time.
     Response(Outcome, Micros),
     /// Its connection took longer than this to make.
     Connect(Micros),
-    /// The agent was this when a second was over.
+    /// The agent was in this state at the end of a second.
     Is(Gauge),
-    /// It was not.
+    /// The agent was not in this state.
     IsNot(Gauge),
     /// It was without a successful sync for longer than this.
     WithoutSync(Micros),
@@ -62,12 +62,12 @@ pub enum During {
     Part(Window),
 }
 
-/// Agents that did what is not wanted.
+/// Agents that violated a limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Offenders {
-    /// What.
+    /// A description.
     pub of: Unwanted,
-    /// Who; where it is a question of time, those first whose request took longest, or who were so for longest.
+    /// The agents, with the longest durations first.
     pub agents: Worst,
 }
 

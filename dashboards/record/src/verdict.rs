@@ -142,8 +142,8 @@ pub fn decide(findings: &Findings) -> Decision {
         }
     }
     let reason = match findings.held {
-        1 => "1 expectation held".to_owned(),
-        held => format!("{held} expectations held"),
+        1 => "1 expectation passed".to_owned(),
+        held => format!("{held} expectations passed"),
     };
     Decision {
         exit: Exit::Held,

@@ -13,19 +13,19 @@ use crate::micros::Micros;
 /// How many of them are named.
 pub const NAMED: usize = 5;
 
-/// The agents that are worst off in something.
+/// The agents with the worst values of a metric.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Worst {
-    /// How many agents were looked at.
+    /// The number of agents counted.
     agents: u64,
-    /// Since when the first of them was so, from the start of the run; none where only its end tells.
+    /// The time of the first occurrence; null if it is known only at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     since: Option<Micros>,
     /// The worst five of them, the worst first.
     named: Vec<Off>,
 }
 
-/// An agent, and how long it was without what it should have; zero where that is no question of time.
+/// An agent and the duration of its violation; zero if no duration applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 struct Off {
     span: Micros,
@@ -64,7 +64,7 @@ impl Worst {
         self.keep_worst();
     }
 
-    /// How many agents were looked at.
+    /// The number of agents counted.
     pub fn agents(&self) -> u64 {
         self.agents
     }

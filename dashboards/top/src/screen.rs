@@ -194,7 +194,7 @@ impl Screen {
         match self.seen.now.arrivals {
             Arrivals::GoOn | Arrivals::Held => Some(Wish::HoldArrivals),
             Arrivals::Over => {
-                self.tells("everybody has arrived: there are no arrivals to hold");
+                self.tells("all agents have started; nothing to pause");
                 None
             }
         }

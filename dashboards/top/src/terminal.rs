@@ -110,7 +110,7 @@ impl Terminal {
         listen()?;
         let mut taken = taken();
         if taken.is_some() {
-            return Err(io::Error::other("it is taken already"));
+            return Err(io::Error::other("it is already in use"));
         }
         let shown = taken.insert(Taken {
             tty: tty.try_clone()?,
@@ -193,7 +193,7 @@ impl Terminal {
     fn is_shown(&mut self) -> io::Result<bool> {
         let mut taken = taken();
         let Some(taken) = &mut *taken else {
-            return Err(io::Error::other("it is given back"));
+            return Err(io::Error::other("it was released"));
         };
         match (is_foreground(&taken.tty), taken.screen) {
             (true, Shown::Yes) => {}
@@ -346,7 +346,7 @@ struct Drawings;
 impl Write for Drawings {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut *taken() {
-            None => Err(io::Error::other("it is given back")),
+            None => Err(io::Error::other("it was released")),
             Some(taken) if taken.screen == Shown::Yes => taken.tty.write(bytes),
             Some(_) => Ok(bytes.len()),
         }

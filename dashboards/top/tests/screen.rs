@@ -72,7 +72,7 @@ fn timeline() -> Vec<Step> {
         ),
         step(
             75,
-            "the portal ends and starts again with what it knew",
+            "the portal restarts and keeps its state",
             None,
         ),
     ]
@@ -620,7 +620,7 @@ fn a_time_line_says_what_is_done_and_what_is_to_come() {
         });
     });
     assert!(
-        over.contains("never came") && !over.contains(" in 15 s"),
+        over.contains("not reached") && !over.contains(" in 15 s"),
         "{over}"
     );
     // Before its moment a step is to come, in a replay as well.

@@ -66,6 +66,7 @@ def test_cloned_disk_stops_even_if_the_metadata_service_fails_later(server):
         server.restart_agent()
         until(lambda starts=starts: (server.root / "agent.log").read_text().count("this disk was cloned") == starts)
         assert "enrolled on server 1 and now runs on server 99" in server.status()["idle_reason"]
+        assert server.status()["idle_code"] == "cloned_disk"
     assert server.at_portal()["reports"] == reports
     write(server.server_id, "1")
     server.restart_agent()

@@ -17,26 +17,25 @@ pub const SCENARIO: &str = "scenario";
 pub const LOG: &str = "error,agent_drive=off,rustls_platform_verifier=warn";
 
 /// How a run ends, for a program's help.
-pub const EXIT_CODES: &str = "\
-Exit codes:
-  0    what was expected held
-  1    it did not
+pub const EXIT_CODES: &str = "Exit codes:
+  0    all expectations passed
+  1    an expectation failed
   2    usage or scenario error
-  3    the generator could not keep up, so nothing is judged
-  4    the preflight failed, or the portal never answered
-  5    nothing to judge, or part of the scenario was skipped
-  6    an invariant broke: accounting, a referee, two agents with one identity,
-       a protocol violation by the portal
-  130  interrupted, with the report so far
-When several hold, the first of 130, 2, 4, 6, 3, 1, 5.";
+  3    the generator was overloaded; nothing was evaluated
+  4    a preflight check failed, or the portal never responded
+  5    no data to evaluate, or part of the scenario was skipped
+  6    an invariant was violated, request counters disagree, an identity is
+       duplicated, or the portal violated the protocol
+  130  interrupted; a partial report was written
+If several apply, the precedence is 130, 2, 4, 6, 3, 1, 5.";
 
-/// What a scenario is read from, and what is set otherwise.
+/// The scenario and its overrides.
 #[derive(Debug, Args)]
 pub struct ScenarioOptions {
     /// A scenario file, or the name of a shipped scenario.
     #[arg(value_name = "FILE|NAME")]
     pub scenario: String,
-    /// Agents, all populations together; each keeps its share.
+    /// Total number of agents. Populations keep their proportions.
     #[arg(
         long,
         value_name = "N",
@@ -44,7 +43,7 @@ pub struct ScenarioOptions {
         env = "LOADGEN_AGENTS"
     )]
     pub agents: Option<u64>,
-    /// How long the run is: 90s, 1h30m.
+    /// Duration of the run, such as 90s or 1h30m.
     #[arg(
         long,
         value_name = "D",
@@ -52,7 +51,7 @@ pub struct ScenarioOptions {
         env = "LOADGEN_DURATION"
     )]
     pub duration: Option<String>,
-    /// Where all chance comes from.
+    /// Seed for the random number generator.
     #[arg(
         long,
         value_name = "N",
@@ -68,14 +67,14 @@ pub struct RunOptions {
     /// The scenario.
     #[command(flatten)]
     pub scenario: ScenarioOptions,
-    /// Base URL of a portal to run against; without, a mock portal is started for the run. Faults are injected
-    /// between the agents and this portal; steps that change its state need --control.
+    /// Base URL of an external portal [default: start a mock portal]. Faults are injected between the agents and the portal;
+    /// steps that change its state need --control.
     #[arg(long, value_name = "URL", group = "target", env = "LOADGEN_PORTAL")]
     pub portal: Option<String>,
-    /// Base URL of a Manager to run against, for scenarios whose agents all check in: http://192.168.1.10:3000.
+    /// Base URL of an external Manager for check-in scenarios, such as http://192.168.1.10:3000.
     #[arg(long, value_name = "URL", group = "target", env = "LOADGEN_MANAGER")]
     pub manager: Option<String>,
-    /// A file with the key that agents show to that Manager; one on this machine needs none.
+    /// File with the Manager's API key. A Manager on this machine needs none.
     #[arg(
         long,
         value_name = "FILE",
@@ -83,8 +82,8 @@ pub struct RunOptions {
         env = "LOADGEN_API_KEY_FILE"
     )]
     pub api_key_file: Option<PathBuf>,
-    /// Tokens to enroll with at that portal, as JSON lines, a JSON array or CSV: a file, cmd:COMMAND, or http:… A command
-    /// has no input and no terminal to ask at; it ends with the run.
+    /// Enrollment tokens as JSON Lines, a JSON array or CSV, from a file, cmd:COMMAND or a URL. A command gets no stdin or
+    /// terminal and is stopped with the run.
     #[arg(
         long,
         value_name = "FILE|cmd:…|http:…",
@@ -92,8 +91,8 @@ pub struct RunOptions {
         env = "LOADGEN_TOKENS"
     )]
     pub tokens: Option<TokenSource>,
-    /// Where identities are kept: agents that have one here take it up again, whatever the seed and without a token; the
-    /// others put theirs there. Whoever has a file of it is that agent.
+    /// Directory that stores agent identities for reuse. An agent with a stored identity needs no token and ignores the seed.
+    /// The files contain private keys.
     #[arg(
         long,
         value_name = "DIR",
@@ -101,8 +100,8 @@ pub struct RunOptions {
         env = "LOADGEN_IDENTITIES"
     )]
     pub identities: Option<PathBuf>,
-    /// Public keys that this portal's releases are signed with: one or two lines of base64, or a mock portal's ready line;
-    /// without, every document is rejected.
+    /// Public keys that sign the portal's releases: one or two base64 lines, or a mock portal's ready line. Without them,
+    /// agents reject every document.
     #[arg(
         long,
         value_name = "FILE",
@@ -110,7 +109,7 @@ pub struct RunOptions {
         env = "LOADGEN_RELEASE_KEY"
     )]
     pub release_key: Option<PathBuf>,
-    /// Says that a portal or a Manager beyond this machine is yours to load.
+    /// Confirm that you may load-test a target that is not on this machine.
     #[arg(
         long,
         requires = "target",
@@ -118,8 +117,8 @@ pub struct RunOptions {
         value_parser = yes_or_no()
     )]
     pub i_own_this_target: bool,
-    /// Processes that the agents are split into; without, one process where it may have files enough for all connections,
-    /// and else as many as it takes. Clusters stay whole, and without --portal each process has a mock portal to itself.
+    /// Number of worker processes [default: as many as the open-file limit requires]. Clusters are never split. Without
+    /// --portal, each worker gets its own mock portal.
     #[arg(
         long,
         value_name = "N",
@@ -127,10 +126,10 @@ pub struct RunOptions {
         value_parser = clap::value_parser!(u64).range(1..=fleet::preflight::SHARDS_MAX)
     )]
     pub shards: Option<u64>,
-    /// Where result.json goes; without, a folder of its own under loadgen-results.
+    /// Directory for the results [default: a new one under loadgen-results].
     #[arg(long, value_name = "DIR", env = "LOADGEN_OUT")]
     pub out: Option<PathBuf>,
-    /// The answer as a JSON object: verdict, exit_code, reason, result.
+    /// Print a JSON object with verdict, exit_code, reason and result.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     pub json: bool,
     /// How to reach and control an external target.
@@ -203,7 +202,7 @@ pub fn yes_or_no() -> FalseyValueParser {
 /// A part of a run that is split into processes.
 #[derive(Debug, Args)]
 pub struct WorkerOptions {
-    /// Which part.
+    /// The time window.
     #[arg(value_enum)]
     pub part: WorkerPart,
 }

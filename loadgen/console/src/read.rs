@@ -85,7 +85,7 @@ fn text(name: &str) -> Result<String, String> {
 
 /// Why a file gives no text, for a person.
 pub fn unreadable(error: io::Error) -> String {
-    format!("it cannot be read: {error}")
+    format!("cannot read the file: {error}")
 }
 
 /// Opens what has an end: a file, or a pipe that is open already. A pipe with a name waits for somebody to write to it, and
@@ -106,7 +106,7 @@ pub fn open(path: &Path, expected: &str) -> Result<File, String> {
         _ => "a device",
     };
     Err(format!(
-        "it is {other}; expected {expected}, or a pipe as /dev/stdin or <(…)"
+        "it is {other}; expected {expected}, or a pipe such as /dev/stdin or <(…)"
     ))
 }
 
@@ -129,6 +129,6 @@ fn file(path: &Path) -> Result<String, String> {
     }
     String::from_utf8(bytes).map_err(|error| {
         let at = error.utf8_error().valid_up_to();
-        format!("it is no UTF-8 from byte {at} on; expected a scenario file")
+        format!("invalid UTF-8 at byte {at}; expected a scenario file")
     })
 }

@@ -116,8 +116,8 @@ where
             return started;
         }
         tell(match token_command.is_running() {
-            true => "getting ready: waits for the command of --tokens to end",
-            false => "getting ready",
+            true => "preparing: waiting for the --tokens command",
+            false => "preparing",
         });
         starting.await
     };
@@ -135,7 +135,7 @@ where
             runtime.shutdown_background();
             return Ok(over(
                 Findings {
-                    interrupted: vec!["interrupted before the run had begun".to_owned()],
+                    interrupted: vec!["interrupted before the run started".to_owned()],
                     ..Findings::default()
                 },
                 json,
@@ -181,7 +181,7 @@ pub fn onlooker() -> Result<(Interrupts, Runtime), String> {
     let onlooker = room_for_threads(1)
         .and_then(|()| Builder::new_current_thread().enable_all().build())
         .and_then(|runtime| Ok((Interrupts::listen(&runtime)?, runtime)));
-    onlooker.map_err(|error| format!("nobody can watch a run: {error}"))
+    onlooker.map_err(|error| format!("cannot start the progress display: {error}"))
 }
 
 /// Starts the run once it can be had and there is a place for its result.
@@ -218,7 +218,7 @@ pub fn set_result_aside(out: &Path) {
     let before = out.join(RESULT);
     if let Err(error) = set_aside(&before, &out.join(RESULT_BEFORE)) {
         tell(&format!(
-            "{}: it is of a run before, and stays until this one ends: {error}",
+            "{}: cannot move the previous result aside; it will be overwritten: {error}",
             before.display()
         ));
     }
@@ -235,7 +235,7 @@ pub fn place(out: Option<PathBuf>, name: &str) -> Result<PathBuf, String> {
             out
         }
         None => own_folder(name).map_err(|error| {
-            format!("{RESULTS}: no folder for the result can be made: {error} (--out)")
+            format!("{RESULTS}: cannot create the result directory: {error} (--out)")
         })?,
     };
     takes_result(&folder)?;
@@ -261,7 +261,7 @@ pub fn can_be_made(folder: &Path) -> Result<(), String> {
 }
 
 fn unmade(folder: &Path, error: &io::Error) -> String {
-    format!("--out {}: it cannot be made: {error}", folder.display())
+    format!("--out {}: cannot create the directory: {error}", folder.display())
 }
 
 /// Whether a result can be written to this folder, over the one that may be there.
@@ -272,7 +272,7 @@ fn takes_result(folder: &Path) -> Result<(), String> {
         // A file without a name: another run's probe or result is not met.
         false => tempfile::tempfile_in(folder).map(drop),
     };
-    writable.map_err(|error| format!("{}: it cannot be written: {error}", file.display()))
+    writable.map_err(|error| format!("{}: cannot write: {error}", file.display()))
 }
 
 /// Made here and now, so that two runs at once do not take the same one.
@@ -425,7 +425,7 @@ pub fn tell_steps(timeline: &[Step], told: &mut BTreeSet<usize>) {
     }
     new.sort_by_key(|(at, _)| *at);
     for (at, what) in new {
-        tell(&format!("time line, {}: {what}", at.as_moment()));
+        tell(&format!("timeline, {}: {what}", at.as_moment()));
     }
 }
 
@@ -444,8 +444,8 @@ pub fn end(interrupt: &watch::Sender<Interrupt>, how: Interrupt) {
         return;
     }
     tell(match how {
-        Interrupt::AtOnce => "interrupted: reporting at once",
-        _ => "interrupted: calls under way may end; once more to report at once",
+        Interrupt::AtOnce => "interrupted: reporting immediately",
+        _ => "interrupted: waiting for requests in flight; interrupt again to report immediately",
     });
     interrupt.send_replace(how);
 }
@@ -508,7 +508,7 @@ pub fn told_beside(result: &RunResult, kept: Option<Kept>, decision: Decision) -
     if let Some(peak) = Peak::of(whole, whole, &result.series) {
         let busiest = Quantity::PerSecond(peak.per_second);
         tell(&format!(
-            "load: {}  at most {busiest}, at {}",
+            "load: {}  peak {busiest}, at {}",
             result.series.drawn(LOAD_COLUMNS),
             peak.at
         ));

@@ -42,7 +42,7 @@ impl Kept {
     }
 
     fn told(self) -> impl Iterator<Item = String> {
-        let left_out = (self.left_out > 0).then(|| format!("{} lines left out", self.left_out));
+        let left_out = (self.left_out > 0).then(|| format!("{} lines omitted", self.left_out));
         left_out.into_iter().chain(self.lines)
     }
 }

@@ -33,7 +33,7 @@ pub fn work(options: WorkerOptions) -> Result<Exit, Usage> {
     };
     worked.map(|()| Exit::Held).map_err(|error| {
         Usage(format!(
-            "{error}; a worker is started by a run with `--shards`, and speaks with it alone"
+            "{error}; `worker` is an internal command that `--shards` starts"
         ))
     })
 }

@@ -103,7 +103,7 @@ pub fn room_for_threads(count: usize) -> io::Result<()> {
         drop(held);
         started.map(drop).map_err(|error| {
             let why = format!(
-                "{count} more threads are not to be had: {error} (`ulimit -u`, `ulimit -v`)"
+                "cannot start {count} more threads: {error} (`ulimit -u`, `ulimit -v`)"
             );
             io::Error::new(error.kind(), why)
         })

@@ -40,8 +40,8 @@ use crate::timeline::agenda::{Agenda, Due};
 use crate::usage;
 
 /// What is otherwise in virtual time than live. All else is decided by the same code; what a request meets, too.
-pub const OTHERWISE: &str = "a call takes 10 to 80 ms on its way, made up, nobody is late, a connection outlives a \
-                             broken answer and an idle time, and secrets are sealed for show";
+pub const OTHERWISE: &str = "requests take a simulated 10 to 80 ms and never start late, connections survive broken responses and idle periods, and \
+ encryption is simulated";
 
 /// So many agents are in a part, but for what whole clusters make of it. What so few agents, their nodes and their portal
 /// remember fits into a processor's own cache. Another number would be another run.
@@ -163,7 +163,7 @@ pub fn not_here(scenario: &Scenario) -> Option<String> {
     let checks_in = |population: &&Population| population.protocol == Protocol::CheckIn;
     let population = scenario.populations.iter().find(checks_in)?;
     Some(format!(
-        "population `{}` checks in, which takes a Manager and connections: `loadgen run` has both, virtual time has neither",
+        "population `{}` uses the check-in protocol, which virtual time does not support; use `loadgen run`",
         population.name
     ))
 }
@@ -218,7 +218,7 @@ pub fn simulate(
                 Err(panic) => std::panic::resume_unwind(panic),
             },
             Err(error) => Err(NotStarted::Preflight(vec![format!(
-                "a thread for a part of the fleet is not to be had: {error}"
+                "cannot start a simulation thread: {error}"
             )])),
         });
         std::iter::once(here).chain(others).collect()
@@ -429,12 +429,12 @@ impl<'a> Sum<'a> {
             ..result.generator
         };
         let wire = match self.options.wire {
-            Wire::Typed => "requests and answers changed hands as values",
-            Wire::Json => "requests and answers changed hands as JSON",
-            Wire::Signed => "requests were signed, and all was written and read as HTTP carries it",
+            Wire::Typed => "messages were passed in memory",
+            Wire::Json => "messages were serialized as JSON",
+            Wire::Signed => "messages were signed and serialized as HTTP",
         };
         result.notes.insert(format!(
-            "virtual time: {wire}; otherwise than live {OTHERWISE}"
+            "virtual time: {wire}; unlike in a live run, {OTHERWISE}"
         ));
         result.notes.insert(format!("digest: {digest}"));
         let decision = self.scenario.judge(&mut result);

@@ -269,7 +269,7 @@ impl WorkerProcess {
                 Err(self.lost(why))
             }
             Err(_) => Err(self.lost(format!(
-                "it did not answer within {} s",
+                "it did not respond within {} s",
                 ANSWERS_WITHIN.as_secs()
             ))),
         }
@@ -293,13 +293,13 @@ impl WorkerProcess {
     /// How its process has ended; none if it has not.
     async fn ended(&mut self) -> Option<String> {
         let ended = timeout(GONE_WITHIN, self.process.wait()).await.ok()?.ok()?;
-        Some(format!("its process has ended ({})", shown(ended)))
+        Some(format!("its process exited ({})", shown(ended)))
     }
 }
 
 fn shown(ended: ExitStatus) -> String {
     match ended.signal() {
-        Some(9) => "killed, perhaps for want of memory".to_owned(),
+        Some(9) => "killed, possibly out of memory".to_owned(),
         _ => ended.to_string(),
     }
 }

@@ -98,7 +98,7 @@ fn each_fault_of_a_node_is_seen_in_the_trace_of_a_run() {
         Fetch::OtherHash => (rule("fetch", fetch.word()), UPDATE, "has another SHA-256"),
     });
     let others = [
-        (r#"fault.task = "fails""#, SAVE, "the node would not do it"),
+        (r#"fault.task = "fails""#, SAVE, "injected task failure"),
         (r#"fault = "unhealthy""#, UPGRADE, "before it went back"),
         (r#"fault = "partition""#, "", "timed_out_connect"),
         (r#"fault = "api_down""#, "", "api: Down"),

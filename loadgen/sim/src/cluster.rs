@@ -96,7 +96,7 @@ struct Bucket {
 
 /// The API does not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the Kubernetes API does not answer")]
+#[error("the Kubernetes API is not responding")]
 pub struct ApiDown;
 
 impl SimCluster {
@@ -487,7 +487,7 @@ impl SimCluster {
         let data = self.api().map_err(|down| down.to_string())?;
         match data.nodes.get(node) {
             Some(found) if found.uid.to_string() != uid.0 => {
-                Err(format!("{node} is another Node by now: it has come back"))
+                Err(format!("{node} has registered again as a new Node"))
             }
             Some(_) => {
                 data.nodes.remove(node);
@@ -548,7 +548,7 @@ impl SimCluster {
     /// When the bucket refuses the key.
     pub fn list_bucket(&self, access_key: Sha256Hex) -> Result<u64, String> {
         if self.bucket.refused.contains(&access_key) {
-            return Err("the bucket answered 403 AccessDenied".to_owned());
+            return Err("the bucket returned 403 AccessDenied".to_owned());
         }
         Ok(self.bucket.objects.len() as u64)
     }

@@ -684,7 +684,7 @@ impl SimHost {
                 None => Evidence::NotStarted,
                 Some(Reset::Complete) => Evidence::Completed(Done::Plain),
                 Some(Reset::Begun) => Evidence::Unclear(
-                    "the unit of the reset has run, and there is no result of it".to_owned(),
+                    "the reset unit ran but left no result".to_owned(),
                 ),
             },
             Task::Reboot { entry, .. } => match self.slots.reboot(operation, entry) {
@@ -801,7 +801,7 @@ impl SimHost {
                     ("agent_token", &bootstrap.agent_token),
                 ] {
                     self.open_one(token)
-                        .ok_or_else(|| format!("k3s.{name} in bootstrap.json does not open"))?;
+                        .ok_or_else(|| format!("k3s.{name} in bootstrap.json cannot be decrypted"))?;
                 }
                 effects.next()?;
                 for DropIn { name, content } in bootstrap.drop_ins.iter().flat_map(|it| it.files())
@@ -986,7 +986,7 @@ impl SimHost {
                 })
             }
             Task::SealKubeconfig { token, recipient } => {
-                let token = self.open_one(token).ok_or("the token does not open")?;
+                let token = self.open_one(token).ok_or("the token cannot be decrypted")?;
                 let mut rng = self.chance();
                 let mut kubeconfig = format!(
                     "apiVersion: v1\nkind: Config\nclusters:\n- name: pbx\n  cluster:\n    server: https://{}:6443\n\
@@ -1014,7 +1014,7 @@ impl SimHost {
                 s3_endpoint(&s3.endpoint)?;
                 let key = self.open_one(&s3.access_key);
                 let (Some(key), Some(_)) = (key, self.open_one(&s3.secret_key)) else {
-                    return Err("the keys of the bucket do not open".into());
+                    return Err("the S3 keys cannot be decrypted".into());
                 };
                 let objects = self.cluster().list_bucket(Sha256Hex::of(key.expose()))?;
                 Ok(Done::BucketListed { objects })
@@ -1193,7 +1193,7 @@ impl SimHost {
         let Some(wanted) = hash else { return Ok(()) };
         let bootstrap = self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?;
         let token = self.open_one(&bootstrap.token);
-        let token = token.ok_or("k3s.token in bootstrap.json does not open")?;
+        let token = token.ok_or("k3s.token in bootstrap.json cannot be decrypted")?;
         match token_hash(token.expose_text().unwrap_or_default()) == wanted {
             true => Ok(()),
             false => Err("the snapshot was taken with another token than this node's".to_owned()),
@@ -1203,11 +1203,11 @@ impl SimHost {
     /// Whether a server stands that this one can join.
     fn joinable(&self, params: &ServerRejoinParams) -> Result<(), String> {
         if self.open_one(&params.token).is_none() {
-            return Err("the token does not open".to_owned());
+            return Err("the token cannot be decrypted".to_owned());
         }
         match self.cluster().is_served_beside(&self.server.node) {
             true => Ok(()),
-            false => Err(format!("nothing answers at {}", params.server_url)),
+            false => Err(format!("cannot reach {}", params.server_url)),
         }
     }
 
@@ -1257,7 +1257,7 @@ impl SimHost {
         };
         match (self.open_one(&s3.access_key), self.open_one(&s3.secret_key)) {
             (Some(_), Some(_)) => Ok(()),
-            _ => Err("the keys of the bucket do not open".to_owned()),
+            _ => Err("the S3 keys cannot be decrypted".to_owned()),
         }
     }
 
@@ -1285,7 +1285,7 @@ impl SimHost {
         for sealed in sealed {
             let secret = self
                 .open_one(sealed)
-                .ok_or("a secret of the cluster does not open")?;
+                .ok_or("a cluster secret cannot be decrypted")?;
             hash.update(secret.expose());
         }
         Ok(Sha256Hex::of(&hash.finalize()))
@@ -1728,7 +1728,7 @@ mod tests {
     #[test]
     fn a_crash_inside_a_restore_leaves_what_a_probe_can_tell() {
         let unclear = Evidence::Unclear(
-            "the unit of the reset has run, and there is no result of it".to_owned(),
+            "the reset unit ran but left no result".to_owned(),
         );
         let rows = [
             (0, Evidence::NotStarted),

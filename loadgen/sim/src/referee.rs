@@ -34,33 +34,33 @@ use crate::trace::{Event, Tap};
 
 /// The referees that are here: their numbers, and what each watches over.
 pub const NAMES: &[(u8, &str)] = &[
-    (1, "no step is performed that is not recorded"),
-    (2, "a destructive step starts twice only after NotStarted"),
+    (1, "every step is recorded before it runs"),
+    (2, "a destructive step is repeated only if it had not started"),
     (3, "one operation per cluster"),
     (4, "no request is sent again after its third 400"),
     (
         5,
-        "a revoked agent sends one probe per boot, a refused token is not sent again",
+        "a revoked agent sends one probe per boot, and a rejected token is not retried",
     ),
-    (6, "syncs and waits keep their bounds"),
-    (7, "an unverified manifest is followed by no task"),
+    (6, "sync intervals and backoffs stay within their bounds"),
+    (7, "no task runs from an unverified manifest"),
     (
         8,
-        "k3s is stopped and started by operations, and else outside of them and inside the window",
+        "k3s restarts only in an operation or the maintenance window",
     ),
-    (9, "no secret is in any text"),
+    (9, "no secret appears in logs, state or requests"),
     (
         10,
-        "once nothing goes wrong any more, the document is reached in time",
+        "agents converge in time after the last fault",
     ),
     (
         11,
-        "the result of an operation that ended reaches the portal",
+        "every operation result reaches the portal",
     ),
     (12, "no signature is used twice within a boot"),
     (
         13,
-        "nobody changes a cluster's configuration while another may lead it",
+        "only the leader changes a cluster's configuration",
     ),
 ];
 

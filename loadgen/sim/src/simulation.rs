@@ -179,7 +179,7 @@ pub struct Simulation<O> {
 /// An agent that is told something again and again without any time passing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "agent {member} was told more than {INPUTS_MAX} things within the millisecond {at_ms}: it runs in a loop; the last was {last}"
+    "agent {member} received more than {INPUTS_MAX} inputs in millisecond {at_ms} and is looping; the last was {last}"
 )]
 pub struct TightLoop {
     /// Its number.
@@ -1213,7 +1213,7 @@ impl<O: Onlooker> Simulation<O> {
 
 fn unheard() -> LeaseFailure {
     LeaseFailure {
-        why: "nothing was said by the deadline".into(),
+        why: "the request timed out".into(),
     }
 }
 
@@ -1329,8 +1329,8 @@ impl<O: Onlooker> Simulation<O> {
                     }
                 }
             }
-            Ended::Failed => Err(failed("the node would not do it")),
-            Ended::CutOff => Err(failed("it was not done by its deadline, and was cut off")),
+            Ended::Failed => Err(failed("injected task failure")),
+            Ended::CutOff => Err(failed("the task timed out and was cancelled")),
             Ended::CrashAfter => {
                 // What fails has no effect, and nobody is there to hear why.
                 match life.host.finish(task.record(), &task, now) {

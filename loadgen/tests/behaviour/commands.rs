@@ -129,7 +129,7 @@ fn what_referees_need_is_told_before_a_run() {
         .call(&["explain", "s.toml"])
         .answered;
     let (_, not_owed) = explained
-        .split_once("Referees that watch, and are not owed")
+        .split_once("Optional invariants")
         .unwrap();
     for needs in [
         "  9  no secret is in any text: needs a document, whose secrets it looks for\n",

@@ -55,7 +55,7 @@ fn an_interrupted_run_has_its_report_130() {
     for ((mut going, requests, _between), place, _portal, signal) in going {
         wait_for_syncs(&requests, 10);
         going.signal(signal);
-        going.tells("interrupted: calls under way may end; once more to report at once");
+        going.tells("interrupted: waiting for requests in flight; interrupt again to report immediately");
         let done = going.end();
         let result = interrupted(&place, &done);
         assert!(result.account.total().successes() >= 10, "{signal}");
@@ -81,7 +81,7 @@ fn a_second_interrupt_reports_at_once_130() {
     going.signal("-INT");
     going.tells("interrupted: calls under way may end");
     going.signal("-INT");
-    going.tells("interrupted: reporting at once");
+    going.tells("interrupted: reporting immediately");
     let done = going.end();
     let result = interrupted(&place, &done);
     // Cut off, not waited for until they time out.

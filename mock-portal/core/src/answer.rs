@@ -47,52 +47,52 @@ pub struct Refused {
     pub explanation: Explanation,
 }
 
-/// Why a request was refused, for whoever writes the other side. Holds no secret: values that may be one are left out.
+/// Why a request was rejected. Values that might be secret are omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Explanation {
-    /// The rule that refuses, by its ID in `docs/rules.md`.
+    /// The ID of the violated rule in `docs/rules.md`.
     pub rule: &'static str,
-    /// What the rule wants.
+    /// The expected value.
     pub expected: String,
-    /// What came.
+    /// The received value.
     pub came: String,
-    /// What was to be signed, where the signature was wrong.
+    /// Details of a wrong signature.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signature: Option<Box<SignatureExplanation>>,
 }
 
-/// How a wrong signature came about, as far as it can be found out.
+/// The likely cause of a wrong signature.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct SignatureExplanation {
     /// The bytes that the portal expected to be signed (SIGN-2), as text.
     pub canonical: String,
-    /// What else the signature was tried over.
+    /// The result of trying common signing mistakes.
     pub near_miss: NearMiss,
 }
 
-/// The outcome of trying what is often signed by mistake.
+/// The result of trying common signing mistakes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case", tag = "search")]
 pub enum NearMiss {
-    /// The signature is right over other bytes: this is the mistake.
+    /// The signature is valid for different bytes.
     Found {
-        /// The mistake, in words.
+        /// A description of the mistake.
         mistake: String,
         /// The bytes that were signed, as text.
         signed: String,
         /// Where the first byte differs, from 0.
         offset: usize,
-        /// The byte that was due there; none at the end of what was due.
+        /// The expected byte; null past the end.
         expected: Option<u8>,
-        /// The byte that was signed there; none at the end of what was signed.
+        /// The signed byte; null past the end.
         came: Option<u8>,
     },
-    /// The bytes are right, the key is not the one in force.
+    /// The right bytes were signed with an inactive key.
     OtherKey {
-        /// Which key it is, in words.
+        /// A description of that key.
         mistake: String,
     },
-    /// None of the mistakes that are tried.
+    /// No known mistake matches.
     NotFound {
         /// How many were tried.
         tried: usize,

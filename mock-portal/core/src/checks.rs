@@ -40,7 +40,7 @@ pub(crate) fn route_of<'a>(
     let route = match route(dialect, request.method, request.target) {
         Ok(route) if route.endpoint != Endpoint::CheckIn => route,
         Ok(_) | Err(RouteRefusal::NotFound) => {
-            let expected = format!("a path of the protocol below {}", dialect.base_path());
+            let expected = format!("a protocol path under {}", dialect.base_path());
             return Err((
                 None,
                 Refused::new(
@@ -99,7 +99,7 @@ fn content_type(request: &RawRequest<'_>) -> Result<(), Box<Refused>> {
     let (first, more) = (lines.next(), lines.count());
     match first {
         None => refused("no Content-Type".to_owned()),
-        Some(_) if more > 0 => refused(format!("{} lines of Content-Type", more + 1)),
+        Some(_) if more > 0 => refused(format!("{} Content-Type headers", more + 1)),
         Some(line) if is_json(line) => Ok(()),
         Some(line) => refused(shown(&String::from_utf8_lossy(line))),
     }
@@ -159,7 +159,7 @@ pub(crate) fn claim(dialect: &Dialect, request: &RawRequest<'_>) -> Result<Claim
         )
     })?;
     let signature = signature.parse().map_err(|_| {
-        let came = format!("{} characters that are not", signature.len());
+        let came = format!("{} characters in another format", signature.len());
         malformed(
             dialect.header_signature(),
             "64 bytes in standard base64, padded and canonical",
@@ -177,9 +177,9 @@ fn one_header<'a>(request: &RawRequest<'a>, name: &str) -> Result<&'a str, Box<R
     let mut lines = header(request, name);
     match (lines.next(), lines.count()) {
         (Some(line), 0) => std::str::from_utf8(line)
-            .map_err(|_| malformed(name, "ASCII", "bytes that are no text".to_owned())),
-        (None, _) => Err(malformed(name, "exactly one line", "none".to_owned())),
-        (Some(_), more) => Err(malformed(name, "exactly one line", format!("{}", more + 1))),
+            .map_err(|_| malformed(name, "ASCII", "non-text bytes".to_owned())),
+        (None, _) => Err(malformed(name, "exactly one header", "none".to_owned())),
+        (Some(_), more) => Err(malformed(name, "exactly one header", format!("{}", more + 1))),
     }
 }
 
@@ -222,19 +222,19 @@ pub(crate) fn admit(
         .ok_or_else(|| unknown_agent(&proven.agent))?;
     let Some(pair) = agent.keys.pair(&proven.key, moment).cloned() else {
         return Err(wrong_signature(
-            "a signature of a key of the agent that is in force",
-            "another key's",
+            "a signature by an active key of the agent",
+            "a signature by another key",
         ));
     };
     if let Some(revoked_at) = agent
         .revoked_at
         .filter(|_| !mutant!("lets-revoked-agents-in"))
     {
-        let came = format!("one of an agent that was revoked at {revoked_at}");
+        let came = format!("an agent that was revoked at {revoked_at}");
         return Err(Refused::new(
             ProblemCode::Revoked,
             "SIGN-6",
-            "a request of an agent that is not revoked",
+            "an agent that is not revoked",
             came,
         ));
     }
@@ -273,17 +273,17 @@ pub(crate) fn admit(
                 ProblemCode::Replayed,
                 "SIGN-5",
                 expected,
-                "one that was",
+                "a replayed signature",
             ));
         }
         Verdict::Full => {
             let expected =
-                format!("room in the replay memory, which holds {replay_capacity} signatures");
+                format!("space in the replay cache, which holds {replay_capacity} signatures");
             return Err(Refused::new(
                 ProblemCode::Internal,
                 "SIGN-5",
                 expected,
-                "a full one; try again later",
+                "a full cache; try again later",
             ));
         }
     }
@@ -325,7 +325,7 @@ pub(crate) fn too_many(wait_seconds: u64) -> Box<Refused> {
         ProblemCode::TooManyRequests,
         "ANS-7",
         expected,
-        "one before",
+        "an earlier request",
     );
     refused.problem.retry_after_seconds = Some(wait_seconds);
     refused
@@ -372,15 +372,15 @@ pub(crate) fn read(
     if !settings.takes_nul && nuls(routed.body).next().is_some() {
         return Err(invalid(
             "RFC 8259, 9",
-            "texts without U+0000, which some databases cannot keep",
-            "one with it (the profile `friendly` lets it pass)".to_owned(),
+            "strings without U+0000, which some databases cannot store",
+            "a string with U+0000 (the profile `friendly` allows it)".to_owned(),
         ));
     }
     let minimum_protocol = settings.minimum_protocol;
     let refused = |why: JsonRefusal| match why {
         JsonRefusal::Syntax(syntax) => invalid(
             "KEY-2",
-            "JSON: UTF-8, no member twice, at most 32 levels",
+            "JSON: UTF-8, no duplicate field, at most 32 levels",
             syntax.to_string(),
         ),
         // A protocol that is too old can have other members.
@@ -392,7 +392,7 @@ pub(crate) fn read(
         }
         shape => invalid(
             "SIGN-6",
-            "the members of the request, each of its type",
+            "the request's fields with their documented types",
             shape.to_string(),
         ),
     };
@@ -440,7 +440,7 @@ fn protocol_too_old(minimum_protocol: u32) -> Box<Refused> {
         ProblemCode::ProtocolTooOld,
         "SIGN-6",
         expected,
-        "an earlier one",
+        "an earlier version",
     )
 }
 

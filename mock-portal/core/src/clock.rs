@@ -8,9 +8,9 @@ use crate::request::PortalNow;
 /// How the portal's clock differs from the machine's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockSetting {
-    /// Milliseconds by which it was set ahead.
+    /// The clock offset in milliseconds.
     pub offset_ms: i64,
-    /// Parts in a million by which it runs faster.
+    /// The clock drift in parts per million.
     pub drift_ppm: i64,
     /// When it was set, by the monotonic clock: the drift counts from there.
     pub set_at_monotonic_ms: u64,

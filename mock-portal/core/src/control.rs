@@ -50,13 +50,13 @@ pub struct Control<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
     /// 404.
-    #[error("no agent {0} here; GET /agents lists those that are")]
+    #[error("no agent {0}; GET /agents lists them")]
     UnknownAgent(AgentId),
     /// 404.
-    #[error("no cluster {0} here; a cluster arises when POST /tokens names it")]
+    #[error("no cluster {0}; POST /tokens creates one")]
     UnknownCluster(ClusterId),
     /// 404.
-    #[error("no operation {0} here; POST /clusters/{{id}}/operations makes one and tells its ID")]
+    #[error("no operation {0}; POST /clusters/{{id}}/operations creates one and returns its ID")]
     UnknownOperation(OperationId),
     /// 400.
     #[error("{member}: {why}")]
@@ -67,13 +67,13 @@ pub enum ControlError {
         why: String,
     },
     /// 400.
-    #[error("the manifest is refused: {0}")]
+    #[error("invalid manifest: {0}")]
     Manifest(JsonRefusal),
     /// 400.
-    #[error("the fault rule is refused: {}", in_a_line(.0))]
+    #[error("invalid fault rule: {}", in_a_line(.0))]
     Fault(Mistakes),
     /// 404.
-    #[error("no fault rule {0} here; GET /faults lists those that are")]
+    #[error("no fault rule {0}; GET /faults lists them")]
     UnknownFault(String),
 }
 
@@ -94,7 +94,7 @@ fn fits(what: &str, bytes: usize, most: usize) -> Result<(), ControlError> {
         return Ok(());
     }
     let why =
-        format!("it has {bytes} bytes, and agents read no answer with more than {most} of it");
+        format!("it has {bytes} bytes, but agents accept at most {most}");
     Err(ControlError::invalid(what, why))
 }
 
@@ -155,7 +155,7 @@ impl<'a> Control<'a> {
         if !(1..=1000).contains(&limit) {
             return Err(ControlError::invalid(
                 "limit",
-                format!("{limit} is refused; it must be 1 to 1000"),
+                format!("{limit} is invalid; it must be 1 to 1000"),
             ));
         }
         let limit = limit as usize;
@@ -312,7 +312,7 @@ impl<'a> Control<'a> {
             }
             Err(ParamsRefusal::Unsupported { kind }) => {
                 warnings.push(format!(
-                    "no agent knows operation kind {kind:?}; it will be answered unsupported"
+                    "unknown operation kind {kind:?}; agents will report unsupported"
                 ));
             }
             Err(refusal) => return Err(ControlError::invalid("params", refusal.to_string())),
@@ -395,7 +395,7 @@ impl<'a> Control<'a> {
         let mut warnings = Vec::new();
         if releases.manifest(&manifest.version).is_some() {
             warnings.push(format!(
-                "release {} was there before and is replaced",
+                "release {} already existed and was replaced",
                 manifest.version
             ));
         }
@@ -456,7 +456,7 @@ impl<'a> Control<'a> {
             let length = value.as_ref().map_or(0, String::len);
             if length > HETZNER_TEXT_BYTES_MAX {
                 let why = format!(
-                    "{length} bytes are refused; it must be at most {HETZNER_TEXT_BYTES_MAX}"
+                    "{length} bytes is too long; the limit is {HETZNER_TEXT_BYTES_MAX}"
                 );
                 return Err(ControlError::invalid(member, why));
             }
@@ -493,13 +493,13 @@ impl<'a> Control<'a> {
         let FaultRule { fault, when, .. } = &injection.rule;
         if fault.site().is_at_node() {
             let what = format!(
-                "`{}` happens to nodes, and a portal has none: `do.inject` in a scenario's time line does it",
+                "`{}` is a node fault; inject it with `do.inject` in a scenario's timeline",
                 fault.name()
             );
             return Err(ControlError::invalid("fault", what));
         }
         if when.label.is_some() {
-            let what = "only a scenario knows which nodes have a label: name them by `when.node`";
+            let what = "labels exist only in scenarios; select nodes with `when.node`";
             return Err(ControlError::invalid("when.label", what.to_owned()));
         }
         let mut board = self.portal.board();
@@ -610,7 +610,7 @@ fn warnings(releases: &Releases, input: &DesiredInput) -> Vec<String> {
             .any(|before| before.name == addon.name)
         {
             warnings.push(format!(
-                "add-on {} is there twice; agents will report it failed",
+                "add-on {} is listed twice; agents will report it failed",
                 addon.name
             ));
         }

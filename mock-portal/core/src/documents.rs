@@ -17,16 +17,14 @@ use serde_json::{Map, Value};
 
 use crate::secret::{ClearOrSealed, REDACTED, all_in_clear, in_clear};
 
-/// `PUT /clusters/{id}/desired`: a document with its secrets in clear; the portal seals them for each agent. A secret
-/// that is given as `{"sealed": …}` goes through as it is.
-///
-/// Serializing one writes its secrets in clear: for sending it to the control API, and for the portal's own disk.
+/// `PUT /clusters/{id}/desired`: a desired state with plaintext secrets, which the portal seals for each agent. A secret given
+/// as `{"sealed": …}` is passed through. Serialization writes secrets as plain text.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DesiredInput {
     /// The release.
     pub release: ReleaseVersion,
-    /// The agent program.
+    /// The agent version.
     pub agent_version: AgentVersion,
     /// The host's configuration.
     pub host: HostConfig,

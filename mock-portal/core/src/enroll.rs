@@ -80,7 +80,7 @@ pub(crate) fn enroll(
         return Err(Refused::new(
             ProblemCode::InvalidToken,
             "ENR-4",
-            "a token that this portal made",
+            "a token issued by this portal",
             "another",
         ));
     };
@@ -117,7 +117,7 @@ pub(crate) fn enroll(
             ProblemCode::TokenExpired,
             "ENR-4",
             expected,
-            format!("one at {}", moment.time),
+            format!("a request at {}", moment.time),
         ));
     }
     if let Some(server_id) = bound
@@ -161,12 +161,12 @@ pub(crate) fn enroll(
             ));
         }
         Asked::Unreachable => {
-            let expected = format!("what the Hetzner API says of server {}", request.server_id);
+            let expected = format!("the Hetzner API's record of server {}", request.server_id);
             return Err(Refused::new(
                 ProblemCode::Internal,
                 "ENR-4",
                 expected,
-                "no answer from it; try again later",
+                "no response; try again later",
             ));
         }
     }
@@ -190,7 +190,7 @@ pub(crate) fn enroll(
             ProblemCode::Internal,
             "KEY-4",
             "the token's cluster",
-            "none of that ID",
+            "no cluster with that ID",
         ));
     };
     let keys = KeyPair {
@@ -252,7 +252,7 @@ fn again(
     };
     let agent = work
         .agent(agent_id)
-        .ok_or_else(|| used("an agent that is gone"))?;
+        .ok_or_else(|| used("a deleted agent"))?;
     let with = &agent.enrollment;
     if agent.is_revoked() {
         return Err(used("the token of a revoked agent"));

@@ -445,8 +445,8 @@ impl Strikes {
         let names: Vec<&str> = self.names().collect();
         Explanation {
             rule: "fault",
-            expected: "nothing: what came may have been right".to_owned(),
-            came: format!("a request that `{}` strikes", names.join("`, `")),
+            expected: "no fault (the request may have been valid)".to_owned(),
+            came: format!("a request that triggered the fault `{}`", names.join("`, `")),
             signature: None,
         }
     }

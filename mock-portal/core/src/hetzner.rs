@@ -12,19 +12,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::Change;
 
-/// What the API says of a server.
+/// A server's record in the simulated Hetzner API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HetznerServer {
-    /// The label that names its cluster; without, the right one.
+    /// The cluster label. Default: the token's cluster.
     #[serde(default)]
     #[schemars(length(max = 255))]
     pub label: Option<String>,
-    /// Its name; without, the node's.
+    /// The server name. Default: the node name.
     #[serde(default)]
     #[schemars(length(max = 255))]
     pub name: Option<String>,
-    /// Whether the API answers about it; without, it does.
+    /// Whether the API responds for this server. Default: true.
     #[serde(default = "yes")]
     pub reachable: bool,
 }

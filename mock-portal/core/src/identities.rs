@@ -53,7 +53,7 @@ pub struct Enrollment {
     pub keys: KeyPair,
     /// Its program of that time.
     pub agent_version: AgentVersion,
-    /// What it runs on.
+    /// The CPU architecture.
     pub arch: Arch,
     /// What it was answered, sealed to its key of that time.
     pub answer: Arc<EnrollAnswer>,
@@ -234,7 +234,7 @@ pub(crate) fn rotate(
 
     let agent = work
         .agent(agent_id)
-        .ok_or_else(|| refused("an agent that is here", "one that is gone"))?;
+        .ok_or_else(|| refused("a known agent", "a deleted one"))?;
     // The same rotation again, after a lost answer: signed with the old key, or after the switch with the new one.
     let again = agent
         .keys

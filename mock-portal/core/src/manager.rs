@@ -69,19 +69,19 @@ impl Manners {
         let lines = [
             (
                 self.believes_forwarded,
-                "its Manager believes whoever asks where a request comes from: X-Forwarded-For, X-Real-IP".to_owned(),
+                "the Manager trusts X-Forwarded-For and X-Real-IP from any client".to_owned(),
             ),
             (
                 self.compares_bytes,
-                "its Manager compares If-None-Match byte for byte: a weakened tag or a list is another tag".to_owned(),
+                "the Manager compares If-None-Match byte for byte, so weak tags and lists do not match".to_owned(),
             ),
             (
                 self.refusals_max.is_some() && !self.locks_out_addresses,
-                format!("its Manager answers 429 to a wrong key after {refusals_max} refusals of its address in 5 minutes"),
+                format!("the Manager returns 429 for a wrong key after {refusals_max} rejections of that address in 5 minutes"),
             ),
             (
                 self.refusals_max.is_some() && self.locks_out_addresses,
-                format!("its Manager answers 429 to a whole address, right keys too, after {refusals_max} refusals in 5 minutes"),
+                format!("the Manager returns 429 to an address, even with a valid key, after {refusals_max} rejections in 5 minutes"),
             ),
         ];
         let does = lines.into_iter().filter(|(does, _)| *does);
@@ -121,7 +121,7 @@ struct Site {
     volumes: BTreeMap<VolumeId, VolumeState>,
 }
 
-/// What a host has said last.
+/// A host's last check-in.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Host {
@@ -133,19 +133,19 @@ pub struct Host {
     pub hostname: String,
     /// Its address.
     pub ipv4_address: Option<String>,
-    /// How its services are, as it came.
+    /// The reported service states.
     pub services: Value,
-    /// What it looks after; older agents do not say.
+    /// The enabled service groups; absent for older agents.
     pub enabled_services: Option<Vec<String>>,
-    /// What it lacks; older agents do not say.
+    /// Required programs that are missing; absent for older agents.
     pub missing_binaries: Option<Vec<String>>,
-    /// Since when it has the mail; no other one has it then.
+    /// When it obtained the exclusive mail claim.
     pub mail_host_since: Option<Timestamp>,
-    /// Whether it asked from the Manager's own machine.
+    /// Whether it connected from the Manager's own machine.
     pub is_local: bool,
-    /// Whether it is known by a key.
+    /// Whether it is pinned to an API key.
     pub has_api_key_pin: bool,
-    /// When it asked last.
+    /// The time of its last check-in.
     pub last_checkin_at: Timestamp,
     #[serde(skip)]
     key: Option<u64>,
@@ -167,27 +167,27 @@ struct Refusals {
     count: u32,
 }
 
-/// How a volume is (VOL-3).
+/// A volume's state (VOL-3).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case", tag = "status")]
 pub enum VolumeState {
-    /// Nobody has said yet.
+    /// Not reported yet.
     Pending,
-    /// Its directory is there: a container that waits for it can begin.
+    /// Its directory exists, so its container can start.
     Ready,
     /// It is not.
     Failed {
-        /// Why, as the host says.
+        /// The host's error message.
         message: String,
     },
 }
 
-/// A site, as it is shown.
+/// A site and its state.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub struct SiteView {
     /// Its number.
     pub id: u64,
-    /// As it was described.
+    /// The site's definition.
     pub site: SiteInput,
     /// The tag of its snapshot.
     pub tag: String,
@@ -197,11 +197,11 @@ pub struct SiteView {
     pub agents: Vec<Host>,
 }
 
-/// What a key is to be.
+/// Options for a new API key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KeyInput {
-    /// Whether it is an administrator's; without, it is.
+    /// Whether it has administrator rights. Default: true.
     #[serde(default = "yes")]
     pub admin: bool,
 }
@@ -215,7 +215,7 @@ fn yes() -> bool {
 pub struct KeyMade {
     /// Its number.
     pub id: u64,
-    /// What an agent is given as `API_KEY`.
+    /// The value for the agent's `API_KEY`.
     pub key: String,
 }
 
@@ -311,7 +311,7 @@ impl Memory {
                 true => VolumeState::Ready,
                 false => {
                     let message = result["message"].as_str();
-                    let message = message.unwrap_or("the host does not say why");
+                    let message = message.unwrap_or("the host gave no reason");
                     let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
                     VolumeState::Failed { message }
                 }

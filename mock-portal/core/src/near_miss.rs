@@ -106,7 +106,7 @@ impl Wrong<'_> {
         self.keys.all().find_map(|pair| {
             let replaced = pair.replaces.filter(verifies).map(|key| format!("key {}, which was replaced", key.key_id()));
             let expired = || verifies(&pair.signing.public()).then(|| {
-                format!("key {}, which is no longer in force: its 24 hours beside the new one are over", pair.signing.key_id())
+                format!("key {}, which expired 24 hours after its rotation", pair.signing.key_id())
             });
             replaced.or_else(expired)
         })
@@ -131,7 +131,7 @@ impl Wrong<'_> {
         add("CR LF at the end", [due, b"\r\n"].concat());
         add("CR LF between the parts", replace(due, "\r\n"));
         add("nothing between the parts", replace(due, ""));
-        add("blanks between the parts", replace(due, " "));
+        add("spaces between the parts", replace(due, " "));
 
         // The path.
         let base = self.dialect.base_path();
@@ -249,29 +249,29 @@ fn respelled(body: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     };
     let sorted = sorted(value).to_string();
     all.push((
-        "the hash of the body without blanks at its ends",
+        "the hash of the trimmed body",
         json.trim().as_bytes().to_vec(),
     ));
     let spellings = [
         (
             Spelling::Compact,
-            "the hash of the body without blanks",
-            "the hash of the body with its members sorted",
+            "the hash of the body without whitespace",
+            "the hash of the body with its fields sorted",
         ),
         (
             Spelling::Blanks,
-            "the hash of the body with a blank behind each comma and colon",
-            "the hash of the body with its members sorted and a blank behind each comma and colon",
+            "the hash of the body with a space after each comma and colon",
+            "the hash of the body with its fields sorted and a space after each comma and colon",
         ),
         (
             Spelling::Indented(2),
             "the hash of the body indented by 2",
-            "the hash of the body with its members sorted, indented by 2",
+            "the hash of the body with its fields sorted, indented by 2",
         ),
         (
             Spelling::Indented(4),
             "the hash of the body indented by 4",
-            "the hash of the body with its members sorted, indented by 4",
+            "the hash of the body with its fields sorted, indented by 4",
         ),
     ];
     for (spelling, as_it_is, with_sorted_members) in spellings {

@@ -248,7 +248,7 @@ pub(crate) fn take_events(
         .get(id)
         .filter(|operation| operation.handed_to.as_ref() == Some(agent_id));
     let Some(operation) = operation else {
-        let expected = "an operation that was handed to this agent";
+        let expected = "an operation assigned to this agent";
         return Err(Refused::new(
             ProblemCode::NotFound,
             "SIGN-6",
@@ -302,7 +302,7 @@ impl Operation {
         self.events.iter().find(|event| event.is_final())
     }
 
-    /// How it stands.
+    /// The current state.
     pub(crate) fn status(&self) -> OperationStatus {
         match self.final_event().map(|event| event.state) {
             Some(EventState::Succeeded) => OperationStatus::Succeeded,

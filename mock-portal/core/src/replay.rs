@@ -62,7 +62,7 @@ mod hex {
         let text = std::borrow::Cow::<str>::deserialize(deserializer)?;
         match u128::from_str_radix(&text, 16) {
             Ok(number) if text.len() == 32 => Ok(number.to_be_bytes()),
-            _ => Err(D::Error::custom("no 16 bytes in hex")),
+            _ => Err(D::Error::custom("expected 16 bytes in hex")),
         }
     }
 }

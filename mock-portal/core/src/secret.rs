@@ -31,7 +31,7 @@ pub(crate) fn redacted<T, S: Serializer>(_: &T, serializer: S) -> Result<S::Ok, 
 }
 
 const SEND_IT: &str =
-    "`(redacted)` only stands for the secret where it is shown: send the secret itself";
+    "`(redacted)` is a placeholder; send the secret itself";
 
 /// A secret in clear; wiped when the last clone is dropped.
 #[derive(Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl JsonSchema for ClearOrSealed {
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "A secret in clear, which is sealed for each agent; or one that somebody else has sealed.",
+            "description": "A plaintext secret, which is sealed for each agent, or an already sealed one.",
             "anyOf": [{"type": "string"}, generator.subschema_for::<Sealed>()],
         })
     }

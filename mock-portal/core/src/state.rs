@@ -135,7 +135,7 @@ pub enum Change {
         target: Option<NodeName>,
         /// Its parameters.
         params: ClearParams,
-        /// Somebody's consent.
+        /// The user's consent.
         consent: Option<Consent>,
         /// When.
         at: Timestamp,

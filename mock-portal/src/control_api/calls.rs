@@ -67,7 +67,7 @@ pub struct Parameter {
     pub name: &'static str,
     /// What it must be.
     pub schema: SchemaOf,
-    /// What it does.
+    /// A description.
     pub does: &'static str,
 }
 
@@ -85,17 +85,17 @@ const AGENTS_QUERY: &[Parameter] = &[
     Parameter {
         name: "limit",
         schema: |_| json_schema!({"type": "integer", "minimum": 1, "maximum": 1000}),
-        does: "At most so many; without, 100.",
+        does: "Maximum number of items. Default: 100.",
     },
     parameter::<AgentId>(
         "cursor",
-        "Only agents behind that one: next_cursor of the page before.",
+        "The next_cursor of the previous page.",
     ),
 ];
 
 const SINCE: Parameter = parameter::<u64>(
     "since",
-    "Only entries with a higher number: next of the page before.",
+    "Only entries with a higher number; use next from the previous page.",
 );
 
 const PAGE_QUERY: &[Parameter] = &[
@@ -103,22 +103,22 @@ const PAGE_QUERY: &[Parameter] = &[
     Parameter {
         name: "limit",
         schema: |_| json_schema!({"type": "integer", "minimum": 1, "maximum": JOURNAL_LIMIT_MAX}),
-        does: "At most so many; without, 100.",
+        does: "Maximum number of items. Default: 100.",
     },
-    parameter::<bool>("bodies", "With what is kept of their bodies."),
+    parameter::<bool>("bodies", "Include the stored bodies."),
 ];
 
 const EXPORT_QUERY: &[Parameter] = &[
     parameter::<Format>(
         "format",
-        "jsonl, a JSON object a line, or har, an HTTP Archive 1.2; without, jsonl.",
+        "jsonl (JSON Lines, the default) or har (HTTP Archive 1.2).",
     ),
     SINCE,
 ];
 
 const OPENAPI_QUERY: &[Parameter] = &[parameter::<Api>(
     "api",
-    "Of which API; without, of this one.",
+    "The API to describe. Default: the control API.",
 )];
 
 /// A method of the control API.
@@ -190,7 +190,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"cluster_id": "c1", "node_name": "n1", "server_id": null, "boot_image_sha256": null, "expires_in_seconds": null, "count": null, "first": null, "servers_per_cluster": null}"#,
             schema: schema_of::<TokensInput>,
         },
-        does: "makes enrollment tokens; with count the nodes are n1-1, n1-2 …, with servers_per_cluster the clusters c1-1, c1-2 …",
+        does: "creates enrollment tokens; count numbers the nodes n1-1, n1-2 …, and servers_per_cluster the clusters c1-1, c1-2 …",
         answer: schema_of::<TokensMade>,
         run: make_tokens,
     },
@@ -210,7 +210,7 @@ pub const CALLS: &[Call] = &[
         id: Some(schema_of::<AgentId>),
         query: &[],
         body: Body::None,
-        does: "shows one agent with its keys, its last report, and what is odd about its requests",
+        does: "shows an agent with its keys, last report and request anomalies",
         answer: schema_of::<AgentView>,
         run: agent,
     },
@@ -233,7 +233,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"release": "2026.11.1", "agent_version": "1.4.0", "host": {"snapshot_schedule": "0 */6 * * *", "snapshot_retention": 14, "ingress_mode": "bundled"}, "maintenance_window": {"days": ["sun"], "start": "02:00", "duration_minutes": 120, "time_zone": "Europe/Berlin"}, "secrets": {"hcloud_token": "in clear", "s3": {"endpoint": "https://s3.example", "region": "r", "bucket": "b", "folder": "c1", "access_key": "in clear", "secret_key": "in clear"}}, "addons": [{"name": "cert-manager", "enabled": true, "options": {}, "secret_options": {}}]}"#,
             schema: schema_of::<DesiredInput>,
         },
-        does: "sets a cluster's document; its secrets are given in clear and sealed for each agent",
+        does: "sets a cluster's desired state; secrets are sent as plain text and sealed for each agent",
         answer: schema_of::<DesiredSet>,
         run: set_desired,
     },
@@ -256,7 +256,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"kind": "snapshot.save", "target": null, "params": {"name": "nightly"}, "consent": null}"#,
             schema: schema_of::<OperationInput>,
         },
-        does: "queues an operation; secrets in clear, without target the portal chooses the node",
+        does: "queues an operation; secrets are sent as plain text; without target the portal chooses the node",
         answer: schema_of::<OperationPosted>,
         run: post_operation,
     },
@@ -269,7 +269,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"label": "c1", "name": "n1", "reachable": true}"#,
             schema: schema_of::<HetznerServer>,
         },
-        does: "sets what the simulated Hetzner API says of a server when one enrolls; a member that is left out is as it should be",
+        does: "sets a server's record in the simulated Hetzner API; omitted fields match the token",
         answer: schema_of::<HetznerServer>,
         run: put_hetzner_server,
     },
@@ -282,7 +282,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"name": "One", "internal_domain": "one.internal", "dhcp_range": "10.0.0.100,10.0.0.200", "subnet_mask": "255.255.255.0", "gateway": "10.0.0.1", "dns_forwarders": "192.0.2.53", "domains": [{"name": "apps.example.com", "auth_server": null}], "nodes": [{"name": "pve1", "ipv4_address": "10.0.0.2", "containers": [{"hostname": "web", "ipv4_address": "10.0.0.11", "mac_address": null, "services": [{"type": "http", "port": 3000, "host": "web", "domain": "apps.example.com"}, {"type": "tcp", "port": 22, "external_port": 2222}], "volumes": [{"id": 42, "host_path": "/mnt/volumes/web", "read_only": false}]}]}]}"#,
             schema: schema_of::<SiteInput>,
         },
-        does: "describes a site to the Manager, whose hosts get it with their next check-in",
+        does: "creates or replaces a site; its hosts receive it at their next check-in",
         answer: schema_of::<SiteView>,
         run: put_site,
     },
@@ -292,7 +292,7 @@ pub const CALLS: &[Call] = &[
         id: Some(site_id),
         query: &[],
         body: Body::None,
-        does: "shows a site, how its volumes are, and what its hosts have said last",
+        does: "shows a site, its volume states and its hosts' last reports",
         answer: schema_of::<SiteView>,
         run: site,
     },
@@ -305,7 +305,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"hostname": "mail.example.com", "domains": [{"name": "example.com", "selector": "s1", "private_key": "-----BEGIN PRIVATE KEY-----\n…\n-----END PRIVATE KEY-----\n"}], "accounts": ["0d6e1b1e-0000-4000-8000-000000000001"], "database": {"host": "10.0.0.5", "port": 5432, "name": "cluster_manager"}, "relay": {"host": "[relay.example.net]:587", "username": "site", "password": "in clear"}}"#,
             schema: schema_of::<MailInput>,
         },
-        does: "describes the mail; the first host that looks after mail and lacks nothing takes it",
+        does: "sets the mail configuration; the first capable mail host claims it",
         answer: schema_of::<MailView>,
         run: put_mail,
     },
@@ -315,7 +315,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[],
         body: Body::None,
-        does: "shows the mail without its secrets, and which host has it",
+        does: "shows the mail configuration without secrets, and the host that holds the claim",
         answer: schema_of::<MailView>,
         run: mail,
     },
@@ -325,7 +325,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[],
         body: Body::None,
-        does: "takes the mail from the host that has it; the next one that can takes it",
+        does: "releases the mail claim for the next capable host",
         answer: schema_of::<MailView>,
         run: release_mail,
     },
@@ -338,7 +338,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"admin": true}"#,
             schema: schema_of::<KeyInput>,
         },
-        does: "makes a key that hosts show to the Manager; its own machine needs none",
+        does: "creates a Manager API key; loopback clients need none",
         answer: schema_of::<KeyMade>,
         run: make_api_key,
     },
@@ -361,7 +361,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"version": "2026.12.1", "created_at": "2026-12-01T00:00:00Z", "floor": 13, "template_engine": "minijinja", "agent": {"version": "1.5.0", "artifacts": []}, "image": {"k3s_version": "v1.34.2+k3s1", "artifacts": []}, "addons": []}"#,
             schema: schema_of::<Manifest>,
         },
-        does: "signs a release's manifest as it stands and publishes it",
+        does: "signs and publishes a release manifest, byte for byte",
         answer: schema_of::<ReleasePublished>,
         run: publish_release,
     },
@@ -384,7 +384,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"name": "storm", "when": {"endpoint": "sync", "share": 0.3}, "fault": {"problem": {"code": "too_many_requests", "retry_after": "30"}}, "times": 5, "lasts": "2m"}"#,
             schema: fault_rule,
         },
-        does: "has something go wrong: a rule of the form that scenarios have behind inject; one of its name gives way to it",
+        does: "adds a fault rule in the form of a scenario's do.inject, replacing any rule with the same name",
         answer: schema_of::<FaultView>,
         run: add_fault,
     },
@@ -394,7 +394,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[],
         body: Body::None,
-        does: "lists the fault rules, also those whose time is over, with how often each has struck",
+        does: "lists the fault rules, including expired ones, with their injection counts",
         answer: schema_of::<FaultsView>,
         run: faults,
     },
@@ -404,7 +404,7 @@ pub const CALLS: &[Call] = &[
         id: Some(fault_name),
         query: &[],
         body: Body::None,
-        does: "takes a fault rule back, by its number or its name",
+        does: "removes a fault rule by number or name",
         answer: schema_of::<FaultView>,
         run: clear_fault,
     },
@@ -414,7 +414,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[],
         body: Body::None,
-        does: "takes all fault rules back: the end of every storm",
+        does: "removes all fault rules",
         answer: schema_of::<FaultsView>,
         run: clear_faults,
     },
@@ -427,7 +427,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"offset_ms": -90000, "drift_ppm": 0}"#,
             schema: schema_of::<ClockInput>,
         },
-        does: "sets the portal's clock off the machine's",
+        does: "sets the offset of the portal's clock",
         answer: schema_of::<ClockView>,
         run: set_clock,
     },
@@ -447,7 +447,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[],
         body: Body::None,
-        does: "shows what was answered, by endpoint, status and code; latencies; connections",
+        does: "shows response counts by endpoint, status and code, with latencies and connections",
         answer: schema_of::<CountersView>,
         run: counters,
     },
@@ -457,7 +457,8 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[Match::QUERY, PAGE_QUERY],
         body: Body::None,
-        does: "shows requests as they came and why they were refused: the newest limit (100), or those after since=next; code is a problem's, ok or refused",
+        does: "lists requests with the reasons for rejections: the newest limit (100), or those after since=next; code is an error \
+         code, ok or refused",
         answer: schema_of::<Page>,
         run: journal,
     },
@@ -470,7 +471,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"match": {"endpoint": "rotate-key", "agent": null, "node": "n1", "cluster": "c1", "code": "ok", "status": null, "rule": null, "flag": null}, "exactly": 1, "at_least": null, "at_most": null}"#,
             schema: schema_of::<VerifyInput>,
         },
-        does: "says whether so many requests match (without a number, at least one); where it is not so, 409 has the nearest ones",
+        does: "checks the number of matching requests (default: at least one); a 409 response lists the nearest matches",
         answer: schema_of::<Found>,
         run: verify,
     },
@@ -483,7 +484,7 @@ pub const CALLS: &[Call] = &[
             example: r#"{"match": {"endpoint": "sync", "node": "n1"}, "count": 2, "since": null, "timeout_seconds": 30}"#,
             schema: schema_of::<WaitInput>,
         },
-        does: "answers when the count-th request that matches is there, from now on or after since; 409 when the time is over",
+        does: "waits for count matching requests, from now or after since; returns 409 on timeout",
         answer: schema_of::<Found>,
         run: wait,
     },
@@ -493,7 +494,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[Match::QUERY, EXPORT_QUERY],
         body: Body::None,
-        does: "gives the journal as a file, without secrets: JSON lines, or with format=har what browsers' tools open",
+        does: "exports the journal without secrets as JSON Lines, or as HAR with format=har",
         answer: export::har_schema,
         run: export_journal,
     },
@@ -503,7 +504,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[OPENAPI_QUERY],
         body: Body::None,
-        does: "describes this API, or with api=agent the agents' one, in OpenAPI 3.1",
+        does: "returns the OpenAPI 3.1 document of this API, or of the agent API with api=agent",
         answer: schema_of::<Map<String, Value>>,
         run: openapi,
     },
@@ -513,7 +514,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[],
         body: Body::None,
-        does: "forgets everything but addresses and release keys; answers the counters until then",
+        does: "clears all state except addresses and release keys, and returns the final counters",
         answer: schema_of::<CountersView>,
         run: reset,
     },
@@ -542,13 +543,13 @@ struct Index {
 struct IndexLine {
     /// Method and path.
     call: String,
-    /// The names that its query may have.
+    /// Its query parameters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     query: Vec<&'static str>,
-    /// A body that it takes.
+    /// An example body.
     #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<Box<RawValue>>,
-    /// What it does.
+    /// A description.
     does: &'static str,
 }
 
@@ -581,7 +582,7 @@ const TOKENS: Members = Members(&[
 fn make_tokens(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
     let input: TokensInput = reading::body(&asked.body, &TOKENS)?;
     let (made, changes) = api.control().make_tokens(&input)?;
-    tracing::info!(tokens = made.tokens.len(), cluster = %input.cluster_id, "tokens made");
+    tracing::info!(tokens = made.tokens.len(), cluster = %input.cluster_id, "tokens created");
     changed(&made, changes)
 }
 
@@ -702,7 +703,7 @@ fn put_hetzner_server(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> 
     let server_id = ServerId(asked.id()?);
     let input: HetznerServer = reading::body(&asked.body, &HETZNER_SERVER)?;
     let (server, changes) = api.control().put_hetzner_server(server_id, input)?;
-    tracing::info!(server = %server_id, reachable = server.reachable, "server put into the Hetzner API");
+    tracing::info!(server = %server_id, reachable = server.reachable, "Hetzner server set");
     changed(&server, changes)
 }
 
@@ -771,14 +772,14 @@ fn put_site(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
             "nothing was changed; correct the description",
         )
     })?;
-    tracing::info!(site = %id, tag = view.tag, "site described");
+    tracing::info!(site = %id, tag = view.tag, "site set");
     done(&view)
 }
 
 fn site(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
     let id = SiteId(asked.id::<NonZeroU64>()?.get());
     let view = api.manager.site(id).ok_or_else(|| {
-        Refusal::not_found(format!("there is no site {id}"), "describe it with PUT")
+        Refusal::not_found(format!("there is no site {id}"), "create it with PUT")
     })?;
     done(&view)
 }
@@ -816,7 +817,7 @@ fn put_mail(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
     let input: MailInput = reading::body(&asked.body, &MAIL)?;
     let view = api.manager.put_mail(input);
     let domains = view.mail.as_ref().map(|mail| mail.domains.len());
-    tracing::info!(domains, "mail described");
+    tracing::info!(domains, "mail set");
     done(&view)
 }
 
@@ -833,7 +834,7 @@ fn release_mail(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
 fn make_api_key(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
     let input: KeyInput = reading::body(&asked.body, &Members(&[("admin", Inside::Free)]))?;
     let made = api.manager.make_key(input);
-    tracing::info!(key = made.id, admin = input.admin, "API key made");
+    tracing::info!(key = made.id, admin = input.admin, "API key created");
     done(&made)
 }
 
@@ -867,7 +868,7 @@ fn releases(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
 /// What `GET /faults` shows.
 #[derive(Serialize, JsonSchema)]
 struct FaultsView {
-    /// The rules, in the order in which they came into force.
+    /// The rules, in order of creation.
     faults: Vec<FaultView>,
 }
 
@@ -884,12 +885,12 @@ fn add_fault(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
     let written = reading::any_object(&asked.body)?;
     if !api.doors.speak_tls() && written["fault"].get("tls").is_some() {
         return Err(Refusal::invalid(
-            "fault: `tls` is about connections with TLS, and this portal has none",
+            "fault: `tls` needs a portal that serves TLS",
             "start it with --tls",
         ));
     }
     let rule = api.control().add_fault(&written)?;
-    tracing::info!(fault = %rule.name, "fault rule in force");
+    tracing::info!(fault = %rule.name, "fault rule added");
     done(&rule)
 }
 
@@ -927,23 +928,23 @@ fn clock(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
     done(&api.control().clock())
 }
 
-/// What `GET /counters` shows, and `POST /reset` of the time until it.
+/// The response of `GET /counters` and `POST /reset`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct CountersView {
     /// What became of each request, at the portal and at the Manager beside it.
     #[serde(flatten)]
     pub counters: Counters,
-    /// How long answers took here.
+    /// The portal's processing times.
     pub latencies: Vec<LatencyLine>,
-    /// How much of it all the journal still has.
+    /// The journal's fill level.
     pub journal: Fill,
-    /// How many requests were taken though they were odd, by the journal's flags.
+    /// Accepted requests with anomalies, by flag.
     pub flagged: BTreeMap<&'static str, u64>,
     /// The agents' connections, from the start of the server.
     pub connections: ConnectionsView,
 }
 
-/// What happened to connections; see [`crate::serve::Connections`].
+/// Connection counters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[expect(missing_docs, reason = "each is the field of that name there")]
 pub struct ConnectionsView {
@@ -1000,7 +1001,7 @@ fn journal(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
     let limit = asked.query.get("limit")?.unwrap_or(JOURNAL_LIMIT);
     if !(1..=JOURNAL_LIMIT_MAX).contains(&limit) {
         return Err(Refusal::invalid(
-            format!("the query's limit={limit} is refused: it must be 1 to {JOURNAL_LIMIT_MAX}"),
+            format!("limit={limit} is invalid: it must be 1 to {JOURNAL_LIMIT_MAX}"),
             "ask for the next page with since=next",
         ));
     }
@@ -1017,14 +1018,14 @@ fn journal(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct VerifyInput {
-    /// Which requests are meant.
+    /// The request filter.
     #[serde(rename = "match")]
     matching: Match,
-    /// So many, not more and not fewer.
+    /// The exact number of matches.
     exactly: Option<u64>,
-    /// Not fewer.
+    /// The minimum number of matches.
     at_least: Option<u64>,
-    /// Not more.
+    /// The maximum number of matches.
     at_most: Option<u64>,
 }
 
@@ -1045,14 +1046,14 @@ fn verify(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
         }
         (None, ..) => {
             return Err(Refusal::invalid(
-                "at_least is more than at_most: no number is both",
+                "at_least is greater than at_most",
                 "change one of them, or leave it out",
             ));
         }
         (Some(_), ..) => {
             return Err(Refusal::invalid(
-                "exactly stands beside at_least or at_most",
-                "say exactly, or the other two",
+                "exactly cannot be combined with at_least or at_most",
+                "use either exactly or the other two",
             ));
         }
     };
@@ -1064,14 +1065,14 @@ fn verify(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct WaitInput {
-    /// Which requests are meant.
+    /// The request filter.
     #[serde(rename = "match")]
     matching: Match,
-    /// Until so many are there; without, 1.
+    /// The number of matches to wait for. Default: 1.
     count: Option<NonZeroU64>,
-    /// Those count that have a higher number: next of a page. Without, those that come from now on.
+    /// Count entries after this number (`next` of a page). Default: new requests only.
     since: Option<u64>,
-    /// For so long at most, 0 to 300; without, 30.
+    /// The timeout in seconds, 0 to 300. Default: 30.
     #[schemars(range(max = 300))]
     timeout_seconds: Option<u64>,
 }
@@ -1093,8 +1094,8 @@ fn wait(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
     let seconds = input.timeout_seconds.unwrap_or(WAIT_SECONDS);
     if seconds > WAIT_SECONDS_MAX {
         return Err(Refusal::invalid(
-            format!("timeout_seconds: {seconds} is refused; it must be 0 to {WAIT_SECONDS_MAX}"),
-            "wait once more when the time is over, with the same since",
+            format!("timeout_seconds: {seconds} is invalid; it must be 0 to {WAIT_SECONDS_MAX}"),
+            "after a timeout, wait again with the same since",
         ));
     }
     let count = input.count.unwrap_or(NonZeroU64::MIN);

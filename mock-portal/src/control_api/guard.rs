@@ -18,7 +18,7 @@ pub struct LabToken(String);
 
 /// A text that cannot be sent as a bearer token. Does not repeat it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the lab token is refused: it must be 8 to 200 visible ASCII characters")]
+#[error("invalid lab token: it must be 8 to 200 visible ASCII characters")]
 pub struct LabTokenRefused;
 
 impl std::str::FromStr for LabToken {
@@ -73,7 +73,7 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Ref
             let right = given.and_then(bearer).is_some_and(|given| token.is(given));
             if !right {
                 let detail = match given {
-                    None => "this control API asks for a token and none came",
+                    None => "this control API requires a token",
                     Some(_) => "the token is not the one that this server was started with",
                 };
                 return Err(Refusal::new(
@@ -98,8 +98,8 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Ref
     {
         return Err(Refusal::new(
             Code::Forbidden,
-            format!("a browser's write from {origin:?}, which is not this server (http://{host})"),
-            "call it from a page of this server, or from a program that is no browser",
+            format!("cross-origin write from {origin:?}; only http://{host} is allowed"),
+            "call it from a page of this server, or from a non-browser client",
         ));
     }
     Ok(())
@@ -111,7 +111,7 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
     let first = values.next();
     if values.next().is_some() {
         return Err(Refusal::invalid(
-            format!("the header {name} came more than once"),
+            format!("the header {name} was sent more than once"),
             "send it once",
         ));
     }

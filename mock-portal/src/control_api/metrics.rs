@@ -70,7 +70,7 @@ pub(super) fn health(api: &ControlApi) -> Response {
 struct Health<'a> {
     /// `ok`, or `failed`.
     status: &'static str,
-    /// What failed: the data file cannot be written.
+    /// The cause of the failure.
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<&'a str>,
 }

@@ -148,7 +148,7 @@ impl FromRequest<Arc<ControlApi>> for Asked {
                 .unwrap_or_default(),
             Err(_) => {
                 return Err(Refusal::invalid(
-                    "the path is no UTF-8",
+                    "the path is not UTF-8",
                     "correct the ID in it",
                 ));
             }
@@ -158,14 +158,14 @@ impl FromRequest<Arc<ControlApi>> for Asked {
         let body = timeout(BODY_TIME_MAX, whole)
             .await
             .map_err(|_| {
-                Refusal::invalid("the body did not come to its end in time", "send it again")
+                Refusal::invalid("timed out reading the body", "send it again")
             })?
             .map_err(|error| {
                 if error.is::<LengthLimitError>() {
                     let detail = format!("the body is larger than {BODY_BYTES_MAX} bytes");
-                    Refusal::new(Code::TooLarge, detail, "send less")
+                    Refusal::new(Code::TooLarge, detail, "send a smaller body")
                 } else {
-                    Refusal::invalid("the body ended before its end", "send it again")
+                    Refusal::invalid("the body was truncated", "send it again")
                 }
             })?;
         Ok(Self {
@@ -190,7 +190,7 @@ impl Call {
         let nothing = matches!(asked.body.trim_ascii(), b"" | b"{}");
         if matches!(self.body, calls::Body::None) && !nothing {
             let detail = format!(
-                "{} {} takes no body and one came",
+                "{} {} takes no body",
                 self.verb.as_str(),
                 self.path
             );
@@ -280,7 +280,7 @@ impl From<NotKept> for Refusal {
         Self::new(
             Code::Internal,
             why.to_string(),
-            "look into the portal's log; it ends when this happens",
+            "see the portal's log; it exits after this error",
         )
     }
 }

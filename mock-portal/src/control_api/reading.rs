@@ -55,8 +55,8 @@ pub(super) fn body<T: DeserializeOwned>(bytes: &[u8], members: &Members) -> Resu
     }
     json.read().map_err(|error| {
         Refusal::invalid(
-            format!("the body has another shape: {error}"),
-            format!("its members are {}", names(members)),
+            format!("invalid body: {error}"),
+            format!("its fields are {}", names(members)),
         )
     })
 }
@@ -71,7 +71,7 @@ pub(super) fn any_object(bytes: &[u8]) -> Result<Value, Refusal> {
 
 fn no_json(error: impl fmt::Display) -> Refusal {
     Refusal::invalid(
-        format!("the body is no JSON that is read here: {error}"),
+        format!("the body is not valid JSON: {error}"),
         "send one JSON object in UTF-8",
     )
 }
@@ -172,7 +172,7 @@ impl Query {
             known => format!("this call takes {}", known.join(", ")),
         };
         Err(Refusal::invalid(
-            format!("unknown in the query: {}", unknown.join("; ")),
+            format!("unknown query parameters: {}", unknown.join("; ")),
             hint,
         ))
     }
@@ -208,7 +208,7 @@ impl Query {
         };
         read(value).map(Some).map_err(|error| {
             Refusal::invalid(
-                format!("the query's {name}={value:?} cannot be read: {error}"),
+                format!("invalid query parameter {name}={value:?}: {error}"),
                 "correct it or leave it out",
             )
         })

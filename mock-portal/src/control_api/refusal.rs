@@ -8,26 +8,26 @@ use serde::Serialize;
 
 use crate::journal::verify::{Found, NotSo};
 
-/// Why a control call was refused; the words are the member `code`.
+/// The `code` of a control API error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "RefusalCode")]
 pub enum Code {
-    /// The request's syntax, shape or values.
+    /// Invalid syntax, structure or values.
     InvalidRequest,
-    /// No token, or another one than the server was started with.
+    /// The token is missing or wrong.
     Unauthorized,
-    /// A browser was talked into this call by a page from somewhere else.
+    /// A cross-origin browser request.
     Forbidden,
     /// No such call, agent, cluster, operation or release.
     NotFound,
     /// The call exists with another method.
     MethodNotAllowed,
-    /// The request is right and does not fit what is there; or what it expects is not so.
+    /// The request conflicts with the current state, or a verification failed.
     Conflict,
     /// The request's body is too large.
     TooLarge,
-    /// The portal can promise nothing.
+    /// The portal cannot write its data file.
     Internal,
 }
 
@@ -70,7 +70,7 @@ impl Refusal {
         }
     }
 
-    /// The request's syntax, shape or values.
+    /// Invalid syntax, structure or values.
     pub fn invalid(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(Code::InvalidRequest, detail, hint)
     }
@@ -90,7 +90,7 @@ impl From<NotSo> for Refusal {
     }
 }
 
-/// Why a call was refused (RFC 9457); nothing was changed.
+/// An error response (RFC 9457). Nothing was changed.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Refusal")]
 struct Body<'a> {

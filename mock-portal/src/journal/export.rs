@@ -18,14 +18,14 @@ use serde_json::{Value, json};
 
 use super::{Filter, Journal, Line, Match, REDACTED};
 
-/// How a file is written.
+/// The export format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Format {
-    /// An entry a line, as `GET /journal` shows it.
+    /// One entry per line, as in `GET /journal`.
     #[default]
     Jsonl,
-    /// HTTP Archive 1.2: what browsers' tools open.
+    /// HTTP Archive 1.2, for browser developer tools.
     Har,
 }
 

@@ -17,17 +17,17 @@ use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Why a request that was taken is odd.
+/// An anomaly of an accepted request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Flag {
-    /// It has members that this portal does not know: its agent may be newer.
+    /// It has unknown fields; the agent may be newer.
     UnknownMembers,
-    /// It came before the one before it was answered.
+    /// It arrived before the previous request was answered.
     Overlapping,
     /// Its agent syncs more often than every 20 s.
     TooOften,
-    /// Its agent syncs at intervals that do not differ: a fleet of such agents comes all at once.
+    /// Its agent syncs without jitter, so a fleet would send in bursts.
     NoJitter,
 }
 
@@ -57,7 +57,7 @@ impl FromStr for Flag {
     fn from_str(word: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|flag| flag.as_str() == word);
         let known = || Self::ALL.map(Self::as_str).join(", ");
-        found.ok_or_else(|| format!("{word:?} is no flag: it must be one of {}", known()))
+        found.ok_or_else(|| format!("{word:?} is not a flag: it must be one of {}", known()))
     }
 }
 

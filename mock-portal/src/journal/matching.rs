@@ -19,7 +19,7 @@ use crate::control_api::reading::{Inside, Members, Query};
 /// A condition a row: what it does, its name, its type, and its value's name and variable on the command line.
 macro_rules! conditions {
     ($(#[doc = $does:literal] $name:ident: $Type:ty, $value:literal, $variable:literal;)+) => {
-        /// Which requests are meant: whatever is said must be so. Nothing said means all of them.
+        /// A request filter. All given conditions must match.
         #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::Args)]
         #[serde(deny_unknown_fields)]
         pub struct Match {
@@ -47,21 +47,21 @@ macro_rules! conditions {
 }
 
 conditions! {
-    /// Only requests that said they are of that agent.
+    /// Only requests that claim this agent ID.
     agent: AgentId, "ID", "MOCK_PORTAL_JOURNAL_AGENT";
-    /// Only requests of that node, as far as the portal knows whose they are.
+    /// Only requests known to come from this node.
     node: NodeName, "NAME", "MOCK_PORTAL_JOURNAL_NODE";
-    /// Only requests of that cluster, as far as the portal knows whose they are.
+    /// Only requests known to come from this cluster.
     cluster: ClusterId, "ID", "MOCK_PORTAL_JOURNAL_CLUSTER";
     /// Only requests to that endpoint.
     endpoint: Endpoint, "ENDPOINT", "MOCK_PORTAL_JOURNAL_ENDPOINT";
-    /// Only requests that were answered so: a problem's code, ok or refused. A lost answer is none.
+    /// Only requests with this outcome: an error code, ok or refused. Lost responses never match.
     code: CodeFilter, "CODE", "MOCK_PORTAL_JOURNAL_CODE";
     /// Only requests that were answered with that status.
     status: u16, "STATUS", "MOCK_PORTAL_JOURNAL_STATUS";
-    /// Only requests that were refused by a rule with this in its name: SIGN-3, or SIGN for all of them.
+    /// Only requests rejected by a rule whose ID contains this, such as SIGN-3 or SIGN.
     rule: String, "RULE", "MOCK_PORTAL_JOURNAL_RULE";
-    /// Only requests that are odd in that way: unknown_members, overlapping, too_often or no_jitter.
+    /// Only requests with this anomaly: unknown_members, overlapping, too_often or no_jitter.
     flag: Flag, "FLAG", "MOCK_PORTAL_JOURNAL_FLAG";
 }
 
@@ -140,7 +140,7 @@ impl<'de> Deserialize<'de> for CodeFilter {
 pub(super) struct Unlike<'a> {
     /// Which one, by its name.
     pub(super) condition: &'static str,
-    /// What came instead, if anything.
+    /// The actual value, if any.
     pub(super) came: Option<Cow<'a, str>>,
 }
 
@@ -214,7 +214,7 @@ impl Match {
                 "code",
                 code.is_none_or(|code| code.takes(kind)),
                 Some(match kind.code {
-                    _ if kind.lost => "no answer".into(),
+                    _ if kind.lost => "no response".into(),
                     Some(code) => code.as_str().into(),
                     None if CodeFilter::Ok.takes(kind) => "ok".into(),
                     None => "none".into(),

@@ -14,16 +14,16 @@ use super::{Entry, Journal, Line, Match, Ring};
 /// How many entries are shown beside a number.
 const SHOWN: usize = 5;
 
-/// What there is of the requests that are meant.
+/// The requests that match a filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Found {
     /// How many there are.
     pub count: u64,
-    /// The newest of them, at most five, the newest first; after a wait the one that was waited for.
+    /// Up to five matches, newest first; after a wait, the awaited request.
     pub matches: Vec<Line>,
-    /// Where it is not so: the newest requests that fulfil all conditions but one, at most five, the newest first.
+    /// On failure, up to five requests that match all conditions but one, newest first.
     pub nearest: Vec<Miss>,
-    /// Requests that may have been meant and are no longer there.
+    /// Evicted requests that might have matched.
     pub forgotten: Option<Forgotten>,
 }
 
@@ -32,20 +32,20 @@ pub struct Found {
 pub struct Miss {
     /// The condition that it does not fulfil.
     pub condition: &'static str,
-    /// What came instead, if anything.
+    /// The actual value, if any.
     pub came: Option<String>,
     /// The request.
     pub entry: Line,
 }
 
-/// Entries that had to make room.
+/// Evicted entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Forgotten {
-    /// How many.
+    /// The count.
     pub count: u64,
-    /// When the first of them came.
+    /// The time of the first.
     pub from: Timestamp,
-    /// When the last of them came: from then on the journal is whole.
+    /// The time of the last. The journal is complete after it.
     pub to: Timestamp,
     /// The number of the last of them.
     pub last: u64,
@@ -76,7 +76,7 @@ impl Forgotten {
 /// How many requests there should be. Written as a person says it: `exactly 1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expected {
-    /// Not fewer.
+    /// The minimum number of matches.
     pub at_least: u64,
     /// Not more, if that matters.
     pub at_most: Option<u64>,
@@ -126,11 +126,11 @@ impl Expected {
         {
             let why =
                 format!("{said}; {count} more that may match were dropped, from {from} to {to}");
-            let hint = "start the portal with a larger --journal, or call POST /reset before what is to be counted";
+            let hint = "start the portal with a larger --journal, or call POST /reset before the test";
             (why, hint.to_owned())
         } else if too_few {
             let hint = match found.nearest.first() {
-                None => "no request comes near: GET /journal shows what came".to_owned(),
+                None => "no similar request; GET /journal lists all requests".to_owned(),
                 Some(miss) => format!(
                     "request {} is the nearest: its {} is {}",
                     miss.entry.sequence,

@@ -187,8 +187,8 @@ impl Waiting {
                 ..Found::default()
             }),
             Ok(Err(_)) => Err(NotSo {
-                detail: "the journal was emptied while this waited".to_owned(),
-                hint: "POST /reset does that, and the end of the portal; wait again".to_owned(),
+                detail: "the journal was cleared during the wait".to_owned(),
+                hint: "the portal was reset or is shutting down; wait again".to_owned(),
                 found: Box::default(),
             }),
             Err(_) => {

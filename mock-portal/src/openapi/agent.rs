@@ -24,13 +24,12 @@ use serde_json::{Map, Value, json};
 
 use super::{content, generator, head, in_path};
 
-const DESCRIPTION: &str = "\
-What agents ask of their portal. Every request after the enrollment is signed (SIGN-1 to SIGN-8): three headers carry \
-the agent's ID, a timestamp and an Ed25519 signature over `METHOD LF PATH LF TIMESTAMP LF HEX(SHA-256(BODY))`. Checks are \
-made in one order (SIGN-6), the first that fails is the answer. Members that nobody knows are ignored, in both directions; \
-a member twice, nesting over 32 levels, an array for an object and a fraction for a whole number (`12.0`) are refused. A path outside this document is 404 \
-`not_found`, another method 405 `method_not_allowed` with `Allow`, both as `application/problem+json`. HTTP that some proxy \
-may refuse is 400 `invalid_request` under the profile `strict`.";
+const DESCRIPTION: &str = "The API that agents call. Every request after enrollment is signed (SIGN-1 to SIGN-8): three headers carry the agent ID, a \
+ timestamp and an Ed25519 signature over `METHOD LF PATH LF TIMESTAMP LF HEX(SHA-256(BODY))`. Checks run in a fixed order \
+ (SIGN-6), and the first failure is returned. Unknown fields are ignored in both directions. Duplicate fields, nesting over 32 \
+ levels, an array in place of an object and a fraction in place of an integer (`12.0`) are rejected. An unknown path returns \
+ 404 `not_found` and a wrong method 405 `method_not_allowed` with `Allow`, both as `application/problem+json`. The profile \
+ `strict` returns 400 `invalid_request` for HTTP that a proxy might reject.";
 
 /// The document of a portal that speaks this dialect.
 pub fn document(dialect: &Dialect) -> Map<String, Value> {
@@ -54,7 +53,7 @@ pub fn document(dialect: &Dialect) -> Map<String, Value> {
     schemas.extend(generator.take_definitions(true));
 
     let mut document = head(
-        "Portal protocol, the agents' side",
+        "Portal agent API",
         DESCRIPTION,
         "http://127.0.0.1:8470",
     );
@@ -134,12 +133,12 @@ fn refusals(endpoint: Endpoint) -> Vec<ProblemCode> {
 fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenerator) -> Value {
     let (summary, request, answer) = match endpoint {
         Endpoint::Enroll => (
-            "A token and public keys, for an identity and the node's configuration",
+            "Exchange a token and public keys for an identity and the node's configuration",
             Some(generator.subschema_for::<EnrollRequest>()),
             generator.subschema_for::<EnrollAnswer>(),
         ),
         Endpoint::Sync => (
-            "A report, for the desired state and at most one operation",
+            "Report the node's state; receive the desired state and at most one operation",
             Some(generator.subschema_for::<SyncReport>()),
             generator.subschema_for::<SyncAnswer>(),
         ),
@@ -154,7 +153,7 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
             generator.subschema_for::<SignedManifest>(),
         ),
         Endpoint::RotateKey => (
-            "New public keys, signed with the old one",
+            "Register new public keys, signed with the old key",
             Some(generator.subschema_for::<RotateKeyRequest>()),
             generator.subschema_for::<RotateKeyAnswer>(),
         ),
@@ -286,9 +285,9 @@ fn problem(dialect: &Dialect, generator: &mut SchemaGenerator) -> Value {
         "description": "A refusal (RFC 9457, WIRE-4).", "type": "object",
         "properties": {
             "type": {"const": "about:blank"},
-            "title": {"type": "string", "description": "The code, for people."},
+            "title": {"type": "string", "description": "A human-readable form of the code."},
             "status": {"type": "integer", "minimum": 400, "maximum": 599},
-            "detail": {"type": "string", "description": "What was wrong with this very request: the rule, what it expects, what came."},
+            "detail": {"type": "string", "description": "The violated rule, with the expected and received values."},
             dialect.member_code(): generator.subschema_for::<ProblemCode>(),
             dialect.member_portal_time(): generator.subschema_for::<Timestamp>(),
             "release": generator.subschema_for::<ReleaseVersion>(),

@@ -9,10 +9,9 @@ use crate::control_api::calls::{Body, CALLS, Call};
 use crate::control_api::metrics::{HEALTH_PATH, METRICS_PATH, health_schema};
 use crate::control_api::{BASE_PATH, BODY_BYTES_MAX, Code, refusal_schema};
 
-const DESCRIPTION: &str = "\
-What whoever tests agents asks of the mock portal and sets in it. Without a token it is for this machine alone, and `Host` \
-must name its loopback; a browser's writes must come from the same origin. Names that are not known, in a body or in a \
-query, are refused, all at once, and so is a fraction for a whole number (`12.0`). A path outside this document is 404, another method 405 with `Allow`.";
+const DESCRIPTION: &str = "Configures and inspects the mock portal. Without a token, only loopback clients with a loopback `Host` are accepted. Writes \
+ from a browser must be same-origin. Unknown body fields and query parameters are rejected, as is a fraction in place of an \
+ integer (`12.0`). An unknown path returns 404, and a wrong method 405 with `Allow`.";
 
 /// The document.
 pub fn document() -> Map<String, Value> {
@@ -44,7 +43,7 @@ pub fn document() -> Map<String, Value> {
         json!({
             "schemas": generator.take_definitions(true),
             "securitySchemes": {"lab_token": {
-                "type": "http", "scheme": "bearer", "description": "The token of `--lab-token`, where there is one.",
+                "type": "http", "scheme": "bearer", "description": "The token set with `--lab-token`, if any.",
             }},
         }),
     );
@@ -55,7 +54,7 @@ fn operation(call: &Call, generator: &mut SchemaGenerator) -> Value {
     let mut parameters: Vec<Value> = call
         .id
         .iter()
-        .map(|schema| in_path("id", "Which one.", &schema(generator)))
+        .map(|schema| in_path("id", "The resource's ID.", &schema(generator)))
         .collect();
     parameters.extend(call.query.iter().copied().flatten().map(|parameter| {
         json!({
@@ -117,10 +116,10 @@ fn responses(done: Value, codes: &[Code], generator: &mut SchemaGenerator) -> Va
 fn health(generator: &mut SchemaGenerator) -> Value {
     let health = health_schema(generator);
     let done =
-        json!({"description": "It is well.", "content": content("application/json", &health)});
-    let failed = json!({"description": "It can promise nothing.", "content": content("application/json", &health)});
+        json!({"description": "The portal is healthy.", "content": content("application/json", &health)});
+    let failed = json!({"description": "The portal cannot write its data file.", "content": content("application/json", &health)});
     json!({
-        "operationId": "health", "summary": "tells whether the portal is well; asks for no token",
+        "operationId": "health", "summary": "reports the portal's health; needs no token",
         "security": [{}], "responses": {"200": done, "503": failed},
     })
 }
@@ -135,7 +134,7 @@ fn metrics(generator: &mut SchemaGenerator) -> Value {
         Code::TooLarge,
     ];
     json!({
-        "operationId": "metrics", "summary": "what a scraper reads", "security": [{}, {"lab_token": []}],
+        "operationId": "metrics", "summary": "returns Prometheus metrics", "security": [{}, {"lab_token": []}],
         "responses": responses(done, &codes, generator),
     })
 }

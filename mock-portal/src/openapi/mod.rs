@@ -21,7 +21,7 @@ pub use lab::document as lab;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Api {
-    /// The agents' side.
+    /// The agent API.
     Agent,
     /// The control API.
     Lab,
@@ -65,7 +65,7 @@ fn head(title: &str, description: &str, server: &str) -> Map<String, Value> {
             "title": title, "description": description, "version": env!("CARGO_PKG_VERSION"),
             "license": {"name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE")},
         },
-        "servers": [{"url": server, "description": "Where `mock-portal serve` listens unless it is told otherwise."}],
+        "servers": [{"url": server, "description": "The default address of `mock-portal serve`."}],
     });
     match head {
         Value::Object(head) => head,

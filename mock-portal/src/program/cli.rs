@@ -14,14 +14,14 @@ use mock_portal::journal::Match;
 use protocol::hash::Sha256Hex;
 use protocol::id::{ClusterId, NodeName};
 
-/// A control plane to test agents against: strict to the byte, and it says why.
+/// A strict mock portal and Manager for testing agents, with fault injection.
 #[derive(Debug, Parser)]
 #[command(name = "mock-portal", version, after_help = EXAMPLES)]
 pub(super) struct Cli {
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
-    /// What to log to stderr: a level, or target=level,…
+    /// Log filter: a level, or target=level,…
     #[arg(
         long,
         global = true,
@@ -30,7 +30,7 @@ pub(super) struct Cli {
         env = "MOCK_PORTAL_LOG"
     )]
     pub log: String,
-    /// How to log.
+    /// Log format.
     #[arg(
         long,
         global = true,
@@ -45,11 +45,11 @@ const EXAMPLES: &str = "\
 Examples:
   mock-portal serve                                   agents on 127.0.0.1:8470, control API on :8471
   mock-portal serve --listen 127.0.0.1:0 --tls self-signed
-  mock-portal token --cluster c1 --node n1 --count 3  three tokens to enroll with
-  mock-portal journal --follow                        what agents ask, and why it is refused
+  mock-portal token --cluster c1 --node n1 --count 3  create three enrollment tokens
+  mock-portal journal --follow                        watch requests and rejections
   mock-portal keys make test-keys                     a release key and TLS files
-  mock-portal fault add down refuse --lasts 30s       half a minute without a portal
-  mock-portal openapi agent > agent.json              what agents may ask, in OpenAPI 3.1
+  mock-portal fault add down refuse --lasts 30s       inject a 30 s outage
+  mock-portal openapi agent > agent.json              export the agent API
 
 Exit codes:
   0  done
@@ -63,23 +63,23 @@ pub(super) enum Command {
     Serve(Serve),
     /// Forward agents to your own portal or Manager, and inject faults on the way.
     Proxy(Proxy),
-    /// Make or show keys for tests.
+    /// Create or inspect test keys.
     #[command(subcommand)]
     Keys(Keys),
-    /// Order enrollment tokens from a running portal; prints them as JSON lines.
+    /// Create enrollment tokens in a running portal and print them as JSON Lines.
     Token(Token),
-    /// Have things go wrong at a running portal, and end it.
+    /// Add, list or clear the fault rules of a running portal.
     #[command(subcommand, after_help = FAULT_EXAMPLES)]
     Fault(FaultCommand),
-    /// Print what each profile does, with the fault rules that it begins with.
+    /// Describe each profile and its initial fault rules.
     Profiles,
-    /// Print what agents asked of a running portal, a line a request, or verify it.
+    /// Print or verify the requests that a running portal received.
     Journal(Journal),
-    /// Print the description of an API in OpenAPI 3.1.
+    /// Print an OpenAPI 3.1 document.
     Openapi(Openapi),
-    /// Print what a shell needs to complete commands and options.
+    /// Print a shell completion script.
     Completions(Completions),
-    /// Print the manual page, or write one for each command into a folder.
+    /// Print the manual page, or write one per command into a directory.
     Man(ManPages),
 }
 
@@ -87,7 +87,7 @@ pub(super) enum Command {
 #[derive(Debug, Args)]
 #[command(after_help = COMPLETIONS_EXAMPLES)]
 pub(super) struct Completions {
-    /// Which shell.
+    /// The shell.
     #[arg(value_enum)]
     pub shell: Shell,
 }
@@ -102,7 +102,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = MAN_EXAMPLES)]
 pub(super) struct ManPages {
-    /// Where the pages go, one for each command; without, the main one goes to stdout.
+    /// Output directory [default: print the main page to stdout].
     #[arg(value_name = "DIR")]
     pub folder: Option<PathBuf>,
 }
@@ -115,15 +115,16 @@ Examples:
 /// Options that `serve` and `proxy` share.
 #[derive(Debug, Args)]
 pub(super) struct Listening {
-    /// Where agents connect; port 0 picks a free one.
+    /// Address of the agent API; port 0 picks a free port.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8470", value_parser = address,
           env = "MOCK_PORTAL_LISTEN")]
     pub listen: SocketAddr,
-    /// Where the control API listens; an address that is not loopback needs --lab-token.
+    /// Address of the control API; a non-loopback address needs --lab-token.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8471", value_parser = address,
           env = "MOCK_PORTAL_LAB")]
     pub lab: SocketAddr,
-    /// Ask every control call for `Authorization: Bearer TOKEN`. Better given by its variable: other users see arguments.
+    /// Require `Authorization: Bearer TOKEN` for control calls. Prefer the environment variable, since other users can see
+    /// arguments.
     #[arg(
         long,
         value_name = "TOKEN",
@@ -131,16 +132,16 @@ pub(super) struct Listening {
         hide_env_values = true
     )]
     pub lab_token: Option<LabToken>,
-    /// TLS for agents: PEM files of a certificate chain and its key, or `self-signed` for one made for this run.
+    /// Serve agents over TLS, with a PEM certificate chain and key, or a new `self-signed` certificate.
     #[arg(long, value_name = "CERT,KEY|self-signed", env = "MOCK_PORTAL_TLS")]
     pub tls: Option<Tls>,
-    /// How the portal treats its agents; `mock-portal profiles` tells what each does.
+    /// Behaviour profile; see `mock-portal profiles`.
     #[arg(long, value_name = "NAME", default_value = "strict", value_parser = profiles(), env = "MOCK_PORTAL_PROFILE")]
     pub profile: Profile,
-    /// Leave out what the profile would leave to chance.
+    /// Disable the profile's random faults.
     #[arg(long, env = "MOCK_PORTAL_NO_CHANCE")]
     pub no_chance: bool,
-    /// Names that this portal chooses otherwise (headers, base path, members of a problem): a TOML file.
+    /// TOML file with other header names, base path or error fields.
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_DIALECT")]
     pub dialect: Option<PathBuf>,
 }
@@ -192,24 +193,21 @@ Examples:
 pub(super) struct Serve {
     #[command(flatten)]
     pub listening: Listening,
-    /// Keep what the portal knows in this file, and begin with what is in it. It holds secrets in clear (mode 0600).
+    /// Persist the portal's state in this file, which contains plaintext secrets (mode 0600).
     ///
-    /// Clusters, agents and their keys, documents, operations, releases, the clock, seen signatures and the release key
-    /// outlive the portal, even a kill; journal, counters and fault rules do not, nor what a Manager knows of sites, mail and
-    /// API keys. One portal at a time owns the file. With --tls self-signed the certificate is another one after a restart:
-    /// name one with --tls CERT,KEY.
+    /// Clusters, agents, keys, documents, operations, releases, the clock, the replay cache and the release key survive
+    /// restarts and crashes. The journal, counters, fault rules and Manager state do not. Only one portal can use the file at a
+    /// time. For a stable certificate, use --tls CERT,KEY.
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_DATA")]
     pub data: Option<PathBuf>,
-    /// With --data: KiB of changes after which the whole memory is written down in their place. Less starts sooner and
-    /// writes more.
+    /// With --data, write a checkpoint after this many KiB of changes. Smaller values start faster and write more.
     #[arg(long, value_name = "KIB", default_value_t = 32 * 1024, requires = "data", env = "MOCK_PORTAL_DATA_CHECKPOINT")]
     pub data_checkpoint: u64,
-    /// How many requests the journal keeps; the oldest make room, and are counted.
+    /// Number of requests that the journal stores; older ones are evicted.
     #[arg(long, value_name = "ENTRIES", default_value_t = 10_000, env = "MOCK_PORTAL_JOURNAL",
           value_parser = clap::value_parser!(u32).range(1..))]
     pub journal: u32,
-    /// Make IDs, tokens and the release key the same in every run (with --data, in every first start). For tests only:
-    /// whoever knows the seed knows them.
+    /// Seed for IDs, tokens and the release key (with --data, at the first start only). For tests only: the seed reveals them.
     #[arg(
         long,
         value_name = "N",
@@ -217,7 +215,7 @@ pub(super) struct Serve {
         env = "MOCK_PORTAL_SEED"
     )]
     pub seed: Option<u64>,
-    /// The private key that signs releases, as `keys make` writes it; otherwise the data file's, or one made for this run.
+    /// Private release key from `keys make` [default: the data file's, or a new one].
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_RELEASE_KEY")]
     pub release_key: Option<PathBuf>,
 }
@@ -227,13 +225,13 @@ Examples:
   mock-portal serve --tls self-signed
   mock-portal serve --listen 127.0.0.1:0 --lab 127.0.0.1:0 --seed 7 > ready.json &
   MOCK_PORTAL_LAB_TOKEN=correct-horse mock-portal serve --lab 0.0.0.0:8471
-  mock-portal serve --data portal.data       goes on where it was, whatever ended it
+  mock-portal serve --data portal.data       keep state across restarts
 
 With lab set to the ready line's lab_url:
   curl -s $lab                               all control calls, with their bodies
   curl -s $lab/tokens --json '{\"cluster_id\": \"c1\", \"node_name\": \"n1\"}'
-  curl -s \"$lab/journal?code=refused&limit=5\"   what was refused, and why
-  curl -s -X POST $lab/reset                 forget all but keys and addresses";
+  curl -s \"$lab/journal?code=refused&limit=5\"   list rejected requests
+  curl -s -X POST $lab/reset                 clear the state";
 
 /// The profiles as words of the command line, each with what it means.
 fn profiles() -> impl TypedValueParser<Value = Profile> {
@@ -242,7 +240,7 @@ fn profiles() -> impl TypedValueParser<Value = Profile> {
         .map(|it| PossibleValue::new(it.word()).help(it.help()));
     PossibleValuesParser::new(words).try_map(|word| {
         let profile = Profile::ALL.iter().find(|it| it.word() == word);
-        profile.copied().ok_or("no profile")
+        profile.copied().ok_or("unknown profile")
     })
 }
 
@@ -283,22 +281,22 @@ fn address(text: &str) -> Result<SocketAddr, String> {
         None => text.to_owned(),
     };
     text.parse()
-        .map_err(|_| "expected an IP address and a port, as 127.0.0.1:8470 or [::1]:0".to_owned())
+        .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:8470 or [::1]:0".to_owned())
 }
 
 /// Commands of `keys`.
 #[derive(Debug, Subcommand)]
 pub(super) enum Keys {
-    /// Write a release key and TLS files into a folder; files that are there already are left alone and refused.
+    /// Write a release key and TLS files into a directory, without overwriting any.
     ///
-    /// release.key (secret: for `serve --release-key`), release.json (its public half, for agents), ca.pem (for
-    /// agents), tls-cert.pem and tls-key.pem (for `serve --tls`).
+    /// The files are release.key (secret, for `serve --release-key`), release.json and ca.pem (for agents), and tls-cert.pem
+    /// and tls-key.pem (for `serve --tls`).
     Make {
-        /// The folder; made when it is not there.
+        /// The directory; created if missing.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
-    /// Show the ID and the public half of a release key.
+    /// Print the ID and public key of a release key.
     Show {
         /// The file, as `keys make` writes it.
         #[arg(value_name = "FILE")]
@@ -310,10 +308,10 @@ pub(super) enum Keys {
 #[derive(Debug, Args)]
 #[command(after_help = OPENAPI_EXAMPLES)]
 pub(super) struct Openapi {
-    /// Which API: the agents' side, or the control API.
+    /// The API to describe.
     #[arg(value_enum, value_name = "API", env = "MOCK_PORTAL_OPENAPI")]
     pub api: ApiName,
-    /// The names that the portal chooses otherwise, as `serve --dialect` takes them; for `agent` only.
+    /// Dialect file, as for `serve --dialect`; applies to `agent` only.
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_DIALECT")]
     pub dialect: Option<PathBuf>,
 }
@@ -327,7 +325,7 @@ Examples:
 /// [`mock_portal::openapi::Api`] as a word of the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum ApiName {
-    /// What agents ask of the portal.
+    /// The agent API.
     Agent,
     /// The control API.
     Lab,
@@ -343,14 +341,14 @@ pub(super) struct Journal {
     pub lab: Lab,
     #[command(flatten)]
     pub matching: Match,
-    /// The newest so many.
+    /// Number of most recent entries to print.
     #[arg(long, value_name = "N", default_value_t = 100, env = "MOCK_PORTAL_JOURNAL_LIMIT",
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub limit: u32,
-    /// Go on with those that come, until Ctrl-C.
+    /// Keep printing new entries until Ctrl-C.
     #[arg(long, env = "MOCK_PORTAL_JOURNAL_FOLLOW")]
     pub follow: bool,
-    /// A JSON object a line, as the control API shows an entry.
+    /// Print one JSON object per entry.
     #[arg(long, env = "MOCK_PORTAL_JOURNAL_JSON")]
     pub json: bool,
 }
@@ -360,12 +358,12 @@ Examples:
   mock-portal journal --follow --code refused
   mock-portal journal --node n1 --json | jq .explanation
   mock-portal journal verify --node n1 --endpoint rotate-key --exactly 1
-  curl -s \"$lab/journal/export?format=har\" > journal.har     for browsers' tools";
+  curl -s \"$lab/journal/export?format=har\" > journal.har     export as HAR";
 
 /// Commands of `journal`.
 #[derive(Debug, Subcommand)]
 pub(super) enum JournalCommand {
-    /// Say whether so many requests match; without a number, at least one.
+    /// Check the number of matching requests [default: at least one].
     Verify(Verify),
 }
 
@@ -377,16 +375,16 @@ pub(super) struct Verify {
     pub lab: Lab,
     #[command(flatten)]
     pub matching: Match,
-    /// So many, not more and not fewer.
+    /// The exact number of matches.
     #[arg(long, value_name = "N", conflicts_with_all = ["at_least", "at_most"], env = "MOCK_PORTAL_JOURNAL_EXACTLY")]
     pub exactly: Option<u64>,
-    /// Not fewer.
+    /// The minimum number of matches.
     #[arg(long, value_name = "N", env = "MOCK_PORTAL_JOURNAL_AT_LEAST")]
     pub at_least: Option<u64>,
-    /// Not more.
+    /// The maximum number of matches.
     #[arg(long, value_name = "N", env = "MOCK_PORTAL_JOURNAL_AT_MOST")]
     pub at_most: Option<u64>,
-    /// Print the control API's answer, whatever it is.
+    /// Print the control API's JSON response.
     #[arg(long, env = "MOCK_PORTAL_JOURNAL_JSON")]
     pub json: bool,
 }
@@ -397,8 +395,8 @@ Examples:
   mock-portal journal verify --code bad_signature --at-most 0
 
 Exit codes:
-  0  it is so
-  1  it is not so, or nobody can say; the requests that come nearest are printed
+  0  the count matches
+  1  it does not, or entries were evicted; the nearest matches are printed
   2  wrong usage";
 
 /// Where a running portal is asked.
@@ -412,7 +410,7 @@ pub(super) struct Lab {
         env = "MOCK_PORTAL_LAB_URL"
     )]
     pub lab_url: String,
-    /// The token that the control API asks for.
+    /// The control API's token.
     #[arg(
         long,
         value_name = "TOKEN",
@@ -424,49 +422,49 @@ pub(super) struct Lab {
 
 const FAULT_EXAMPLES: &str = "\
 Examples:
-  mock-portal fault kinds                     everything that can go wrong, and how it is written
+  mock-portal fault kinds                     print the fault reference
   mock-portal fault add down refuse --lasts 30s
   mock-portal fault add storm 'problem = { code = \"too_many_requests\", retry_after = \"30\" }' \\
       --when 'endpoint = \"sync\", share = 0.3'
-  mock-portal fault list                      with how often each has struck
-  mock-portal fault clear                     ends every storm";
+  mock-portal fault list                      show rules and injection counts
+  mock-portal fault clear                     remove all rules";
 
 /// Commands of `fault`.
 #[derive(Debug, Subcommand)]
 pub(super) enum FaultCommand {
-    /// List the fault rules, with how often each has struck.
+    /// List the fault rules and their injection counts.
     List {
         #[command(flatten)]
         lab: Lab,
-        /// As one JSON object.
+        /// Print JSON.
         #[arg(long, env = "MOCK_PORTAL_JSON")]
         json: bool,
     },
-    /// Bring a fault rule into force; one of the same name gives way to it.
+    /// Add a fault rule, replacing any with the same name.
     Add(AddFault),
-    /// Take a fault rule back, or all of them.
+    /// Remove one fault rule, or all.
     Clear {
-        /// Its name or number; without, all.
+        /// The rule's name or number [default: all rules].
         // It becomes a part of an address, where other signs would mean something.
         #[arg(value_name = "NAME", value_parser = scenario::fault::name)]
         name: Option<String>,
         #[command(flatten)]
         lab: Lab,
     },
-    /// Print everything that can go wrong, and how it is written.
+    /// Print the fault reference.
     Kinds,
 }
 
 /// Options of `fault add`.
 #[derive(Debug, Args)]
 pub(super) struct AddFault {
-    /// What the rule is called.
+    /// The rule's name.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// What goes wrong: a word as `refuse`, or a key with its value as `reset = "before"`; see `fault kinds`.
+    /// The fault, such as `refuse` or `reset = "before"`; see `fault kinds`.
     #[arg(value_name = "FAULT")]
     pub fault: String,
-    /// Whom it strikes, as `endpoint = "sync", share = 0.3`. Default everybody.
+    /// Affected requests, such as `endpoint = "sync", share = 0.3` [default: all].
     #[arg(
         long,
         value_name = "WHEN",
@@ -474,10 +472,10 @@ pub(super) struct AddFault {
         hide_default_value = true
     )]
     pub when: String,
-    /// How often it strikes each agent at most.
+    /// Maximum number of injections per agent.
     #[arg(long, value_name = "N")]
     pub times: Option<u64>,
-    /// How long it is in force, as 30s or 2m, or until_cleared.
+    /// Duration, such as 30s or 2m, or until_cleared.
     #[arg(long, value_name = "DURATION", default_value = "10m")]
     pub lasts: String,
     #[command(flatten)]
@@ -504,13 +502,13 @@ pub(super) struct Token {
     /// Seconds until the token expires.
     #[arg(long, value_name = "SECONDS", env = "MOCK_PORTAL_EXPIRES_IN")]
     pub expires_in: Option<u64>,
-    /// How many tokens.
+    /// Number of tokens.
     #[arg(long, value_name = "N", env = "MOCK_PORTAL_COUNT")]
     pub count: Option<u32>,
-    /// The number of the first of them, where others were made before.
+    /// First node number, for creating tokens in batches.
     #[arg(long, value_name = "N", requires = "count", env = "MOCK_PORTAL_FIRST")]
     pub first: Option<u32>,
-    /// How many of them go to one cluster.
+    /// Number of nodes per cluster.
     #[arg(long, value_name = "N", env = "MOCK_PORTAL_SERVERS_PER_CLUSTER")]
     pub servers_per_cluster: Option<u32>,
 }

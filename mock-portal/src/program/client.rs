@@ -22,7 +22,7 @@ pub(super) struct Client {
 
 /// The portal refused a call, or said that something is not so.
 #[derive(Debug, thiserror::Error)]
-#[error("the portal refused: {}; {}", said(.0, "detail"), said(.0, "hint"))]
+#[error("the portal rejected the request: {}; {}", said(.0, "detail"), said(.0, "hint"))]
 pub(super) struct Refused(pub(super) Value);
 
 /// What a refusal's body says of that name.
@@ -36,7 +36,7 @@ impl Client {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .context("no runtime")?;
+            .context("cannot start the async runtime")?;
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls())
             .no_proxy()
@@ -87,13 +87,13 @@ impl Client {
         }
         let (status, answer) = self.runtime.block_on(async {
             let response = request.send().await.with_context(|| {
-                format!("no answer from {url}; is `mock-portal serve` running, and is --lab-url its lab_url?")
+                format!("no response from {url}; is `mock-portal serve` running, and is --lab-url its lab_url?")
             })?;
             let status = response.status();
             let answer: Value = response
                 .json()
                 .await
-                .with_context(|| format!("{url} is no control API: it sent no JSON"))?;
+                .with_context(|| format!("{url} is not a control API: the response is not JSON"))?;
             anyhow::Ok((status, answer))
         })?;
         if status.is_success() {

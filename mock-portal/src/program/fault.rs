@@ -59,7 +59,7 @@ fn written(options: &AddFault) -> anyhow::Result<Value> {
         .map_err(|mistakes| {
             let told: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
             anyhow!(
-                "{}; `mock-portal fault kinds` tells all that can be written",
+                "{}; see `mock-portal fault kinds`",
                 told.join("; ")
             )
         })
@@ -70,15 +70,15 @@ fn lines(listed: &Value, cleared: bool) -> String {
     let mut text = String::new();
     for fault in listed["faults"].as_array().into_iter().flatten() {
         let state = match fault["in_force"].as_bool() {
-            _ if cleared => "taken back",
-            Some(true) => "in force",
+            _ if cleared => "removed",
+            Some(true) => "active",
             _ => "over",
         };
         let rule = &fault["rule"];
         let struck = match rule["fault"].as_str() {
             // Nobody is there to count.
             Some("refuse") => String::new(),
-            _ => format!(", has struck {} times", fault["struck"]),
+            _ => format!(", triggered {} times", fault["struck"]),
         };
         let when = match &rule["when"] {
             Value::Object(when) if !when.is_empty() => format!(", when {}", rule["when"]),

@@ -33,7 +33,7 @@ fn show(options: Journal) -> Result<(), Failure> {
     {
         tracing::warn!(
             requests,
-            "older ones were dropped, of whichever agent: the portal needs more room; see serve --journal"
+            "older entries were evicted; raise serve --journal"
         );
     }
     loop {
@@ -55,7 +55,7 @@ fn show(options: Journal) -> Result<(), Failure> {
         if requests > 0 {
             tracing::warn!(
                 requests,
-                "some were gone before they were read: the portal was reset, or needs more room; see serve --journal"
+                "some entries were lost before they were read: the portal was reset, or serve --journal is too small"
             );
         }
     }
@@ -160,7 +160,7 @@ fn told(entry: &Value, more: &str) -> String {
         _ => of("endpoint"),
     };
     let mut how = match &entry["code"] {
-        Value::Null if entry["status"] == 0 => "no answer".to_owned(),
+        Value::Null if entry["status"] == 0 => "no response".to_owned(),
         Value::Null => of("status"),
         _ => format!("{} {}", of("status"), of("code")),
     };
@@ -181,7 +181,7 @@ fn told(entry: &Value, more: &str) -> String {
     };
     let faults = entry["faults"].as_array().into_iter().flatten();
     let struck: String = faults
-        .map(|name| format!("  struck by `{}`", word(name)))
+        .map(|name| format!("  fault `{}`", word(name)))
         .collect();
     let flags: Vec<String> = list(entry, "flags").iter().map(word).collect();
     let mut odd = match flags.is_empty() {

@@ -26,7 +26,7 @@ pub(super) fn run(command: Keys) -> Result<(), Failure> {
 pub(super) fn read(option: &str, path: &Path) -> Result<SigningKey, Failure> {
     let bytes = zeroize::Zeroizing::new(file(option, path)?);
     let refused = |why: String| Failure::Usage(anyhow!("{option} {}: {why}", path.display()));
-    let text = std::str::from_utf8(&bytes).map_err(|_| refused("it is no text".to_owned()))?;
+    let text = std::str::from_utf8(&bytes).map_err(|_| refused("not a text file".to_owned()))?;
     keys::read(text).map_err(|error| refused(error.to_string()))
 }
 
@@ -57,14 +57,14 @@ fn make(folder: &Path) -> Result<(), Failure> {
         .recursive(true)
         .mode(0o700)
         .create(folder)
-        .with_context(|| format!("the folder {} cannot be made", folder.display()))?;
+        .with_context(|| format!("cannot create the directory {}", folder.display()))?;
     let there = files
         .iter()
         .find(|(name, ..)| folder.join(name).symlink_metadata().is_ok());
     if let Some((name, ..)) = there {
         let path = folder.join(name);
         return Err(anyhow!(
-            "{} is there already and is left alone; name another folder",
+            "{} already exists; choose another directory",
             path.display()
         )
         .into());

@@ -85,7 +85,7 @@ fn told(error: &anyhow::Error, code: u8) -> ExitCode {
 fn log(filter: &str, format: LogFormat) -> Result<(), Failure> {
     let filter = command_line::log_filter(filter).map_err(|error| {
         Failure::Usage(anyhow::anyhow!(
-            "--log {filter:?} is no filter: {error}; write a level (info) or target=level,… (mock_portal=debug)"
+            "invalid --log {filter:?}: {error}; use a level (info) or target=level,… (mock_portal=debug)"
         ))
     })?;
     let subscriber = tracing_subscriber::fmt()
@@ -135,7 +135,7 @@ fn file(option: &str, path: &std::path::Path) -> Result<Vec<u8>, Failure> {
     let why = match read {
         Ok(_) if bytes.len() <= FILE_BYTES_MAX => return Ok(bytes),
         Ok(_) => format!("it is larger than {} KiB", FILE_BYTES_MAX / 1024),
-        Err(error) => format!("it cannot be read: {error}"),
+        Err(error) => format!("cannot read the file: {error}"),
     };
     Err(Failure::Usage(anyhow::anyhow!(
         "{option} {}: {why}",

@@ -15,7 +15,7 @@ pub(super) fn run(options: &Openapi) -> Result<(), Failure> {
         }
         ApiName::Lab => openapi::lab(),
     };
-    let mut text = serde_json::to_vec_pretty(&document).context("the document is no JSON")?;
+    let mut text = serde_json::to_vec_pretty(&document).context("cannot serialize the document")?;
     text.push(b'\n');
     Ok(answer_all(&text)?)
 }

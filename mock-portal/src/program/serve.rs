@@ -53,7 +53,7 @@ pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
 
 fn run_server(config: Config, upstream: Option<Transport>) -> Result<(), Failure> {
     raise_open_files();
-    let runtime = tokio::runtime::Runtime::new().context("no runtime")?;
+    let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
     runtime.block_on(serve(config, upstream))
 }
 
@@ -67,7 +67,7 @@ fn raise_open_files() {
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => tracing::debug!(limit = ?limit.maximum, "open files"),
         Err(error) => {
-            tracing::warn!(%error, limit = ?limit.current, "the limit of open files stays as it is");
+            tracing::warn!(%error, limit = ?limit.current, "cannot raise the open-file limit");
         }
     }
 }
@@ -88,7 +88,7 @@ async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failur
     let running = started.map_err(|error| match error {
         StartError::Bind(error) => Failure::Failed(error.into()),
         StartError::OpenLab(address) => Failure::Usage(anyhow!(
-            "--lab {address} is open to everybody and can revoke a fleet; add --lab-token, or take a loopback address"
+            "--lab {address} would expose the control API without authentication; add --lab-token, or use a loopback address"
         )),
         StartError::Data(error @ (DataError::InUse { .. } | DataError::Write { .. } | DataError::Thread(_))) => {
             Failure::Failed(error.into())
@@ -96,7 +96,7 @@ async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failur
         error @ (StartError::Tls(_) | StartError::Data(_)) => Failure::Usage(error.into()),
     })?;
     if let Some(address) = plain {
-        tracing::warn!(%address, "agents of nodes take plain http for loopback addresses only (WIRE-3): give it --tls, unless only hosts of sites come");
+        tracing::warn!(%address, "pbx-agent accepts plain http on loopback only (WIRE-3); add --tls unless only check-in agents connect");
     }
     let ca_pem_file = running.ca_pem.as_deref().map(ca_file).transpose()?;
     answer(&running.ready(ca_pem_file.as_ref().map(NamedTempFile::path)))?;
@@ -175,5 +175,5 @@ fn ca_file(pem: &str) -> anyhow::Result<NamedTempFile> {
         Ok::<_, std::io::Error>(file)
     };
     write()
-        .context("the authority's certificate cannot be written to the folder for temporary files")
+        .context("cannot write the CA certificate to the temporary directory")
 }

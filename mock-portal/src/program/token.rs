@@ -30,7 +30,7 @@ pub(super) fn run(options: Token) -> Result<(), Failure> {
     let made = Client::new(options.lab)?.post("/tokens", &order)?;
     let tokens = made["tokens"]
         .as_array()
-        .ok_or_else(|| anyhow!("--lab-url is no control API: its answer has no `tokens`"))?;
+        .ok_or_else(|| anyhow!("--lab-url is not a control API: the response has no `tokens`"))?;
     for token in tokens {
         answer(token)?;
     }

@@ -40,7 +40,7 @@ const CHANGES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("changes")
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
     /// It is not there and cannot be made, or cannot be read.
-    #[error("{} cannot be opened: {error}; name a file in a folder that this user may write to", path.display())]
+    #[error("{} cannot be opened: {error}; choose a file in a writable directory", path.display())]
     Io {
         /// The file.
         path: PathBuf,
@@ -48,13 +48,13 @@ pub enum DataError {
         error: io::Error,
     },
     /// Another portal has it.
-    #[error("{} is another running portal's; stop that one, or name another file", path.display())]
+    #[error("{} is in use by another portal; stop it, or choose another file", path.display())]
     InUse {
         /// The file.
         path: PathBuf,
     },
     /// It is of something else.
-    #[error("{} is no data file of mock-portal: {why}; it is left alone, name another file", path.display())]
+    #[error("{} is not a mock-portal data file: {why}; it was not changed, choose another file", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
@@ -74,7 +74,7 @@ pub enum DataError {
     },
     /// It was made with another release key than the one that was named.
     #[error(
-        "{} is of a portal with release key {kept}, and {named} was named; agents know the first: leave --release-key out, or name another file",
+        "{} uses release key {kept}, but {named} was given; omit --release-key, or choose another file",
         path.display()
     )]
     OtherReleaseKey {
@@ -94,7 +94,7 @@ pub enum DataError {
         why: String,
     },
     /// It cannot be written.
-    #[error("{} cannot be written: {error}; make room, or mend the disk", path.display())]
+    #[error("{} cannot be written: {error}; free some space, or check the disk", path.display())]
     Write {
         /// The file.
         path: PathBuf,
@@ -102,7 +102,7 @@ pub enum DataError {
         error: Box<redb::Error>,
     },
     /// The thread that writes could not be started.
-    #[error("no thread for the data file: {0}")]
+    #[error("cannot start the data file's thread: {0}")]
     Thread(io::Error),
 }
 
@@ -176,7 +176,7 @@ impl DataFile {
             error,
         };
         match fs::metadata(path) {
-            Ok(it) if !it.is_file() => return Err(foreign(path, "it is no regular file")),
+            Ok(it) if !it.is_file() => return Err(foreign(path, "it is not a regular file")),
             Ok(it) if it.len() == 0 => {}
             Ok(_) => look(path)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => make(path)?,
@@ -251,7 +251,7 @@ impl DataFile {
             let due = portal.sequence() + 1;
             if changes.sequence != due {
                 let came = changes.sequence;
-                return Err(self.damaged(format!("changes {came} stand where {due} are due")));
+                return Err(self.damaged(format!("found changes {came}, expected {due}")));
             }
             portal.restore(&changes);
         }
@@ -279,7 +279,7 @@ impl DataFile {
         }
         let one = |name: &str| {
             let found = memory.get(name).map_err(|error| self.damaged(error))?;
-            found.ok_or_else(|| self.damaged(format!("its memory has no {name}")))
+            found.ok_or_else(|| self.damaged(format!("its checkpoint has no {name}")))
         };
         Ok(Snapshot {
             sequence: self.read(one("sequence")?.value())?,
@@ -379,10 +379,10 @@ fn look(path: &Path) -> Result<(), DataError> {
         .read_to_end(&mut begins)
         .map_err(io)?;
     if !MAGIC.starts_with(&begins) {
-        return Err(foreign(path, "it is no database"));
+        return Err(foreign(path, "it is not a database"));
     }
     if begins.len() < MAGIC.len() {
-        return Err(damaged(path, "it is cut off"));
+        return Err(damaged(path, "it is truncated"));
     }
     undamaged(path, || {
         let database = match ReadOnlyDatabase::open(path) {
@@ -418,18 +418,18 @@ fn about(path: &Path, database: &impl ReadableDatabase) -> Result<Option<About>,
             let mut tables = transaction.list_tables().map_err(|error| damaged(&error))?;
             return match tables.next() {
                 None => Ok(None),
-                Some(_) => Err(foreign("it is a database of something else")),
+                Some(_) => Err(foreign("it is another application's database")),
             };
         }
         Err(error) => return Err(foreign(&error.to_string())),
     };
     let Some(about) = table.get("about").map_err(|error| damaged(&error))? else {
-        return Err(foreign("it does not say whose it is"));
+        return Err(foreign("it has no application marker"));
     };
     let whose: Whose = serde_json::from_slice(about.value())
-        .map_err(|_| foreign("it does not say whose it is"))?;
+        .map_err(|_| foreign("it has no application marker"))?;
     if whose.program != PROGRAM {
-        return Err(foreign(&format!("it is of {:?}", whose.program)));
+        return Err(foreign(&format!("it belongs to {:?}", whose.program)));
     }
     if whose.schema > SCHEMA {
         return Err(DataError::Newer {
@@ -465,7 +465,7 @@ fn refused(path: &Path, error: DatabaseError) -> DataError {
         DatabaseError::Storage(redb::StorageError::Io(error))
             if error.kind() == io::ErrorKind::UnexpectedEof =>
         {
-            damaged(path, "it is cut off")
+            damaged(path, "it is truncated")
         }
         DatabaseError::Storage(redb::StorageError::Io(error)) => DataError::Io {
             path: path.to_owned(),

@@ -71,7 +71,7 @@ pub struct Store {
 
 /// An answer that must not be given: what it tells of is not on the disk, and will not be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the portal's data file cannot be written, so nothing can be promised; try again later")]
+#[error("the portal cannot write its data file; try again later")]
 pub struct NotKept;
 
 /// Opens a data file and makes the settings those of the portal that it is of: its release key, and chance that was not

@@ -95,7 +95,7 @@ impl Writer {
             sequence = snapshot.sequence,
             bytes = self.sizes.memory_bytes,
             took = ?clock.elapsed(),
-            "the memory was written down"
+            "checkpoint written"
         );
         Ok(())
     }

@@ -693,13 +693,13 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "a folder",
             |file| std::fs::create_dir(file).unwrap(),
             2,
-            &["it is no regular file", "name another file"],
+            &["it is not a regular file", "name another file"],
         ),
         (
             "a pipe",
             |file| rustix::fs::mkfifoat(rustix::fs::CWD, file, 0o600.into()).unwrap(),
             2,
-            &["it is no regular file"],
+            &["it is not a regular file"],
         ),
         (
             "one that is cut off in its first bytes",

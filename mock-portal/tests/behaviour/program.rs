@@ -163,7 +163,7 @@ fn profiles_say_what_they_refuse_and_what_their_manager_does() {
     let told = String::from_utf8(run(&["profiles"]).stdout).unwrap();
     for line in [
         "wants exactly one Host, and refuses the rest (RFC 9112, 3.2)",
-        "refuses nothing of what `strict` refuses of HTTP",
+        "accepts the HTTP variations that `strict` rejects",
         "X-Forwarded-For",
         "byte for byte",
         "a whole address",

@@ -104,7 +104,7 @@ pub fn read_reply(status: u16, headers: &[(&str, &[u8])], body: &[u8]) -> Reply 
         },
         300..=399 => {
             let place = header("location").unwrap_or("nowhere");
-            let why = format!("it leads to {place}: set MANAGER_URL to where the Manager is");
+            let why = format!("redirected to {place}; set MANAGER_URL to the Manager's own URL");
             refused(None, Some(why))
         }
         _ => match serde_json::from_slice::<Problem>(body) {
@@ -128,7 +128,7 @@ fn snapshot(body: &[u8]) -> Result<RawSnapshot, String> {
     }
     let envelope: Envelope = serde_json::from_slice(body).map_err(|error| {
         // A Manager answers any wrong path with the page of its documentation.
-        format!("its body is no snapshot ({error}): {WHOSE}")
+        format!("its body is not a snapshot ({error}): {WHOSE}")
     })?;
     let data = envelope.data.ok_or("its body has no `data`")?;
     RawSnapshot::new(data).map_err(|refused| refused.to_string())

@@ -41,17 +41,17 @@ impl Snapshot {
 pub struct Site {
     /// Its number.
     pub id: SiteId,
-    /// Its name, for people.
+    /// A display name.
     pub name: Option<String>,
-    /// The domain of its own names.
+    /// The internal DNS domain.
     pub internal_domain: Option<String>,
     /// The first and the last address that are handed out: `10.0.0.100,10.0.0.200`.
     pub dhcp_range: Option<String>,
     /// `255.255.255.0`.
     pub subnet_mask: Option<String>,
-    /// Where its hosts send what is for elsewhere.
+    /// The default gateway.
     pub gateway: Option<String>,
-    /// Who is asked for all other names, separated by commas.
+    /// Upstream DNS servers, separated by commas.
     pub dns_forwarders: Option<String>,
     /// Its machines.
     pub nodes: Vec<Node>,
@@ -80,7 +80,7 @@ pub struct Container {
     pub hostname: String,
     /// Its address, which may carry the length of its network: `10.0.0.5/24`.
     pub ipv4_address: String,
-    /// The address of its card.
+    /// Its MAC address.
     pub mac_address: Option<String>,
 }
 
@@ -90,7 +90,7 @@ pub struct Container {
 pub struct Volume {
     /// Its number.
     pub id: VolumeId,
-    /// Where it is.
+    /// Its location.
     pub host_path: String,
     /// `rw`; anything else is read only.
     pub mode: String,
@@ -138,7 +138,7 @@ pub struct HttpService {
     pub external_hostname: String,
     /// `http` or `https`: what the container speaks.
     pub backend_protocol: String,
-    /// Whether only people who are known get in.
+    /// Whether requests must be authenticated.
     pub auth_required: bool,
     /// The rest of its name.
     pub external_domain: ServiceDomain,
@@ -225,14 +225,14 @@ pub struct Mail {
     pub unsubscribe: Unsubscribe,
 }
 
-/// A server that takes mail for elsewhere.
+/// A relay for outgoing mail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relayhost {
     /// `[relay.example.net]:587`.
     pub host: String,
     /// Who sends there, if it wants to know.
     pub username: Option<String>,
-    /// With which password.
+    /// The password.
     pub password: Option<InClear>,
 }
 

@@ -38,22 +38,22 @@ pub struct Syntax {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum SyntaxFault {
     /// A byte order mark at the beginning.
-    #[error("a byte order mark; JSON begins with its value")]
+    #[error("unexpected byte order mark")]
     ByteOrderMark,
     /// Bytes that are not UTF-8.
     #[error("not UTF-8")]
     NotUtf8,
     /// A byte that no JSON has there.
-    #[error("{0} is due here")]
+    #[error("expected {0}")]
     Expected(&'static str),
     /// The text ended inside a value.
-    #[error("the text ends before its value does")]
+    #[error("unexpected end of input")]
     Ended,
     /// Something after the value.
-    #[error("something follows the value")]
+    #[error("trailing characters")]
     Trailing,
     /// A member whose name the same object had before.
-    #[error("member {0:?} is there twice")]
+    #[error("duplicate field {0:?}")]
     Doubled(String),
     /// More than [`JSON_DEPTH_MAX`] levels.
     #[error("more than {JSON_DEPTH_MAX} levels")]
@@ -237,7 +237,7 @@ impl<'a> Scanner<'a> {
                 Some(b'\\') => unescaped.push(self.escape()?),
                 Some(_) => {
                     return Err(SyntaxFault::Expected(
-                        "no control character, but its escape,",
+                        "an escaped control character",
                     ));
                 }
                 None => return Err(SyntaxFault::Ended),
@@ -297,7 +297,7 @@ impl<'a> Scanner<'a> {
             Some(b'r') => '\r',
             Some(b't') => '\t',
             Some(b'u') => return self.unicode_escape(),
-            Some(_) => return Err(SyntaxFault::Expected("an escape of JSON")),
+            Some(_) => return Err(SyntaxFault::Expected("a JSON escape")),
             None => return Err(SyntaxFault::Ended),
         };
         self.at += 2;

@@ -20,7 +20,7 @@ use crate::time::Timestamp;
 /// neither read nor kept once more.
 #[derive(Debug, Clone, Default)]
 pub struct ReplyReader {
-    /// The document that came last.
+    /// The last document received.
     document: Option<RawJson>,
 }
 

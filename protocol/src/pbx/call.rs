@@ -170,7 +170,7 @@ pub enum BrokenBody {
         field: String,
     },
     /// An endpoint that this protocol does not answer.
-    #[error("{endpoint} is no endpoint of the portal protocol")]
+    #[error("{endpoint} is not an endpoint of the portal protocol")]
     Endpoint {
         /// The endpoint.
         endpoint: Endpoint,

@@ -15,10 +15,10 @@ use crate::seal::{Sealed, SealingPublicKey, SecretPlaces};
 use crate::sign::SigningPublicKey;
 use crate::time::Timestamp;
 
-/// What a node says to be enrolled (ENR-3).
+/// An enrollment request (ENR-3).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct EnrollRequest {
-    /// The protocol that the agent speaks.
+    /// The agent's protocol version.
     pub protocol: ProtocolVersion,
     /// The token from the node's configuration.
     pub token: EnrollmentToken,
@@ -26,24 +26,24 @@ pub struct EnrollRequest {
     pub cluster_id: ClusterId,
     /// The node's name.
     pub node_name: NodeName,
-    /// The server's number, from the provider's metadata (ENR-2).
+    /// The server ID from the provider's metadata service (ENR-2).
     pub server_id: ServerId,
-    /// The key that will sign; whether it is a key, and strong, is asked after the shape (KEY-1).
+    /// The Ed25519 public key. Weak or invalid keys are rejected (KEY-1).
     pub signing_key: SigningPublicKey,
-    /// The key that secrets are to be sealed to (KEY-1).
+    /// The X25519 public key that secrets are sealed to (KEY-1).
     pub sealing_key: SealingPublicKey,
-    /// The hash of the image that was booted in truth.
+    /// The hash of the booted image.
     pub boot_image_sha256: Sha256Hex,
     /// The version of the agent program.
     pub agent_version: AgentVersion,
-    /// What the node runs on.
+    /// The CPU architecture.
     pub arch: Arch,
 }
 
-/// What an enrolled node gets; asked for again it is the same after opening, but for `portal_time` (ENR-10).
+/// The enrollment response. A repeated request gets the same decrypted content, except for `portal_time` (ENR-10).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct EnrollAnswer {
-    /// The agent's ID from now on.
+    /// The assigned agent ID.
     pub agent_id: AgentId,
     /// The portal's time.
     pub portal_time: Timestamp,
@@ -51,7 +51,7 @@ pub struct EnrollAnswer {
     pub release: ReleaseVersion,
     /// k3s's configuration and tokens.
     pub k3s: K3sBootstrap,
-    /// What the Secrets in the cluster are made of (ENR-6).
+    /// The content of the cluster's Secrets (ENR-6).
     pub secrets: BootstrapSecrets,
     /// Manifests that k3s applies at its first start (FILE-11).
     pub manifests: Vec<FirstManifest>,
@@ -83,11 +83,11 @@ impl EnrollAnswer {
 /// k3s's configuration and tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct K3sBootstrap {
-    /// k3s's configuration file, member for member (FILE-9).
+    /// The keys of k3s's configuration file (FILE-9).
     pub config: Map<String, Value>,
-    /// The token of servers.
+    /// The k3s server token.
     pub token: Sealed,
-    /// The token of agents of k3s.
+    /// The k3s agent token.
     pub agent_token: Sealed,
 }
 
@@ -132,7 +132,7 @@ pub struct S3Access {
 /// A file for k3s's manifest directory.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct FirstManifest {
-    /// The file's name; it becomes a path, so its alphabet is checked (FILE-18).
+    /// The file name, restricted to safe characters (FILE-18).
     pub name: ManifestName,
     /// The file's content.
     pub content: String,

@@ -170,10 +170,10 @@ impl Step {
     }
 }
 
-/// An operation as it is handed out; its parameters are read in a second stage.
+/// An operation sent to an agent. Its parameters are parsed separately.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct OperationOffer {
-    /// Its ID; it names a log file, so its alphabet is checked (FILE-8).
+    /// Its ID, restricted to characters that are safe in a file name (FILE-8).
     pub id: OperationId,
     /// Its kind.
     pub kind: OperationKind,
@@ -181,14 +181,14 @@ pub struct OperationOffer {
     pub target: NodeName,
     /// The parameters as raw text.
     pub params: RawJson,
-    /// Somebody's consent to this very request (OP-11).
+    /// The user's consent to this request (OP-11).
     pub consent: Option<Consent>,
 }
 
-/// Somebody's consent to one request (OP-11).
+/// A user's consent to one request (OP-11).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Consent {
-    /// Who.
+    /// The person.
     pub by: String,
     /// When.
     pub at: Timestamp,
@@ -239,7 +239,7 @@ pub enum ParamsRefusal {
         kind: String,
     },
     /// Not the parameters of that kind: `failed`.
-    #[error("the parameters are refused: {why}")]
+    #[error("invalid parameters: {why}")]
     Shape {
         /// What was wrong with them.
         why: JsonRefusal,
@@ -364,10 +364,9 @@ pub struct SnapshotSaveParams {
 pub struct ClusterRestoreParams {
     /// The snapshot.
     pub snapshot: SnapshotName,
-    /// Where it is.
+    /// Its location.
     pub source: SnapshotSource,
-    /// What the snapshot's record says of the token that it was taken with: k3s's token hash, compared before anything is
-    /// stopped.
+    /// k3s's hash of the token that the snapshot was taken with. Checked before k3s is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_hash: Option<String>,
 }
@@ -385,20 +384,20 @@ closed_words! {
 /// Parameters of `cluster.upgrade`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterUpgradeParams {
-    /// The release to go to.
+    /// The target release.
     pub release: ReleaseVersion,
 }
 
 /// Parameters of `access.issue`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct AccessIssueParams {
-    /// Who asked.
+    /// The user who gets access.
     pub subject: String,
-    /// What they may do.
+    /// The role to grant.
     pub role: Role,
-    /// The key to seal the kubeconfig to; it is checked before it is sealed to (KEY-1).
+    /// The X25519 key to seal the kubeconfig to. Weak keys are rejected (KEY-1).
     pub recipient_key: SealingPublicKey,
-    /// For how long, in seconds.
+    /// The lifetime in seconds.
     pub lifetime_seconds: u64,
 }
 
@@ -463,9 +462,9 @@ impl From<AccessRevokeParams> for AccessRevokeAsWritten {
 /// Parameters of `server.rejoin`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct ServerRejoinParams {
-    /// The URL of a server that stands.
+    /// The URL of a running server.
     pub server_url: String,
-    /// The token of servers.
+    /// The k3s server token.
     pub token: Sealed,
 }
 
@@ -559,13 +558,13 @@ impl OperationResult {
 /// Result of `snapshot.save`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotSaveResult {
-    /// The name that the snapshot has in truth.
+    /// The snapshot's full name.
     pub name: SnapshotName,
     /// Its size in bytes.
     pub size: u64,
     /// Its hash.
     pub sha256: Sha256Hex,
-    /// Where it is.
+    /// Its location.
     pub location: String,
 }
 
@@ -576,7 +575,7 @@ pub struct ClusterRestoreResult {
     pub snapshot: SnapshotName,
     /// Nodes that did not come back (OP-4).
     pub forgotten_nodes: Vec<NodeName>,
-    /// Access that the snapshot had brought back and that was taken again.
+    /// Revoked accounts that the snapshot restored and that were deleted again.
     pub revoked: Vec<String>,
 }
 
@@ -594,9 +593,9 @@ pub struct ClusterUpgradeResult {
 /// Result of `access.issue`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct AccessIssueResult {
-    /// The kubeconfig, sealed to whoever asked (OP-7).
+    /// The kubeconfig, sealed to the recipient's key (OP-7).
     pub sealed_kubeconfig: Sealed<Kubeconfig>,
-    /// When it ends.
+    /// The expiry time.
     pub expires_at: Timestamp,
 }
 
@@ -700,9 +699,9 @@ pub struct ServerRejoinResult {
 /// Result of `node.drain`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct NodeDrainResult {
-    /// What was moved.
+    /// The evicted pods.
     pub evicted: Vec<String>,
-    /// What would not go.
+    /// The remaining pods. Empty since a drain fails if any remain; agents of version 0.1.0 may list some.
     pub left: Vec<String>,
 }
 
@@ -713,8 +712,8 @@ pub struct NodeForgetResult {
     pub deleted: bool,
 }
 
-/// `POST /operations/{id}/events`: what happened, in order (OPS-8). Held to the limits of a call: 100 events, 200 lines a
-/// log, 1 KiB a line, 128 KiB of log. A number twice, or out of order, is for the portal to sort out.
+/// `POST /operations/{id}/events` (OPS-8). Limits: 100 events, 200 log lines per event, 1 KiB per line, 128 KiB of log in
+/// total. The portal must handle duplicate and out-of-order sequence numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "EventsAsWritten")]
 pub struct OperationEvents {
@@ -739,7 +738,7 @@ pub enum EventsRefused {
     #[error("an event numbered 0; numbers count from 1")]
     NumberedZero,
     /// `started` without a step, or `unsupported` or `refused` with one.
-    #[error("event {0}: started needs a step, unsupported and refused are of the whole operation")]
+    #[error("event {0}: started needs a step; unsupported and refused must have none")]
     StateAndStep(u64),
     /// A log with too many lines.
     #[error("event {0} has more than {LOG_TAIL_LINES_MAX} lines of log")]
@@ -802,7 +801,7 @@ impl TryFrom<EventsAsWritten> for OperationEvents {
     }
 }
 
-/// One thing that happened in an operation.
+/// An operation event.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("allOf" = [
     {"if": {"properties": {"state": {"const": "started"}}},
@@ -816,18 +815,18 @@ pub struct OperationEvent {
     pub sequence: u64,
     /// When.
     pub at: Timestamp,
-    /// The step; none where the event is of the whole operation.
+    /// The step; null for the operation's final event.
     pub step: Option<Step>,
     /// What happened.
     pub state: EventState,
-    /// In words.
+    /// A human-readable message.
     pub message: Option<String>,
     /// The last lines of the operation's log (OPS-3): at most 200, each of at most 1 KiB.
     #[schemars(length(max = 200), inner(length(max = 1024)))]
     pub log_tail: Option<Vec<String>>,
-    /// Why, with `failed` and `refused`.
+    /// The reason, with `failed` and `refused`.
     pub reason: Option<Reason>,
-    /// What came of it, with the operation's `succeeded`.
+    /// The result, with the final `succeeded` event.
     pub result: Option<RawJson>,
 }
 
@@ -884,7 +883,7 @@ open_words! {
     }
 }
 
-/// What events are answered with (OPS-8).
+/// The response to events (OPS-8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct EventsAnswer {
     /// The highest sequence up to which there is no gap.

@@ -13,13 +13,13 @@ use crate::words::open_words;
 /// The payload of a signed manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Manifest {
-    /// The release that it is of (UPD-6).
+    /// The release version (UPD-6).
     pub version: ReleaseVersion,
-    /// When it was made.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// A number that only grows; below the highest that an agent has seen it is refused (UPD-6).
+    /// Rollback protection: an agent rejects a floor below the highest it has seen (UPD-6).
     pub floor: u64,
-    /// What the add-ons' templates are written for (ADD-17).
+    /// The engine of the add-on templates (ADD-17).
     pub template_engine: TemplateEngine,
     /// The agent program (UPD-1).
     pub agent: AgentRelease,
@@ -40,9 +40,9 @@ open_words! {
 /// The agent program of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct AgentRelease {
-    /// Its version; a document that names another is no mix to be had (UPD-6).
+    /// Its version, which the document's `agent_version` must match (UPD-6).
     pub version: AgentVersion,
-    /// One program for each architecture; those for one that nobody here knows are not read.
+    /// One binary per architecture. Unknown architectures are ignored.
     #[serde(deserialize_with = "of_known_arch")]
     pub artifacts: Vec<AgentArtifact>,
 }
@@ -50,9 +50,9 @@ pub struct AgentRelease {
 /// An agent program to fetch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct AgentArtifact {
-    /// What it runs on.
+    /// The CPU architecture.
     pub arch: Arch,
-    /// Where it is.
+    /// Its location.
     pub url: String,
     /// Its hash (UPD-1).
     pub sha256: Sha256Hex,
@@ -63,9 +63,9 @@ pub struct AgentArtifact {
 /// The node image of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct ImageRelease {
-    /// The k3s in it.
+    /// Its k3s version.
     pub k3s_version: String,
-    /// One image for each architecture; those for one that nobody here knows are not read.
+    /// One image per architecture. Unknown architectures are ignored.
     #[serde(deserialize_with = "of_known_arch")]
     pub artifacts: Vec<ImageArtifact>,
 }
@@ -73,9 +73,9 @@ pub struct ImageRelease {
 /// A node image to fetch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct ImageArtifact {
-    /// What it runs on.
+    /// The CPU architecture.
     pub arch: Arch,
-    /// Where it is.
+    /// Its location.
     pub url: String,
     /// The download's hash.
     pub sha256: Sha256Hex,
@@ -94,11 +94,11 @@ pub struct AddonTemplate {
     pub name: AddonName,
     /// The add-ons that it needs (ADD-8, ADD-11).
     pub requires: Vec<AddonName>,
-    /// The add-ons that must not be there (ADD-9, ADD-10).
+    /// Conflicting add-ons (ADD-9, ADD-10).
     pub conflicts: Vec<AddonName>,
     /// The template of its objects.
     pub template: String,
-    /// When it counts as healthy; without, applied is enough (ADD-13).
+    /// The health check. Without one, the add-on is healthy once applied (ADD-13).
     pub health: Option<HealthCheck>,
 }
 
@@ -131,7 +131,7 @@ where
         let later = match artifact.get("arch").and_then(Value::as_str) {
             Some(arch) if !is_name(arch) => {
                 return Err(D::Error::custom(format!(
-                    "{arch:?} is no name of an architecture"
+                    "{arch:?} is not an architecture name"
                 )));
             }
             Some(arch) => arch.parse::<Arch>().is_err(),

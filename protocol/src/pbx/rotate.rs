@@ -7,18 +7,18 @@ use crate::id::KeyId;
 use crate::seal::SealingPublicKey;
 use crate::sign::{Signature, SigningPublicKey};
 
-/// New public keys, with the proof that the new private key is at hand.
+/// New public keys, with proof of possession of the new signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct RotateKeyRequest {
     /// The new signing key (KEY-1).
     pub signing_key: SigningPublicKey,
     /// The new sealing key (KEY-1).
     pub sealing_key: SealingPublicKey,
-    /// The new key's signature over [`crate::sign::rotation_proof_bytes`].
+    /// The new key's signature over the 32 bytes of the old public signing key followed by those of the new one.
     pub proof: Signature,
 }
 
-/// What the portal registered.
+/// The response to a key rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct RotateKeyAnswer {
     /// The ID of the new signing key.

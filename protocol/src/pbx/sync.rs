@@ -26,32 +26,32 @@ use crate::seal::{Sealed, SecretPlaces, first_in_clear};
 use crate::time::Timestamp;
 use crate::words::{closed_words, open_words, schema, serde_by_text};
 
-/// What an agent says of its node. A try after a 400 sends the same report again, byte for byte.
+/// An agent's status report. A retry after a 400 is byte-identical.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SyncReport {
-    /// The protocol that the agent speaks.
+    /// The agent's protocol version.
     pub protocol: ProtocolVersion,
     /// Counts the reports since this start of the program, from 1; a restart can repeat one (ANS-3).
     pub sequence: u64,
-    /// The running agent program.
+    /// The running agent version.
     pub agent_version: AgentVersion,
-    /// What the node runs on.
+    /// The CPU architecture.
     pub arch: Arch,
     /// The node's name.
     pub node_name: NodeName,
-    /// What was booted.
+    /// The booted image.
     pub boot: BootReport,
-    /// How k3s is.
+    /// The state of k3s.
     pub k3s: K3sReport,
     /// Whether this agent leads (SYNC-6).
     pub leader: bool,
-    /// Where the document stands.
+    /// The status of the desired state.
     pub document: DocumentReport,
-    /// Where the add-ons stand (ADD-7).
+    /// The add-on states (ADD-7).
     pub addons: Arc<[AddonReport]>,
-    /// The operation that runs, or whose end was not delivered yet.
+    /// The running operation, or one whose result is not delivered yet.
     pub operation: Option<OperationReport>,
-    /// Where the agent's own update stands.
+    /// The status of the agent's own update.
     pub update: UpdateReport,
     /// A drop-in waits for the maintenance window (SYNC-5).
     pub restart_pending: bool,
@@ -59,13 +59,13 @@ pub struct SyncReport {
     pub clock_offset_ms: i64,
     /// When the agent's keys were made (OP-9).
     pub keys_created_at: Timestamp,
-    /// After repeated refusals: the last one (ANS-2).
+    /// The last error, after repeated rejections (ANS-2).
     pub last_error: Option<LastError>,
-    /// What is wrong with the node: disk full, a damaged state file … (FAIL-7, FILE-13, OPS-9).
+    /// Problems of the node, such as a full disk or a damaged state file (FAIL-7, FILE-13, OPS-9).
     pub problems: Vec<String>,
 }
 
-/// What was booted.
+/// The booted image.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct BootReport {
     /// The hash of the image.
@@ -74,7 +74,7 @@ pub struct BootReport {
     pub entry: EntryName,
 }
 
-/// How k3s is.
+/// The state of k3s.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct K3sReport {
     /// Its version; null while it is not known.
@@ -117,16 +117,16 @@ closed_words! {
     }
 }
 
-/// Where the document stands. Before the first one both generations are 0 and the result is `applied`.
+/// The status of the desired state. Initially both generations are 0 and the result is `applied`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct DocumentReport {
-    /// The document that is in force.
+    /// The applied generation.
     pub applied_generation: Generation,
-    /// The document that came last.
+    /// The last document received.
     pub seen_generation: Generation,
-    /// What became of the last one.
+    /// The result for the last document received.
     pub result: DocumentResult,
-    /// Why.
+    /// The reason.
     pub message: Option<String>,
 }
 
@@ -150,14 +150,14 @@ closed_words! {
     }
 }
 
-/// Where an add-on stands (ADD-7).
+/// An add-on's state (ADD-7).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct AddonReport {
     /// Its name.
     pub name: AddonName,
     /// Its state.
     pub state: AddonState,
-    /// Why.
+    /// The reason.
     pub message: Option<String>,
 }
 
@@ -182,9 +182,9 @@ pub struct OperationReport {
     pub id: OperationId,
     /// Its kind.
     pub kind: OperationKind,
-    /// The step that it is in.
+    /// The current step.
     pub step: Option<Step>,
-    /// How it goes.
+    /// Its state.
     pub state: OperationState,
 }
 
@@ -204,25 +204,25 @@ closed_words! {
     }
 }
 
-/// Where the agent's own update stands.
+/// The status of the agent's own update.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct UpdateReport {
     /// The version that runs.
     pub running: AgentVersion,
-    /// The version that was tried and put back (UPD-3).
+    /// The version that was rolled back (UPD-3).
     pub rolled_back_from: Option<AgentVersion>,
 }
 
-/// A refusal that came again and again (ANS-2).
+/// A repeated rejection (ANS-2).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct LastError {
     /// Its code, or its status where it had none.
     pub code: String,
-    /// How often.
+    /// The count.
     pub count: u32,
 }
 
-/// What a report is answered with; `desired` is read in a second stage.
+/// The sync response. `desired` is parsed separately.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SyncAnswer {
     /// The portal's time.
@@ -234,14 +234,14 @@ pub struct SyncAnswer {
     pub operation: Option<OperationOffer>,
 }
 
-/// A document: what a node is to be.
+/// A cluster's desired state, also called its document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DesiredState {
-    /// Which document it is; an older one is refused (SYNC-7).
+    /// The document's version. Older ones are rejected (SYNC-7).
     pub generation: Generation,
     /// The release whose manifest it goes with (SYNC-4).
     pub release: ReleaseVersion,
-    /// The agent program that is to run; must be the manifest's (UPD-6).
+    /// The agent version to run; must match the manifest (UPD-6).
     pub agent_version: AgentVersion,
     /// The host's configuration.
     pub host: HostConfig,
@@ -256,11 +256,11 @@ pub struct DesiredState {
 /// The host's configuration (FILE-16).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct HostConfig {
-    /// When snapshots are taken, as cron says it.
+    /// The snapshot schedule, as a cron expression.
     pub snapshot_schedule: String,
-    /// How many are kept.
+    /// The number to keep.
     pub snapshot_retention: u32,
-    /// Who serves ingress.
+    /// The ingress provider.
     pub ingress_mode: IngressMode,
 }
 
@@ -279,11 +279,11 @@ open_words! {
 pub struct MaintenanceWindow {
     /// The days on which it opens.
     pub days: Vec<Weekday>,
-    /// When it opens, by the zone's clock.
+    /// The local start time.
     pub start: TimeOfDay,
-    /// For how long, in minutes.
+    /// The duration in minutes.
     pub duration_minutes: u32,
-    /// The IANA name of the zone, not looked up here.
+    /// The IANA time zone name.
     pub time_zone: String,
 }
 
@@ -315,7 +315,7 @@ pub struct TimeOfDay {
 
 /// A text that is no time of day.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no time of day: it must be HH:MM, 00:00 to 23:59")]
+#[error("{0:?} is not a time of day: it must be HH:MM, 00:00 to 23:59")]
 pub struct TimeOfDayRefused(pub String);
 
 impl TimeOfDay {
@@ -365,7 +365,7 @@ schema!(
     })
 );
 
-/// What an add-on is to be.
+/// An add-on's desired state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AddonSpec {
     /// Its name.
@@ -390,7 +390,7 @@ pub enum DocumentRefusal {
         generation: Option<Generation>,
     },
     /// Not a document: `failed`.
-    #[error("the document is refused: {why}")]
+    #[error("invalid document: {why}")]
     Shape {
         /// What was wrong with it.
         why: JsonRefusal,

@@ -62,7 +62,7 @@ impl Stretch {
         ];
         for (place, moment) in named.into_iter().flatten() {
             if moment.subsec_nanos() > 0 {
-                reader.unfit(&place, "is no whole second", None);
+                reader.unfit(&place, "is not a whole second", None);
             }
         }
         if let (Some(from), Some(to)) = (from.good(), to.good())
@@ -71,7 +71,7 @@ impl Stretch {
             let (first, last) = (duration_text(from.value.0), duration_text(to.value.0));
             let swapped = format!("from = \"{last}\", to = \"{first}\"");
             let swapped = (first != last).then_some(Suggestion::Write(swapped));
-            let what = format!("leaves nothing to judge: it begins at {first} and ends at {last}");
+            let what = format!("leaves nothing to evaluate: it begins at {first} and ends at {last}");
             reader.unfit(to, what, swapped);
         }
         Some(Stretch {

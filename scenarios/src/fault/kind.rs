@@ -23,79 +23,77 @@ type Status = Count<200, 599>;
 type Offset = Count<-3_155_760_000_000, 3_155_760_000_000>;
 
 choice! {
-    /// What goes wrong.
+    /// The fault to inject.
     #[derive(PartialEq)]
     pub enum Fault {
         words {
-            /// Nobody listens: the portal's address is closed for as long as the rule is in force. Of `when` only `after`
-            /// has a meaning, and whom it turns away is counted by nobody.
+            /// The portal's port is closed while the rule is active. Of `when`, only `after` applies. Refused connections are
+            /// not counted.
             Refuse = "refuse";
-            /// The agent's identity is revoked before its request is looked at.
+            /// The agent is revoked before its request is processed.
             Revoke = "revoke";
-            /// The portal stands still: requests wait until the rule is over, and are looked at then.
+            /// The portal holds requests until the rule ends, and then processes them.
             Pause = "pause";
-            /// What a node sends does not get to the portal: no connection comes about.
+            /// The node cannot connect to the portal.
             Partition = "partition";
-            /// The Kubernetes API of a cluster answers nobody (FAIL-2).
+            /// The cluster's Kubernetes API does not respond (FAIL-2).
             ApiDown = "api_down";
-            /// On a node that has booted an image on trial nothing that k3s brings becomes available (OP-6).
+            /// After booting a new image, the node's system Deployments never become available (OP-6).
             Unhealthy = "unhealthy";
         }
         tables {
-            /// The request waits so long before the portal looks at it: always the same, or by chance as {uniform = ["0s", "300ms"]},
-            /// or by median and p99 as {normal = ["50ms", "300ms"]} and {log_normal = ["50ms", "300ms"]}. Delays of several rules
-            /// add up.
+            /// Delays the request before processing: by a fixed time, by {uniform = ["0s", "300ms"]}, or by median and p99 with
+            /// {normal = ["50ms", "300ms"]} or {log_normal = ["50ms", "300ms"]}. Delays of several rules add up.
             Delay(Cost) = "delay";
             /// The connection is reset (RST).
             Reset(Cut) = "reset";
             /// The connection is closed (FIN).
             Close(Cut) = "close";
-            /// Nothing more comes, and the connection stays open.
+            /// The response stalls and the connection stays open.
             Hang(Cut) = "hang";
-            /// The answer comes in small pieces.
+            /// The response is sent in small pieces.
             Slow(Slow) = "slow";
-            /// The lowest bit of this byte of the answer is turned. With "anywhere" it is the highest one of another byte each
-            /// time: no text is right with it, where another letter could be an answer that nobody can tell from the true one.
+            /// Flips the lowest bit of this response byte. "anywhere" flips the highest bit of a random byte, which is always
+            /// detectable.
             FlipBit(Bit) = "flip_bit";
-            /// The answer's HTTP is wrong.
+            /// The response is invalid HTTP.
             Framing(Framing) = "framing";
-            /// The answer's HTTP is right, and written as few servers write it: agents must not mind.
+            /// The response is valid but unusual HTTP, which agents must accept.
             Http(Http) = "http";
-            /// New connections meet this in place of TLS as it should be. Of `when` only `after` and `probability` have a
-            /// meaning.
+            /// New connections get a TLS error. Of `when`, only `after` and `probability` apply.
             Tls(Tls) = "tls";
-            /// The portal refuses with a code of the protocol's table, complete with what belongs to it, and does nothing.
+            /// Returns a protocol error with its usual fields, without processing the request.
             Problem(Problem) = "problem";
-            /// A page of HTML with this status, as from a proxy; HTTP has none with 204 and 304. The portal does nothing.
+            /// Returns a proxy's HTML page with this status (no body for 204 and 304), without processing the request.
             Page(u64 as Status) = "page";
-            /// The agent is sent elsewhere, and must not go there (WIRE-3). The portal does nothing.
+            /// Returns a redirect, which agents must not follow (WIRE-3), without processing the request.
             Redirect(Redirect) = "redirect";
-            /// The answer has this `Content-Type`; with an empty text it has none.
+            /// Sets the response's `Content-Type`. An empty string removes it.
             ContentType(String as HeaderLine) = "content_type";
-            /// The answer's JSON is another one.
+            /// Alters the response's JSON.
             Json(Json) = "json";
-            /// The portal's clock, for these requests alone.
+            /// Shifts the portal's clock for the affected requests.
             Clock(Clock) = "clock";
-            /// The header `Date` is off by so many milliseconds; the times in the body are right.
+            /// Shifts the `Date` header by this many milliseconds. Times in the body stay correct.
             DateOffsetMs(i64 as Offset) = "date_offset_ms";
-            /// The document in a sync's answer is another one. It keeps its generation where nothing else is said, so an
-            /// agent that has it in force already does not look at it again.
+            /// Alters the document in a sync response. Unless the fault changes the generation, an agent that already applied
+            /// it ignores the change.
             Document(Document) = "document";
-            /// The operation in a sync's answer is another one.
+            /// Alters the operation in a sync response.
             Operation(Operation) = "operation";
-            /// The manifest of a release is another one.
+            /// Alters a release manifest.
             Manifest(Manifest) = "manifest";
-            /// The Manager's snapshot of a site is another one.
+            /// Alters the Manager's site snapshot.
             Snapshot(Snapshot) = "snapshot";
-            /// A task of a node goes wrong: a step of an operation, or of enrollment, configuration or update.
+            /// Disturbs a node task: a step of an operation, enrollment, configuration or update.
             Task(Task) = "task";
-            /// A node loses its power at a task, and gets it back.
+            /// The node loses power at a task and reboots.
             Crash(Moment) = "crash";
-            /// What a node fetches is not what it is to be.
+            /// Corrupts a download.
             Fetch(Fetch) = "fetch";
             /// A node cannot write its files.
             Disk(Disk) = "disk";
-            /// A node takes so much longer from power on to the agent's start, as with `delay`.
+            /// Delays the node's boot; same forms as `delay`.
             BootDelay(Cost) = "boot_delay";
             /// A node's clock, for as long as the rule is in force.
             NodeClock(Clock) = "node_clock";
@@ -108,17 +106,17 @@ choice! {
     #[derive(Copy, PartialEq)]
     pub enum Cut {
         words {
-            /// The request was read, and nothing is done.
+            /// After reading the request, before processing it.
             Before = "before";
-            /// The portal has done its work, and not a byte of the answer is sent: a lost answer.
+            /// After processing, before the first response byte: a lost response.
             After = "after";
-            /// A part of the answer is sent, another one each time.
+            /// At a random point of the response.
             Anywhere = "anywhere";
         }
         tables {
-            /// So many bytes of the answer are sent.
+            /// After this many bytes of the response.
             Byte(u64 as Byte) = "byte";
-            /// Such a part of the answer is sent.
+            /// After this share of the response.
             Part(Share) = "share";
         }
     }
@@ -174,7 +172,7 @@ impl Written for Bit {
         match node.value {
             DeValue::String(text) if text.as_ref() == ANYWHERE => Some(Self::Anywhere),
             DeValue::String(_) => {
-                reader.mistyped(node, "the number of a byte, from 0, or \"anywhere\"");
+                reader.mistyped(node, "a byte offset from 0, or \"anywhere\"");
                 None
             }
             _ => Byte::read(node, reader).map(|byte| Self::OfByte(byte.get())),
@@ -182,7 +180,7 @@ impl Written for Bit {
     }
 
     fn schema() -> Value {
-        let anywhere = "The highest bit of another byte each time.";
+        let anywhere = "Flip the highest bit of a random byte.";
         json!({ "oneOf": [Byte::schema(), { "const": ANYWHERE, "description": anywhere }] })
     }
 }
@@ -191,18 +189,18 @@ table! {
     /// An answer in small pieces.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct Slow {
-        /// How many bytes a piece has. Default 1.
+        /// Bytes per piece. Default 1.
         bytes: u64 as Count<1, 65_536>, or(1);
-        /// How long it is from one piece to the next.
+        /// The interval between pieces.
         every: Duration as Positive, required;
-        /// Which part of the answer comes so. Default all.
+        /// The affected part of the response. Default all.
         part: Part as Part, or(Part::All);
     }
 }
 
 words! {
     /// A part of an answer.
-    pub enum Part ("part of an answer") {
+    pub enum Part ("response part") {
         /// All of it, from the first byte of the status line.
         All = "all";
         /// Status line and headers.
@@ -215,7 +213,7 @@ words! {
 words! {
     /// An answer whose HTTP is wrong.
     pub enum Framing ("framing") {
-        /// Chunked, and the size of the second chunk is no number.
+        /// Chunked, with an invalid size for the second chunk.
         MalformedChunk = "malformed_chunk";
         /// Two `Content-Length` that differ.
         TwoLengths = "two_lengths";
@@ -227,21 +225,21 @@ words! {
         EndlessBody = "endless_body";
         /// A `Content-Encoding: gzip` of 200 KB that unpacks to 200 MB.
         GzipBomb = "gzip_bomb";
-        /// The answer comes twice.
+        /// The response is sent twice.
         Twice = "twice";
     }
 }
 
 words! {
     /// HTTP that is right, and written in another way.
-    pub enum Http ("way to write HTTP") {
-        /// The headers' names have capitals alone and stand in another order, and one that nobody knows has 4 KiB.
+    pub enum Http ("HTTP variation") {
+        /// Upper-case header names in another order, with an unknown 4 KiB header.
         OtherHead = "other_head";
         /// It has no `Date`.
         NoDate = "no_date";
         /// Its body is in two to five chunks. Where it can, one of them ends inside a character.
         Chunked = "chunked";
-        /// Its body is sent in two to five writes, which end as those chunks do.
+        /// The body is sent in two to five writes, split like `chunked`.
         Writes = "writes";
     }
 }
@@ -252,25 +250,25 @@ table! {
     pub struct Redirect {
         /// Its status.
         status: u64 as Count<300, 399>, required;
-        /// What `Location` says. Default the address that was asked.
+        /// The `Location` header. Default: the requested URL.
         to: Option<String> as HeaderLine, maybe;
     }
 }
 
 words! {
     /// TLS that is not as it should be.
-    pub enum Tls ("fault of TLS") {
+    pub enum Tls ("TLS fault") {
         /// The certificate has expired.
         Expired = "expired";
         /// The certificate is not valid yet.
         NotYetValid = "not_yet_valid";
         /// The certificate is for another name.
         OtherName = "other_name";
-        /// Nobody knows who has signed the certificate.
+        /// The certificate is signed by an unknown CA.
         UnknownAuthority = "unknown_authority";
         /// The connection is closed in the middle of the handshake.
         Closed = "closed";
-        /// HTTP without TLS on the port of TLS.
+        /// Plain HTTP on the TLS port.
         Plain = "plain";
     }
 }
@@ -281,14 +279,14 @@ table! {
     pub struct Problem {
         /// Its code.
         code: ProblemCode as ProblemCode, required;
-        /// How long to wait. Default: 30 s where the code owes it.
+        /// The `Retry-After` value. Default: 30 s for codes that require one.
         retry_after: Option<RetryAfter> as RetryAfter, maybe;
-        /// Of `protocol_too_old`: the release to go to. Default the one that was published last. Portals say so to `enroll` and
-        /// `sync` alone; a rule that strikes every endpoint keeps agents from the release as well.
+        /// For `protocol_too_old`, the release to update to. Default: the latest. Limit the rule to `enroll` or `sync`, or
+        /// agents cannot fetch that release either.
         release: Option<ReleaseVersion> as ReleaseVersion, maybe;
-        /// How far the portal's time in it is off, in milliseconds. Default 0.
+        /// The offset of `portal_time` in milliseconds. Default 0.
         portal_time_offset_ms: i64 as Offset, or(0);
-        /// Whether it has no body, so that status and headers alone tell of it. Default false.
+        /// Send the status and headers without a body. Default false.
         empty: bool as bool, or(false);
     }
 }
@@ -305,7 +303,7 @@ pub enum RetryAfter {
 
 words! {
     /// How HTTP may write a date (RFC 9110, 5.6.7).
-    pub enum DateForm ("form of a date") {
+    pub enum DateForm ("date format") {
         /// `Sun, 06 Nov 1994 08:49:37 GMT`
         Imf = "imf_date";
         /// `Sunday, 06-Nov-94 08:49:37 GMT`
@@ -335,7 +333,7 @@ impl Written for RetryAfter {
                 let line = HeaderLine::read(node, reader)?;
                 if let Ok(span) = read_duration(text) {
                     let seconds = span.as_secs_f64().ceil();
-                    let what = "a header has whole seconds, without a unit: agents would not wait";
+                    let what = "the header takes seconds without a unit; agents would ignore this value";
                     let instead = Suggestion::Write(format!("\"{seconds}\""));
                     reader.wrong(node, what, Some(instead));
                     return None;
@@ -343,7 +341,7 @@ impl Written for RetryAfter {
                 Some(Self::Lines(vec![line.0]))
             }
             _ => {
-                reader.mistyped(node, "a text as the header has it, several of them, or a date as { imf_date = \"30s\" }");
+                reader.mistyped(node, "a header value, a list of them, or a date such as { imf_date = \"30s\" }");
                 None
             }
         }
@@ -351,8 +349,7 @@ impl Written for RetryAfter {
 
     fn schema() -> Value {
         let date = |form: &DateForm| {
-            let help = "The moment so long after the rule came into force, or as long again after that: the next one, the \
-                        same for everybody.";
+            let help = "The next multiple of this duration after the rule became active; the same date for all agents.";
             let member = (form.word(), Span::schema(), help, true);
             crate::form::table_schema(help, vec![member])
         };
@@ -364,30 +361,30 @@ impl Written for RetryAfter {
 
 words! {
     /// What may be wrong with an answer's JSON.
-    pub enum Json ("fault of JSON") {
+    pub enum Json ("JSON fault") {
         /// It begins with a byte order mark.
         ByteOrderMark = "byte_order_mark";
-        /// Its first member is there twice, with another value.
+        /// The first field is repeated with another value.
         DoubledMember = "doubled_member";
         /// An array of its values in place of the object.
         Array = "array";
-        /// It has members that nobody knows, which a newer portal may have (WIRE-5): agents must not mind.
+        /// Adds unknown fields, which agents must ignore (WIRE-5).
         UnknownMembers = "unknown_members";
-        /// A member that nobody knows holds a whole number of 40 digits.
+        /// An unknown field contains a 40-digit integer.
         LargeNumber = "large_number";
-        /// A member that nobody knows holds a text with NUL in it.
+        /// An unknown field contains a string with NUL.
         Nul = "nul";
-        /// A member that nobody knows holds 200 arrays, one in the other.
+        /// An unknown field contains 200 nested arrays.
         Deep = "deep";
-        /// Its members stand in another order, with white space between them: agents must not mind.
+        /// Reorders the fields and adds whitespace, which agents must accept.
         Shuffled = "shuffled";
-        /// Each text in it, names included, begins with a `\u` escape: agents must not mind.
+        /// Every string and field name starts with a `\u` escape, which agents must accept.
         Escaped = "escaped";
-        /// What a refusal tells people is told in other words: agents must go by its code (WIRE-4).
+        /// Rewords error messages. Agents must rely on the code (WIRE-4).
         OtherTexts = "other_texts";
-        /// It ends after half of its bytes, and its length says so.
+        /// Only the first half is sent, with a matching `Content-Length`.
         Half = "half";
-        /// There is none: the body is empty.
+        /// The body is empty.
         Empty = "empty";
         /// The portal's time is a number of milliseconds.
         Milliseconds = "milliseconds";
@@ -398,11 +395,11 @@ table! {
     /// A clock.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct Clock {
-        /// How far it is off, in milliseconds; ahead where that is positive. Default 0.
+        /// The offset in milliseconds; positive is ahead. Default 0.
         offset_ms: i64 as Offset, or(0);
-        /// How much further with each second since the rule came into force, in millionths. Default 0.
+        /// The drift since the rule's start, in parts per million. Default 0.
         drift_ppm: i64 as Count<-999_999, 1_000_000_000>, or(0);
-        /// How long it drifts before it jumps back, and drifts anew. Default without end.
+        /// The period after which the drift resets. Default: never.
         drifts_for: Option<Duration> as Positive, maybe;
     }
 }
@@ -424,14 +421,14 @@ impl Clock {
 
 words! {
     /// A document that is not the one that was set.
-    pub enum Document ("fault of a document") {
-        /// One generation older than it is (SYNC-7).
+    pub enum Document ("document fault") {
+        /// The generation is one too low (SYNC-7).
         Stale = "stale";
-        /// One generation newer than it is; with `every = 2` it flaps.
+        /// The generation is one too high; with `every = 2` it flaps.
         Ahead = "ahead";
-        /// That of another cluster, sealed for another agent.
+        /// Another cluster's document, sealed for another agent.
         Foreign = "foreign";
-        /// A secret in it is in clear (SEAL-2).
+        /// A secret is sent as plain text (SEAL-2).
         ClearSecret = "clear_secret";
         /// A secret in it is sealed to another key (SEAL-4).
         OtherKey = "other_key";
@@ -442,81 +439,81 @@ words! {
 
 words! {
     /// An operation that is not the one that is due.
-    pub enum Operation ("fault of an operation") {
-        /// The one that this agent has ended last comes again (OPS-7).
+    pub enum Operation ("operation fault") {
+        /// Repeats the agent's last finished operation (OPS-7).
         Again = "again";
-        /// The next one comes while one is under way, and is this agent's from then on (OPS-9).
+        /// Assigns the next operation while one is running (OPS-9).
         Second = "second";
-        /// None comes while one is under way.
+        /// Omits the running operation.
         Withdrawn = "withdrawn";
-        /// A new one for this node, whose kind nobody knows; it comes when it is its turn (OPS-5).
+        /// Queues an operation of an unknown kind for this node (OPS-5).
         Unknown = "unknown";
-        /// A new one for this node that asks for access, to be sealed to a key that is open to everyone (KEY-1).
+        /// Queues an access request with a weak recipient key (KEY-1).
         WeakKey = "weak_key";
     }
 }
 
 words! {
     /// A manifest that is not the release's.
-    pub enum Manifest ("fault of a manifest") {
+    pub enum Manifest ("manifest fault") {
         /// Signed by a key that no agent knows.
         OtherKey = "other_key";
         /// Changed after it was signed.
         Tampered = "tampered";
-        /// Signed well, and of another release (UPD-6).
+        /// Validly signed, but for another release (UPD-6).
         OtherVersion = "other_version";
     }
 }
 
 words! {
     /// A snapshot that is not the site's.
-    pub enum Snapshot ("fault of a snapshot") {
-        /// Its tag is another one each time, though nothing has changed (CHK-5).
+    pub enum Snapshot ("snapshot fault") {
+        /// The ETag changes on every request although the content does not (CHK-5).
         FlappingTag = "flapping_tag";
-        /// Its tag has `,` and `/` in it: agents must send it back as it is.
+        /// The ETag contains `,` and `/`. Agents must return it unchanged.
         OddTag = "odd_tag";
-        /// Its tag is a weak one, `W/"…"`, as proxies make them: agents must send it back as it is.
+        /// The ETag is weak (`W/"…"`). Agents must return it unchanged.
         WeakTag = "weak_tag";
-        /// It says nothing of the web server (CHK-8).
+        /// The nginx section is missing (CHK-8).
         NoNginx = "no_nginx";
-        /// It is that of another site.
+        /// The snapshot belongs to another site.
         OtherSite = "other_site";
     }
 }
 
 words! {
     /// A task that goes wrong.
-    pub enum Task ("fault of a task") {
+    pub enum Task ("task fault") {
         /// It fails, without an effect.
         Fails = "fails";
-        /// It is done twice.
+        /// It runs twice.
         Repeats = "repeats";
     }
 }
 
 words! {
     /// How far a task has come.
-    pub enum Moment ("moment of a task") {
-        /// Nothing of it is done.
+    pub enum Moment ("task phase") {
+        /// Before the task has any effect.
         Before = "before";
-        /// Some of it is done.
+        /// Partway through the task.
         Inside = "inside";
-        /// It is done, and the agent has not heard of it.
+        /// After the task, before the agent learns the result.
         After = "after";
     }
 }
 
 words! {
     /// Something that is fetched.
-    pub enum Fetch ("fault of what is fetched") {
-        /// A program or an image has another SHA-256 than its manifest says (UPD-1, OP-5).
+    pub enum Fetch ("download fault") {
+        /// A binary or image does not match its manifest's SHA-256 (UPD-1, OP-5).
         OtherHash = "other_hash";
     }
 }
 
 words! {
     /// A disk that takes nothing.
-    pub enum Disk ("fault of a disk") {
+    pub enum Disk ("disk fault") {
         /// It is full.
         Full = "full";
         /// It is mounted read-only, as after an error.

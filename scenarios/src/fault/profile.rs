@@ -12,17 +12,16 @@ use crate::form::{At, Written as _, form, syntax};
 words! {
     /// How a portal treats its agents.
     pub enum Profile ("profile") {
-        /// Refuses everything that some portal or proxy may refuse, and leaves nothing to chance.
+        /// Rejects everything that a portal or proxy might reject. No random faults.
         Strict = "strict";
-        /// Takes whatever HTTP/1.1 allows; the protocol's own rules hold as they are.
+        /// Accepts any valid HTTP/1.1. Protocol rules still apply.
         Friendly = "friendly";
-        /// Strict, and as unkind as a portal and the way to it can be: late, lost, broken and foreign answers, clocks that
-        /// are off, TLS that fails. A right agent comes through.
+        /// Strict, with late, lost, broken and misdirected responses, clock skew and TLS errors. A correct agent still
+        /// converges.
         Hostile = "hostile";
-        /// Strict in a storm: each agent's first requests meet 429, 503 and broken connections.
+        /// Strict, and each agent's first requests get 429, 503 and broken connections.
         Storm = "storm";
-        /// Strict, and closes a connection that was idle for 5 s, as servers on Node.js do unless they are told otherwise:
-        /// each sync finds its connection closed.
+        /// Strict, and closes connections after 5 s of idle time as Node.js does, so every sync needs a new connection.
         Faithful = "faithful";
     }
 }

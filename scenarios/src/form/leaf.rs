@@ -201,7 +201,7 @@ impl Written for Percentile {
                 Some(Percentile(percentile))
             }
             Some(share) if share > 0.0 && share <= 1.0 => {
-                let what = format!("{share} is a share, and a percentile is due");
+                let what = format!("{share} looks like a share; expected a percentile");
                 let instead = Suggestion::Write(format!("{}", (share * 1e5).round() / 1e3));
                 reader.wrong(node, what, Some(instead));
                 None
@@ -276,7 +276,7 @@ impl Written for HeaderLine {
         let text = String::read(node, reader)?;
         if !text.chars().all(|char| matches!(char, '\t' | ' '..='~')) {
             let what = format!(
-                "`{}` cannot stand in a header: printable ASCII, spaces and tabs can",
+                "`{}` is not a valid header value; use printable ASCII, spaces and tabs",
                 shown(&text)
             );
             reader.wrong(node, what, None);
@@ -300,7 +300,7 @@ impl Name {
         match fits {
             true => Ok(Self(text)),
             false => Err(format!(
-                "`{}` is no name: 1 to 40 of a-z 0-9 -, not beginning with -",
+                "`{}` is not a valid name: use 1 to 40 of a-z 0-9 -, not beginning with -",
                 shown(&text)
             )),
         }
@@ -347,7 +347,7 @@ impl<K: Word + Ord, V: Written> Written for ByWord<K, V> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let words = K::words();
         let DeValue::Table(table) = node.value else {
-            reader.mistyped(node, &format!("a table by {}", K::WHAT));
+            reader.mistyped(node, &format!("a table keyed by {}", K::WHAT));
             return None;
         };
         let mut read = Some(BTreeMap::new());
@@ -540,7 +540,7 @@ fn labels<L: Label>() -> Vec<(&'static str, L)> {
 pub(crate) fn a_word<W: Word>(node: &Node<'_>, reader: &mut Reader) -> Option<W> {
     let words = W::words();
     let DeValue::String(text) = node.value else {
-        reader.mistyped(node, &format!("a word that names the {}", W::WHAT));
+        reader.mistyped(node, &format!("a string that names the {}", W::WHAT));
         return None;
     };
     let found = words.iter().find(|(word, _)| *word == text.as_ref());
@@ -629,7 +629,7 @@ fn duration(node: &Node<'_>, reader: &mut Reader) -> Option<Duration> {
             }
             Ok(duration) => Some(duration),
             Err(why) => {
-                let what = format!("`{}` is no duration: {why}", shown(text));
+                let what = format!("`{}` is not a duration: {why}", shown(text));
                 let written = text.trim().parse::<f64>();
                 let suggestion = written.ok().filter(|n| *n >= 0.0 && n.is_finite());
                 let suggestion =
@@ -675,7 +675,7 @@ pub(crate) fn read_duration(text: &str) -> Result<Duration, &'static str> {
             && number.ends_with(|c: char| c.is_ascii_digit());
         let number: f64 = match number.parse() {
             Ok(number) if is_number => number,
-            _ => return Err("a number and a unit are due, as in 90s or 1h30m"),
+            _ => return Err("expected a number and a unit, such as 90s or 1h30m"),
         };
         let letters = behind
             .find(|c: char| !c.is_ascii_alphabetic())
@@ -684,9 +684,9 @@ pub(crate) fn read_duration(text: &str) -> Result<Duration, &'static str> {
         let (_, length) = UNITS
             .iter()
             .find(|(name, _)| *name == unit)
-            .ok_or("its unit is none of us, ms, s, m, h, d")?;
+            .ok_or("the unit must be one of us, ms, s, m, h, d")?;
         if *length >= longer_than {
-            return Err("its units do not get shorter");
+            return Err("units must go from largest to smallest");
         }
         longer_than = *length;
         us += number * *length as f64;
@@ -732,21 +732,21 @@ pub(crate) fn as_json(node: &Node<'_>, reader: &mut Reader) -> Option<Value> {
         DeValue::Integer(integer) => {
             let number = i64::from_str_radix(integer.as_str(), integer.radix());
             if number.is_err() {
-                reader.mistyped(node, "a number of 64 bits");
+                reader.mistyped(node, "a 64-bit number");
             }
             number.ok().map(Into::into)
         }
         DeValue::Float(_) => {
             let number = number(node).and_then(serde_json::Number::from_f64);
             if number.is_none() {
-                reader.mistyped(node, "a number that JSON can say");
+                reader.mistyped(node, "a finite number");
             }
             number.map(Value::Number)
         }
         DeValue::Datetime(_) => {
             reader.mistyped(
                 node,
-                "a value that JSON can say (write the date as a string)",
+                "a JSON value (write the date as a string)",
             );
             None
         }

@@ -31,7 +31,7 @@ pub(crate) fn with_tree<T>(
         .all(|line| line.trim().is_empty() || line.trim().starts_with('#'))
     {
         reader.found.push(whole_file(
-            "is empty: a scenario has at least `name`, `duration`, a `population` and something to `expect`".to_owned(),
+            "is empty: a scenario needs `name`, `duration`, `population` and `expect`".to_owned(),
         ));
         return None;
     }

@@ -24,26 +24,26 @@ pub(super) const OTHER_AGENTS: &[(&str, u64)] = &[
 // Expectations, by words that their texts have.
 const ENROLLED: Judge = Expectation("agents are enrolled");
 const OPERATIONS: Judge = Expectation("operations end as");
-const RESULTS: Judge = Expectation("results of operations are at the portal");
-const CONVERGENCE: Judge = Expectation("have a new document within");
+const RESULTS: Judge = Expectation("operation results reach the portal");
+const CONVERGENCE: Judge = Expectation("apply a new document within");
 const SYNCS: Judge = Expectation("of sync requests end");
-const PEAK: Judge = Expectation("the busiest second");
-const BACK: Judge = Expectation("of the agents are back within");
-const RETRIES: Judge = Expectation("times as many sync requests as succeed");
+const PEAK: Judge = Expectation("the peak rate");
+const BACK: Judge = Expectation("of the agents recover within");
+const RETRIES: Judge = Expectation("times as many sync requests as successes");
 const REVOKED: Judge = Expectation("sync requests end `revoked`");
 const DEFICIT: Judge = Expectation("of the expected syncs are missing");
 const UPDATED: Judge = Expectation("have updated themselves to");
-const AT_ONCE: Judge = Expectation("of the agents call in one second");
-const IDLE: Judge = Expectation("of the agents are `idle`");
-const STILL_ENROLLED: Judge = Expectation("of the agents are `enrolled`");
-const CONVERGED: Judge = Expectation("of the agents are `converged`");
-const UPDATING: Judge = Expectation("of the agents are `updating`");
+const AT_ONCE: Judge = Expectation("of the agents send in any second");
+const IDLE: Judge = Expectation("of the agents `idle`");
+const STILL_ENROLLED: Judge = Expectation("of the agents `enrolled`");
+const CONVERGED: Judge = Expectation("of the agents `converged`");
+const UPDATING: Judge = Expectation("of the agents `updating`");
 const FRESH: Judge = Expectation("without a successful sync");
 const NO_WRONG_KEYS: Judge = Expectation("requests end `bad_signature`");
 const GAPS: Judge = Expectation("gaps between successful syncs");
 const REPLAYED: Judge = Expectation("sync requests end `replayed`");
 const LET_IN: Judge = Expectation("of enroll requests end");
-const ONE_IDENTITY: Judge = Expectation("no agent has an identity too many");
+const ONE_IDENTITY: Judge = Expectation("no agent has a duplicate identity");
 
 /// All of them.
 pub(crate) const MUTANTS: &[Mutant] = &[

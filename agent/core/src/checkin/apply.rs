@@ -130,7 +130,7 @@ impl Apply {
         Self {
             step: Step::PutBack,
             places,
-            failed: Some("the agent was cut off while it replaced its files".to_owned()),
+            failed: Some("the agent was interrupted while replacing the files".to_owned()),
             was_loaded: true,
             ..Self::begin(managed, Look::default(), is_on)
         }
@@ -177,7 +177,7 @@ impl Apply {
 
     /// It cannot go on: what it is about to do could not be recorded.
     pub(super) fn without_record(self, why: &str) -> Ending {
-        let failed = Some(format!("nothing is replaced without a record of it: {why}"));
+        let failed = Some(format!("cannot save the rollback record, so no file was replaced: {why}"));
         Self { failed, ..self }.ending(false)
     }
 

@@ -39,7 +39,7 @@ pub(super) fn looks(snapshot: &RawSnapshot, _: &BootFacts) -> Result<Option<Look
 pub(super) fn idle(site: &Site) -> Option<String> {
     let lacking = Network::of(site).err()?.join(", ");
     Some(format!(
-        "left as it is until the site has all of its network; the Manager does not know {lacking}"
+        "unchanged because the site's network settings are incomplete; set {lacking} in the Manager"
     ))
 }
 

@@ -174,7 +174,7 @@ struct Database {
 impl Database {
     fn read(database: &MailDatabase) -> Result<Self, Cannot> {
         let field = |member: &str| format!("mail.db.{member}");
-        let known = "database that this agent's mail servers can ask: postgres";
+        let known = "database type; only postgres is supported";
         word(|| field("dialect"), &database.dialect, &["postgres"], known)?;
         let server = database.host.as_deref().filter(|host| !host.is_empty());
         let server = server

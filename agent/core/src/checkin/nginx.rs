@@ -58,7 +58,7 @@ pub(super) fn wants(snapshot: &RawSnapshot, _: &BootFacts, seen: &Seen) -> Resul
     };
     for (domain, why) in &seen.no_certificate {
         let stays = if served.contains_key(&**domain) {
-            ", nginx keeps the one that it has as long as it runs"
+            "; nginx keeps the loaded certificate until it restarts"
         } else {
             ""
         };
@@ -148,7 +148,7 @@ impl Listed {
                 || field("backendProtocol"),
                 &service.backend_protocol,
                 &["http", "https"],
-                "protocol of a backend: http or https",
+                "backend protocol (http or https)",
             )?;
             let place = address(
                 || field("container.ipv4Address"),
@@ -163,12 +163,12 @@ impl Listed {
             };
             let host = format!("{host}.{domain}");
             if service.internal_port == 0 {
-                lacking.push(format!("{} is 0, which is no port", field("internalPort")));
+                lacking.push(format!("{} is 0, which is not a valid port", field("internalPort")));
                 continue;
             }
             if !names.insert(host.clone()) {
                 let field = field("externalHostname");
-                lacking.push(format!("{field}: another service is {host}"));
+                lacking.push(format!("{field}: another service already uses {host}"));
                 continue;
             }
             hosts.push(ListedHost {
@@ -186,7 +186,7 @@ impl Listed {
                 &service.container.ipv4_address,
             )?;
             if service.internal_port == 0 {
-                lacking.push(format!("{} is 0, which is no port", field("internalPort")));
+                lacking.push(format!("{} is 0, which is not a valid port", field("internalPort")));
                 continue;
             }
             streams.push(ListedStream {
@@ -217,7 +217,7 @@ impl Listed {
 fn open_ports<'a>(listed: &'a Listed, build: &Build) -> (Vec<&'a ListedStream>, Vec<String>) {
     let (mut open, mut lacking) = (Vec::new(), Vec::new());
     if !build.stream && !listed.streams.is_empty() {
-        let why = "this nginx opens no ports of services: install libnginx-mod-stream";
+        let why = "nginx lacks the stream module; install libnginx-mod-stream";
         return (open, vec![why.to_owned()]);
     }
     let mut taken = BTreeSet::from([(80, false), (443, false)]);
@@ -227,11 +227,11 @@ fn open_ports<'a>(listed: &'a Listed, build: &Build) -> (Vec<&'a ListedStream>, 
     for stream in &listed.streams {
         let (field, port) = (&stream.field, stream.port);
         if port == 0 {
-            lacking.push(format!("{field} is 0, which is no port"));
+            lacking.push(format!("{field} is 0, which is not a valid port"));
         } else if taken.insert((port, stream.is_udp)) {
             open.push(stream);
         } else {
-            lacking.push(format!("{field} is {port}, which another service has"));
+            lacking.push(format!("{field} is {port}, which another service already uses"));
         }
     }
     (open, lacking)

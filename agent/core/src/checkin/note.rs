@@ -118,46 +118,46 @@ impl fmt::Display for Note {
             Self::NewSnapshot { tag: None } => formatter.write_str("new snapshot, without a tag"),
             Self::TakesBack { service } => write!(
                 formatter,
-                "{service}: the last run was cut off while it replaced the configuration, which is put back"
+                "{service}: the last run was interrupted; restoring the previous configuration"
             ),
             Self::Applied { service, files } => {
-                write!(formatter, "{service}: in force, {}", files.join(", "))
+                write!(formatter, "{service}: applied, {}", files.join(", "))
             }
             Self::Idle { service, why } | Self::NotApplied { service, why, .. } => {
                 write!(formatter, "{service}: {why}")
             }
             Self::NoMail { status } => {
                 let why = match status {
-                    MailStatus::Holder => "this host has it",
-                    MailStatus::Conflict => "another host has it",
+                    MailStatus::Holder => "this host holds the claim",
+                    MailStatus::Conflict => "another host holds the claim",
                     MailStatus::Unsupported => {
-                        "the Manager has none, or a database that no mail server can ask"
+                        "not configured in the Manager, or its database is unsupported"
                     }
                     MailStatus::MissingPackages => {
-                        "this host lacks programs for it; the Manager's list of hosts names them"
+                        "required programs are missing; see the Manager's host list"
                     }
                 };
                 write!(formatter, "mail: {why}")
             }
             Self::Ended { service } => write!(
                 formatter,
-                "{service}: ended, since this host has no mail any more; its files and the mailboxes stay"
+                "{service}: stopped because this host lost the mail claim; its files and the mailboxes remain"
             ),
             Self::MailboxRemoved { name } => write!(
                 formatter,
-                "mailbox {name}: removed, nobody has had an account for it for long enough"
+                "mailbox {name}: removed because its account was deleted and the retention period has passed"
             ),
             Self::Mailboxes { why } => write!(formatter, "mailboxes of deleted accounts: {why}"),
             Self::NoVolume { volume, why } => write!(formatter, "volume {volume}: {why}"),
             Self::StoreFailed { message } => {
-                write!(formatter, "nothing can be replaced now: {message}")
+                write!(formatter, "cannot replace files: {message}")
             }
             Self::Leaves(Ending::Finished) => formatter.write_str("done"),
             Self::Leaves(Ending::Unreachable(why)) => {
-                write!(formatter, "the Manager does not answer: {why}")
+                write!(formatter, "cannot reach the Manager: {why}")
             }
             Self::Leaves(Ending::Refused(refusal)) => {
-                write!(formatter, "the Manager refuses the check-in: {refusal}")
+                write!(formatter, "the Manager rejected the check-in: {refusal}")
             }
         }
     }

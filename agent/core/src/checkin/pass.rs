@@ -529,7 +529,7 @@ impl Agent {
                         (Ok(volume), Ok(Done::Mounts(mounts))) => {
                             place(mounts, volume).map_err(|why| why.to_string())
                         }
-                        (Ok(_), Ok(_)) => Err("the host does not say what is mounted".to_owned()),
+                        (Ok(_), Ok(_)) => Err("cannot read the mount table".to_owned()),
                         (Ok(_), Err(why)) => Err(why.clone()),
                     };
                     match directory {
@@ -675,11 +675,11 @@ pub fn against(
     let had_site = || before.is_some_and(|before| !matches!(before.site(), Ok(None)));
     match snapshot.site().ok()? {
         Some(site) if site.id != own => Some(format!(
-            "its snapshot is of site {}, and this host serves site {own}",
+            "the snapshot is for site {}, but this host serves site {own}",
             site.id
         )),
         None if had_site() || !facts.is_with_manager => Some(format!(
-            "it does not know site {own}; describe the site there, or correct SITE_ID"
+            "unknown site {own}; create it in the Manager, or correct SITE_ID"
         )),
         _ => None,
     }

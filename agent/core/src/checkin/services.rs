@@ -60,7 +60,7 @@ pub enum Cannot {
     #[error("{0}")]
     Value(#[from] Unfit),
     /// A template of ours.
-    #[error("the template {0} cannot be carried out: {1}")]
+    #[error("cannot render the template {0}: {1}")]
     Template(&'static str, String),
 }
 

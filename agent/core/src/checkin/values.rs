@@ -5,7 +5,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 /// A value that must not stand in a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{field} is {value:?}, which is no {expected}")]
+#[error("{field} is {value:?}, which is not a valid {expected}")]
 pub struct Unfit {
     /// Where it stands: `nginx.httpServices[0].externalHostname`.
     pub field: String,
@@ -67,7 +67,7 @@ pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
 
 /// Another server's address as `http://host:port`, without a path.
 pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
-    let expected = "URL of a server, as http://10.0.0.9:4180";
+    let expected = "server URL, such as http://10.0.0.9:4180";
     let bare = text.strip_suffix('/').unwrap_or(text);
     let place = ["http://", "https://"]
         .iter()
@@ -114,7 +114,7 @@ pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, Unfit
     let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
     match bare.parse::<IpAddr>().is_ok() && is_port {
         true => Ok(text.to_owned()),
-        false => Err(unfit(field(), text, "address of a name server")),
+        false => Err(unfit(field(), text, "name server address")),
     }
 }
 
@@ -136,7 +136,7 @@ pub fn printable(field: impl Fn() -> String, secret: &str) -> Result<String, Unf
     let is_one_line = !secret.chars().any(char::is_control) && secret.trim() == secret;
     match is_one_line && (1..=1024).contains(&secret.len()) {
         true => Ok(secret.to_owned()),
-        false => Err(unfit(field(), HIDDEN, "password of one line")),
+        false => Err(unfit(field(), HIDDEN, "single-line password")),
     }
 }
 
@@ -162,7 +162,7 @@ pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
     let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
     match name(&field, bare.unwrap_or(host)).is_ok() && is_port {
         true => Ok(text.to_owned()),
-        false => Err(unfit(field(), text, "server, as [relay.example.net]:587")),
+        false => Err(unfit(field(), text, "relay, such as [relay.example.net]:587")),
     }
 }
 

@@ -26,7 +26,7 @@ pub struct Directory {
 pub enum NoPlace {
     /// It begins elsewhere than at the root, or leads up somewhere.
     #[error(
-        "{0:?} is no path of a volume: it must be absolute, without `.`, `..` and control characters"
+        "{0:?} is not a valid volume path: it must be absolute, without `.`, `..` and control characters"
     )]
     Path(String),
     /// Only the agent's own file system is there.
@@ -35,7 +35,7 @@ pub enum NoPlace {
     )]
     NotMounted(String),
     /// What is mounted there keeps nothing.
-    #[error("{path} lies on {mount}, which is of type {kind} and keeps no files")]
+    #[error("{path} is on {mount}, whose type {kind} is not persistent storage")]
     KeepsNothing {
         /// The volume's path.
         path: String,
@@ -45,7 +45,7 @@ pub enum NoPlace {
         kind: String,
     },
     /// It is the storage itself.
-    #[error("{0} is where the storage is mounted: a volume is a directory in it")]
+    #[error("{0} is the mount point itself; a volume must be a directory inside it")]
     Mount(String),
 }
 

@@ -816,7 +816,7 @@ impl Agent {
             Verdict::Done(AnswerBody::Events(answer)) => {
                 if !self.deliver.accepted(shared, answer) {
                     // rule ANS-10: such an answer must not make a tight loop.
-                    let why = "the answer acknowledges nothing of what was sent";
+                    let why = "the response acknowledges none of the events";
                     self.pace.back_off_after_all(shared, Endpoint::Events, why);
                 }
             }
@@ -868,7 +868,7 @@ impl Agent {
             (Opening::Enrollment, Some(enroll)) => {
                 if result.is_err() {
                     // An answer that cannot be used is a broken one (ANS-9).
-                    let why = "a secret in the answer does not open";
+                    let why = "a secret in the response cannot be decrypted";
                     self.pace.back_off_after_all(shared, Endpoint::Enroll, why);
                 }
                 enroll.opened(shared, result);

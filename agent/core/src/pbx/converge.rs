@@ -307,11 +307,11 @@ impl Converge {
                 document.stand_in_force(shared, &taken, DocumentResult::Pending, Some(why));
             }
             Next::WaitForLease => {
-                let why = "who leads is not known yet; Secrets and add-ons wait for it".to_owned();
+                let why = "Secrets and add-ons are waiting for leader election".to_owned();
                 document.stand_in_force(shared, &taken, DocumentResult::Pending, Some(why));
             }
             Next::WaitForUpdate => {
-                let why = "the agent's own update comes first".to_owned();
+                let why = "waiting for the agent's update".to_owned();
                 document.stand_in_force(shared, &taken, DocumentResult::Pending, Some(why));
             }
             Next::Finished => self.finish(shared, document, &taken, force),

@@ -221,7 +221,7 @@ impl Document {
         };
         if let Some(taken) = taken.as_deref().filter(is_stale) {
             // rule SYNC-7
-            let message = format!("generation {} was taken before", taken.generation);
+            let message = format!("generation {} was already accepted", taken.generation);
             self.stand(
                 shared,
                 Some(desired.generation),
@@ -380,9 +380,9 @@ impl Document {
         taking.manifest = ManifestOf::Missing;
         let generation = taking.desired.generation;
         if self.refused.is_none() {
-            let said = said.map_or_else(|| "nothing readable".to_owned(), code_or_status);
+            let said = said.map_or_else(|| "an unreadable response".to_owned(), code_or_status);
             let why =
-                format!("asked for the manifest of release {release}, the portal said {said}");
+                format!("the request for the manifest of release {release} returned {said}");
             self.stand(shared, Some(generation), DocumentResult::Pending, Some(why));
         }
     }
@@ -501,7 +501,7 @@ fn floor_of(
     let manifest = manifest::believe(shared, &desired.release, signed)?;
     if manifest.agent.version != desired.agent_version {
         return Err(format!(
-            "it is of agent {}, and the document names {}",
+            "it contains agent {}, but the document requires {}",
             manifest.agent.version, desired.agent_version
         ));
     }

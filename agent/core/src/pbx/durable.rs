@@ -133,14 +133,14 @@ impl Default for Durable {
 pub enum DurableRefused {
     /// A newer program has written it; this one would lose what it does not know.
     #[error(
-        "the record has schema {found}, and this program reads up to {SCHEMA}: start the program that has written it"
+        "the state has schema {found}, but this version reads up to {SCHEMA}; use the version that wrote it"
     )]
     NewerSchema {
         /// Its schema.
         found: u32,
     },
     /// It is no record.
-    #[error("the record cannot be read: {0}")]
+    #[error("cannot read the state: {0}")]
     Unreadable(#[from] serde_json::Error),
 }
 
@@ -347,7 +347,7 @@ impl fmt::Display for IdleReason {
             Self::ImageMismatch => {
                 formatter.write_str("the node has booted another image than its release's")
             }
-            Self::IdentityLost => formatter.write_str("who it was cannot be read any more"),
+            Self::IdentityLost => formatter.write_str("who it was cannot be read any more: the agent identity (identity.json) is damaged"),
         }
     }
 }
@@ -447,10 +447,10 @@ pub enum BanReason {
 impl fmt::Display for BanReason {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Self::RolledBack => "it was rolled back, and is left alone for six hours",
-            Self::DoesNotRun => "it does not run here, and is left alone for six hours",
+            Self::RolledBack => "it was rolled back, and will not be retried for six hours",
+            Self::DoesNotRun => "it does not run here, and will not be retried for six hours",
             Self::TooOld => {
-                "the portal does not speak its protocol, and it is left alone for six hours"
+                "the portal rejects its protocol version; it will not be retried for six hours"
             }
         })
     }

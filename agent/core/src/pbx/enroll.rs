@@ -344,7 +344,7 @@ impl Enroll {
                 begin(shared, EnrollStep::Ask);
             }
             (EnrollStep::StoreAnswer, Done::Plain) => {
-                let answer = self.answer.take().ok_or("the portal's answer is gone")?;
+                let answer = self.answer.take().ok_or("the enrollment response was lost")?;
                 let keys = shared
                     .journal
                     .enrollment
@@ -352,7 +352,7 @@ impl Enroll {
                     .and_then(|enrollment| enrollment.keys);
                 shared.journal.change().identity = Some(Identity {
                     agent_id: answer.agent_id.clone(),
-                    active: keys.ok_or("the keys are gone")?,
+                    active: keys.ok_or("the keys are missing")?,
                     other: None,
                 });
                 begin(shared, EnrollStep::DropToken);
@@ -368,7 +368,7 @@ impl Enroll {
                     shared.note(Note::Enrolled { agent });
                 }
             }
-            (_, done) => return Err(format!("the host answered with {}", done.name())),
+            (_, done) => return Err(format!("unexpected task result: {}", done.name())),
         }
         Ok(())
     }

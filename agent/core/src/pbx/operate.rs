@@ -121,7 +121,7 @@ impl Operate {
         self.changed = None;
         if is_after_loss {
             // rule FILE-13: it may have been under way, and how far it was nobody knows.
-            let why = "the node has lost the record of what it was at".to_owned();
+            let why = "the node lost its operation state".to_owned();
             events::end_unbegun(shared, offer, End::failed(why, Some(Reason::StateLost)));
             return;
         }
@@ -198,7 +198,7 @@ impl Operate {
             return lane;
         }
         if running.resumes >= RESUMES_MAX {
-            let why = format!("the program was started {RESUMES_MAX} times in the middle of it");
+            let why = format!("the agent restarted {RESUMES_MAX} times during the operation");
             lane.fail(shared, why, Some(Reason::ResumeLimit), Vec::new());
             return lane;
         }
@@ -291,7 +291,7 @@ impl Operate {
             AfterProbe::Run => {}
             AfterProbe::GoOn(done) => self.performed(shared, Ok(done)),
             AfterProbe::FailForGood(seen) => {
-                let why = format!("the crash was inside this step, and the node shows: {seen}");
+                let why = format!("this step was interrupted and its outcome is unclear: {seen}");
                 self.fail(shared, why, Some(Reason::Unclear), Vec::new());
             }
         }
@@ -472,7 +472,7 @@ impl Operate {
     ) {
         if self.wants_manifest(shared).as_ref() == Some(release) {
             let why =
-                format!("asked for the manifest of release {release}, the portal said {code}");
+                format!("the request for the manifest of release {release} returned {code}");
             let Failure { why, reason } = upgrade::rejected(why);
             self.fail(shared, why, reason, Vec::new());
         }
@@ -508,7 +508,7 @@ impl Operate {
     /// The registration was refused with 400: three of these fail it, and both key pairs stay (ANS-2).
     pub(super) fn registration_refused(&mut self, shared: &mut Shared, refused: RequestRefused) {
         if refused.is_final() && rotate::registering(&shared.journal).is_some() {
-            let why = format!("the portal refuses the new keys: {}", refused.code);
+            let why = format!("the portal rejected the new keys: {}", refused.code);
             self.fail(shared, why, None, Vec::new());
         }
     }
@@ -519,7 +519,7 @@ impl Operate {
             Accepted::Nothing => {}
             Accepted::Registered => self.step_over(shared),
             Accepted::OldKeysOnly => {
-                let why = "the portal knows the old keys only, though it had registered the new";
+                let why = "the portal registered the new keys but accepts only the old ones";
                 self.fail(shared, why.to_owned(), None, Vec::new());
             }
         }

@@ -235,7 +235,7 @@ impl Pace {
                     shared,
                     endpoint,
                     Some(200),
-                    "the answer is another endpoint's".into(),
+                    "the response belongs to another endpoint".into(),
                 );
                 return Verdict::Later(None);
             }
@@ -540,7 +540,7 @@ fn why(refusal: &Refusal) -> Cow<'static, str> {
     match (&refusal.raw_code, &refusal.detail) {
         (Some(code), Some(detail)) => format!("{code}: {detail}").into(),
         (Some(code), None) => code.clone().into(),
-        (None, _) => "an answer without a code".into(),
+        (None, _) => "a response without an error code".into(),
     }
 }
 

@@ -81,7 +81,7 @@ pub(super) fn done(
             Ok(Progress::Over)
         }
         (Step::Confirm, Done::Plain) => Ok(Progress::Over),
-        (_, done) => Err(format!("the host answered with {}", done.name()).into()),
+        (_, done) => Err(format!("unexpected task result: {}", done.name()).into()),
     }
 }
 

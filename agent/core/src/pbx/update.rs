@@ -366,7 +366,7 @@ impl Updating {
     ) {
         let asked = |asked: &mut Box<ReleaseVersion>| **asked == *release;
         if let (Some(release), Some(said)) = (self.asks_for.take_if(asked), said) {
-            refuse(shared, &release, format!("the portal said {said}"));
+            refuse(shared, &release, format!("the portal returned {said}"));
         }
     }
 }
@@ -525,11 +525,11 @@ fn believed_program(
     let manifest = manifest::believe(shared, release, signed)?;
     let version = &manifest.agent.version;
     if *version == shared.facts.agent_version {
-        return Err(format!("it is of agent {version}, which runs"));
+        return Err(format!("it contains agent {version}, which is already running"));
     }
     if let Some(ban) = ban_of(shared, version) {
         return Err(format!(
-            "it is of agent {version}, which is left alone: {}",
+            "it contains agent {version}, which is blocked: {}",
             ban.reason
         ));
     }

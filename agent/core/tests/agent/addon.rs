@@ -823,7 +823,7 @@ fn sync_4_a_manifest_that_is_believed_no_more_changes_nothing() {
     world.states();
     let told = world.sync().report().document.clone();
     assert_eq!(told.result, DocumentResult::ManifestRejected);
-    let why = "no signature is of a release key built into this agent";
+    let why = "no signature matches a release key built into this agent";
     assert_eq!(told.message.as_deref(), Some(why));
     world.answer_sync(None, None);
     world.ten_minutes();

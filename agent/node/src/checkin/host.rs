@@ -236,7 +236,7 @@ impl<'a> Host<'a> {
             .ok_or_else(|| Undone("there is nothing to run".to_owned()))?;
         let program = self
             .program(name)
-            .ok_or_else(|| Undone(format!("there is no {name} on this host")))?;
+            .ok_or_else(|| Undone(format!("{name} is not installed")))?;
         let arguments = arguments.iter().map(|word| match word.starts_with('/') {
             true => self.path(word).into_os_string(),
             false => word.into(),
@@ -423,9 +423,9 @@ impl<'a> Host<'a> {
                 let before = fs::metadata(&log).map_or(0, |it| it.len());
                 if !reload(units, unit).await? {
                     let why = refused_since(&log, before);
-                    let why = why.unwrap_or_else(|| format!("{ERROR_LOG} says why"));
+                    let why = why.unwrap_or_else(|| format!("see {ERROR_LOG}"));
                     return Err(Undone(format!(
-                        "{unit} did not take its new configuration and goes on with the old one: {why}"
+                        "{unit} rejected its new configuration and still uses the old one: {why}"
                     )));
                 }
             }
@@ -442,7 +442,7 @@ impl<'a> Host<'a> {
 
     fn units(&self, unit: &str) -> Result<&Units, Undone> {
         let units = self.0.units.as_ref();
-        units.map_err(|why| Undone(format!("{unit} cannot be loaded: {why}")))
+        units.map_err(|why| Undone(format!("cannot reload {unit}: {why}")))
     }
 
     /// The name that the kernel has for this host.
@@ -490,7 +490,7 @@ async fn wait(time: Duration) {
 fn plain(path: &Path) -> io::Result<Vec<u8>> {
     match fs::metadata(path)?.is_file() {
         true => fs::read(path),
-        false => Err(io::Error::other("it is no file")),
+        false => Err(io::Error::other("not a regular file")),
     }
 }
 

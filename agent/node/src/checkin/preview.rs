@@ -46,7 +46,7 @@ impl fmt::Display for Preview {
         if self.ends {
             writeln!(
                 f,
-                "{service}: it would end, since this host has no mail any more"
+                "{service}: would be stopped because this host lost the mail claim"
             )?;
         } else if self.files.is_empty() {
             writeln!(f, "{service}: nothing would change")?;
@@ -56,7 +56,7 @@ impl fmt::Display for Preview {
         }
         for Change { path, diff } in &self.files {
             match diff.is_empty() {
-                true => writeln!(f, "{service}: {path}: owner and mode would be put right")?,
+                true => writeln!(f, "{service}: {path}: owner and mode would be corrected")?,
                 false => write!(f, "{diff}")?,
             }
         }
@@ -74,7 +74,7 @@ pub fn told(facts: &BootFacts, durable: &Durable, lost: &[String]) -> Result<Boo
         Some(snapshot) => !matches!(snapshot.mail(), Ok(None)),
         None if durable.enabled.is_empty() && !lost.is_empty() => {
             return Err(format!(
-                "nobody knows whether this host has the mail, which a look could take away from it; the next run finds out ({})",
+                "cannot tell whether this host holds the mail claim, and a check could release it; run the agent once first ({})",
                 lost.join("; ")
             ));
         }
@@ -110,13 +110,13 @@ pub async fn ask(
     match manager.call(call).await {
         Ok(Reply::Snapshot { snapshot, .. }) => {
             match against(&snapshot, facts, durable.snapshot.as_deref()) {
-                Some(why) => Err(format!("the Manager refuses the check-in: {why}")),
+                Some(why) => Err(format!("the Manager rejected the check-in: {why}")),
                 None => Ok(snapshot),
             }
         }
-        Ok(Reply::NotModified) => Err("the Manager answers 304 to whoever has nothing".to_owned()),
-        Ok(Reply::Refused(refusal)) => Err(format!("the Manager refuses the check-in: {refusal}")),
-        Err(unreachable) => Err(format!("the Manager does not answer: {unreachable}")),
+        Ok(Reply::NotModified) => Err("the Manager returned 304 to a request without an ETag".to_owned()),
+        Ok(Reply::Refused(refusal)) => Err(format!("the Manager rejected the check-in: {refusal}")),
+        Err(unreachable) => Err(format!("cannot reach the Manager: {unreachable}")),
     }
 }
 
@@ -156,7 +156,7 @@ async fn of_service(
         ends: false,
         files: Vec::new(),
         lacking: missing
-            .map(|it| format!("there is no {it} on this host"))
+            .map(|it| format!("{it} is not installed"))
             .collect(),
     };
     let look = match facts.groups.contains(&managed.service.group()) {
@@ -166,7 +166,7 @@ async fn of_service(
     let Some(look) = look else {
         preview.ends = durable.enabled.contains(&managed.service);
         if managed.is_switched && !preview.ends {
-            let why = "this host has no mail; only a run asks for it";
+            let why = "this host does not hold the mail claim; only a real run requests it";
             preview.lacking.push(why.to_owned());
         }
         preview.lacking.extend(managed.idle(Some(snapshot)));

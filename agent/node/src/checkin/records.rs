@@ -131,7 +131,7 @@ fn whole<T>(name: &str, found: Found<T>, problems: &mut Vec<String>) -> Option<T
         Found::Whole(record) => return Some(record),
         Found::Previous { lost, .. } | Found::Lost { lost, .. } => lost,
     };
-    problems.push(format!("{name}: {lost}; begins anew"));
+    problems.push(format!("{name}: {lost}; starting with empty state"));
     None
 }
 

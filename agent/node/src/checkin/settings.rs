@@ -71,15 +71,15 @@ impl Settings {
         };
 
         let site = set("SITE_ID")
-            .ok_or("it is not set: the number that the Manager gives the site".to_owned());
+            .ok_or("not set; expected the site's ID in the Manager".to_owned());
         let site = site.and_then(|text| match text.parse() {
             Ok(number) if number > 0 => Ok(SiteId(number)),
-            _ => Err(format!("{text:?} is no whole positive number")),
+            _ => Err(format!("{text:?} is not a positive integer")),
         });
         taken("SITE_ID", site.as_ref().map(drop).map_err(Clone::clone));
 
         let manager = set("MANAGER_URL")
-            .ok_or("it is not set: where the Manager is, as http://192.168.1.10:3000".to_owned())
+            .ok_or("not set; expected the Manager's URL, such as http://192.168.1.10:3000".to_owned())
             .and_then(|url| BaseUrl::of_manager(&url).map_err(|refused| refused.why));
         taken(
             "MANAGER_URL",
@@ -89,7 +89,7 @@ impl Settings {
         let api_key = set("API_KEY");
         let is_printable = |key: &String| key.bytes().all(|byte| byte.is_ascii_graphic());
         if !api_key.iter().all(is_printable) {
-            let why = "a key has printable ASCII characters only, and no space";
+            let why = "a key must be printable ASCII without spaces";
             taken("API_KEY", Err(why.to_owned()));
         }
 
@@ -105,7 +105,7 @@ impl Settings {
             word => ["error", "warn", "info", "debug"]
                 .into_iter()
                 .find(|level| *level == word)
-                .ok_or(format!("{word:?} is no level: error, warn, info or debug")),
+                .ok_or(format!("{word:?} is not a log level: error, warn, info or debug")),
         };
         taken("LOG_LEVEL", level.as_ref().map(drop).map_err(Clone::clone));
 
@@ -167,10 +167,10 @@ fn mail(
         let is_path = path.starts_with('/') && path.bytes().all(in_alphabet);
         let is_socket = name.ends_with("_SOCKET_DIR");
         if !is_path {
-            let why = format!("{path:?} is no path from the root of letters, digits and `._-`");
+            let why = format!("{path:?} is not an absolute path of letters, digits and `._-`");
             taken(name, Err(why));
         } else if is_socket && !path.starts_with(&format!("{QUEUE}/")) {
-            let why = format!("{path} is not in {QUEUE}, and Postfix sees nothing else");
+            let why = format!("{path} is not in {QUEUE}, the only directory that Postfix can reach");
             taken(name, Err(why));
         } else {
             *place = path.trim_end_matches('/').to_owned();
@@ -185,8 +185,7 @@ fn mail(
         // In the files of both these would be more than characters.
         let means_more = |byte: u8| !byte.is_ascii_graphic() || b"\"'\\%$#{}<".contains(&byte);
         if place.iter().any(|it| it.0.bytes().any(means_more)) {
-            let why = "it has a character that Postfix or Dovecot would take for more than that; \
-                       take letters, digits and `-_.~!*+=/`";
+            let why = "it contains a character that is special to Postfix or Dovecot; use letters, digits and `-_.~!*+=/`";
             taken(name, Err(why.to_owned()));
         }
     }
@@ -195,7 +194,7 @@ fn mail(
             Ok(ms) if ms > 0 => mail.retention = ms.div_ceil(1_000),
             _ => taken(
                 "GC_RETENTION_MS",
-                Err(format!("{text:?} is no number of milliseconds")),
+                Err(format!("{text:?} is not a number of milliseconds")),
             ),
         }
     }

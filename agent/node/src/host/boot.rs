@@ -25,7 +25,7 @@ pub(super) fn report(root: &Root) -> (BootReport, Option<String>) {
                 image_sha256: Sha256Hex::of(b""),
                 entry: "unknown".parse().expect("a word is a name"),
             };
-            let problem = format!("which image was booted is not known: {why}");
+            let problem = format!("cannot identify the booted image: {why}");
             (nothing, Some(problem))
         }
     }
@@ -33,8 +33,8 @@ pub(super) fn report(root: &Root) -> (BootReport, Option<String>) {
 
 fn booted(root: &Root) -> Result<BootReport, String> {
     let selected = Variables::of(root).text(Variable::Selected);
-    let selected = selected.map_err(|error| format!("the boot loader does not say ({error})"))?;
-    let selected = selected.ok_or("the boot loader does not say")?;
+    let selected = selected.map_err(|error| format!("cannot read LoaderEntrySelected ({error})"))?;
+    let selected = selected.ok_or("the boot loader did not set LoaderEntrySelected")?;
     let folder = root.path(IMAGES);
     let files = fs::read_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
     let mut names = files
@@ -108,7 +108,7 @@ mod tests {
         let nothing = tempfile::tempdir().unwrap();
         for (root, told) in [
             (gone, "has no pbx-2-amd64.efi"),
-            (Root::new(nothing.path()), "the boot loader does not say"),
+            (Root::new(nothing.path()), "the boot loader did not set LoaderEntrySelected"),
         ] {
             let (report, problem) = report(&root);
             assert_eq!(report.image_sha256, Sha256Hex::of(b""));

@@ -33,7 +33,7 @@ pub(super) struct Bucket<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BucketRefused {
     /// They are sealed to other keys.
-    #[error("the keys of the bucket do not open")]
+    #[error("the S3 keys cannot be decrypted")]
     Unopenable,
     /// The address of the service.
     #[error("{endpoint}: {why}; expected the URL of an S3 service")]
@@ -47,7 +47,7 @@ pub(super) enum BucketRefused {
     #[error(transparent)]
     Download(#[from] DownloadRefused),
     /// Its answer is no list.
-    #[error("{named}: its answer is no list of objects: {why}")]
+    #[error("{named}: the response is not an object listing: {why}")]
     NoList {
         /// The bucket.
         named: String,

@@ -83,13 +83,13 @@ pub(super) enum DatastoreRefused {
         last: String,
     },
     /// k3s says that all is well, and has done nothing.
-    #[error("k3s has saved no snapshot, and does not say why; its own log may")]
+    #[error("k3s saved no snapshot; see `journalctl -u k3s`")]
     NothingSaved,
     /// Nothing of that name.
     #[error("there is no snapshot {0} on this node")]
     NoSnapshot(SnapshotName),
     /// Half of one, or another file.
-    #[error("{}: it is no whole snapshot: {why}", .path.display())]
+    #[error("{}: the snapshot is damaged: {why}", .path.display())]
     Broken {
         /// The file.
         path: PathBuf,
@@ -211,7 +211,7 @@ impl Datastore {
         let folder = self.0.path(FETCHED);
         let mut made = DirBuilder::new();
         made.recursive(true).mode(0o700);
-        made.create(&folder).map_err(failed(&folder, "making it"))?;
+        made.create(&folder).map_err(failed(&folder, "creating it"))?;
         let file = match bucket {
             None => self.0.path(SNAPSHOTS).join(name.as_str()),
             Some(bucket) => {
@@ -234,7 +234,7 @@ impl Datastore {
             let _ = fs::remove_dir_all(&folder);
         })?;
         let room = rustix::fs::statvfs(&folder)
-            .map_err(|error| failed(&folder, "looking for room")(error.into()))?;
+            .map_err(|error| failed(&folder, "checking free space")(error.into()))?;
         let (free, needed) = (room.f_bavail * room.f_frsize, size * ROOM_TIMES);
         match free < needed {
             true => Err(DatastoreRefused::NoRoom {
@@ -305,7 +305,7 @@ StandardOutput=append:{}
                 .map_err(DatastoreRefused::from),
             // A directory has no systemd; its k3s is a program of the directory.
             false => {
-                let log = File::create(&reset.log).map_err(failed(&reset.log, "making it"))?;
+                let log = File::create(&reset.log).map_err(failed(&reset.log, "creating it"))?;
                 let mut k3s = Command::new(&program);
                 k3s.args(words)
                     .env_clear()
@@ -319,7 +319,7 @@ StandardOutput=append:{}
                 match status.success() {
                     true => File::create(&reset.ended)
                         .map(drop)
-                        .map_err(failed(&reset.ended, "making it")),
+                        .map_err(failed(&reset.ended, "creating it")),
                     false => Err(DatastoreRefused::NotReset(reset.last_line())),
                 }
             }
@@ -363,7 +363,7 @@ StandardOutput=append:{}
         match reset.is_complete() {
             true => Evidence::Completed(Done::Plain),
             false => Evidence::Unclear(format!(
-                "the reset of the cluster has begun and did not come to its end; k3s said last: {}",
+                "the cluster reset started but did not finish; last output of k3s: {}",
                 reset.last_line()
             )),
         }
@@ -470,7 +470,7 @@ fn unpacked(file: &Path, folder: &Path) -> Result<Option<PathBuf>, DatastoreRefu
     let mut content = archive.by_index(0).map_err(|why| broken(why.to_string()))?;
     let name = file.file_stem().unwrap_or_default();
     let raw = folder.join(name).with_added_extension("raw");
-    let mut out = File::create(&raw).map_err(failed(&raw, "making it"))?;
+    let mut out = File::create(&raw).map_err(failed(&raw, "creating it"))?;
     io::copy(&mut content, &mut out).map_err(failed(&raw, "unpacking into it"))?;
     Ok(Some(raw))
 }
@@ -501,7 +501,7 @@ fn whole(file: &Path) -> Result<u64, DatastoreRefused> {
     open.read_exact(&mut told).map_err(read)?;
     match Sha256Hex::from_bytes(hash.finalize().into()) == Sha256Hex::from_bytes(told) {
         true => Ok(size),
-        false => Err(broken("its hash is another one")),
+        false => Err(broken("its checksum does not match")),
     }
 }
 
@@ -540,7 +540,7 @@ mod tests {
         let rows = [
             (snapshot(), Ok(())),
             (zipped.clone(), Ok(())),
-            (changed, Err("its hash is another one")),
+            (changed, Err("its checksum does not match")),
             (
                 snapshot()[..8192].to_owned(),
                 Err("does not end with a hash"),

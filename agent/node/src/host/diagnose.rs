@@ -59,7 +59,7 @@ async fn units(units: &Units) -> String {
 /// The last lines of a unit's log. A directory in a node's place has none.
 async fn journal(root: &Root, unit: &str) -> String {
     if !root.is_of_node() {
-        return format!("{unit} has no log beneath a directory");
+        return format!("{unit} has no journal under --root");
     }
     let run = child::output(
         Command::new(JOURNALCTL)

@@ -50,14 +50,14 @@ impl Fetched {
             let (came, size) = (self.size, wanted.size);
             return Err(failed(
                 named,
-                format!("{came} bytes came, and the manifest says {size}"),
+                format!("received {came} bytes, but the manifest lists {size}"),
             ));
         }
         if self.sha256 != wanted.sha256 {
             let (hash, sha256) = (self.sha256, wanted.sha256);
             return Err(failed(
                 named,
-                format!("its hash is {hash}, and the manifest says {sha256}"),
+                format!("its hash is {hash}, but the manifest lists {sha256}"),
             ));
         }
         Ok(())
@@ -68,7 +68,7 @@ impl Fetched {
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadRefused {
     /// No client can be made.
-    #[error("no connection can be made: {0}")]
+    #[error("cannot create the HTTP client: {0}")]
     Client(String),
     /// Nothing came, or not all of it.
     #[error("{url}: {why}")]
@@ -147,7 +147,7 @@ impl Downloads {
     /// When it says nothing, or no text.
     pub async fn word(&self, url: &str) -> Result<String, DownloadRefused> {
         let bytes = get(&self.inside, url, METADATA_BYTES_MAX).await?;
-        let text = String::from_utf8(bytes).map_err(|_| failed(url, "its answer is no text"))?;
+        let text = String::from_utf8(bytes).map_err(|_| failed(url, "the response is not UTF-8"))?;
         Ok(text.trim().to_owned())
     }
 
@@ -197,7 +197,7 @@ impl Downloads {
             size += chunk.len() as u64;
             if size > size_max {
                 let _ = fs::remove_file(&part);
-                return Err(failed(named, format!("more than {size_max} bytes came")));
+                return Err(failed(named, format!("the download exceeds {size_max} bytes")));
             }
             hash.update(&*chunk);
             open.write_all(&chunk).map_err(on_disk)?;
@@ -226,7 +226,7 @@ pub(super) async fn get(
     let mut bytes = Vec::new();
     while let Some(chunk) = chunk_of(&mut answer, url).await? {
         if bytes.len() + chunk.len() > bytes_max {
-            return Err(failed(url, format!("more than {bytes_max} bytes came")));
+            return Err(failed(url, format!("the download exceeds {bytes_max} bytes")));
         }
         bytes.extend_from_slice(&chunk);
     }
@@ -270,8 +270,8 @@ pub(super) async fn good(mut answer: Response, named: &str) -> Result<Response, 
     Err(failed(
         named,
         match code {
-            Some((code, _)) => format!("it answered {status}: {code:.80}"),
-            None => format!("it answered {status}, expected 200"),
+            Some((code, _)) => format!("HTTP {status}: {code:.80}"),
+            None => format!("HTTP {status}, expected 200"),
         },
     ))
 }

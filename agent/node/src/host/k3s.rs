@@ -40,7 +40,7 @@ pub(super) enum FileRefused {
         error: io::Error,
     },
     /// A token that was sealed to other keys.
-    #[error("k3s.{0} in bootstrap.json does not open")]
+    #[error("k3s.{0} in bootstrap.json cannot be decrypted")]
     Unopenable(&'static str),
 }
 

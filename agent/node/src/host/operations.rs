@@ -70,7 +70,7 @@ impl Node<'_> {
         let location = bucket.location(name);
         match bucket.size_of(name).await? {
             None => Err(Undone(format!(
-                "{location} is not there: k3s did not upload it"
+                "{location} does not exist: k3s did not upload it"
             ))),
             Some(size) if size != own.size => Err(Undone(format!(
                 "{location} has {size} bytes, and the copy on this node {}",
@@ -165,9 +165,9 @@ impl Node<'_> {
     /// The token, if a server stands that takes it.
     async fn joinable(&self, params: &ServerRejoinParams) -> Result<Secret, Undone> {
         let token = self.opened(&params.token);
-        let token = token.ok_or_else(|| undone("the token does not open"))?;
+        let token = token.ok_or_else(|| undone("the token cannot be decrypted"))?;
         let refused =
-            |why: String| Undone(format!("nothing answers at {}: {why}", params.server_url));
+            |why: String| Undone(format!("cannot reach {}: {why}", params.server_url));
         let url: reqwest::Url = params
             .server_url
             .parse()
@@ -279,7 +279,7 @@ impl Node<'_> {
         let at = seconds.and_then(|seconds| Timestamp::from_second(seconds).ok());
         at.ok_or_else(|| {
             Undone(format!(
-                "{}: it does not say when the node was booted",
+                "{}: the boot time is missing",
                 path.display()
             ))
         })
@@ -333,7 +333,7 @@ fn operation(task: &Recorded<Task>) -> Result<&OperationId, Undone> {
     match &task.record().work {
         Work::Operation { operation, .. } => Ok(operation),
         other => Err(Undone(format!(
-            "{other} is no operation, and only one may do that"
+            "{other} is not an operation, which this task requires"
         ))),
     }
 }

@@ -83,7 +83,7 @@ pub enum ProgramRefused {
     #[error(transparent)]
     Download(#[from] DownloadRefused),
     /// More than any program has.
-    #[error("a program of {0} bytes is none: the largest has {PROGRAM_BYTES_MAX}")]
+    #[error("the binary has {0} bytes; the limit is {PROGRAM_BYTES_MAX}")]
     TooLarge(u64),
     /// The new program does not say what it should.
     #[error("{}: `version` {said}, expected {expected}", .path.display())]
@@ -96,7 +96,7 @@ pub enum ProgramRefused {
         expected: AgentVersion,
     },
     /// There is none with the hash that the update is about.
-    #[error("{}: it is not the program that was fetched", .0.display())]
+    #[error("{}: the hash does not match the downloaded binary", .0.display())]
     NotFetched(PathBuf),
     /// A unit.
     #[error(transparent)]
@@ -137,7 +137,7 @@ impl Programs {
         }
         let bytes = (downloads.whole(&program.url, program.size, program.sha256)).await?;
         crash_point!("update.fetch.heard");
-        fs::create_dir_all(&self.folder).map_err(failed(&self.folder, "making it"))?;
+        fs::create_dir_all(&self.folder).map_err(failed(&self.folder, "creating it"))?;
         replace(&new, 0o700, &bytes, Outlives::PowerLoss).map_err(failed(&new, "writing it"))?;
         crash_point!("update.fetch.kept");
         Ok(())
@@ -257,7 +257,7 @@ impl Programs {
             }
             let (running, previous) = (self.path(RUNNING), self.path(PREVIOUS));
             files::link(&previous, &running, Outlives::PowerLoss)
-                .map_err(failed(&running, "putting it back"))?;
+                .map_err(failed(&running, "restoring it"))?;
             crash_point!("rollback.put_back");
             if let Some(trial) = trial {
                 let rolled_back = Trial {
@@ -313,7 +313,7 @@ fn rollback_unit(previous: &Path) -> String {
     format!(
         "\
 [Unit]
-Description=Puts the previous pbx-agent back, unless the new one does well
+Description=Roll back an uncommitted pbx-agent update
 
 [Service]
 Type=oneshot
@@ -328,7 +328,7 @@ fn rollback_timer(seconds: u64) -> String {
     format!(
         "\
 [Unit]
-Description=How long a new pbx-agent has to do well
+Description=Deadline for committing a pbx-agent update
 
 [Timer]
 OnActiveSec={seconds}s

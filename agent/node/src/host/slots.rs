@@ -145,7 +145,7 @@ impl Slots {
     pub(super) fn bytes_free(&self) -> Result<u64, SlotRefused> {
         let folder = self.root.path(IMAGES);
         let room =
-            statvfs(&folder).map_err(|error| failed(&folder, "looking for room")(error.into()))?;
+            statvfs(&folder).map_err(|error| failed(&folder, "checking free space")(error.into()))?;
         let surplus = self.others()?.into_iter().skip(1);
         let surplus: u64 = surplus.map(|other| other.bytes).sum();
         Ok(room.f_bavail * room.f_frsize + surplus)
@@ -162,7 +162,7 @@ impl Slots {
             if is_image && !is_named(&file.file_name(), &self.runs) {
                 let about = file
                     .metadata()
-                    .map_err(failed(&file.path(), "looking at it"))?;
+                    .map_err(failed(&file.path(), "reading its metadata"))?;
                 others.push(Other {
                     written_at: about.modified().unwrap_or(SystemTime::UNIX_EPOCH),
                     bytes: about.len(),
@@ -198,7 +198,7 @@ impl Slots {
         }
         let folder = self.root.path(FETCHED);
         let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).map_err(failed(&folder, "making it"))?;
+        fs::create_dir_all(&folder).map_err(failed(&folder, "creating it"))?;
         let url = image.url.parse().map_err(|why| DownloadRefused::Failed {
             url: image.url.clone(),
             why: format!("{why}"),
@@ -247,7 +247,7 @@ impl Slots {
     /// FAT has no journal: each step is on the disk before the next begins, and what the disk has is read back.
     fn copy(&self, image: &Image, place: &Path) -> Result<(), SlotRefused> {
         let staging = self.root.path(STAGING);
-        fs::create_dir_all(&staging).map_err(failed(&staging, "making it"))?;
+        fs::create_dir_all(&staging).map_err(failed(&staging, "creating it"))?;
         let part = staging.join(image.entry.as_str());
         let fetched = self.fetched(image);
         if !fetched.exists() {
@@ -273,7 +273,7 @@ impl Slots {
             }
             _ => {}
         }
-        files::rename(&part, place, Outlives::PowerLoss).map_err(failed(place, "naming it"))?;
+        files::rename(&part, place, Outlives::PowerLoss).map_err(failed(place, "renaming it"))?;
         let folder = File::open(&staging).and_then(|folder| Ok(syncfs(&folder)?));
         folder.map_err(failed(&staging, "syncing it"))?;
         Ok(())
@@ -353,7 +353,7 @@ impl Slots {
         let service = format!(
             "\
 [Unit]
-Description=Starts the node anew from the image before, unless the new one does well
+Description=Reboot into the previous image after an uncommitted upgrade
 
 [Service]
 Type=oneshot
@@ -364,7 +364,7 @@ ExecStart={} return
         let timer = format!(
             "\
 [Unit]
-Description=How long a new image has to do well
+Description=Deadline for committing an image upgrade
 
 [Timer]
 OnBootSec={after_seconds}s

@@ -39,7 +39,7 @@ pub enum UnitRefused {
     #[error("systemd: {0}")]
     Bus(#[from] zbus::Error),
     /// systemd has tried.
-    #[error("{unit}: {verb} ended as `{result}`; `journalctl -u {unit}` says why")]
+    #[error("{unit}: {verb} ended as `{result}`; see `journalctl -u {unit}`")]
     Job {
         /// The unit.
         unit: String,

@@ -269,7 +269,7 @@ fn a_hanging_restart_does_not_block_a_restore() {
     assert!(
         !node
             .exec(&["journalctl", "-u", "pbx-agent"])
-            .contains("not done by its deadline")
+            .contains("the task timed out")
     );
 }
 

@@ -221,7 +221,7 @@ impl Node {
                 return view;
             }
             // One that was given up behind its last effect has had it.
-            if view.to_string().contains("is what runs already") {
+            if view.to_string().contains("is already running") {
                 return view;
             }
             // What it had given up behind its first effect runs for one boot.

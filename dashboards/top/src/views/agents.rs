@@ -114,8 +114,8 @@ fn chosen(chosen: u64, shown: &AgentsShown) -> Option<&AgentRow> {
 pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
     let Some(shown) = &scene.now.agents_shown else {
         let text = match scene.keys.is_of_replay() {
-            true => " Single agents are seen while a run goes on; a result has sums alone.",
-            false => " Nothing was seen of single agents yet.",
+            true => " Individual agents are shown only during a run; results contain totals.",
+            false => " No agent data yet.",
         };
         return vec![Line::default(), line(scene.look, Tone::Plain, text)];
     };
@@ -143,7 +143,7 @@ pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
         let rows = rows[first..].iter();
         lines.extend(rows.map(|row| line(scene.look, Tone::Plain, row.as_str())));
         if log.events.is_empty() {
-            let text = " Nothing has happened to it since it is followed.";
+            let text = " No events since this agent was selected.";
             lines.push(line(scene.look, Tone::Quiet, text));
         }
     }

@@ -35,7 +35,7 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let look = scene.look;
     let called = called(scene);
     if called.is_empty() {
-        let text = " No request was due yet.";
+        let text = " No requests yet.";
         return vec![Line::default(), line(look, Tone::Plain, text)];
     }
     let total = scene.now.account.total();
@@ -92,7 +92,7 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         row("due", Tone::Plain, &|account| account.planned),
         row("dropped", Tone::Plain, &|account| account.dropped),
         row("started", Tone::Plain, &|account| account.started),
-        row("under way", Tone::Plain, &Account::in_flight),
+        row("in flight", Tone::Plain, &Account::in_flight),
     ];
     let came = Outcome::ALL
         .iter()

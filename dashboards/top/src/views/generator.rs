@@ -96,7 +96,7 @@ pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
     lines.push(rule(
         look,
         body.width,
-        "Lateness: from when a call was due to when it was started",
+        "Lateness: delay between a request's scheduled and actual start",
     ));
     let curves = Quantile::ALL.map(|quantile| {
         let of = |all| quantile.of(&all).0 as f64;

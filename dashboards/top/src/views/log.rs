@@ -11,7 +11,7 @@ const INDENT: usize = 2;
 
 pub(super) fn lines(scene: &Scene<'_>, width: u16, height: u16) -> Vec<Line<'static>> {
     if scene.log.is_empty() {
-        let text = " Nothing was told yet.";
+        let text = " No log entries yet.";
         return vec![Line::default(), line(scene.look, Tone::Plain, text)];
     }
     let rows = rows(scene, width);

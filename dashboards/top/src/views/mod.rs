@@ -49,7 +49,7 @@ impl View {
         match self {
             View::Overview => "Overview",
             View::Endpoints => "Endpoints",
-            View::Timeline => "Time line",
+            View::Timeline => "Timeline",
             View::Agents => "Agents",
             View::Generator => "Generator",
             View::Log => "Log",
@@ -259,7 +259,7 @@ impl Keys {
 /// While a run goes on.
 pub(crate) static KEYS_OF_RUN: Keys = Keys {
     line: [
-        " 1-6 Tab  p hold arrivals  f freeze  s snapshot  q end  Q at once  ? help",
+        " 1-6 Tab  p pause starts  f freeze  s snapshot  q stop  Q stop now  ? help",
         " 1-6 Tab  p hold  f freeze  s snapshot  q end  ? help",
         " 1-6 Tab p f s q Q  ? help",
     ],
@@ -269,17 +269,17 @@ pub(crate) static KEYS_OF_RUN: Keys = Keys {
         " 1-6 Tab / Enter Esc p f s q ? help",
     ],
     help: &[
-        "1 to 6       that view",
-        "Tab          the next view, with Shift the one before",
-        "Up, Down     a line, an agent; Page a page; Home, End",
-        "/            agents by node, cluster, state; Esc: all",
-        "Enter        agents: follow one's events; Esc lets go",
-        "p            hold arrivals; who has arrived goes on",
-        "f            freeze the figures, and let them go on",
-        "s            this second's snapshot in a file",
-        "q, Ctrl-C    end: calls under way may end",
-        "Q            end at once",
-        "?            this help; any other key, and it is away",
+        "1 to 6       select a view",
+        "Tab          next view; Shift-Tab: previous view",
+        "Up, Down     scroll; also PgUp, PgDn, Home, End",
+        "/            filter by node, cluster, state; Esc clears",
+        "Enter        show an agent's events; Esc goes back",
+        "p            pause or resume starting new agents",
+        "f            freeze or unfreeze the display",
+        "s            save the current snapshot to a file",
+        "q, Ctrl-C    stop after requests in flight",
+        "Q            stop immediately",
+        "?            show this help; any key closes it",
     ],
 };
 
@@ -296,16 +296,16 @@ pub(crate) static KEYS_OF_REPLAY: Keys = Keys {
         " 1-6 Tab Space q  ? help",
     ],
     help: &[
-        "1 to 6       that view",
-        "Tab          the next view, with Shift the one before",
+        "1 to 6       select a view",
+        "Tab          next view; Shift-Tab: previous view",
         "Up, Down     a line, Page a page",
         "Space        play and pause; at the end, play again",
-        "Left, Right  a step back, a step on",
-        "Home, End    the start, the end",
-        "+, -         twice as fast, half as fast",
-        "f            freeze the figures, and let them go on",
+        "Left, Right  step back or forward",
+        "Home, End    jump to the start or end",
+        "+, -         double or halve the speed",
+        "f            freeze or unfreeze the display",
         "q, Ctrl-C    leave",
-        "?            this help; any other key, and it is away",
+        "?            show this help; any key closes it",
     ],
 };
 

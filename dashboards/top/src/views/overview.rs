@@ -265,7 +265,7 @@ fn answers(scene: &Scene<'_>, codes: &[(Outcome, u64)], area: Rect) -> Vec<Line<
         return vec![in_a_line(scene, codes)];
     }
     let ended: u64 = codes.iter().map(|(_, count)| count).sum();
-    let heading = format!("Answers: {} so far, the worst first", grouped(ended));
+    let heading = format!("Responses: {} so far, errors first", grouped(ended));
     let mut lines = vec![rule(look, area.width, &heading)];
     for (outcome, count) in codes {
         let share = *count as f64 / ended as f64 * 100.0;
@@ -328,7 +328,7 @@ fn standing(now: &Snapshot) -> String {
             let standing = snapshot::standing(&now.judgements);
             format!("Expectations at {}: {standing}", second(at))
         }
-        (None, None) => "Expectations: not judged yet".to_owned(),
+        (None, None) => "Expectations: not evaluated yet".to_owned(),
     }
 }
 
@@ -434,7 +434,7 @@ pub(super) fn in_words(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
             or_none(sync.map(|all| all.p99))
         ),
         match codes.is_empty() {
-            true => " no answer yet".to_owned(),
+            true => " no response yet".to_owned(),
             false => format!(" so far: {}", list(&codes)),
         },
         format!(" {}", standing(now)),

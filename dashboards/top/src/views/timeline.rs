@@ -17,7 +17,7 @@ pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let look = scene.look;
     let steps = &scene.now.timeline;
     if steps.is_empty() {
-        let text = " This scenario has no time line: nothing happens but what agents do.";
+        let text = " This scenario has no timeline.";
         return std::iter::once(Line::default())
             .chain(
                 wrapped(text, usize::from(width), 1)
@@ -26,14 +26,14 @@ pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
             )
             .collect();
     }
-    let heading = standing(scene).map(|standing| format!("Time line: {standing}"));
+    let heading = standing(scene).map(|standing| format!("Timeline: {standing}"));
     let heading = fitting(heading, usize::from(width).saturating_sub(4));
     let mut lines = vec![rule(look, width, &heading)];
     let width = usize::from(width);
     if width >= WIDE {
         let names = format!(
             " {:<DUE$}{:<DONE$}{}",
-            "due", "done", "what, and how it went"
+            "due", "done", "step and outcome"
         );
         lines.push(line(look, Tone::Quiet, names));
     }
@@ -91,7 +91,7 @@ fn told(scene: &Scene<'_>, step: &Step) -> (Tone, String, String) {
         }
         (Became::LeftOut, None) => (Tone::Open, "skipped".to_owned(), what),
         (Became::ToCome | Became::Done(_), None) if scene.now.end.is_some() => {
-            (Tone::Open, "never came".to_owned(), what)
+            (Tone::Open, "not reached".to_owned(), what)
         }
         (Became::ToCome | Became::Done(_), None) => {
             (Tone::Quiet, format!("in {}", step.due.since(now)), what)

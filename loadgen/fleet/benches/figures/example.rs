@@ -76,7 +76,7 @@ pub(crate) fn settled() -> Result<Settled> {
         seen: seen.context("the node was looked at")?,
         addons: addons.context("the add-ons were looked at")?,
         report: report.context("the agent has reported")?,
-        answer: answer.context("the portal has answered")?,
+        answer: answer.context("the portal responded")?,
     })
 }
 

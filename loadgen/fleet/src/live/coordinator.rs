@@ -217,7 +217,7 @@ impl Coordinator {
                 tokio::select! {
                     biased;
                     answer = ask => answer,
-                    () = too_late => Err(Lost::somebody_of(number, "it did not answer at once")),
+                    () = too_late => Err(Lost::somebody_of(number, "it did not respond immediately")),
                 }
             }
         });
@@ -263,7 +263,7 @@ impl Coordinator {
             .await;
         let done = StepResult::combine(self.now(), &results);
         self.notes
-            .extend(done.why.first().map(|why| format!("the time line: {why}")));
+            .extend(done.why.first().map(|why| format!("timeline: {why}")));
         done
     }
 
@@ -360,7 +360,7 @@ impl Coordinator {
             let held = until.since(since);
             self.arrived_at = self.arrived_at + held;
             self.notes.push(format!(
-                "arrivals were held by hand from {since} on, for {held}"
+                "agent starts were paused manually at {since} for {held}"
             ));
         }
     }
@@ -512,11 +512,11 @@ impl Coordinator {
         if let Some(cpu_us) = portal_us.reduce(|sum, cpu_us| sum + cpu_us) {
             let seconds = cpu_us as f64 / 1e6;
             self.notes.push(format!(
-                "the embedded portal took {seconds:.1} s of processor time"
+                "the embedded portal used {seconds:.1} s of CPU time"
             ));
         }
         if cfg!(debug_assertions) {
-            let told = "this program was built without --release, so it takes several times the processor time";
+            let told = "this is a debug build; --release uses less CPU time";
             self.notes.push(told.to_owned());
         }
         join_all(self.shards.drain(..).map(Pair::end)).await;

@@ -77,16 +77,15 @@ impl Checked {
         let mut populations = scenario.populations.iter();
         if let Some(other) = populations.find(|it| it.protocol != wanted) {
             return Err(usage(format!(
-                "{option}: population `{}` speaks `{}`, which nobody there does; run it by itself, or against the embedded \
-                 portal, which speaks both",
+                "{option}: population `{}` uses `{}`, which this target does not serve; run it separately, or against the \
+                 embedded portal",
                 other.name,
                 other.protocol.label()
             )));
         }
         if !base.is_loopback() && !options.owns_target {
             return Err(usage(format!(
-                "{option}: {base} is no loopback address; a load test of somebody else's portal is an attack. If it is \
-                 yours, say so with --i-own-this-target"
+                "{option}: {base} is not a loopback address. If you are authorized to load-test it, add --i-own-this-target"
             )));
         }
         let control_url = match &external.control {
@@ -128,7 +127,7 @@ impl Checked {
                 })?;
                 let key = text.trim().to_owned();
                 if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
-                    let why = format!("--api-key-file: {}: it holds no key", file.display());
+                    let why = format!("--api-key-file: {}: the file contains no key", file.display());
                     return Err(preflight_failed(why));
                 }
                 Some(key)
@@ -298,7 +297,7 @@ async fn reach(transport: &Transport, within: Duration) -> Result<(), NotStarted
                 patience: Patience::Whole,
             };
             // What is under way at the end says more than how it was before.
-            last = "it did not answer".to_owned();
+            last = "it did not respond".to_owned();
             match transport.connection().exchange(anything, &mut ()).await {
                 Ok(_) => return,
                 Err(failure) => last = explained(&failure),
@@ -314,7 +313,7 @@ async fn reach(transport: &Transport, within: Duration) -> Result<(), NotStarted
     match reached {
         true => Ok(()),
         false => Err(preflight_failed(format!(
-            "the portal at {} did not answer within {} s: {last}",
+            "the portal at {} did not respond within {} s: {last}",
             transport.base(),
             within.as_secs()
         ))),

@@ -176,7 +176,7 @@ impl Making<'_> {
             let (mut portal, ready) = self.hand::<Embedded>(number, setup).await?;
             told.push(format!("portal: embedded, {}", ready.base_url));
             told.push(format!(
-                "to end what goes wrong there: mock-portal fault clear --lab-url {}",
+                "to clear its faults: mock-portal fault clear --lab-url {}",
                 ready.lab_url
             ));
             let mut rosters = Vec::new();
@@ -286,8 +286,8 @@ impl Making<'_> {
             };
             if tokens.any(is_for_any) {
                 return Err(preflight_failed(format!(
-                    "--tokens: `wrong_images` of population {} is about tokens that name an image, and some of them name none: make them \
-                     with a `boot_image_sha256`, or take `wrong_images` away",
+                    "--tokens: `wrong_images` of population {} needs tokens that are bound to an image; create them with \
+                     `boot_image_sha256`, or remove `wrong_images`",
                     population.name
                 )));
             }

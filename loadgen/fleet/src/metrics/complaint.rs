@@ -108,16 +108,16 @@ impl Complaints {
                     format!("{count} `{kind}` operations ended as `{state}`")
                 }
                 Complaint::Document(result) => {
-                    format!("{count} agents say `{result}` of their last document")
+                    format!("{count} agents report `{result}` for their last document")
                 }
                 Complaint::NotEnrolled(last) => {
-                    format!("{count} agents are not enrolled: the last time they asked, it ended as `{last}`")
+                    format!("{count} agents are not enrolled; their last attempt ended as `{last}`")
                 }
                 Complaint::NoManifest => {
-                    format!("{count} agents were told of a release that nobody has published")
+                    format!("{count} agents were sent an unpublished release")
                 }
                 Complaint::GivenUp(why) => {
-                    format!("{count} agents have given up (`{why}`) and ask for nothing any more")
+                    format!("{count} agents have given up (`{why}`) and send no more requests")
                 }
             };
             match first {

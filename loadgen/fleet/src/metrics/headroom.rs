@@ -63,7 +63,7 @@ impl fmt::Display for Headroom {
             .iter()
             .max_by(|one, other| one.1.total_cmp(&other.1))
             .map_or("", |(what, _)| what);
-        write!(f, "of what limits the generator it took at most: ")?;
+        write!(f, "peak use of the generator's limits: ")?;
         for (what, percent) in limits {
             write!(f, "{what} {percent:.0} %, ")?;
         }

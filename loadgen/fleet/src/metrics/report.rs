@@ -41,7 +41,7 @@ pub(crate) const ENDED_EVERY_MS: u64 = 20;
 /// What a result says of agents whose last call has not ended in time.
 pub(crate) fn unanswered(agents: u64) -> String {
     format!(
-        "without an answer {} s after the end: {agents} agents; their calls are given up, as `timed_out_answer`",
+        "no response {} s after the end for {agents} agents; their requests count as `timed_out_answer`",
         GRACE.as_secs(),
     )
 }
@@ -169,8 +169,7 @@ impl Merged {
 fn suspect(figures: &Figures) -> Option<String> {
     figures.suspect.then(|| {
         format!(
-            "this run is suspect: more than {} of its requests had no connection or timed out, so its other figures say little \
-             of the portal",
+            "this run may be unreliable: more than {} of its requests failed to connect or timed out",
             Quantity::Share(SUSPECT_SHARE)
         )
     })

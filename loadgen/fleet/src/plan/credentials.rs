@@ -131,7 +131,7 @@ fn read_file(path: &Path, bytes_max: usize) -> Result<String, Unusable> {
     let bytes = File::open(path)
         .and_then(|file| read_at_most(file, bytes_max))
         .map_err(|error| unusable(error.to_string()))?;
-    decode(&bytes).ok_or_else(|| unusable("it is no UTF-8".to_owned()))
+    decode(&bytes).ok_or_else(|| unusable("it is not UTF-8".to_owned()))
 }
 
 /// The command that makes tokens, while it runs: nobody waits for it any more once the run is ended.
@@ -178,7 +178,7 @@ impl TokenCommand {
         if !status.success() {
             return Err(unusable(format!("it ended with {status}")));
         }
-        decode(&output).ok_or_else(|| unusable("its output is no UTF-8".to_owned()))
+        decode(&output).ok_or_else(|| unusable("its output is not UTF-8".to_owned()))
     }
 
     fn start(&self, command: &str) -> io::Result<(Child, Pid)> {
@@ -291,8 +291,8 @@ fn body_of(url: &str, bytes_max: usize, client: &Client) -> Result<String, Unusa
         .block_on(fetch(client.get(url), bytes_max))
         .map_err(unusable)?;
     match status {
-        200 => decode(&body).ok_or_else(|| unusable("its answer is no UTF-8".to_owned())),
-        other => Err(unusable(format!("it answered {other}, expected 200"))),
+        200 => decode(&body).ok_or_else(|| unusable("its response is not UTF-8".to_owned())),
+        other => Err(unusable(format!("HTTP {other}, expected 200"))),
     }
 }
 
@@ -329,14 +329,14 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Unusable>
         let expected = "expected the 32 bytes of an Ed25519 public key in base64";
         let public: SigningPublicKey = line
             .parse()
-            .map_err(|_| unusable(format!("line {number} is no key: {expected}")))?;
+            .map_err(|_| unusable(format!("line {number} is not a key: {expected}")))?;
         let key = VerifyingKey::parse(&public)
-            .map_err(|why| unusable(format!("line {number} is no key: {why}; {expected}")))?;
+            .map_err(|why| unusable(format!("line {number} is not a key: {why}; {expected}")))?;
         keys.push(key);
     }
     if keys.is_empty() {
         return Err(unusable(
-            "it holds no key: expected one or two public keys in base64".to_owned(),
+            "no key found: expected one or two public keys in base64".to_owned(),
         ));
     }
     let public = keys.iter().map(VerifyingKey::public).collect();

@@ -85,7 +85,7 @@ impl Identities {
         match held.try_lock() {
             Ok(()) => Ok(held),
             Err(TryLockError::WouldBlock) => {
-                let why = "another run has these agents: wait for its end, or give another folder";
+                let why = "another run is using these identities; wait for it, or choose another directory";
                 Err(Unusable::new(folder.display(), why))
             }
             Err(TryLockError::Error(error)) => Err(unusable(error)),
@@ -111,14 +111,14 @@ impl Identities {
         let form: Form = serde_json::from_slice(&bytes).map_err(|error| {
             // Not serde's text, which may quote what it has read.
             unusable(format!(
-                "line {}, column {}: this is no identity that a run has kept",
+                "line {}, column {}: not a stored identity",
                 error.line(),
                 error.column()
             ))
         })?;
         if form.schema > SCHEMA {
             return Err(unusable(format!(
-                "it has schema {}, and this program reads up to {SCHEMA}: start the program that has written it",
+                "it has schema {}, but this version reads up to {SCHEMA}; use the version that wrote it",
                 form.schema
             )));
         }
@@ -198,7 +198,7 @@ impl Kept {
             .map_err(io::Error::from)
             .and_then(|form| files::replace(&self.file, 0o600, &form, Outlives::ProgramEnd));
         if let Err(error) = written {
-            tracing::error!(file = %self.file.display(), %error, "an identity was not kept");
+            tracing::error!(file = %self.file.display(), %error, "an identity could not be saved");
         }
     }
 }

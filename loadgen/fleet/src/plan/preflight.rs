@@ -177,8 +177,8 @@ impl Fit {
     fn ports(&mut self, need: Need) {
         if !need.loopback && need.agents > PORTS_A_SOURCE {
             self.told.push(format!(
-                "source ports: {} connections from one address to one port; above 28,000 there may be none left, and each \
-                 that is not there makes the run overloaded",
+                "source ports: {} connections from one address to one port; above 28,000 they may run out, which ends the run \
+                 as OVERLOADED",
                 need.agents
             ));
         }
@@ -217,7 +217,7 @@ impl Fit {
             false => "",
         };
         self.told.push(format!(
-            "processors: at least {:.0} % of a core for {:.0} syncs a second, {} cores{late}",
+            "CPU: at least {:.0} % of a core for {:.0} syncs per second, {} cores{late}",
             cores * 100.0,
             need.syncs_a_second,
             offer.cpus

@@ -113,7 +113,7 @@ impl Furnished<'_> {
     pub(super) fn keys(&mut self, slot: KeySlot) -> Result<KeyHandle, String> {
         match self.does(Task::MakeKeys(slot))? {
             Done::Keys { handle, .. } => Ok(handle),
-            other => Err(format!("keys were to be made, and {other:?} was done")),
+            other => Err(format!("expected new keys, got {other:?}")),
         }
     }
 
@@ -142,6 +142,6 @@ impl Furnished<'_> {
             let old = held.unwrap_or(last).signing;
             last = self.keys(KeySlot::Next { old })?;
         }
-        Err("its keys are not made from the seed beside them".to_owned())
+        Err("its keys do not match the stored seed".to_owned())
     }
 }

@@ -253,7 +253,7 @@ impl<'a> Part<'a> {
     pub(super) fn step(&mut self, number: usize, action: &Action) {
         let done = StepResult::combine(moment(self.simulation.now()), &[self.perform(action)]);
         self.notes
-            .extend(done.why.first().map(|why| format!("the time line: {why}")));
+            .extend(done.why.first().map(|why| format!("timeline: {why}")));
         self.timeline[number].became = Became::Done(done);
     }
 
@@ -413,6 +413,6 @@ mod tests {
         let broken: Vec<_> = broken
             .map(|referee| (referee.name.as_str(), referee.judged, referee.broken.len()))
             .collect();
-        assert_eq!(broken, [("syncs and waits keep their bounds", 1, 1)]);
+        assert_eq!(broken, [("sync intervals and backoffs stay within their bounds", 1, 1)]);
     }
 }

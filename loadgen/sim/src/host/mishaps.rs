@@ -50,7 +50,7 @@ impl SimHost {
         let costs = Arc::clone(&self.server.costs);
         let failing = step.and_then(|step| costs.said.failing.get(&step));
         if failing.is_some_and(|share| self.draw() < share.get()) {
-            return Some(Mishap::Fails("the node would not do it".to_owned()));
+            return Some(Mishap::Fails("injected task failure".to_owned()));
         }
         if writes_files(task)
             && let Err(why) = self.takes_files(now)
@@ -64,13 +64,13 @@ impl SimHost {
         if matches!(task, Task::FetchProgram(_) | Task::FetchImage(_))
             && self.struck(Site::Fetch, doing, now).is_some()
         {
-            let why = "what was fetched has another SHA-256 than the manifest says";
+            let why = "the download's SHA-256 does not match the manifest";
             return Some(Mishap::Fails(why.to_owned()));
         }
         let struck = self.struck(Site::Task, doing, now)?;
         match &struck.rule.fault {
             Fault::Task(TaskFault::Fails) => {
-                Some(Mishap::Fails("the node would not do it".to_owned()))
+                Some(Mishap::Fails("injected task failure".to_owned()))
             }
             Fault::Task(TaskFault::Repeats) => Some(Mishap::Repeats),
             Fault::Crash(Moment::Before) => Some(Mishap::Crash(0)),

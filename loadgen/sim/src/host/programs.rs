@@ -127,7 +127,7 @@ impl Programs {
         effects: &mut Effects,
     ) -> Result<(), Undone> {
         if defects.get(&program.sha256) == Some(&Defect::OtherHash) {
-            return Err(format!("{} has another hash than its manifest says", program.url).into());
+            return Err(format!("{} does not match the hash in its manifest", program.url).into());
         }
         effects.next()?;
         self.new = Some(Installed {
@@ -142,7 +142,7 @@ impl Programs {
         let defect = new.sha256.and_then(|sha256| defects.get(&sha256));
         match defect {
             Some(Defect::DoesNotRun) => Err("pbx-agent.new version: exec format error".into()),
-            _ if new.version != *version => Err(format!("it says {}", new.version).into()),
+            _ if new.version != *version => Err(format!("it reports {}", new.version).into()),
             _ => Ok(()),
         }
     }

@@ -61,7 +61,7 @@ impl Convergence {
             Event::Stored(durable) => {
                 let (newest, generation) = (self.newest, durable.applied_generation);
                 if generation < newest {
-                    let breach = format!("generation {generation} is in force after {newest}");
+                    let breach = format!("generation {generation} was applied after {newest}");
                     bench.judge(10, Some(breach));
                 }
                 self.stored(durable, now);
@@ -108,7 +108,7 @@ impl Convergence {
             10,
             breach.map(|what| {
                 format!(
-                    "generation {wanted} {what}, and nothing has stood in its way since {}",
+                    "generation {wanted} {what}, with no fault since {}",
                     since.as_ms()
                 )
             }),

@@ -88,7 +88,7 @@ impl Disk {
 
     fn unrecorded(&self, began: &Began) -> Option<String> {
         (!holds(self.durable.as_ref(), &began.record))
-            .then(|| format!("{:?} began, and the disk does not hold it", began.record))
+            .then(|| format!("{:?} began before it was recorded", began.record))
     }
 
     fn destroys(&mut self, operation: &OperationId, step: Step) -> Option<String> {
@@ -99,7 +99,7 @@ impl Disk {
         self.destructive = Some((operation.clone(), step, false));
         again.then(|| {
             format!(
-                "{step:?} of {operation} began again, and no look at the node has said NotStarted"
+                "{step:?} of {operation} was repeated without evidence that it had not started"
             )
         })
     }

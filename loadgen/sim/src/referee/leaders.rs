@@ -57,7 +57,7 @@ impl Leaders {
                     let ends = since.plus_ms(limits.lease_renew_ms_max);
                     (now >= ends).then(|| {
                         let work = &began.record.work;
-                        format!("{work} begins, and the last renewal began longer ago than it may")
+                        format!("{work} began after the Lease renewal deadline")
                     })
                 });
                 bench.judge(13, breach);

@@ -45,7 +45,7 @@ impl Clusters {
                             |Running {
                                  operation: other, ..
                              }| {
-                                format!("{operation} works in a cluster where {other} runs")
+                                format!("{operation} runs in the same cluster as {other}")
                             },
                         ),
                     );

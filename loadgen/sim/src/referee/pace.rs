@@ -166,7 +166,7 @@ impl Pace {
             bench.judge(
                 5,
                 breach.then(|| {
-                    format!("{endpoint} is sent by a revoked agent that has asked in this boot")
+                    format!("{endpoint} is sent by a revoked agent that already sent its probe")
                 }),
             );
         }
@@ -331,7 +331,7 @@ impl Pace {
                 6,
                 shrunk.then(|| {
                     format!(
-                        "backs off as after {failures} failures, after {} before",
+                        "the backoff is for {failures} failures, but the previous count was {}",
                         self.row
                     )
                 }),

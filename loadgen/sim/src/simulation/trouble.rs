@@ -244,7 +244,7 @@ pub(super) fn refusal(
     time: Timestamp,
     chance: &mut Chance,
 ) -> Answer {
-    let mut problem = Problem::new(code, "refused in the portal's place");
+    let mut problem = Problem::new(code, "rejected by an injected fault");
     match code {
         ProblemCode::ClockSkew => {
             let off_ms = chance.pick([0, 0, 61_000, -3_600_000, 315_576_000_000]);

@@ -80,7 +80,7 @@ impl Wire {
         let Call { request, stamp, .. } = call;
         let Life { host, wrote, .. } = life;
         let not_held = || Unreachable {
-            why: "the node does not hold the key that the request is to be signed with".into(),
+            why: "the signing key is missing on this node".into(),
         };
         if self == Self::Signed {
             let (method, path) = (request.method(), request.path(dialect));

@@ -17,23 +17,23 @@ use crate::identities::Agent;
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokensInput {
-    /// The cluster; with `servers_per_cluster` the stem of the clusters' IDs.
+    /// The cluster ID, or its prefix with `servers_per_cluster`.
     pub cluster_id: ClusterId,
-    /// The node; with `count` the stem of the nodes' names.
+    /// The node name, or its prefix with `count`.
     pub node_name: NodeName,
-    /// The server that alone may use the token; without, the first that does.
+    /// Binds the token to this server. Default: the first server that uses it.
     pub server_id: Option<ServerId>,
-    /// The boot image that alone is accepted; without, any.
+    /// Binds the token to this boot image. Default: any image.
     pub boot_image_sha256: Option<Sha256Hex>,
-    /// Seconds for which the tokens may be used; without, for ever.
+    /// The token's lifetime in seconds. Default: unlimited.
     pub expires_in_seconds: Option<u64>,
-    /// How many tokens, 1 to 100,000; their nodes are `<node_name>-1`, `-2` … Without, one for `node_name` itself.
+    /// The number of tokens, 1 to 100,000, for nodes `<node_name>-1`, `-2` … Default: one for `node_name` itself.
     #[schemars(range(min = 1, max = 100_000))]
     pub count: Option<u32>,
-    /// The number of the first of those nodes; without, 1. Whoever makes tokens in parts goes on where the last part ended.
+    /// The first node number, for creating tokens in batches. Default: 1.
     #[schemars(range(min = 1))]
     pub first: Option<u32>,
-    /// How many nodes share a cluster; their clusters are `<cluster_id>-1`, `-2` … Without, all share `cluster_id` itself.
+    /// Nodes per cluster, for clusters `<cluster_id>-1`, `-2` … Default: all share `cluster_id`.
     #[schemars(range(min = 1))]
     pub servers_per_cluster: Option<u32>,
 }
@@ -52,7 +52,7 @@ pub struct AgentsQuery {
     pub cursor: Option<AgentId>,
 }
 
-/// The states that agents can be asked for by.
+/// Agent states to filter by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentsState {
@@ -64,18 +64,18 @@ pub enum AgentsState {
     Revoked,
 }
 
-/// `POST /clusters/{id}/operations`: secrets among the parameters in clear; sealed when the operation is handed out.
+/// `POST /clusters/{id}/operations`. Secret parameters are given as plain text and sealed on delivery.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OperationInput {
-    /// The kind; one that the protocol does not know is handed out all the same (OPS-5).
+    /// The kind. Unknown kinds are delivered too (OPS-5).
     pub kind: OperationKind,
-    /// The node; without, the portal chooses at the first hand-out (OPS-10).
+    /// The node. Default: chosen by the portal at first delivery (OPS-10).
     pub target: Option<NodeName>,
     /// The parameters.
     #[serde(default = "no_params")]
     pub params: RawJson,
-    /// Somebody's consent (OP-11).
+    /// The user's consent (OP-11).
     pub consent: Option<Consent>,
 }
 
@@ -89,12 +89,12 @@ impl TokensInput {
         if !(1..=TOKENS_MAX).contains(&count) {
             return Err(ControlError::invalid(
                 "count",
-                format!("{count} is refused; it must be 1 to {TOKENS_MAX}"),
+                format!("{count} is invalid; it must be 1 to {TOKENS_MAX}"),
             ));
         }
         if self.servers_per_cluster == Some(0) {
             let why =
-                "0 is refused; it must be at least 1, or left out where all share one cluster";
+                "0 is invalid; it must be at least 1, or omitted for a single cluster";
             return Err(ControlError::invalid("servers_per_cluster", why.to_owned()));
         }
         if count > 1 && self.server_id.is_some() {
@@ -113,13 +113,13 @@ impl TokensInput {
         let last = first.checked_add(count - 1).filter(|_| first > 0);
         let Some(last) = last else {
             let why = format!(
-                "{first} is refused; it must be at least 1, and the last number at most {}",
+                "{first} is invalid; it must be at least 1, and the last number at most {}",
                 u32::MAX
             );
             return Err(ControlError::invalid("first", why));
         };
         if self.first.is_some() && self.count.is_none() {
-            let why = "without `count` nothing is numbered; leave it out, or say how many";
+            let why = "requires `count`; set that, or omit this field";
             return Err(ControlError::invalid("first", why.to_owned()));
         }
         (first..=last)
@@ -181,7 +181,7 @@ pub struct ClockInput {
     /// Milliseconds by which the portal's clock is ahead of the machine's.
     #[serde(default)]
     pub offset_ms: i64,
-    /// Parts in a million by which it runs faster, from now on.
+    /// The clock drift from now on, in parts per million.
     #[serde(default)]
     pub drift_ppm: i64,
 }

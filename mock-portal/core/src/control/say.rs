@@ -28,14 +28,14 @@ use crate::identities::{Agent, KeyPair};
 use crate::portal::Shard;
 use crate::request::PortalNow;
 
-/// Answer of `POST /tokens`.
+/// Response of `POST /tokens`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TokensMade {
     /// The tokens, in the order of their nodes.
     pub tokens: Vec<TokenLine>,
 }
 
-/// A token as whoever enrolls agents reads it; null where any will do.
+/// An enrollment token and its bindings; null means unbound.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TokenLine {
     /// The token.
@@ -50,16 +50,16 @@ pub struct TokenLine {
     pub boot_image_sha256: Option<Sha256Hex>,
 }
 
-/// Answer of `GET /agents`.
+/// Response of `GET /agents`.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub struct AgentsPage {
     /// The agents, in the order of their IDs.
     pub agents: Vec<AgentSummary>,
-    /// What to ask for the next page with; none at the end.
+    /// The cursor of the next page; null on the last.
     pub next_cursor: Option<AgentId>,
 }
 
-/// How an agent stands.
+/// An agent's state.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -84,21 +84,21 @@ pub struct AgentSummary {
     pub node_name: NodeName,
     /// Its server.
     pub server_id: ServerId,
-    /// How it stands.
+    /// The current state.
     pub state: AgentState,
     /// When it was enrolled.
     pub enrolled_at: Timestamp,
-    /// When its last report came.
+    /// The time of its last report.
     pub last_report_at: Option<Timestamp>,
-    /// The agent program, as it said last.
+    /// The last reported agent version.
     pub agent_version: AgentVersion,
-    /// What it runs on.
+    /// The CPU architecture.
     pub arch: Arch,
-    /// Whether it led, as it said last.
+    /// Whether it last reported being the leader.
     pub leader: bool,
-    /// The document in force, as it said last.
+    /// The last generation reported as applied.
     pub applied_generation: Generation,
-    /// How many reports came.
+    /// The number of reports received.
     pub reports: u64,
 }
 
@@ -108,7 +108,7 @@ pub struct AgentDetail {
     /// What the list says.
     #[serde(flatten)]
     pub summary: AgentSummary,
-    /// Its keys: the one in force, and the one that replaces it while two are valid.
+    /// The active key, and its replacement during a rotation.
     pub keys: Vec<AgentKey>,
     /// When it was revoked.
     pub revoked_at: Option<Timestamp>,
@@ -129,16 +129,16 @@ pub struct AgentKey {
     pub registered_at: Timestamp,
 }
 
-/// Answer of `PUT /clusters/{id}/desired`.
+/// Response of `PUT /clusters/{id}/desired`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DesiredSet {
     /// The generation that the document got.
     pub generation: Generation,
-    /// What was accepted and will not work.
+    /// Warnings about accepted input that will not work.
     pub warnings: Vec<String>,
 }
 
-/// Answer of `GET /clusters/{id}/desired`.
+/// Response of `GET /clusters/{id}/desired`.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub struct DesiredView {
     /// The document's generation; 0 before the first.
@@ -149,34 +149,34 @@ pub struct DesiredView {
     pub desired: Option<Value>,
 }
 
-/// Answer of `POST /clusters/{id}/operations`.
+/// Response of `POST /clusters/{id}/operations`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OperationPosted {
     /// Its ID.
     pub id: OperationId,
-    /// What was accepted and will not work.
+    /// Warnings about accepted input that will not work.
     pub warnings: Vec<String>,
 }
 
-/// How an operation stands.
+/// An operation's state.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum OperationStatus {
-    /// Waits for those before it, or for its node's next sync.
+    /// Waiting for earlier operations or for the node's next sync.
     Queued,
-    /// Handed to an agent, which has not said anything yet.
+    /// Delivered to an agent, which has sent no event yet.
     HandedOut,
     /// The agent has sent events.
     Running,
-    /// Ended well.
+    /// Succeeded.
     Succeeded,
-    /// Ended badly.
+    /// Failed.
     Failed,
     /// The agent does not know the kind.
     Unsupported,
-    /// The agent would not begin it.
+    /// The agent refused to start it.
     Refused,
 }
 
@@ -203,7 +203,7 @@ impl OperationStatus {
     }
 }
 
-/// Answer of `GET /operations/{id}`.
+/// Response of `GET /operations/{id}`.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 pub struct OperationView {
     /// Its ID.
@@ -216,55 +216,55 @@ pub struct OperationView {
     pub target: Option<NodeName>,
     /// The agent that it was handed to.
     pub agent: Option<AgentId>,
-    /// How it stands.
+    /// The current state.
     pub state: OperationStatus,
-    /// The step that was named last.
+    /// The last reported step.
     pub step: Option<Step>,
-    /// Why, of one that failed or was refused.
+    /// The reason for a failure or refusal.
     pub reason: Option<Reason>,
-    /// What came of it.
+    /// The result.
     pub result: Option<RawJson>,
-    /// The highest number up to which its events are here.
+    /// The highest event number received without a gap.
     pub accepted_sequence: u64,
-    /// Its events, as they came.
+    /// The received events.
     pub events: Vec<OperationEvent>,
-    /// Events that came again, equal to what was stored (OPS-8).
+    /// Identical duplicate events (OPS-8).
     pub repeats: u64,
-    /// Events that came again and were different; the first content was kept (OPS-8).
+    /// Duplicate events with different content; the first version was kept (OPS-8).
     pub different_repeats: u64,
-    /// Events that came before others that were missing, and were dropped (OPS-8).
+    /// Events dropped because earlier ones were missing (OPS-8).
     pub beyond_a_gap: u64,
-    /// When it was made.
+    /// The creation time.
     pub made_at: Timestamp,
-    /// When it was handed out first.
+    /// The time of first delivery.
     pub handed_out_at: Option<Timestamp>,
     /// When its final event was stored.
     pub ended_at: Option<Timestamp>,
 }
 
-/// Answer of `GET /releases`, one line a release.
+/// A release in the response of `GET /releases`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReleaseView {
     /// The release.
     pub version: ReleaseVersion,
-    /// The agent program in it.
+    /// Its agent version.
     pub agent_version: AgentVersion,
-    /// Its number that only grows (UPD-6).
+    /// Its rollback protection counter (UPD-6).
     pub floor: u64,
     /// The add-ons in it.
     pub addons: Vec<protocol::id::AddonName>,
-    /// Whether it is the one that a 426 names where no document names another.
+    /// Whether a 426 names this release by default.
     pub latest: bool,
 }
 
-/// Answer of `POST /releases`.
+/// Response of `POST /releases`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReleasePublished {
     /// The release.
     pub version: ReleaseVersion,
     /// The key that signed it.
     pub key_id: KeyId,
-    /// What was accepted and may surprise.
+    /// Warnings about accepted input.
     pub warnings: Vec<String>,
 }
 
@@ -277,14 +277,14 @@ pub struct ReleaseKeyView {
     pub public: SigningPublicKey,
 }
 
-/// Answer of `PUT /clock`.
+/// Response of `PUT /clock`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockView {
     /// The portal's time.
     pub portal_time: Timestamp,
     /// Milliseconds by which it was set ahead of the machine's.
     pub offset_ms: i64,
-    /// Parts in a million by which it runs faster.
+    /// The clock drift in parts per million.
     pub drift_ppm: i64,
 }
 
@@ -292,20 +292,20 @@ pub struct ClockView {
 /// its answer. An answer is given when it is decided; whether it arrived is not known here.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Counters {
-    /// What was counted; lines of 0 are left out.
+    /// Response counts; zero counts are omitted.
     pub answers: Vec<CounterLine>,
 }
 
-/// How many requests ended so.
+/// The number of requests with one outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct CounterLine {
     /// The endpoint; none where the request had no route.
     pub endpoint: Option<Endpoint>,
-    /// The HTTP status; 0 where the portal gave no answer, since a fault was in its place or the client went away.
+    /// The HTTP status; 0 if a fault or a disconnect prevented the response.
     pub status: u16,
-    /// The code; none where it was not refused.
+    /// The error code; null on success.
     pub code: Option<ProblemCode>,
-    /// How often.
+    /// The count.
     pub count: u64,
 }
 
@@ -472,11 +472,11 @@ pub struct FaultView {
     pub id: u64,
     /// Its name.
     pub name: String,
-    /// Whether it can still strike.
+    /// Whether the rule is active.
     pub in_force: bool,
-    /// How often it has struck.
+    /// The injection count.
     pub struck: u64,
-    /// For how long it is in force already, in milliseconds.
+    /// Milliseconds since the rule became active.
     pub age_ms: u64,
     /// The rule, as it was written.
     pub rule: Value,

@@ -20,19 +20,19 @@ const MESSAGE_MB: u32 = 25;
 /// The room of an account, in MiB, as the original has it.
 const QUOTA_MB: u32 = 1024;
 
-/// The mail.
+/// The mail configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MailInput {
-    /// What its host calls itself to others: `mail.example.com`.
+    /// The mail host's public name, such as `mail.example.com`.
     pub hostname: Option<String>,
     /// The domains that have mail.
     pub domains: Vec<MailDomainInput>,
-    /// The numbers of all accounts.
+    /// The IDs of all accounts.
     pub accounts: Vec<String>,
-    /// Where the accounts are; in a database on the mail host itself, unless that is said.
+    /// The account database. Default: on the mail host.
     pub database: DatabaseInput,
-    /// The server that takes all mail for elsewhere.
+    /// The relay for outgoing mail.
     pub relay: Option<RelayInput>,
 }
 
@@ -42,7 +42,7 @@ pub struct MailInput {
 pub struct MailDomainInput {
     /// Its name.
     pub name: String,
-    /// Where the public half of its key is.
+    /// The DKIM selector.
     pub selector: String,
     /// Its key, in PEM.
     #[serde(serialize_with = "redacted", deserialize_with = "not_redacted")]
@@ -71,37 +71,37 @@ impl Default for DatabaseInput {
     }
 }
 
-/// A server that takes mail for elsewhere.
+/// A relay for outgoing mail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RelayInput {
     /// `[relay.example.net]:587`.
     pub host: String,
-    /// Who sends there.
+    /// The user name.
     #[serde(default)]
     pub username: Option<String>,
-    /// With which password.
+    /// The password.
     #[serde(default, skip_serializing)]
     pub password: Option<String>,
 }
 
-/// The mail, as it is shown: without its secrets.
+/// The mail configuration without secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct MailView {
-    /// As it was described; null while nobody has done that.
+    /// The configuration; null until it is set.
     pub mail: Option<MailInput>,
-    /// The host that has it.
+    /// The host that holds the mail claim.
     pub host: Option<MailHost>,
 }
 
-/// The host that has the mail.
+/// The host that holds the mail claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct MailHost {
     /// Its site.
     pub site: u64,
     /// Its name.
     pub hostname: String,
-    /// Since when.
+    /// The start time.
     pub since: Timestamp,
 }
 

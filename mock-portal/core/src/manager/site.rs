@@ -20,23 +20,23 @@ const CONTAINER_ROOT: u32 = 100_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SiteInput {
-    /// Its name, for people.
+    /// A display name.
     pub name: Option<String>,
-    /// The domain of its own names.
+    /// The internal DNS domain.
     pub internal_domain: Option<String>,
     /// `10.0.0.100,10.0.0.200`.
     pub dhcp_range: Option<String>,
     /// `255.255.255.0`.
     pub subnet_mask: Option<String>,
-    /// Where its hosts send what is for elsewhere.
+    /// The default gateway.
     pub gateway: Option<String>,
-    /// Who is asked for all other names, separated by commas.
+    /// Upstream DNS servers, separated by commas.
     pub dns_forwarders: Option<String>,
-    /// The domains that it is known by.
+    /// The public domains.
     pub domains: Vec<DomainInput>,
     /// Its machines.
     pub nodes: Vec<NodeInput>,
-    /// It is told as Managers told it before there were volumes: without these, and without the numbers of services.
+    /// Use the older snapshot format, without volumes and service IDs.
     pub older: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct SiteInput {
 pub struct DomainInput {
     /// `apps.example.com`.
     pub name: String,
-    /// Who knows people there: `http://10.0.0.9:4180`.
+    /// The authentication server, such as `http://10.0.0.9:4180`.
     #[serde(default)]
     pub auth_server: Option<String>,
 }
@@ -60,7 +60,7 @@ pub struct NodeInput {
     /// Its address.
     #[serde(default)]
     pub ipv4_address: Option<String>,
-    /// What runs on it.
+    /// Its containers.
     #[serde(default)]
     pub containers: Vec<ContainerInput>,
 }
@@ -74,22 +74,22 @@ pub struct ContainerInput {
     /// Its address, once it has one.
     #[serde(default)]
     pub ipv4_address: Option<String>,
-    /// The address of its card.
+    /// Its MAC address.
     #[serde(default)]
     pub mac_address: Option<String>,
-    /// What it serves.
+    /// Its services.
     #[serde(default)]
     pub services: Vec<ServiceInput>,
-    /// What it keeps its data in.
+    /// Its volumes.
     #[serde(default)]
     pub volumes: Vec<VolumeInput>,
 }
 
-/// Something that a container serves.
+/// A container's service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "snake_case", tag = "type")]
 pub enum ServiceInput {
-    /// A web server behind a name.
+    /// An HTTP virtual host.
     Http {
         /// The container's port.
         port: u16,
@@ -100,7 +100,7 @@ pub enum ServiceInput {
         /// Whether the container speaks HTTPS.
         #[serde(default)]
         https: bool,
-        /// Whether only people who are known get in.
+        /// Whether requests must be authenticated.
         #[serde(default)]
         auth_required: bool,
     },
@@ -124,9 +124,9 @@ pub enum ServiceInput {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeInput {
-    /// Its number, which stays while its container is made anew.
+    /// Its ID, which is stable when the container is recreated.
     pub id: u64,
-    /// Where it is.
+    /// Its location.
     pub host_path: String,
     /// Whether the container may only read it.
     #[serde(default)]
@@ -137,7 +137,7 @@ pub struct VolumeInput {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SiteMistake {
     /// A service is behind a domain that the site does not have.
-    #[error("nodes[{node}].containers[{container}]: {domain:?} is none of the site's domains")]
+    #[error("nodes[{node}].containers[{container}]: {domain:?} is not one of the site's domains")]
     Domain {
         /// The machine.
         node: usize,
@@ -147,7 +147,7 @@ pub enum SiteMistake {
         domain: String,
     },
     /// Two volumes have one number.
-    #[error("volume {0} is there twice")]
+    #[error("volume {0} is listed twice")]
     Volume(u64),
 }
 

@@ -342,7 +342,7 @@ fn vol_3_an_odd_result_keeps_no_other_from_being_heard() {
         ),
         (
             json!({"42": {"applied": false}, "7": 5}),
-            failed("the host does not say why"),
+            failed("the host gave no reason"),
         ),
         (json!({"42": {"applied": "true"}}), VolumeState::Ready),
         (

@@ -647,7 +647,7 @@ fn sign_2_a_wrong_signature_is_explained_down_to_the_first_differing_byte() {
             usize::MAX,
         ),
         (
-            "the hash of the body without blanks",
+            "the hash of the body without whitespace",
             Box::new(move |lab, _, raw| {
                 other_body(lab, raw, r#"{"b":[1,{"c":"a, \" :"}],"a":{}}"#)
             }),
@@ -667,13 +667,13 @@ fn sign_2_a_wrong_signature_is_explained_down_to_the_first_differing_byte() {
             usize::MAX,
         ),
         (
-            "the hash of the body with a blank behind each comma and colon",
+            "the hash of the body with a space after each comma and colon",
             Box::new(move |lab, _, raw| other_body(lab, raw, r#"{"b": [1, {"c": "x"}], "a": {}}"#)),
             Some(br#"{"b":[1,{"c":"x"}],"a":{}}"#),
             usize::MAX,
         ),
         (
-            "the hash of the body with its members sorted",
+            "the hash of the body with its fields sorted",
             Box::new(move |lab, _, raw| other_body(lab, raw, r#"{"a":{},"b":[1,{"c":"x"}]}"#)),
             Some(br#"{"b":[1,{"c":"x"}],"a":{}}"#),
             usize::MAX,

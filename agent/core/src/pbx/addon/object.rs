@@ -99,7 +99,7 @@ pub struct ObjectId {
 pub enum ObjectRefused {
     /// Not a name that Kubernetes takes.
     #[error(
-        "{name:?} is no name of a Kubernetes object: it must be a-z 0-9 - ., beginning and ending with a letter or digit"
+        "{name:?} is not a valid Kubernetes name: it must be a-z 0-9 - ., beginning and ending with a letter or digit"
     )]
     Name {
         /// The name, cut at 80 characters.
@@ -107,7 +107,7 @@ pub enum ObjectRefused {
     },
     /// A Secret that is not an add-on's.
     #[error(
-        "Secret {name} is not an add-on's: an add-on's are called {SECRET_PREFIX}* (rule ADD-2)"
+        "Secret {name} is not allowed: add-on Secrets must be named {SECRET_PREFIX}* (rule ADD-2)"
     )]
     ForeignSecret {
         /// The name.
@@ -298,10 +298,10 @@ pub enum SecretForm {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SecretTextRefused {
     /// One of its secrets does not open.
-    #[error("a secret option does not open")]
+    #[error("a secret option cannot be decrypted")]
     Unopenable,
     /// One of its secrets stands in a text and is none.
-    #[error("a secret option is not UTF-8 and stands inside a text")]
+    #[error("a secret option inside a string must be UTF-8")]
     NoText,
 }
 

@@ -668,7 +668,7 @@ impl Round {
         if let Some((dropped, _)) = own.find(|(seen, _)| !objects.iter().any(|it| it.id == seen.id))
         {
             return Err(format!(
-                "its template has no {} any more; it is kept",
+                "the template no longer contains {}; the object is kept",
                 dropped.id
             ));
         }
@@ -693,7 +693,7 @@ impl Round {
             theirs.any(|(seen, _)| seen.id == *id)
         });
         if let Some(owner) = owner {
-            return Err(format!("{id} is of add-on {}", owner.name));
+            return Err(format!("{id} belongs to add-on {}", owner.name));
         }
         let mut own = self.objects_of(shared, name);
         let there = own.find(|(seen, _)| seen.id == *id);
@@ -874,7 +874,7 @@ fn inherit_failure_policy(objects: &mut [Object], offers_retry: bool) {
 }
 
 fn wrong(done: &Done) -> String {
-    format!("the host answered with {}", done.name())
+    format!("unexpected task result: {}", done.name())
 }
 
 fn spec<'a>(desired: &'a DesiredState, name: &AddonName) -> Option<&'a AddonSpec> {

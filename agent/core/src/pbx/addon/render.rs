@@ -60,10 +60,10 @@ pub struct Inputs<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RenderRefused {
     /// The template could not be carried out.
-    #[error("its template fails: {0}")]
+    #[error("template error: {0}")]
     Template(String),
     /// What it wrote is no YAML as it is wanted here.
-    #[error("its template writes what is no YAML of an object: {0}")]
+    #[error("the template's output is not a YAML object: {0}")]
     Yaml(String),
     /// Something that an add-on may not have.
     #[error("its template writes {what}, which an add-on may not have (rule ADD-2)")]
@@ -211,7 +211,7 @@ fn shape(object: &ObjectId, what: impl Into<String>) -> RenderRefused {
 /// One object, if it is on the list (ADD-2), with the labels of ADD-3.
 fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> {
     let Value::Object(mut members) = document else {
-        return Err(RenderRefused::Yaml("a document is no mapping".to_owned()));
+        return Err(RenderRefused::Yaml("a document is not a mapping".to_owned()));
     };
     let mut word = |member: &str| match members.remove(member) {
         Some(Value::String(word)) => Ok(word),
@@ -245,7 +245,7 @@ fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> 
         let own = platform_name(inputs.cluster);
         return Err(shape(
             &id,
-            format!("another name than the cluster's, {own}"),
+            format!("a name other than the cluster's, {own}"),
         ));
     }
     let namespace = metadata.remove("namespace");
@@ -302,11 +302,11 @@ fn texts(
     let texts = match metadata.remove(member) {
         None | Some(Value::Null) => return Ok(BTreeMap::new()),
         Some(Value::Object(texts)) => texts,
-        Some(_) => return Err(shape(id, format!("{member} that are no mapping"))),
+        Some(_) => return Err(shape(id, format!("{member} that are not a mapping"))),
     };
     let text = |(key, value)| match value {
         Value::String(text) => Ok((key, text)),
-        _ => Err(shape(id, format!("{member} that are no texts"))),
+        _ => Err(shape(id, format!("{member} that are not strings"))),
     };
     texts.into_iter().map(text).collect()
 }
@@ -318,23 +318,23 @@ fn secret(
     members: &mut Map<String, Value>,
 ) -> Result<Content, RenderRefused> {
     if members.contains_key("data") {
-        return Err(shape(id, "data; its texts belong into stringData"));
+        return Err(shape(id, "data; use stringData instead"));
     }
     let kind = match members.remove("type") {
         None => "Opaque".to_owned(),
         Some(Value::String(kind)) if !is_marked(&kind) => kind,
-        Some(_) => return Err(shape(id, "a type that is no word")),
+        Some(_) => return Err(shape(id, "a type that is not a string")),
     };
     let texts = match members.remove("stringData") {
         None | Some(Value::Null) => Map::new(),
         Some(Value::Object(texts)) => texts,
-        Some(_) => return Err(shape(id, "stringData that is no mapping")),
+        Some(_) => return Err(shape(id, "stringData that is not a mapping")),
     };
     let may_have = id.name() == secret_name(inputs.addon);
     let mut data = BTreeMap::new();
     for (key, value) in texts {
         let Value::String(text) = value else {
-            return Err(shape(id, "stringData that are no texts"));
+            return Err(shape(id, "stringData values that are not strings"));
         };
         if is_marked(&key) || is_marked(&text) && !may_have {
             return Err(misplaced(inputs, id.to_string()));
@@ -362,7 +362,7 @@ fn has_mark(value: &Value) -> bool {
 
 fn misplaced(inputs: Inputs<'_>, place: String) -> RenderRefused {
     let advice = format!(
-        "it may stand in stringData of the Secret {} alone",
+        "it is allowed only in stringData of the Secret {}",
         secret_name(inputs.addon)
     );
     RenderRefused::Secret { place, advice }
@@ -374,7 +374,7 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
         place: id.to_string(),
         advice: advice.to_owned(),
     };
-    let cut = || refused("its mark was cut; write it as it is, without filters");
+    let cut = || refused("its placeholder was altered; use the option without filters");
     let mut pieces = Vec::new();
     let mut rest = text;
     let mut before = None;
@@ -394,7 +394,7 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
             }
             _ => {
                 return Err(refused(
-                    "it must be a whole value there, with nothing else beside it",
+                    "it must be the entire value",
                 ));
             }
         };

@@ -141,22 +141,22 @@ fn on(facts: &Facts) -> Verdict {
         ));
     }
     if let Some(other) = installed.clone().next() {
-        return pending(format!("waits until add-on {} is gone", other.name));
+        return pending(format!("waiting for add-on {} to be removed", other.name));
     }
     if let Some(other) = facts.requires.iter().find(|other| !other.is_applied) {
-        return pending(format!("waits for add-on {}", other.name));
+        return pending(format!("waiting for add-on {}", other.name));
     }
     if let Some(object) = &shows.deleting {
         return pending(format!(
-            "waits until {object}, which is being deleted, is gone"
+            "waiting for the deletion of {object}"
         ));
     }
     match &facts.form {
-        Form::Unknown => to_do(Act::Compare, pending("is looked at")),
+        Form::Unknown => to_do(Act::Compare, pending("checking")),
         Form::Refused(why) => failed(why.as_str()),
         Form::Differs => match &facts.failed {
             Some(why) => failed_for_now(why.as_str()),
-            None => to_do(Act::Apply, pending("is applied")),
+            None => to_do(Act::Apply, pending("applying")),
         },
         Form::Same => match &shows.failed_release {
             Some(release) => failed_for_now(format!("release {release} is failed, needs retry")),
@@ -174,13 +174,13 @@ fn off(facts: &Facts) -> Verdict {
     if !shows.is_there {
         return match shows.is_gone_for_sure {
             true => settled(AddonState::Removed),
-            false => to_do(Act::LookAgain, pending("is looked at once more")),
+            false => to_do(Act::LookAgain, pending("confirming the removal")),
         };
     }
     if let Some(other) = facts.required_by.iter().find(|other| other.is_there) {
         let other = &other.name;
         return pending(format!(
-            "waits until add-on {other}, which requires it, is gone"
+            "waiting for the dependent add-on {other} to be removed"
         ));
     }
     if let Some(why) = &facts.failed {
@@ -212,8 +212,8 @@ fn off(facts: &Facts) -> Verdict {
     }
 }
 
-const IS_DELETED: &str = "waits until its objects and its releases are gone";
-const CLEARS: &str = "waits until Flux has removed what the platform has installed";
+const IS_DELETED: &str = "waiting for its objects and releases to be removed";
+const CLEARS: &str = "waiting for Flux to remove the platform's components";
 
 /// What is said while there are applications (ADD-15).
 pub(super) fn delete_them_first(applications: &[String]) -> String {

@@ -12,7 +12,7 @@ pub(super) fn begin(offer: &OperationOffer) -> Result<StepData, End> {
     match offer.consent {
         Some(_) => Ok(StepData::DiagCollect { collected: None }),
         None => {
-            let why = "nobody has consented to this request".to_owned();
+            let why = "this request requires consent".to_owned();
             Err(End::refused(why, Reason::NoConsent))
         }
     }

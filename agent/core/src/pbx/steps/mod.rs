@@ -71,7 +71,7 @@ impl From<String> for Failure {
 
 /// The host has answered with what is no answer to the task.
 fn other_answer(done: &Done) -> Failure {
-    format!("the host answered with {}", done.name()).into()
+    format!("unexpected task result: {}", done.name()).into()
 }
 
 /// What the steps of a kind begin with, or how the operation is answered instead of being begun.

@@ -194,7 +194,7 @@ fn is_new(booted: &Booted, upgrade: &Upgrade) -> Result<(), Failure> {
     }
     let mut why = format!("the node runs {}, not {}", booted.entry, image.entry);
     if let Some(unwell) = &upgrade.unwell {
-        why = format!("{why}; before it went back: {unwell}");
+        why = format!("{why}; last health check: {unwell}");
     }
     let is_minor_kept = minor_of(&image.k3s_version) == minor_of(&from.k3s_version);
     let reason = match is_minor_kept {
@@ -211,15 +211,15 @@ fn is_new(booted: &Booted, upgrade: &Upgrade) -> Result<(), Failure> {
 fn can_be(facts: &NodeFacts, image: &Image) -> Result<(), Failure> {
     if !facts.variables_persist {
         return Err(Failure {
-            why: "an EFI variable that was written is not read back".to_owned(),
+            why: "the firmware does not persist EFI variables".to_owned(),
             reason: Some(Reason::NoPersistentEfiVariables),
         });
     }
     let needed = image.size.saturating_add(image.size / 10);
     let why = if !facts.knows_one_shot {
-        "the boot loader knows no entry for one boot only".to_owned()
+        "the boot loader does not support one-shot entries".to_owned()
     } else if [&facts.booted.entry, &facts.default_entry] == [&image.entry; 2] {
-        format!("{} is what runs already", image.entry)
+        format!("{} is already running", image.entry)
     } else if facts.boot_bytes_free < needed {
         let free = facts.boot_bytes_free;
         format!("the boot partition has {free} bytes free, and the image needs {needed}")
@@ -236,11 +236,11 @@ fn not_yet(facts: &NodeFacts) -> Option<String> {
     if facts.default_entry != facts.booted.entry {
         // It would become the entry that is gone back to, and nobody has seen it well.
         Some(format!(
-            "{} runs for this boot only, since an earlier upgrade was not kept; {} is what the node goes back to",
+            "{} runs for this boot only, because an earlier upgrade was not committed; the default is {}",
             facts.booted.entry, facts.default_entry
         ))
     } else if let Some(job) = facts.helm_jobs.first() {
-        Some(format!("{job} is under way"))
+        Some(format!("{job} is running"))
     } else if !facts.node_ready {
         Some("the node is not Ready".to_owned())
     } else if !missing.is_empty() {
@@ -296,7 +296,7 @@ fn unwell(health: &Health, upgrade: &Upgrade) -> Option<String> {
         return Some("the Kubernetes API is not ready".to_owned());
     }
     if health.node_boot_id.as_ref() != Some(&health.booted.boot_id) {
-        return Some("the Node speaks of another boot".to_owned());
+        return Some("the Node status is from an earlier boot".to_owned());
     }
     if !health.node_ready {
         return Some("the Node is not Ready".to_owned());

@@ -92,7 +92,7 @@ impl Ask<Shard> for Living {
         let mut panics = Vec::new();
         while let Some(ended) = shard.agents.try_join_next() {
             if let Err(panicked) = ended {
-                panics.push(format!("an agent ended in a panic: {panicked}"));
+                panics.push(format!("an agent panicked: {panicked}"));
             }
         }
         (shard.agents.len() as u64, panics)

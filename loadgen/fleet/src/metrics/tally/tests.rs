@@ -238,7 +238,7 @@ fn who_cannot_use_what_it_was_given_is_not_enrolled() {
     let backed_off = Note::BackedOff {
         endpoint: Endpoint::Enroll,
         status: Some(200),
-        why: "a secret in the answer does not open".into(),
+        why: "a secret in the response cannot be decrypted".into(),
         failures: 1,
         wait_ms: 10_000,
     };

@@ -34,6 +34,6 @@ impl Running {
 
 pub(super) async fn serve(_: PortalSetup) -> Result<(Running, PortalReady), PortalRefused> {
     Err(PortalRefused::of(
-        "this program has none; name one with --portal",
+        "not included in this binary; use --portal",
     ))
 }
