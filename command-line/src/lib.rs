@@ -1,5 +1,4 @@
-//! What the programs say of themselves, made from the declaration of their command lines: help, completions, manual
-//! pages. How whatever they say comes to standard output: all of it, or it is an error. And what all of them log by.
+//! Command-line support shared by the binaries: argument parsing, log options, shell completions and manual pages.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -83,7 +82,10 @@ pub fn log_filter(filter: &str) -> Result<EnvFilter, String> {
             let read = EnvFilter::builder().parse(filter);
             read.map_err(|error| error.to_string())
         }
-        Some(word) => Err(format!("`{word}` is not a log level ({})", LEVELS.join(", "))),
+        Some(word) => Err(format!(
+            "`{word}` is not a log level ({})",
+            LEVELS.join(", ")
+        )),
     }
 }
 

@@ -19,7 +19,7 @@ def register_node(k3s: K3s, name: str) -> None:
     kube = k3s.kube
     for collection in (NODES, LEASES.format("kube-node-lease")):
         if not kube.get(f"{collection}/{name}"):
-            kube.create(collection, name)
+            kube.create(collection, name, {"labels": {"kubernetes.io/hostname": name}})
     labels = {"node-role.kubernetes.io/control-plane": "true"}
     kube.patch(
         f"{NODES}/{name}", metadata={"labels": labels, "annotations": {f"{ETCD}/node-name": (k3s.db / "name").read_text()}}

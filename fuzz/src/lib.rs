@@ -1,7 +1,4 @@
-//! Whatever reads what others have written, each with what must hold of it whatever that is. A panic is a finding.
-//!
-//! `cargo xtask test fuzz` gives each of them anything for a moment, `cargo xtask prove fuzz` for longer; what is in `corpus/` is
-//! where they begin, and a test of its own.
+//! Fuzz targets for the parsers of external input, each with the properties that must hold for any input.
 
 use std::fs;
 

@@ -294,9 +294,9 @@ impl FromStr for Seeds {
                 Err(format!("a seed is at most {}", i64::MAX))
             }
             Some(seeds) if seeds.first <= seeds.last => Ok(seeds),
-            Some(Self { first, last }) => Err(format!(
-                "the range is reversed; use {last}..{first}"
-            )),
+            Some(Self { first, last }) => {
+                Err(format!("the range is reversed; use {last}..{first}"))
+            }
             None => Err("expected two integers, such as 1..1000".to_owned()),
         }
     }

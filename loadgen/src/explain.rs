@@ -92,10 +92,7 @@ fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Vec<String> 
     part("Timeline", timeline.collect());
     part("Expected", expected(scenario));
     let referees = referees(scenario).map(|(referee, name)| format!("{:<2} {name}", referee.get()));
-    part(
-        "Required invariants",
-        referees.collect(),
-    );
+    part("Required invariants", referees.collect());
     if scenario.referees == Referees::Default {
         let not_owed = not_owed(scenario).map(|(referee, name)| {
             let (number, needs) = (referee.get(), referee.needs());

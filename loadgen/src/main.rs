@@ -1,9 +1,5 @@
-//! The program `loadgen`: arguments, wiring, exit codes. What a run is stands in `fleet`, what is expected of it in
-//! `scenario`, what came of it in `record`.
-//!
-//! Exit codes: 0 what was expected held; 1 it did not; 2 usage or scenario error; 3 the generator could not keep up; 4 the
-//! preflight failed or the portal never answered; 5 nothing to judge; 6 an invariant broke; 130 interrupted, with the
-//! report so far.
+//! The `loadgen` binary: arguments, wiring and output. Fleets run in the `fleet` crate, and verdicts come from `scenario` and
+//! `record`.
 
 mod check;
 mod cli;

@@ -1,26 +1,25 @@
-//! The mock portal as a server: the agents' address, the control API, TLS, the journal.
+//! The mock portal as an embeddable HTTP server.
 //!
-//! Everything a portal decides is in `portal-core`; here are sockets, HTTP and what people see of it. [`Server::start`]
-//! is the way in, for the program of this crate and for whoever embeds a portal.
+//! [`Server::start`] opens two listeners: the [`agent_api`] and the [`control_api`]. Decisions are made by `portal-core`. This
+//! crate adds [`tls`], connection faults ([`wire`]), the request [`journal`], persistence ([`store`]) and the [`openapi`]
+//! documents.
 //!
-//! A request of an agent goes from [`serve`] through [`wire`] to [`agent_api`], which asks the portal and tells the
-//! [`journal`]; a control call goes from [`serve`] to [`control_api`].
+//! Start a portal on free loopback ports and create an enrollment token:
 //!
-//! | Module | What it is |
-//! |---|---|
-//! | [`server`] | a portal that runs: configuration, URLs, end, restart |
-//! | [`agent_api`] | the agents' address: from HTTP to the portal's decision and back |
-//! | `proxy` | forwards requests to an external portal and injects faults on the way |
-//! | [`doors`] | what goes wrong with connections before anybody knows whose they are |
-//! | [`strictness`] | what `strict` refuses of HTTP itself |
-//! | [`control_api`] | the control API under `/_lab/v1` |
-//! | [`openapi`] | both APIs described, from the types and tables that they are made of |
-//! | [`journal`], [`latency`] | what came and why it was refused; how long it took |
-//! | [`serve`] | the accept loop: from an address to requests |
-//! | [`wire`] | one connection below HTTP: how long it may be silent, and the faults of the wire |
-//! | [`store`] | what the portal knows, kept in a file |
-//! | [`tls`], [`keys`] | certificates and release keys, made for a run or read from files |
-//! | [`clock`] | where the machine's clocks are read |
+//! ```
+//! use mock_portal::{Config, Server};
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let portal = Server::start(Config::new(portal_core::Settings::of_seed(1))).await?;
+//! let input = serde_json::from_str(r#"{"cluster_id": "c1", "node_name": "n1"}"#)?;
+//! let (created, _changes) = portal.control().make_tokens(&input)?;
+//! assert_eq!(created.tokens.len(), 1);
+//! assert!(portal.agents_url.ends_with("/agent/v1"));
+//! portal.shutdown().await;
+//! # Ok(())
+//! # }
+//! ```
 
 pub mod agent_api;
 pub mod clock;

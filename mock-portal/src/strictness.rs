@@ -54,9 +54,7 @@ pub fn told(profile: Profile) -> Vec<String> {
     match profile {
         Profile::Friendly => vec!["accepts the HTTP variations that `strict` rejects".to_owned()],
         Profile::Strict => (wants.iter())
-            .map(|Want { rule, expected }| {
-                format!("requires {expected} ({rule})")
-            })
+            .map(|Want { rule, expected }| format!("requires {expected} ({rule})"))
             .collect(),
         // Their own words say that they are strict.
         Profile::Hostile | Profile::Storm | Profile::Faithful => Vec::new(),

@@ -214,7 +214,7 @@ mod tests {
             ),
             (r#"{"header_timestamp": "pbx-signature"}"#, "another header"),
             (r#"{"member_code": "detail"}"#, "member_code"),
-            (r#"{"member_code": "portal_time"}"#, "another member"),
+            (r#"{"member_code": "portal_time"}"#, "another field"),
         ] {
             let error = read(json).unwrap_err();
             assert!(error.contains(says), "{json}: {error}");

@@ -240,9 +240,7 @@ mod tests {
             ),
             (
                 "\"a\nb\"",
-                Some(SyntaxFault::Expected(
-                    "an escaped control character",
-                )),
+                Some(SyntaxFault::Expected("an escaped control character")),
             ),
             ("\"a", Some(SyntaxFault::Ended)),
             ("// no\n1", Some(SyntaxFault::Expected("a value"))),
@@ -271,15 +269,11 @@ mod tests {
                     (format!("\"{run}"), Some(SyntaxFault::Ended)),
                     (
                         format!("\"{run}\u{1f}\""),
-                        Some(SyntaxFault::Expected(
-                            "an escaped control character",
-                        )),
+                        Some(SyntaxFault::Expected("an escaped control character")),
                     ),
                     (
                         format!("\"{run}\0{run}\""),
-                        Some(SyntaxFault::Expected(
-                            "an escaped control character",
-                        )),
+                        Some(SyntaxFault::Expected("an escaped control character")),
                     ),
                 ] {
                     assert_eq!(

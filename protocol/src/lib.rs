@@ -1,24 +1,25 @@
-//! What is on the wire between agents and their control planes, and its limits.
+//! Wire types, signing and sealing for the portal and Manager protocols.
 //!
-//! Both machines, the agent's and the portal's, agree through this crate and through nothing else. It has no clock,
-//! no chance and no IO: a moment, a random source and bytes come in as arguments.
+//! [`pbx`] and [`checkin`] hold the messages, [`sign`] and [`seal`] the cryptography, [`verified`] the signed release
+//! manifests, and [`json`] the strict parser. This crate does no I/O. `docs/protocol.md` describes the protocol.
 //!
-//! | Module | What it says |
-//! |---|---|
-//! | [`id`], [`hash`], [`time`] | small values that are checked when they are made, so that nobody checks them again |
-//! | [`limits`] | every number of the wire with its unit and its rule |
-//! | [`endpoint`] | the one table of endpoints: client, router and matcher read it |
-//! | [`dialect`] | what a real portal may name otherwise |
-//! | [`problem`] | the codes of a refusal and how one is written |
-//! | [`json`] | strict reading: syntax first, shape second |
-//! | [`sign`] | canonical bytes, signatures, key IDs, weak keys |
-//! | [`seal`] | sealed boxes; a secret in clear does not become a value |
-//! | [`verified`] | release manifests: what a release key has not signed cannot be held |
-//! | [`mod@mutant`] | programs that are wrong on purpose, in a build of their own |
-//! | [`pbx`] | the messages of the portal protocol, and reading an answer ([`pbx::call`]) |
-//! | [`checkin`] | the messages of the check-in protocol |
+//! Sign a request as an agent does, and verify it as a portal does:
 //!
-//! Rule IDs (SIGN-2, WIRE-4 …) are explained in `docs/rules.md`.
+//! ```
+//! use protocol::dialect::Dialect;
+//! use protocol::hash::Sha256Hex;
+//! use protocol::sign::{SigningKey, VerifyingKey, canonical};
+//! use protocol::time::UnixSeconds;
+//!
+//! let key = SigningKey::from_seed([1; 32]);
+//! let time = UnixSeconds::parse("1796000523").unwrap();
+//! let bytes = canonical(&Dialect::default(), "POST", "/agent/v1/sync", time, &Sha256Hex::of(b"{}"));
+//! let signature = key.sign(&bytes);
+//!
+//! let public = VerifyingKey::parse(&key.public()).unwrap();
+//! assert!(public.verify(&bytes, &signature));
+//! assert!(!public.verify(b"another request", &signature));
+//! ```
 
 pub mod checkin;
 pub mod dialect;

@@ -484,7 +484,7 @@ mod tests {
         );
         assert!(
             serde_json::from_str::<Sealed>(r#"{"sealed":""}"#).is_ok(),
-            "the right shape that does not open"
+            "the right shape that cannot be decrypted"
         );
         for text in [
             r#""canary-7f3a""#,

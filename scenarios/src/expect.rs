@@ -590,7 +590,9 @@ impl Expected {
             } => {
                 let at_most = Micros::from(*at_most);
                 match *percentile >= 100.0 {
-                    true => format!("no agent goes longer than {at_most} without a successful sync"),
+                    true => {
+                        format!("no agent goes longer than {at_most} without a successful sync")
+                    }
                     false => format!(
                         "{percentile} % of the gaps between successful syncs are at most {at_most}"
                     ),
@@ -634,12 +636,13 @@ impl Expected {
             Expected::Peak { at_most, .. } => match at_most {
                 PeakLimit::Times(times, steady) => {
                     let (ratio, steady) = (Quantity::Ratio(*times), steady.to_string());
-                    let text =
-                        format!("the peak rate is at most {ratio} the mean rate {steady}");
+                    let text = format!("the peak rate is at most {ratio} the mean rate {steady}");
                     format!("{}, allowing for randomness", text.trim_end())
                 }
                 PeakLimit::OfFleet(share) => {
-                    format!("at most {share} of the agents send in any second, allowing for randomness")
+                    format!(
+                        "at most {share} of the agents send in any second, allowing for randomness"
+                    )
                 }
             },
             Expected::DuplicateIdentities { at_most: 0 } => {
@@ -1144,8 +1147,7 @@ mod tests {
             (
                 latency_of(Time::Response, 99.0, 5),
                 latency_of(Time::Response, 99.0, 4),
-                "99 % of sync requests that end `ok` do within 4 ms of being due: 5 ms (10 s to 110 s), \
-                 broken first at 10 s",
+                "99 % of sync requests with outcome `ok` finish within 4 ms of being due: 5 ms (10 s to 110 s), broken first at 10 s",
             ),
             (
                 latency_of(Time::Service, 50.0, 2),
@@ -1184,12 +1186,12 @@ mod tests {
             (
                 converged(18),
                 converged(17),
-                "90 % of the agents have a new document within 17 s: 85 % (whole run)",
+                "90 % of the agents apply a new document within 17 s: 85 % (whole run)",
             ),
             (
                 stale(31),
                 stale(30),
-                "no agent is longer than 30 s without a successful sync: 31 s (whole run)",
+                "no agent goes longer than 30 s without a successful sync: 31 s (whole run)",
             ),
             (
                 missing(0.1),
@@ -1209,17 +1211,17 @@ mod tests {
             (
                 healthy(AtLeast(share(0.8))),
                 healthy(AtLeast(share(0.81))),
-                "never less than 81 % of the agents are `healthy`: 80 % (10 s to 110 s), broken first at 70 s",
+                "at no time are less than 81 % of the agents `healthy`: 80 % (10 s to 110 s), broken first at 70 s",
             ),
             (
                 healthy(AtMost(share(0.9))),
                 healthy(AtMost(share(0.89))),
-                "never more than 89 % of the agents are `healthy`: 90 % (10 s to 110 s), broken first at 10 s",
+                "at no time are more than 89 % of the agents `healthy`: 90 % (10 s to 110 s), broken first at 10 s",
             ),
             (
                 agents(Gauge::InFlight, AtMost(share(0.1))),
                 agents(Gauge::InFlight, AtMost(share(0.09))),
-                "never more than 9 % of the agents are `in_flight`: 10 % (10 s to 110 s), broken first at 70 s",
+                "at no time are more than 9 % of the agents `in_flight`: 10 % (10 s to 110 s), broken first at 70 s",
             ),
         ]
     }
@@ -1239,7 +1241,7 @@ mod tests {
         doubled.fleet.duplicate_identities = 1;
         assert_eq!(
             doubled.judge(duplicates(0)).to_string(),
-            "fail    no agent has an identity too many: 1 (at the end)"
+            "fail    no agent has a duplicate identity: 1 (at the end)"
         );
     }
 

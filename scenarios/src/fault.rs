@@ -425,7 +425,9 @@ impl Written for Lasting {
             // Whoever writes a word does not mean a number with a unit.
             DeValue::String(text) if !text.contains(|char: char| char.is_ascii_digit()) => {
                 let what = format!("`{}` is not a duration", shown(text));
-                let write = Suggestion::Write(format!("\"{UNTIL_CLEARED}\", or a duration such as \"10m\""));
+                let write = Suggestion::Write(format!(
+                    "\"{UNTIL_CLEARED}\", or a duration such as \"10m\""
+                ));
                 reader.wrong(node, what, Some(write));
                 None
             }
@@ -705,7 +707,7 @@ mod tests {
         let rows = [
             (
                 serde_json::json!({ "lasts": "forever" }),
-                "`forever` is no duration; write \"until_cleared\", or how long: \"10m\"",
+                "`forever` is not a duration; write \"until_cleared\", or a duration such as \"10m\"",
             ),
             (
                 serde_json::json!({ "lasts": 0 }),
@@ -713,15 +715,15 @@ mod tests {
             ),
             (
                 serde_json::json!({ "when": { "endpoint": "enroll", "agent": agent } }),
-                "whoever enrolls or checks in has none: `when.node` is known",
+                "cannot match enrollments or check-ins, which carry no agent ID; use `when.node`",
             ),
             (
                 serde_json::json!({ "fault": { "snapshot": "no_nginx" }, "when": { "agent": agent } }),
-                "whoever enrolls or checks in has none: `when.node` is known",
+                "cannot match enrollments or check-ins, which carry no agent ID; use `when.node`",
             ),
             (
                 serde_json::json!({ "fault": { "reset": "before", "refuse": true } }),
-                "refuse: is a word that stands alone; write \"refuse\" in place of the table",
+                "refuse: takes no parameters; write \"refuse\" in place of the table",
             ),
         ];
         for (more, due) in rows {

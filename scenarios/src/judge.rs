@@ -87,9 +87,7 @@ impl Scenario {
                 0 => String::new(),
                 more => format!(" (and {more} more)"),
             };
-            decision
-                .reason
-                .push_str(&format!("; also, {first}{more}"));
+            decision.reason.push_str(&format!("; also, {first}{more}"));
         }
         result.expectations = judgements;
         for report in &mut result.referees {

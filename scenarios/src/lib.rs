@@ -1,27 +1,8 @@
-//! The scenario file: what a run does, and what is expected of it.
+//! Parses, validates and evaluates scenario files.
 //!
-//! [`Scenario::parse`] takes a file's text and gives either a scenario that needs no further check or *all* of its
-//! mistakes at once, each with line, column and a suggestion. Three types carry it: as written (every value with its
-//! place), merged with what the command line sets otherwise, valid. Nothing here reads a file, waits or draws a number:
-//! where chance is needed a draw is an argument.
-//!
-//! | Module | What it holds |
-//! |---|---|
-//! | [`mistake`] | what is wrong with a file, for a person and for a program |
-//! | `form`, `written` | the file's form: declared once, which gives the reader and the JSON Schema |
-//! | [`scenario`] | the valid scenario, and how one is made from what is written |
-//! | [`population`] | who the agents are and how they arrive |
-//! | [`node`] | what a simulated node costs, and how it fails |
-//! | [`portal`] | the embedded portal and its documents |
-//! | [`timeline`] | what happens when |
-//! | [`fault`] | what goes wrong: one type of rule for everybody who writes one, and whom it strikes |
-//! | [`expect`] | what is expected, and judging it |
-//! | [`referees`] | which referees a run owes, and what they need |
-//! | [`judge`] | the verdict on a whole run |
-//! | [`skip`] | what is skipped at an external target that lacks a capability |
-//! | [`share`] | a part of a whole, and whom it takes |
-//! | [`shipped`] | the scenarios that come with the program |
-//! | [`page`] | scenarios and faults told to people |
+//! A scenario defines agent populations, a timeline with [`fault`] rules, and expectations. The parser reports all errors at
+//! once, with their positions. The same declarations generate the JSON Schema and the reference pages. The shipped scenarios
+//! are embedded.
 
 pub mod expect;
 pub mod fault;

@@ -101,14 +101,20 @@ impl Part {
 }
 
 impl Written for RefereeNumber {
-fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-let DeValue::String(name) = node.value else { return Self::new(Count::<1, 13>::read(node, reader)?.get().try_into().ok()?); };
-let index = NAMES.iter().position(|known| known == name);
-if index.is_none() { reader.mistyped(node, &format!("one of {}", NAMES.join(", "))); }
-Some(Self::ALL[index?])
-}
+    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
+        let DeValue::String(name) = node.value else {
+            return Self::new(Count::<1, 13>::read(node, reader)?.get().try_into().ok()?);
+        };
+        let index = NAMES.iter().position(|known| known == name);
+        if index.is_none() {
+            reader.mistyped(node, &format!("one of {}", NAMES.join(", ")));
+        }
+        Some(Self::ALL[index?])
+    }
 
-fn schema() -> Value { json!({"anyOf": [{"type": "string", "enum": NAMES}, Count::<1, 13>::schema()]}) }
+    fn schema() -> Value {
+        json!({"anyOf": [{"type": "string", "enum": NAMES}, Count::<1, 13>::schema()]})
+    }
 }
 
 impl RefereeNumber {

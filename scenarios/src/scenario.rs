@@ -20,7 +20,7 @@ use crate::population::{
     AGENTS_MAX, Population, check_arrival, check_spoken, protocol_of, shared_out,
 };
 use crate::portal::PortalSpec;
-use crate::referees::{RefereeNumber, Referees};
+use crate::referees::Referees;
 use crate::share::Share;
 use crate::timeline::{Action, TimelineEntry};
 use crate::written;
@@ -286,10 +286,7 @@ impl Scenario {
         let referees = match written.referees.optional() {
             Some(None) => Some(Referees::Default),
             Some(Some(numbers)) => Some(Referees::Named(
-                numbers
-                    .into_iter()
-                    .map(|at| at.value)
-                    .collect(),
+                numbers.into_iter().map(|at| at.value).collect(),
             )),
             None => None,
         };
@@ -461,7 +458,8 @@ fn populations(
                 let before = total;
                 total += population.count;
                 if total > AGENTS_MAX && before <= AGENTS_MAX {
-                    let what = format!("brings the total to {total} agents, more than {AGENTS_MAX}");
+                    let what =
+                        format!("brings the total to {total} agents, more than {AGENTS_MAX}");
                     reader.unfit(&here, what, None);
                 }
                 populations.push(population);

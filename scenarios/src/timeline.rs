@@ -549,8 +549,14 @@ fn read_params(
     };
     match offer.params() {
         Ok(read) => {
-            Ok(serde_json::from_str(read.to_raw().get())
-                .expect("parameters are written as an object"))
+            let mut known: Map<String, Value> = serde_json::from_str(read.to_raw().get())
+                .expect("parameters are written as an object");
+            if *kind == OperationKind::NodeDrain
+                && let Value::Object(options) = json!(offer.drain_options().ok())
+            {
+                known.extend(options);
+            }
+            Ok(known)
         }
         Err(ParamsRefusal::UnsealedSecret { field }) => Err((
             field,

@@ -192,12 +192,12 @@ fn check(result: &mut RunResult, code: u8, line: &str) {
 #[test]
 fn a_run_in_which_all_is_well_passes() {
     let mut result = run(well);
-    check(&mut result, 0, "PASS 3 expectations held");
+    check(&mut result, 0, "PASS 3 expectations passed");
     // What may be empty is told as what it is, and is no fault.
     assert_eq!(result.expectations[2].verdict, Verdict::NoData);
     // Judging again changes nothing.
     let before = result.clone();
-    check(&mut result, 0, "PASS 3 expectations held");
+    check(&mut result, 0, "PASS 3 expectations passed");
     assert_eq!(result, before);
 }
 
@@ -245,8 +245,7 @@ fn a_generator_that_cannot_keep_up_judges_nothing() {
     check(
         &mut late,
         3,
-        "OVERLOADED the generator could not keep up: 99 % of requests started at most 150 ms late, 100 ms is allowed; \
-         fewer `--agents` or a machine with nothing else to do may help",
+        "OVERLOADED the generator could not keep up: 99 % of requests started at most 150 ms late, 100 ms is allowed; try fewer `--agents` or an idle machine",
     );
 
     let mut dropped = run(well);
@@ -255,8 +254,7 @@ fn a_generator_that_cannot_keep_up_judges_nothing() {
     check(
         &mut dropped,
         3,
-        "OVERLOADED the generator could not keep up: it left 1 of 101 requests undone, 0.1 % is allowed; \
-         fewer `--agents` or a machine with nothing else to do may help",
+        "OVERLOADED the generator could not keep up: it dropped 1 of 101 requests, 0.1 % is allowed; try fewer `--agents` or an idle machine",
     );
 
     // case L30, L31: the generator's own limits are never the portal's fault.
@@ -285,7 +283,7 @@ fn a_portal_that_never_answers_is_not_there() {
     check(
         &mut result,
         4,
-        "ABORTED the portal never answered: 100 requests were sent, most often `connect_refused` (97)",
+        "ABORTED the portal never responded: 100 requests were sent, most often `connect_refused` (97)",
     );
 }
 
@@ -312,8 +310,7 @@ fn without_data_there_is_no_verdict() {
         check(
             &mut result,
             5,
-            "NO_DATA referee 6 had nothing to judge, and `referees` names it: it needs agents that speak `pbx`, and time for it; or leave it \
-             out: `referees = []`",
+            "NO_DATA invariant 6 was never checked, but `referees` requires it: it needs `pbx` agents, and time for it; or leave it out: `referees = []`",
         );
     }
     // One that nobody has named says so.
@@ -322,8 +319,7 @@ fn without_data_there_is_no_verdict() {
     assert_eq!(
         by_default.judge(&mut run(well)).line().as_deref(),
         Some(
-            "NO_DATA referee 12 had nothing to judge, and this scenario owes it by default: it needs agents that speak \
-             `pbx`, and time for it; or name the others: `referees = [6]`"
+            "NO_DATA invariant 12 was never checked, but this scenario requires it by default: it needs `pbx` agents, and time for it; or name the others: `referees = [6]`"
         )
     );
 }
@@ -418,41 +414,39 @@ const BAD_DAY: &[(&str, &str, &str)] = &[
     (
         r#"latency = { of = "response", endpoint = "sync", percentile = 100, at_most = "6ms", from = "62s" }"#,
         r#"latency = { of = "response", percentile = 90, at_most = "50ms", from = "55s", to = "65s" }"#,
-        "from 55 s to 65 s 90 % of requests that end `ok` do within 50 ms of being due: 95 ms (55 s to 65 s), broken first \
-         at 60 s",
+        "from 55 s to 65 s 90 % of requests with outcome `ok` finish within 50 ms of being due: 95 ms (55 s to 65 s), broken first at 60 s",
     ),
     (
         r#"retries = { endpoint = "sync", at_most = 1, from = "60s" }"#,
         r#"retries = { at_most = 2.9, from = "30s", to = "60s" }"#,
-        "from 30 s to 60 s there are at most 2.9 times as many requests as succeed: 3 times (30 s to 60 s), broken first at 40 s",
+        "from 30 s to 60 s there are at most 2.9 times as many requests as successes: 3 times (30 s to 60 s), broken first at 40 s",
     ),
     // Without a success there is no end to it.
     (
         "retries = { at_most = 1.3 }",
         r#"retries = { at_most = 40, from = "40s", to = "60s" }"#,
-        "from 40 s to 60 s there are at most 40 times as many requests as succeed: 41 times (40 s to 60 s)",
+        "from 40 s to 60 s there are at most 40 times as many requests as successes: 41 times (40 s to 60 s)",
     ),
     (
         r#"recovery = { after = "60s", share = 0.9, within = "9s" }"#,
         r#"recovery = { after = "60s", within = "8s" }"#,
-        "from 60 s on 100 % of the agents are back within 8 s: 80 % (60 s to 68 s), broken first at 68 s, by n-9, n-8",
+        "after 60 s, 100 % of the agents recover within 8 s: 80 % (60 s to 68 s), broken first at 68 s, by n-9, n-8",
     ),
     (
         "results = { once = 9 }",
         r#"results = { once = "all" }"#,
-        "all results of operations are at the portal once: 9 of 10 (at the end)",
+        "all operation results reach the portal exactly once: 9 of 10 (at the end)",
     ),
     (
         r#"staleness = { at_most = "29s" }"#,
         r#"staleness = { at_most = "22s" }"#,
-        "no agent is longer than 22 s without a successful sync: 29 s (whole run), broken first at 62 s, by n-8, n-7, \
-         n-6, n-5, n-4 and 2 more",
+        "no agent goes longer than 22 s without a successful sync: 29 s (whole run), broken first at 62 s, by n-8, n-7, n-6, n-5, n-4 and 2 more",
     ),
     // A gap that was over before does not count, and one that was not counts from its beginning.
     (
         r#"staleness = { at_most = "29s", from = "65s" }"#,
         r#"staleness = { at_most = "28s", from = "65s" }"#,
-        "from 65 s on no agent is longer than 28 s without a successful sync: 29 s (65 s to 100 s), broken first at 68 s, by n-8",
+        "from 65 s on no agent goes longer than 28 s without a successful sync: 29 s (65 s to 100 s), broken first at 68 s, by n-8",
     ),
     (
         "enrolled = { at_least = 9 }",
@@ -469,7 +463,7 @@ fn a_bad_day_is_judged_by_its_parts() {
         let held = held.judge(&mut bad_day(&held));
         assert_eq!(
             held.line().as_deref(),
-            Some("PASS 1 expectation held"),
+            Some("PASS 1 expectation passed"),
             "{holds}"
         );
         let failed = expecting(&[fails]);
@@ -632,7 +626,7 @@ fn an_invariant_that_broke_outweighs_what_held() {
     check(
         &mut vanished,
         6,
-        "FAIL the account does not add up: events: 1 planned, but 0 started and 0 dropped",
+        "FAIL request counters are inconsistent: events: 1 planned, but 0 started and 0 dropped",
     );
 
     let mut breached = run(well);
@@ -643,15 +637,20 @@ fn an_invariant_that_broke_outweighs_what_held() {
     check(
         &mut breached,
         6,
-        "FAIL referee 6 (pace) saw 2 breaches: agent 7 came 3 s early",
+        "FAIL invariant 6 (pace) had 2 breaches: agent 7 came 3 s early",
     );
 
     let mut doubled = run(well);
     doubled.fleet.duplicate_identities = 1;
-    check(&mut doubled, 6, "FAIL 1 identities are not one an agent");
+    check(
+        &mut doubled,
+        6,
+        "FAIL 1 identities are duplicated or shared between agents",
+    );
     let (at, span) = (Micros::from_seconds(3), Micros::ZERO);
     doubled.fleet.doubled.see_since(at, span, || name(7));
-    let line = "FAIL 1 identities are not one an agent, broken first at 3 s, by n-7";
+    let line =
+        "FAIL 1 identities are duplicated or shared between agents, broken first at 3 s, by n-7";
     check(&mut doubled, 6, line);
 }
 
@@ -668,7 +667,7 @@ fn a_generator_that_was_late_is_no_proof_against_an_agent() {
         });
         result
     };
-    let seen = "referee 13 (leaders) saw 1 breach: agent 7 changed the cluster";
+    let seen = "invariant 13 (leaders) had 1 breach: agent 7 changed the cluster";
     check(&mut leaders(run(well)), 6, &format!("FAIL {seen}"));
     let mut late = run(well);
     late.samples.lateness.record(Micros::from_ms(4_000));
@@ -679,8 +678,7 @@ fn a_generator_that_was_late_is_no_proof_against_an_agent() {
         &mut leaders(late),
         3,
         &format!(
-            "OVERLOADED the generator was up to 4 s late, which can have caused this: {seen}; fewer `--agents` or a \
-             machine with nothing else to do may help"
+            "OVERLOADED the generator was up to 4 s late, which may have caused this: {seen}; try fewer `--agents` or an idle machine"
         ),
     );
 }
@@ -694,7 +692,7 @@ fn an_interrupted_run_is_judged_so_far_and_never_passes() {
     check(
         &mut result,
         130,
-        "ABORTED interrupted; this is the report so far",
+        "ABORTED interrupted; the report is partial",
     );
     assert_eq!(result.expectations[0].verdict, Verdict::Fail);
     assert_eq!(result.expectations[1].verdict, Verdict::Pass);
@@ -716,8 +714,7 @@ fn a_fleet_that_is_too_small_fails_by_no_chance() {
         (
             90,
             5,
-            "NO_DATA at least 99 % of sync requests end `ok`: 98.89 % (10 s to 100 s), which may be chance: the fleet is too \
-             small to tell",
+            "NO_DATA at least 99 % of sync requests end `ok`: 98.89 % (10 s to 100 s), which may be random variation in a fleet this small",
         ),
         (
             9,
@@ -822,4 +819,17 @@ fn the_order_of_what_is_expected_changes_no_verdict() {
             assert_eq!(said, due, "{order:?} {allowed}");
         }
     }
+}
+
+#[test]
+fn invariants_are_accepted_by_name() {
+    let parse = |list| Scenario::parse("small.toml", &TEXT.replacen("[6]", list, 1));
+    let verdict = |list| parse(list).unwrap().judge(&mut run(well)).line();
+    assert_eq!(verdict("['pacing']"), None);
+    assert_eq!(
+        verdict("[6, 'unique-signatures']").unwrap(),
+        verdict("[6, 12]").unwrap()
+    );
+    let error = parse("['pace']").err().unwrap().to_string();
+    assert!(error.contains("stop-when-rejected, pacing"), "{error}");
 }

@@ -102,12 +102,12 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "duration = \"2m\"",
         "duration = \"-5s\"",
-        "3:12: duration: `-5s` is no duration: it is negative",
+        "3:12: duration: `-5s` is not a duration: it is negative",
     ),
     (
         "duration = \"2m\"",
         "duration = \"90\"",
-        "3:12: duration: `90` is no duration: it has no unit (us, ms, s, m, h, d); write \"90s\"",
+        "3:12: duration: `90` is not a duration: it has no unit (us, ms, s, m, h, d); write \"90s\"",
     ),
     (
         "duration = \"2m\"",
@@ -117,7 +117,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "duration = \"2m\"",
         "duration = \"2 min\"",
-        "3:12: duration: `2 min` is no duration: its unit is none of us, ms, s, m, h, d",
+        "3:12: duration: `2 min` is not a duration: the unit must be one of us, ms, s, m, h, d",
     ),
     (
         "duration = \"2m\"",
@@ -128,7 +128,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "warm_up = \"10s\"",
         "warm_up = \"2m\"",
-        "4:11: warm_up: leaves nothing to judge: the warm-up is 2m, the run 2m",
+        "4:11: warm_up: leaves nothing to evaluate: the warm-up is 2m, the run 2m",
     ),
     // Keys and types.
     (
@@ -139,8 +139,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "tempo = 0.2",
         "colour = \"red\"",
-        "11:1: population[0].colour: unknown key; it is one of name, protocol, count, servers_per_cluster, labels, arrival, \
-         tempo, wrong_keys, wrong_images, node",
+        "11:1: population[0].colour: unknown key; expected one of name, protocol, count, servers_per_cluster, labels, arrival, tempo, wrong_keys, wrong_images, node",
     ),
     (
         "count = 10",
@@ -160,7 +159,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "name = \"nodes\"",
         "name = \"No des\"",
-        "8:8: population[0].name: `No des` is no name: 1 to 40 of a-z 0-9 -, not beginning with -",
+        "8:8: population[0].name: `No des` is not a valid name: use 1 to 40 of a-z 0-9 -, not beginning with -",
     ),
     (
         "tempo = 0.2",
@@ -175,8 +174,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "[portal]",
         "[portal]\nport = 1",
-        "21:1: portal.port: unknown key; it is one of profile, chance, document, site, \
-         check_in_keys",
+        "21:1: portal.port: unknown key; expected one of profile, chance, document, site, check_in_keys",
     ),
     (
         "referees = [6, 9, 12]",
@@ -186,7 +184,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "profile = \"strict\"",
         "profile = \"kind\"",
-        "21:11: portal.profile: unknown profile `kind`; it is one of strict, friendly, hostile, storm, faithful",
+        "21:11: portal.profile: unknown profile `kind`; expected one of strict, friendly, hostile, storm, faithful",
     ),
     // Populations and arrival.
     (
@@ -207,13 +205,12 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "{ share = 0.5, over = \"5s\" }, { share = 0.5, over = \"0s\" }",
         "{ count = 4, over = \"5s\" }, { count = 5, over = \"0s\" }",
-        "7:1: population[0].arrival.stages: adds up to 9 agents, the population has 10; write `share` in place of `count`, \
-         which fits every count",
+        "7:1: population[0].arrival.stages: adds up to 9 agents, the population has 10; write `share` in place of `count`, which works for any fleet size",
     ),
     (
         "{ share = 0.5, over = \"0s\" }",
         "{ count = 5, over = \"0s\" }",
-        "7:1: population[0].arrival.stages: has stages with `count` and stages with `share`: all of them say the same",
+        "7:1: population[0].arrival.stages: mixes `count` and `share`; use the same key in all stages",
     ),
     (
         "{ share = 0.5, over = \"0s\" }",
@@ -223,27 +220,27 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "{ share = 0.5, over = \"0s\" }",
         "{ share = 0.5, count = 5, over = \"0s\" }",
-        "10:53: population[0].arrival.stages[1]: has `count` and `share` at once: one of them is due",
+        "10:53: population[0].arrival.stages[1]: has both `count` and `share`; only one is allowed",
     ),
     (
         "arrival = { stages",
         "arrival = { ramp = { over = \"1s\" }, stages",
-        "10:11: population[0].arrival: has ramp and stages at once: one of them is due",
+        "10:11: population[0].arrival: has ramp and stages; only one is allowed",
     ),
     (
         "arrival = { stages = [{ share = 0.5, over = \"5s\" }, { share = 0.5, over = \"0s\" }] }",
         "arrival = \"ramp\"",
-        "10:11: population[0].arrival: `ramp` says too little alone; write { ramp = … }",
+        "10:11: population[0].arrival: `ramp` needs parameters; write { ramp = … }",
     ),
     (
         "arrival = { stages = [{ share = 0.5, over = \"5s\" }, { share = 0.5, over = \"0s\" }] }",
         "arrival = { all_at_once = {} }",
-        "10:13: population[0].arrival.all_at_once: is a word that stands alone; write \"all_at_once\" in place of the table",
+        "10:13: population[0].arrival.all_at_once: takes no parameters; write \"all_at_once\" in place of the table",
     ),
     (
         "arrival = { stages = [{ share = 0.5, over = \"5s\" }, { share = 0.5, over = \"0s\" }] }",
         "arrival = \"all_at_one\"",
-        "10:11: population[0].arrival: unknown word `all_at_one`; did you mean `all_at_once`?",
+        "10:11: population[0].arrival: unknown value `all_at_one`; did you mean `all_at_once`?",
     ),
     // Nodes.
     (
@@ -254,7 +251,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "[\"20ms\", \"200ms\"]",
         "[\"20ms\"]",
-        "14:30: population[0].node.task_cost.uniform: has 1 values, two are due",
+        "14:30: population[0].node.task_cost.uniform: has 1 values, expected two",
     ),
     (
         "[-500, 500]",
@@ -264,8 +261,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "node.crash_share = 0.1",
         "node.clock_drift_ppm = { uniform = [-1000000, 0] }",
-        "18:24: population[0].node.clock_drift_ppm: lets the clock stand still or run backwards: -1000000 takes a second \
-         from each second",
+        "18:24: population[0].node.clock_drift_ppm: would stop or reverse the clock; it must be above -1000000",
     ),
     // A number beyond what TOML has is told the largest.
     (
@@ -309,8 +305,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "params = { name = \"nightly\" }",
         "params = { name = \"nightly\", nmae = 1 }",
-        "25:78: timeline[0].do.operation.params.nmae: is no parameter of `snapshot.save`, or says nothing beside the others; \
-         did you mean `name`?",
+        "25:78: timeline[0].do.operation.params.nmae: is not a parameter of `snapshot.save`, or has no effect with the others; did you mean `name`?",
     ),
     (
         "population = \"nodes\"",
@@ -320,13 +315,13 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "do = \"reset_portal\"",
         "do = \"reset_portl\"",
-        "29:6: timeline[1].do: unknown word `reset_portl`; did you mean `reset_portal`?",
+        "29:6: timeline[1].do: unknown value `reset_portl`; did you mean `reset_portal`?",
     ),
     // What nobody can be shown, or nothing can break.
     (
         "percentile = 99",
         "percentile = 0.99",
-        "32:62: expect[0].latency.percentile: 0.99 is a share, and a percentile is due; write 99",
+        "32:62: expect[0].latency.percentile: 0.99 looks like a share; expected a percentile; write 99",
     ),
     (
         "enrolled = { exactly = \"all\" }",
@@ -336,17 +331,17 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "enrolled = { exactly = \"all\" }",
         "enrolled = { at_least = 0 }",
-        "37:1: expect[2]: says nothing: whatever comes, it holds",
+        "37:1: expect[2]: can never fail",
     ),
     (
         "enrolled = { exactly = \"all\" }",
         "sync_deficit = { at_most = 1.0 }",
-        "38:28: expect[2].sync_deficit.at_most: says nothing: whatever comes, it holds",
+        "38:28: expect[2].sync_deficit.at_most: can never fail",
     ),
     (
         "enrolled = { exactly = \"all\" }",
         "throughput = { endpoint = \"check-in\", at_least = 1 }",
-        "38:27: expect[2].throughput.endpoint: is about agents that speak `check-in`, and there are none",
+        "38:27: expect[2].throughput.endpoint: applies to `check-in` agents, and there are none",
     ),
     (
         "do = \"reset_portal\"",
@@ -356,17 +351,17 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "do = \"reset_portal\"",
         "do.set_site = { services = 1 }",
-        "29:1: timeline[1].do: is about agents that speak `check-in`, and there are none",
+        "29:1: timeline[1].do: applies to `check-in` agents, and there are none",
     ),
     (
         "do = \"reset_portal\"",
         "do.inject = { name = \"x\", fault = { snapshot = \"no_nginx\" } }",
-        "29:1: timeline[1].do: is about agents that speak `check-in`, and there are none",
+        "29:1: timeline[1].do: applies to `check-in` agents, and there are none",
     ),
     (
         "tempo = 0.2",
         "wrong_keys = 0.5",
-        "11:14: population[0].wrong_keys: says nothing of agents that speak `pbx`",
+        "11:14: population[0].wrong_keys: does not apply to `pbx` agents",
     ),
     // Expectations.
     (
@@ -387,24 +382,23 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "of = \"response\"",
         "of = \"lateness\"",
-        "32:41: expect[0].latency.endpoint: says nothing here: lateness is the generator's, a connection is made for no \
-         endpoint",
+        "32:41: expect[0].latency.endpoint: does not apply: lateness and connect time are not measured per endpoint",
     ),
     (
         ", exactly = 0 }",
         " }",
-        "34:1: expect[1]: has no limit: `at_least`, `at_most` or `exactly` is due",
+        "34:1: expect[1]: has no limit: expected `at_least`, `at_most` or `exactly`",
     ),
     // What is due is what there is: the two have no key for every limit.
     (
         "enrolled = { exactly = \"all\" }",
         "enrolled = {}",
-        "37:1: expect[2]: has no limit: `at_least` or `exactly` is due",
+        "37:1: expect[2]: has no limit: expected `at_least` or `exactly`",
     ),
     (
         "enrolled = { exactly = \"all\" }",
         "share = { endpoint = \"sync\", outcome = \"ok\" }",
-        "37:1: expect[2]: has no limit: `at_least` or `at_most` is due",
+        "37:1: expect[2]: has no limit: expected `at_least` or `at_most`",
     ),
     (
         ", exactly = 0 }",
@@ -414,7 +408,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "exactly = \"all\"",
         "exactly = \"every\"",
-        "38:24: expect[2].enrolled.exactly: unknown word `every`; it is one of all",
+        "38:24: expect[2].enrolled.exactly: unknown value `every`; expected one of all",
     ),
     (
         "enrolled = { exactly = \"all\" }",
@@ -435,12 +429,12 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "enrolled = { exactly = \"all\" }",
         "share = { endpoint = \"sync\", outcome = \"ok\", at_least = 1.0, from = \"1m\", to = \"30s\" }",
-        "38:80: expect[2].share.to: leaves nothing to judge: it begins at 1m and ends at 30s; write from = \"30s\", to = \"1m\"",
+        "38:80: expect[2].share.to: leaves nothing to evaluate: it begins at 1m and ends at 30s; write from = \"30s\", to = \"1m\"",
     ),
     (
         "enrolled = { exactly = \"all\" }",
         "share = { endpoint = \"sync\", outcome = \"ok\", at_least = 1.0, from = \"1m\", to = \"1m\" }",
-        "38:80: expect[2].share.to: leaves nothing to judge: it begins at 1m and ends at 1m",
+        "38:80: expect[2].share.to: leaves nothing to evaluate: it begins at 1m and ends at 1m",
     ),
     (
         "enrolled = { exactly = \"all\" }",
@@ -455,12 +449,12 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "enrolled = { exactly = \"all\" }",
         "recovery = { after = \"1m\", within = \"330s\" }",
-        "38:37: expect[2].recovery.within: is over 6m30s after the start, and the run after 2m; write \"1m\", or run longer",
+        "38:37: expect[2].recovery.within: ends 6m30s after the start, but the run ends after 2m; write \"1m\", or run longer",
     ),
     (
         "enrolled = { exactly = \"all\" }",
         "peak = { from = \"1m\" }",
-        "37:1: expect[2]: has no limit: `at_most` or `at_most_of_fleet` is due",
+        "37:1: expect[2]: has no limit: expected `at_most` or `at_most_of_fleet`",
     ),
     (
         "enrolled = { exactly = \"all\" }",
@@ -470,7 +464,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "enrolled = { exactly = \"all\" }",
         "peak = { at_most_of_fleet = 0.1, steady = { to = \"1m\" } }",
-        "38:43: expect[2].peak.steady: says nothing beside `at_most_of_fleet`, which is held against no other second",
+        "38:43: expect[2].peak.steady: cannot be combined with `at_most_of_fleet`, which needs no baseline",
     ),
     (
         "enrolled = { exactly = \"all\" }",
@@ -480,7 +474,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
     (
         "enrolled = { exactly = \"all\" }",
         "results = { once = \"every\" }",
-        "38:20: expect[2].results.once: unknown word `every`; it is one of all",
+        "38:20: expect[2].results.once: unknown value `every`; expected one of all",
     ),
     (
         "enrolled = { exactly = \"all\" }",
@@ -546,7 +540,7 @@ fn what_is_about_single_seconds_is_refused_where_they_are_not_kept() {
         };
         assert_eq!(of("\"2h\""), "nothing");
         let refused = of("\"3h\"");
-        let why = "expect[3]: is about single seconds, which are kept of runs of up to 2h only";
+        let why = "expect[3]: needs per-second data, which is stored only for runs of up to 2h";
         assert!(refused.contains(why), "{refused}");
     }
 }
@@ -576,8 +570,8 @@ fn mistakes_in_different_parts_are_told_together() {
 #[test]
 fn a_file_that_is_no_scenario_at_all_gets_one_clear_line() {
     let rows = [
-        ("", "is empty: a scenario has at least"),
-        ("# only a comment\n\n", "is empty: a scenario has at least"),
+        ("", "is empty: a scenario needs"),
+        ("# only a comment\n\n", "is empty: a scenario needs"),
         ("\u{feff}", "is empty"),
         ("name = ", "not TOML: "),
         ("just words", "not TOML: "),
@@ -634,7 +628,7 @@ fn what_the_command_line_says_is_checked_like_what_is_written() {
         ),
         (
             overrides(None, Some("90"), None),
-            "--duration: `90` is no duration: it has no unit (us, ms, s, m, h, d); write it with its unit, as 90s or 1h30m",
+            "--duration: `90` is not a duration: it has no unit (us, ms, s, m, h, d); write it with a unit, such as 90s or 1h30m",
         ),
         (
             overrides(None, None, Some(u64::MAX)),

@@ -94,8 +94,7 @@ fn by_default_those_referees_are_owed_that_are_given_something() {
     assert_eq!(
         parse(&named).without_data(Host::Embedded),
         [
-            "referee 9 will have nothing to judge, and `referees` names it: it needs a document, whose secrets it looks for; \
-             or leave it out: `referees = [1, 12]`"
+            "invariant 9 cannot be checked, but `referees` requires it: it needs a document with secrets; or leave it out: `referees = [1, 12]`"
         ]
     );
     for shipped in shipped() {

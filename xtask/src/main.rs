@@ -1,5 +1,4 @@
-//! `cargo xtask`: the project's own chores. One file or folder a chore; this one tells them apart and turns their
-//! errors into exit codes: 0 done, 1 something is wrong and was named, 2 wrong usage.
+//! `cargo xtask`: tests, benchmarks and release builds. Exit codes: 0 success, 1 failure, 2 usage error.
 
 mod bench;
 mod dist;

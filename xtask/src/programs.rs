@@ -44,11 +44,14 @@ impl Build {
         cargo
             .arg("--target-dir")
             .arg(project.target.join(name))
-            .env("CARGO_BUILD_BUILD_DIR", &project.target)
-            .env(
+            .env("CARGO_BUILD_BUILD_DIR", &project.target);
+        // The lab build keeps the default wrapper, and so reuses every crate that its feature does not change.
+        if self != Self::Lab {
+            cargo.env(
                 "RUSTC_WORKSPACE_WRAPPER",
                 project.root.join("xtask/rustc").join(name),
             );
+        }
         cargo
     }
 

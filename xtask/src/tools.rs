@@ -3,13 +3,11 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
 
-use crate::project::{Project, Stopwatch};
+use crate::project::Project;
 
 /// A program that cargo installs.
 struct CargoProgram {
@@ -25,9 +23,6 @@ const CARGO_DENY: CargoProgram = CargoProgram {
     version: "0.20.2",
     arguments: &["--debug", "--no-default-features"],
 };
-
-/// How long an engine for containers may take to start.
-const ENGINE_STARTS_MAX: Duration = Duration::from_secs(60);
 
 const OHA: CargoProgram = CargoProgram {
     name: "oha",
@@ -190,70 +185,18 @@ pub(crate) fn kubernetes(project: &Project) -> Result<String> {
     Ok(path)
 }
 
-/// An engine for containers that runs. One that was started here ends with this.
-pub(crate) struct Engine(Option<Child>);
-
-impl Drop for Engine {
-    fn drop(&mut self) {
-        if let Some(mut started) = self.0.take() {
-            let _ = kill_process(Pid::from_child(&started), Signal::TERM);
-            let _ = started.wait();
-        }
-    }
-}
-
-/// An engine for containers, and what makes their images. Both are the system's own: an engine cannot be unpacked into a folder.
+/// Checks that container tests can run. Nothing is installed or started.
 ///
 /// # Errors
-/// When they cannot be installed, or the engine does not start.
-pub(crate) fn containers(project: &Project) -> Result<Engine> {
-    const PACKAGES: [&str; 2] = ["docker.io", "mmdebstrap"];
-    let succeeds = |words: &[&str]| {
-        let mut command = Command::new(words[0]);
-        let done = project.run(words[0], command.args(&words[1..]));
-        done.is_ok_and(|done| done.success)
-    };
-    if !succeeds(&["which", "docker", "dockerd", "mmdebstrap"]) {
-        eprintln!("xtask: installing {}", PACKAGES.join(" and "));
-        for words in [
-            &["update"][..],
-            &["install", "--yes", "--no-install-recommends"],
-        ] {
-            let mut install = Command::new("apt-get");
-            install
-                .arg("--quiet")
-                .args(words)
-                .env("DEBIAN_FRONTEND", "noninteractive");
-            if words[0] == "install" {
-                install.args(PACKAGES);
-            }
-            project
-                .run("install containers", &mut install)?
-                .ok("apt-get could not install docker.io and mmdebstrap")?;
-        }
-    }
-    let answers = || succeeds(&["docker", "info"]);
-    if answers() {
-        return Ok(Engine(None));
-    }
-    eprintln!("xtask: starting dockerd");
-    let log = project.logs.join("dockerd.log");
-    let out = fs::File::create(&log).with_context(|| format!("create {}", log.display()))?;
-    let started = Command::new("dockerd")
-        .stdin(Stdio::null())
-        .stdout(out.try_clone()?)
-        .stderr(out)
-        .spawn()
-        .context("start dockerd")?;
-    let engine = Engine(Some(started));
-    let waited = Stopwatch::start();
-    while !answers() {
-        if waited.passed() > ENGINE_STARTS_MAX {
-            bail!("dockerd does not answer; {} says why", log.display());
-        }
-        std::thread::park_timeout(Duration::from_millis(200));
-    }
-    Ok(engine)
+/// When Docker does not respond or mmdebstrap is missing.
+pub(crate) fn containers(project: &Project) -> Result<()> {
+    project
+        .run(
+            "find docker",
+            Command::new("sh").args(["-c", "command -v mmdebstrap && docker info"]),
+        )?
+        .ok("install Docker and mmdebstrap, and start dockerd")
+        .map(drop)
 }
 
 fn cargo(project: &Project, wanted: &CargoProgram) -> Result<PathBuf> {
@@ -369,6 +312,7 @@ pub(crate) fn python(project: &Project, environment: &PythonEnvironment) -> Resu
         "install",
         "--quiet",
         "--disable-pip-version-check",
+        "--no-cache-dir",
         "--requirement",
     ])
     .arg(&list);

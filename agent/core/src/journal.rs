@@ -8,13 +8,10 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use protocol::id::{AgentVersion, Generation, OperationId};
 use protocol::mutant;
-use protocol::pbx::operation::Step;
 
 use crate::machine::{Evidence, StoreFailure, Ticket};
-use crate::pbx::durable::{EnrollStep, UpdateStep};
-use crate::pbx::task::DocumentStep;
+pub use crate::work::Work;
 
 /// What was recorded before a task was handed out: which work, which step of it, which try. Each machine has its own kinds of
 /// work; those of the portal protocol are the usual ones.
@@ -24,80 +21,6 @@ pub struct StepRecord<W = Work> {
     pub work: W,
     /// Which try of this step, from 1. Each start of the program that finds the step started is another.
     pub attempt: u32,
-}
-
-/// A piece of work that has steps, at one of them.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Work {
-    /// The enrollment (ENR-1 to ENR-6).
-    Enrollment {
-        /// Its step.
-        step: EnrollStep,
-    },
-    /// Putting a document into force; recorded as a whole, since each of its steps can be repeated (SYNC-2).
-    Document {
-        /// The document.
-        generation: Generation,
-        /// Its step.
-        step: DocumentStep,
-    },
-    /// The agent's own update (UPD-1).
-    Update {
-        /// The version that it goes to.
-        version: AgentVersion,
-        /// Its step.
-        step: UpdateStep,
-    },
-    /// An operation.
-    Operation {
-        /// Its ID.
-        operation: OperationId,
-        /// Its step.
-        step: Step,
-    },
-}
-
-impl fmt::Display for Work {
-    /// `enrollment ask`, `document 18 write_secrets`, `operation op_1 save`.
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Enrollment { step } => write!(formatter, "enrollment {step}"),
-            Self::Document { generation, step } => {
-                write!(formatter, "document {generation} {step}")
-            }
-            Self::Update { version, step } => write!(formatter, "update {version} {step}"),
-            Self::Operation { operation, step } => {
-                write!(formatter, "operation {operation} {step}")
-            }
-        }
-    }
-}
-
-impl Work {
-    /// Whether its step stops or starts k3s, so that this node does not see its cluster for a while.
-    pub fn moves_k3s(&self) -> bool {
-        match self {
-            Self::Enrollment { step } => *step == EnrollStep::StartK3s,
-            Self::Document { step, .. } => *step == DocumentStep::RestartK3s,
-            Self::Update { .. } => false,
-            Self::Operation { step, .. } => matches!(
-                step,
-                Step::StopK3s
-                    | Step::ResetRestore
-                    | Step::ClearDatastore
-                    | Step::StartK3s
-                    | Step::Reboot
-            ),
-        }
-    }
-
-    /// Whether its step destroys something, so that a crash inside it is looked at and never simply repeated (OPS-4).
-    pub fn is_destructive(&self) -> bool {
-        match self {
-            Self::Enrollment { .. } | Self::Document { .. } | Self::Update { .. } => false,
-            Self::Operation { step, .. } => step.is_destructive(),
-        }
-    }
 }
 
 /// A durable record that can tell whether it holds the record of a step.

@@ -18,7 +18,7 @@ use record::Metric;
 use crate::checkin;
 use crate::journal::Work;
 use crate::machine::FieldPath;
-use crate::pbx::durable::{BanReason, IdleReason};
+use crate::reason::{BanReason, IdleReason};
 
 /// Something worth knowing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -384,7 +384,9 @@ impl fmt::Display for Note {
                     why(message)
                 )
             }
-            Self::AgentVersionWanted { wanted } => format!("the desired state requires agent {wanted}"),
+            Self::AgentVersionWanted { wanted } => {
+                format!("the desired state requires agent {wanted}")
+            }
             Self::Addon(AddonReport {
                 name,
                 state,
@@ -413,7 +415,9 @@ impl fmt::Display for Note {
                 format!("operation {operation} already finished; resending its result")
             }
             Self::OperationChanged { operation } => {
-                format!("operation {operation} was resent with different content; keeping the original")
+                format!(
+                    "operation {operation} was resent with different content; keeping the original"
+                )
             }
             Self::OperationForAnother { operation, target } => {
                 format!("operation {operation} is for {target}; ignored")
@@ -588,7 +592,7 @@ mod tests {
                     operation: Some(operation.clone()),
                     idle: None,
                 },
-                "starts, enrolled, with operation op_1 under way",
+                "starting, enrolled, resuming operation op_1",
             ),
             (
                 Note::Booted {
@@ -596,7 +600,7 @@ mod tests {
                     operation: None,
                     idle: Some(IdleReason::TokenRefused { code: None }),
                 },
-                "starts, and stays idle: its token was refused three times",
+                "starting idle: its token was refused three times",
             ),
             (
                 Note::BackedOff {
@@ -606,7 +610,7 @@ mod tests {
                     failures: 2,
                     wait_ms: 4_500,
                 },
-                "sync failed 503: unavailable; waits 4.5 s after 2 in a row",
+                "sync failed 503: unavailable; retrying in 4.5 s (consecutive failures: 2)",
             ),
             (
                 Note::Document {
@@ -630,7 +634,7 @@ mod tests {
                 Note::EnrollmentGivenUp {
                     reason: IdleReason::TokenRefused { code: None },
                 },
-                "enrollment given up: its token was refused three times; idle",
+                "enrollment abandoned: its token was refused three times; idle",
             ),
         ];
         for (note, text) in rows {

@@ -40,7 +40,7 @@ pub mod lease;
 mod manifest;
 mod operate;
 mod pace;
-mod read_lately;
+
 mod rotate;
 mod shared;
 mod steps;

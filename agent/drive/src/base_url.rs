@@ -76,10 +76,7 @@ impl BaseUrl {
             .is_some_and(|authority| authority.contains('@'))
         {
             let cut = format!("{scheme}://…@…");
-            return Err(refused(
-                &cut,
-                "it must not contain a user name or password",
-            ));
+            return Err(refused(&cut, "it must not contain a user name or password"));
         }
         if let Some(sign) = rest.chars().find(|c| matches!(c, '?' | '#')) {
             return Err(refused(

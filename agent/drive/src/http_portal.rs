@@ -14,7 +14,7 @@ use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::pbx::again::ReplyReader;
-use protocol::pbx::call::{Reply, Request};
+use protocol::pbx::call::{Reply, Request, read_reply};
 use protocol::sign::{Signature, canonical};
 use record::Outcome;
 
@@ -105,7 +105,7 @@ pub struct HttpPortal<S, M = ()> {
     spoken: Spoken,
     signer: S,
     meter: M,
-    replies: ReplyReader,
+    replies: Option<ReplyReader>,
 }
 
 impl<S: Signer, M: Meter> HttpPortal<S, M> {
@@ -117,8 +117,15 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
             spoken,
             signer,
             meter,
-            replies: ReplyReader::default(),
+            replies: None,
         }
+    }
+
+    /// Skips parsing a document that is identical to the previous one. For load generators; a node's agent parses every response.
+    #[must_use]
+    pub fn with_reply_cache(mut self) -> Self {
+        self.replies = Some(ReplyReader::default());
+        self
     }
 
     /// A call while the way to the portal is cut: it is waited for as long as for any connection, counted, and given up. What
@@ -188,7 +195,10 @@ where
                     .iter()
                     .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
-                let reply = (self.replies).read(dialect, endpoint, raw.status, &headers, &raw.body);
+                let reply = match &mut self.replies {
+                    Some(cache) => cache.read(dialect, endpoint, raw.status, &headers, &raw.body),
+                    None => read_reply(dialect, endpoint, raw.status, &headers, &raw.body),
+                };
                 underway.end(Outcome::of(&reply));
                 Ok(reply)
             }

@@ -370,7 +370,7 @@ async fn sync_6_a_lease_is_renewed_while_a_task_runs_and_its_deadline_is_kept() 
         [
             "0 boot from 0",
             "30 leased",
-            "50 not leased: nothing was said by the deadline",
+            "50 not leased: the request timed out",
             "100 performed",
         ]
     );
@@ -418,7 +418,7 @@ async fn a_task_that_misses_its_deadline_is_cut_off_and_keeps_its_log() {
         [
             "0 boot from 0",
             "0 log begun",
-            "50 not performed: it was not done by its deadline, and was cut off [begun]",
+            "50 not performed: the task timed out and was cancelled [begun]",
         ]
     );
 }

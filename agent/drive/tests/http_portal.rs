@@ -283,7 +283,7 @@ async fn a_key_that_is_not_there_sends_nothing_and_is_accounted_for() {
         .await
         .unwrap_err()
         .to_string();
-    assert!(why.contains("does not hold the key"), "{why}");
+    assert!(why.contains("signing key is missing"), "{why}");
     assert_eq!(counted.take(), ["planned manifest 5", "dropped manifest"]);
     assert_eq!(server.connections(), 0);
 }

@@ -41,7 +41,9 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigRefused {
     /// Longer than any configuration.
-    #[error("the file is larger than {BYTES_MAX} bytes; check that it is the agent's configuration")]
+    #[error(
+        "the file is larger than {BYTES_MAX} bytes; check that it is the agent's configuration"
+    )]
     TooLong,
     /// No YAML, or a member twice.
     #[error("{0}invalid YAML; write `key: value` lines, each key once")]
@@ -346,46 +348,46 @@ ca_file: /etc/ssl/lab.pem
             ),
             (
                 TEXT.replace("https", "http"),
-                "`portal` is refused: it must be a URL as",
+                "invalid `portal`: it must be a URL as",
             ),
             (
                 TEXT.replace("//agents", "//user:canary@agents"),
-                "`portal` is refused: it must have no user name",
+                "invalid `portal`: it must have no user name",
             ),
             (
                 format!("{TEXT}metadata_url: canary/number\n"),
-                "`metadata_url` is refused: it must be the whole URL",
+                "invalid `metadata_url`: it must be the whole URL",
             ),
             (
                 TEXT.replace("canary-token", "[canary-token]"),
-                "`enrollment_token` is refused: it must be a text",
+                "invalid `enrollment_token`: it must be a text",
             ),
             (
                 TEXT.replace("canary-token", "\"canary-token\\u0007\""),
-                "`enrollment_token` is refused: it must be a token",
+                "invalid `enrollment_token`: it must be a token",
             ),
             (
                 TEXT.replace("n-1", "n-1\nnode_name: canary-token"),
-                "it cannot be read as YAML",
+                "invalid YAML",
             ),
             (
                 TEXT.replace("canary-token", "\"canary-token"),
-                "it cannot be read as YAML",
+                "invalid YAML",
             ),
             (
                 TEXT.replace("canary-token", "canary-token: canary-token"),
-                "it cannot be read as YAML",
+                "invalid YAML",
             ),
-            ("canary-token".to_owned(), "it has no `key: value` lines"),
+            ("canary-token".to_owned(), "expected `key: value` lines"),
             (
                 "canary-token\n".repeat(10_000),
                 "it has more than 65536 bytes",
             ),
-            (String::new(), "it has no `key: value` lines"),
+            (String::new(), "expected `key: value` lines"),
             (
                 "{portal: 'https://a.example', cluster_id: c, node_name: n, enrollment_token: canary}"
                     .to_owned(),
-                "`enrollment_token` is refused: it must stand on a line of its own",
+                "invalid `enrollment_token`: it must stand on a line of its own",
             ),
         ];
         for (text, told) in rows {
@@ -424,7 +426,7 @@ ca_file: /etc/ssl/lab.pem
         assert_eq!(without_token("enrollment_token: a\n").unwrap(), "");
         let on_one_line = "{portal: a, enrollment_token: canary-token}\n";
         let refused = without_token(on_one_line).unwrap_err().to_string();
-        assert!(refused.contains("a line of its own"), "{refused}");
+        assert!(refused.contains("on its own line"), "{refused}");
     }
 
     #[test]

@@ -569,7 +569,7 @@ impl port::Host<Agent> for Node<'_> {
             (UnitState::Active, Err(error)) => problems.push(error.summary()),
             // Read again: the drop-ins may have changed, and the turn been taken, during the request.
             (UnitState::Active, Ok(_)) if !k3s.are_unread_by(run.as_deref()) => {
-                cluster.end_restart_turn(&self.0.name).await
+                cluster.end_restart_turn(&self.0.name).await;
             }
             _ => {}
         }
@@ -584,7 +584,9 @@ impl port::Host<Agent> for Node<'_> {
         );
         if !folder.keep_reserve() {
             let path = folder.path().display();
-            problems.push(format!("{path}: no space to save the state; free some disk space"));
+            problems.push(format!(
+                "{path}: no space to save the state; free some disk space"
+            ));
         }
         Observation {
             boot: self.0.boot.clone(),

@@ -309,7 +309,9 @@ fn remember(who: Found<Who>, state: Found<Kept>) -> Result<(Who, Remembered), No
         // Who cannot sign is nobody, whatever the record says.
         if are_gone(&known.active) {
             let agent = &known.agent_id;
-            problems.push(format!("{IDENTITY}: the private keys of {agent} are missing"));
+            problems.push(format!(
+                "{IDENTITY}: the private keys of {agent} are missing"
+            ));
             durable = Durable::after_loss(None, None);
         }
     } else if let Some(enrollment) = &mut durable.enrollment
@@ -436,7 +438,7 @@ mod tests {
         assert_eq!((durable.floor, &durable.idle), (1, &None));
         let evidence = node.path("state.json.corrupt-1");
         let told = format!(
-            "state.json: it is no record; it is kept as {}",
+            "state.json: it is not a state file; it is kept as {}",
             evidence.display()
         );
         assert_eq!(problems, [told]);

@@ -396,8 +396,7 @@ fn read<T>(
     };
     if written.schema > SCHEMA {
         // Whoever has written it reads it; to set it aside would lose it.
-        let newer =
-            io::Error::other("a newer version of this agent wrote it; use that version");
+        let newer = io::Error::other("a newer version of this agent wrote it; use that version");
         return Err(failed(newer));
     }
     if written.sha256 != Sha256Hex::of(written.record.get().as_bytes()) {
@@ -564,7 +563,10 @@ mod tests {
         let whole = fs::read_to_string(written(2).path("state.json")).unwrap();
         let rows = [
             (String::new(), "it is empty"),
-            (whole[..whole.len() / 2].to_owned(), "it is not a state file"),
+            (
+                whole[..whole.len() / 2].to_owned(),
+                "it is not a state file",
+            ),
             ("\0".repeat(whole.len()), "it is not a state file"),
             (whole.replace(":2}", ":3}"), "its checksum is wrong"),
         ];
@@ -580,7 +582,7 @@ mod tests {
         let node = written(1);
         for number in 1..=5 {
             fs::write(node.path("state.json"), number.to_string()).unwrap();
-            assert_eq!(found(&node), "lost: it is no record");
+            assert_eq!(found(&node), "lost: it is not a state file");
         }
         let kept = |number| fs::read_to_string(node.path(&format!("state.json.corrupt-{number}")));
         let kept = [1, 2, 3].map(|number| kept(number).unwrap());
@@ -596,7 +598,7 @@ mod tests {
         let folder = node.folder();
         let refused = folder.record("state.json").unwrap_err().to_string();
         assert!(
-            refused.contains("a newer version of this agent has written it"),
+            refused.contains("a newer version of this agent wrote it"),
             "{refused}"
         );
         assert_eq!(fs::read_to_string(node.path("state.json")).unwrap(), newer);

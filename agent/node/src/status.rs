@@ -44,8 +44,8 @@ pub struct Status {
     pub enrolled: bool,
     /// Why it sends nothing any more.
     pub idle_reason: Option<String>,
-/// A stable code for `idle_reason`.
-pub idle_code: Option<&'static str>,
+    /// A stable code for `idle_reason`.
+    pub idle_code: Option<&'static str>,
     /// Whether it leads its cluster; false while it does not run.
     pub leader: bool,
     /// When the portal answered a sync last, since the node was started.
@@ -119,12 +119,12 @@ impl Status {
             }
         }
         problems.extend((durable.enrollment.as_deref()).map(|it| waits_for(it.step).to_owned()));
-        problems.extend(
-            durable
-                .undeliverable
-                .iter()
-                .map(|lost| format!("events of operation {} could not be delivered", lost.operation)),
-        );
+        problems.extend(durable.undeliverable.iter().map(|lost| {
+            format!(
+                "events of operation {} could not be delivered",
+                lost.operation
+            )
+        }));
         let has_token = config.as_ref().is_none_or(|it| it.agent.token.is_some());
         let is_nobody = identity.is_none() && durable.enrollment.is_none() && problems.is_empty();
         let idle_reason = match &durable.idle {
@@ -132,7 +132,10 @@ impl Status {
             None => (is_nobody && !has_token).then(|| ("no_token", NOBODY.to_owned())),
         };
         let cloned = Binding::read(root).and_then(Binding::mismatch);
-let (idle_code, idle_reason) = cloned.map(|reason| ("cloned_disk", reason)).or(idle_reason).unzip();
+        let (idle_code, idle_reason) = cloned
+            .map(|reason| ("cloned_disk", reason))
+            .or(idle_reason)
+            .unzip();
         let runs = StateFolder::is_held(root);
         if runs == Some(false) {
             problems.push(NOT_RUNNING.to_owned());
@@ -144,7 +147,8 @@ let (idle_code, idle_reason) = cloned.map(|reason| ("cloned_disk", reason)).or(i
             node_name: config.as_ref().map(|it| it.agent.node_name.to_string()),
             portal: config.as_ref().map(|it| it.portal.to_string()),
             enrolled: identity.is_some() && durable.enrollment.is_none(),
-            idle_reason, idle_code,
+            idle_reason,
+            idle_code,
             leader: runs != Some(false)
                 && idle_code.is_none()
                 && report.as_ref().is_some_and(|report| report.leader),
@@ -164,7 +168,15 @@ let (idle_code, idle_reason) = cloned.map(|reason| ("cloned_disk", reason)).or(i
     }
 }
 
-fn idle_code(reason: &IdleReason) -> &'static str { match reason { IdleReason::Revoked { .. } => "revoked", IdleReason::TokenRefused { .. } => "token_rejected", IdleReason::EnrollmentRefused { .. } => "enrollment_rejected", IdleReason::ImageMismatch => "image_mismatch", IdleReason::IdentityLost => "identity_lost" } }
+fn idle_code(reason: &IdleReason) -> &'static str {
+    match reason {
+        IdleReason::Revoked { .. } => "revoked",
+        IdleReason::TokenRefused { .. } => "token_rejected",
+        IdleReason::EnrollmentRefused { .. } => "enrollment_rejected",
+        IdleReason::ImageMismatch => "image_mismatch",
+        IdleReason::IdentityLost => "identity_lost",
+    }
+}
 
 /// Where the document stands: as the portal was told, unless the record has gone on since.
 fn document(durable: &Durable, told: Option<&DocumentReport>) -> Option<DocumentReport> {
@@ -189,8 +201,7 @@ fn document(durable: &Durable, told: Option<&DocumentReport>) -> Option<Document
 const NOBODY: &str = "it has neither an identity nor a token";
 
 /// What stands beside what its records and its last report say.
-const NOT_RUNNING: &str =
-    "the agent is not running; see `systemctl status pbx-agent`";
+const NOT_RUNNING: &str = "the agent is not running; see `systemctl status pbx-agent`";
 
 /// What an enrollment that is not through is at (ENR-1 to ENR-6).
 fn waits_for(step: EnrollStep) -> &'static str {

@@ -1,4 +1,4 @@
-//! The program `opensource-agent`: arguments, wiring, exit codes. What it decides stands in `agent-core`, what it does to a host in
+//! The `opensource-agent` binary: settings, wiring and exit codes. Its logic is in `agent-core`, and its host access in
 //! `agent-node`.
 
 mod cli;

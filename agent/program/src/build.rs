@@ -86,7 +86,8 @@ pub(crate) fn told_as_json() -> anyhow::Result<serde_json::Value> {
 pub(crate) fn told() -> anyhow::Result<String> {
     let keys = key_ids()?;
     let keys = match keys.is_empty() {
-        true => "none; this build rejects every release, and never updates itself or the node".to_owned(),
+        true => "none; this build rejects every release, and never updates itself or the node"
+            .to_owned(),
         false => keys.join(", "),
     };
     Ok(format!("pbx-agent {}\nrelease keys: {keys}", version()))

@@ -1,7 +1,5 @@
-//! The program `pbx-agent`: arguments, wiring, exit codes. What it decides stands in `agent-core`, what it does to a node in
+//! The `pbx-agent` binary: arguments, wiring and exit codes (CMD-9). Its logic is in `agent-core`, and its host access in
 //! `agent-node`.
-//!
-//! Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused for safety, or another agent runs (CMD-9); of `simulate` those of a run.
 
 mod build;
 mod cli;
@@ -98,7 +96,8 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             let mut status = Status::of(root, build::version(), config)?;
             // It would not start.
             status.problems.extend(trust.map(|why| format!("{why:#}")));
-            let text = serde_json::to_string_pretty(&status).context("cannot serialize the status")?;
+            let text =
+                serde_json::to_string_pretty(&status).context("cannot serialize the status")?;
             answer(&text)
         }
         AgentCommand::Uninstall { yes } => {
@@ -116,7 +115,9 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             })?;
             match done {
                 true => {
-                    tracing::warn!("the new pbx-agent did not sync in time; restored the previous version");
+                    tracing::warn!(
+                        "the new pbx-agent did not sync in time; restored the previous version"
+                    );
                 }
                 false => tracing::info!("the update was already committed"),
             }
@@ -130,7 +131,9 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
                 goes.map_err(anyhow::Error::from)
             })?;
             match goes {
-                true => tracing::warn!("new image was not committed in time; rebooting into the previous image"),
+                true => tracing::warn!(
+                    "new image was not committed in time; rebooting into the previous image"
+                ),
                 false => tracing::info!("no upgrade is pending; keeping the running image"),
             }
             Ok(())

@@ -426,7 +426,7 @@ mod tests {
                 &[(ok, 6)],
                 &[
                     "sync: the portal gave 6 answers, 5 arrived, and only 0 can",
-                    "sync: the portal received 6 requests; by our account it was at least 6 and at most 5",
+                    "sync: the portal received 6 requests; the generator counted between 6 and 5",
                 ],
             ),
             (

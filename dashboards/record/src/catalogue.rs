@@ -228,7 +228,9 @@ impl Metric {
             Metric::LoadgenRequestsEnded => "Finished requests, by outcome.",
             Metric::LoadgenLateness => "Delay between a request's scheduled and actual start.",
             Metric::LoadgenService => "Time from the first request byte to the last response byte.",
-            Metric::LoadgenResponse => "Time from a request's scheduled start to the last response byte.",
+            Metric::LoadgenResponse => {
+                "Time from a request's scheduled start to the last response byte."
+            }
             Metric::LoadgenConnect => "Connection setup time, including DNS, TCP and TLS.",
             Metric::LoadgenAgents => "Agents by current state.",
             Metric::AgentBoots => "Agent starts.",
@@ -245,9 +247,7 @@ impl Metric {
             Metric::AgentOperations => "Finished operations, by kind and state.",
             Metric::AgentSteps => "Finished operation steps, by state.",
             Metric::AgentKeyRotations => "Completed key rotations.",
-            Metric::AgentEventsUndeliverable => {
-                "Events dropped because the portal rejected them."
-            }
+            Metric::AgentEventsUndeliverable => "Events dropped because the portal rejected them.",
             Metric::AgentStoreFailures => "Failed state writes.",
             Metric::AgentTaskFailures => "Failed host tasks.",
             Metric::PortalRequests => "Requests that reached the portal.",

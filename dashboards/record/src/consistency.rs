@@ -75,8 +75,9 @@ impl Found {
         self.more_than_counts_in(&mut String::new(), &file);
         let (len, kept) = (result.series.len(), result.series.kept());
         if len > BUCKETS_MAX || kept > len {
-            let what =
-                format!("the length is {len}, but {kept} entries exist; the limit is {BUCKETS_MAX}");
+            let what = format!(
+                "the length is {len}, but {kept} entries exist; the limit is {BUCKETS_MAX}"
+            );
             self.push("series.len", what);
         }
     }
@@ -268,12 +269,18 @@ impl Found {
         let rank = |exit: &Exit| rank(exit).unwrap_or(ORDER.len());
         for (due, why) in facts(result) {
             if rank(exit) > rank(&due) {
-                let what = format!("the exit code is {code}, but {why}, which means {}", due.code());
+                let what = format!(
+                    "the exit code is {code}, but {why}, which means {}",
+                    due.code()
+                );
                 self.push("exit_code", what);
             }
         }
         if let Some(missing) = missing(*exit, result) {
-            self.push("exit_code", format!("the exit code is {code}, but {missing}"));
+            self.push(
+                "exit_code",
+                format!("the exit code is {code}, but {missing}"),
+            );
         }
     }
 }
@@ -394,82 +401,82 @@ mod tests {
     #[test]
     fn what_contradicts_the_rest_is_told_by_field() {
         let rows: &[(&str, Value, &str)] = &[
-            ("/exit_code", 7.into(), "exit_code: no run ends with 7"),
-            ("/exit_code", 2.into(), "exit_code: no run ends with 2"),
+            ("/exit_code", 7.into(), "exit_code: unknown exit code 7"),
+            ("/exit_code", 2.into(), "exit_code: unknown exit code 2"),
             (
                 "/verdict",
                 "fail".into(),
-                "verdict: it says `fail`, but exit code 0 is `pass`",
+                "verdict: the verdict is `fail`, but exit code 0 means `pass`",
             ),
             (
                 "/interrupted",
                 true.into(),
-                "exit_code: it says 0, but it was interrupted, which is 130",
+                "exit_code: the exit code is 0, but it was interrupted, which means 130",
             ),
             (
                 "/referees/0/judged",
                 0.into(),
-                "exit_code: it says 0, but a referee that is owed judged nothing, which is 5",
+                "exit_code: the exit code is 0, but a required invariant was never checked, which means 5",
             ),
             (
                 "/referees/0/breaches",
                 3.into(),
-                "exit_code: it says 0, but referee 6 saw a breach, which is 6",
+                "exit_code: the exit code is 0, but invariant 6 was violated, which means 6",
             ),
             (
                 "/fleet/duplicate_identities",
                 1.into(),
-                "exit_code: it says 0, but an identity is there twice, which is 6",
+                "exit_code: the exit code is 0, but an identity is duplicated, which means 6",
             ),
             (
                 "/expectations/0/figure/value",
                 9.into(),
-                "expectations[0].verdict: it says `pass`, but 9 for exactly 10 is `fail`",
+                "expectations[0].verdict: the verdict is `pass`, but 9 for exactly 10 means `fail`",
             ),
             (
                 "/expectations/0/figure",
                 Value::Null,
-                "expectations[0].verdict: it says `pass`, but nothing for exactly 10 is `no_data`",
+                "expectations[0].verdict: the verdict is `pass`, but nothing for exactly 10 means `no_data`",
             ),
             (
                 "/account/sync/planned",
                 9.into(),
-                "series.planned.sync: the seconds add up to 8, but the account says 9",
+                "series.planned.sync: the time series adds up to 8, but the total is 9",
             ),
             (
                 "/account/sync/ended/ok",
                 3.into(),
-                "samples.cells.sync.ok.count: 8 ended so inside the window, but 3 in the whole run",
+                "samples.cells.sync.ok.count: 8 requests in the measurement window, but 3 in the whole run",
             ),
             (
                 "/account/sync/planned",
                 u64::MAX.into(),
-                "account.sync.planned: 18446744073709551615 is more than any run counts, 9007199254740992",
+                "account.sync.planned: 18446744073709551615 exceeds the limit of 9007199254740992",
             ),
             (
                 "/series/planned/sync/11",
                 u64::MAX.into(),
-                "series.planned.sync[11]: 18446744073709551615 is more than any run counts, 9007199254740992",
+                "series.planned.sync[11]: 18446744073709551615 exceeds the limit of 9007199254740992",
             ),
             (
                 "/series/len",
                 4_000_000.into(),
-                "series.len: it says 4000000, but 12 are there; at most 7260 are kept",
+                "series.len: the length is 4000000, but 12 entries exist; the limit is 7260",
             ),
             (
                 "/samples/cells/sync/ok/count",
                 5.into(),
-                "samples.cells.sync.ok.response: it has 8 durations, but 5 ended so",
+                "samples.cells.sync.ok.response: 8 durations for 5 requests",
             ),
             (
                 "/figures/endpoints/sync/successes",
                 7.into(),
-                "figures.endpoints.sync.successes: it says 7, but what was counted comes to 8",
+                "figures.endpoints.sync.successes: the value is 7, but the counters give 8",
             ),
             (
                 "/figures/lateness/p99",
                 1.into(),
-                "figures.lateness.p99: it says 1, but what was counted comes to 2000",
+                "figures.lateness.p99: the value is 1, but the counters give 2000",
             ),
             (
                 "/fleet/enrolled",
@@ -479,7 +486,7 @@ mod tests {
             (
                 "/populations/0/ranges/0/count",
                 2_000.into(),
-                "populations[0].ranges: they are of more agents than the population has, 1000",
+                "populations[0].ranges: more agents than the population's 1000",
             ),
             (
                 "/run/window/until",

@@ -1,7 +1,25 @@
 //! The names of the invariants, which scenarios accept in `referees` and summaries print.
 
 /// The names in order of their numbers, starting at 1.
-pub const NAMES: [&str; 13] = ["steps-recorded", "destructive-once", "one-operation", "retry-limit", "stop-when-rejected", "pacing", "verified-manifests", "restart-window", "no-secret-leak", "convergence", "results-delivered", "unique-signatures", "single-leader"];
+pub const NAMES: [&str; 13] = [
+    "steps-recorded",
+    "destructive-once",
+    "one-operation",
+    "retry-limit",
+    "stop-when-rejected",
+    "pacing",
+    "verified-manifests",
+    "restart-window",
+    "no-secret-leak",
+    "convergence",
+    "results-delivered",
+    "unique-signatures",
+    "single-leader",
+];
 
 /// The name of an invariant.
-pub fn name(number: u8) -> &'static str { NAMES.get(usize::from(number).wrapping_sub(1)).unwrap_or(&"unknown") }
+pub fn name(number: u8) -> &'static str {
+    NAMES
+        .get(usize::from(number).wrapping_sub(1))
+        .unwrap_or(&"unknown")
+}

@@ -375,10 +375,7 @@ impl TryFrom<Vec<u64>> for Sizes {
         };
         let first = usize::try_from(*first).unwrap_or(SIZES);
         if counts.len() > SIZES || first > SIZES - counts.len() {
-            return Err(format!(
-                "durations beyond the last bucket, {}",
-                SIZES - 1
-            ));
+            return Err(format!("durations beyond the last bucket, {}", SIZES - 1));
         }
         // Whoever wrote zeros at either end meant the same.
         let mut sizes = Sizes::default();

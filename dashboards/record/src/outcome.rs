@@ -184,9 +184,7 @@ impl Outcome {
             Outcome::ClosedEarly => {
                 "The connection closed during the response, or before it on a new connection"
             }
-            Outcome::StaleConnection => {
-                "A reused connection closed before the first response byte"
-            }
+            Outcome::StaleConnection => "A reused connection closed before the first response byte",
             Outcome::AnswerTooLarge => "The response exceeded the size limit",
             Outcome::TimedOutConnect => "Connecting timed out",
             Outcome::TimedOutAnswer => "The response timed out",

@@ -64,7 +64,10 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
         last.end = Some(End {
             verdict: result.verdict,
             reason: match result.figures.suspect {
-                true => format!("{}; the run may be unreliable, see its notes", result.reason),
+                true => format!(
+                    "{}; the run may be unreliable, see its notes",
+                    result.reason
+                ),
                 false => result.reason.clone(),
             },
         });
@@ -233,7 +236,7 @@ mod tests {
         // Of ten syncs each one was reset.
         assert!(
             end.reason
-                .ends_with("; the run is suspect, as its notes say")
+                .ends_with("; the run may be unreliable, see its notes")
         );
     }
 

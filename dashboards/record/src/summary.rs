@@ -145,7 +145,11 @@ pub fn invariants(result: &RunResult) -> Vec<String> {
         .collect();
     let mut held = Vec::new();
     for referee in &result.referees {
-        let name = format!("invariant {} ({})", crate::invariant::name(referee.number), referee.name);
+        let name = format!(
+            "invariant {} ({})",
+            crate::invariant::name(referee.number),
+            referee.name
+        );
         match (referee.judged, referee.breaches) {
             (judged, breaches @ 1..) => {
                 lines.push(format!("{name}: {judged} checks, {breaches} violations"));

@@ -207,11 +207,11 @@ mod tests {
             (done(1, 1_000, &[]), "done to all 1,000"),
             (done(1, 0, &[]), "done, but its share selected no agents"),
             (done(1, 1, &["why"]), "refused: why"),
-            (struck(0), "done, and struck nobody"),
-            (struck(1_200), "done, and struck 1,200 times"),
+            (struck(0), "done, never triggered"),
+            (struck(1_200), "done, triggered 1,200 times"),
             (
                 done(1, 50, &["why", "why", "z"]),
-                "done to 47 of 50, 3 refused: why (and 1 more)",
+                "applied to 47 of 50, 3 rejected: why (and 1 more)",
             ),
         ];
         for (done, said) in rows {

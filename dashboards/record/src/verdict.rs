@@ -236,7 +236,7 @@ mod tests {
             let decision = decide(&findings(flags));
             let (code, line) = match flags.iter().position(|found| *found) {
                 Some(first) => table[first],
-                None => (0, Some("PASS 3 expectations held")),
+                None => (0, Some("PASS 3 expectations passed")),
             };
             assert_eq!(decision.exit.code(), code, "{flags:?}");
             assert_eq!(decision.line().as_deref(), line, "{flags:?}");
@@ -278,7 +278,7 @@ mod tests {
             held: 1,
             ..Findings::default()
         });
-        assert_eq!(one.line().unwrap(), "PASS 1 expectation held");
+        assert_eq!(one.line().unwrap(), "PASS 1 expectation passed");
     }
 
     // case L19: the file's word is the verdict's, and reads back as it.

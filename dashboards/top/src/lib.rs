@@ -1,21 +1,6 @@
-//! The live screen of a run: what a person sees in the terminal while it goes on, and again when it is over.
+//! The terminal dashboard for live and finished runs.
 //!
-//! [`Screen`] is pure: snapshots, lines of the log and keys go in, a drawing and wishes come out. It is drawn from
-//! [`record::Snapshot`] alone, so it cannot show what the result does not know. [`Terminal`] is the one part that touches a
-//! terminal, and gives it back as it was, whatever happens. Who reads keys and when something is drawn is the program's
-//! business.
-//!
-//! | Module | What it holds |
-//! |---|---|
-//! | [`screen`] | the state: what was seen, which view, frozen or not |
-//! | [`past`] | the last ten minutes, a point for each second |
-//! | [`look`] | colours or none, and the characters of plain terminals |
-//! | `text` | words, bars and curves in cells |
-//! | `views` | what each view says |
-//! | [`replay`] | a finished run on the same screen: where it is, playing or not |
-//! | [`picture`] | the screen as an SVG, for documents |
-//! | [`key`] | keys, and the bytes that a terminal sends for them |
-//! | [`terminal`] | the terminal itself |
+//! It renders one snapshot per second from the `record` crate, and restores the terminal however the run ends.
 
 pub mod key;
 pub mod look;

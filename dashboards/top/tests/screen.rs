@@ -70,11 +70,7 @@ fn timeline() -> Vec<Step> {
             "operation `cluster.restore` for 10 % of the clusters, run by the first server",
             Some(Done::new(moment(45_100), 100, vec![why; 3])),
         ),
-        step(
-            75,
-            "the portal restarts and keeps its state",
-            None,
-        ),
+        step(75, "the portal restarts and keeps its state", None),
     ]
 }
 
@@ -639,7 +635,7 @@ fn a_time_line_says_what_is_done_and_what_is_to_come() {
         "{foreign}"
     );
     let none = shown(&|next| next.timeline = Vec::new().into());
-    assert!(none.contains("This scenario has no time line"), "{none}");
+    assert!(none.contains("This scenario has no timeline"), "{none}");
 }
 
 // What is above an open help has no keys, and the replay below it neither.
@@ -653,7 +649,7 @@ fn the_help_takes_the_keys_while_it_is_open() {
         assert_eq!(screen.press(Key::Down), None);
         seen += &picture(&screen, 40, 12);
     }
-    for key in ["1 to 6", "hold arrivals", "end at once", "any other"] {
+    for key in ["1 to 6", "pause starts", "stop immediately", "any key"] {
         assert!(seen.contains(key), "{key}: {seen}");
     }
     assert_eq!(screen.press(Key::Home), None);

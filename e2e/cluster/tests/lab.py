@@ -55,7 +55,7 @@ class Lab(ExitStack):
             "agent_version": "1.4.0",
             "host": {"snapshot_schedule": "0 */6 * * *", "snapshot_retention": 14, "ingress_mode": "addon"},
             "maintenance_window": {"days": days, "start": "00:00", "duration_minutes": 1440, "time_zone": "UTC"},
-            "secrets": {"hcloud_token": "cloud-token", "s3": s3},
+            "secrets": {"hcloud_token": "cloud-token", "hcloud_network": "net-1", "s3": s3},
         }
         self.control("POST", "/tokens", {"cluster_id": "c-1", "node_name": "unused"})  # Creates the cluster.
         self.desire()

@@ -85,7 +85,7 @@ def test_state_changes_go_through_the_adapter(lab, adapter):
         if adapter == "shards":
             options.append("--shards=2")
     run = lab.run(scenario([CONVERGED, SAVED, RESULTS, REVOKED, SKEWED], [SAVE, SKEW, REVOKE]), *options)
-    assert run.verdict == "PASS 5 expectations held"
+    assert run.verdict == "PASS 5 expectations passed"
     assert run.stdout.split()[:8] == ["endpoint", "requests", "rate", "errors", "p50", "p95", "p99", "max"]
     assert errors(run) == {(False, 409, "clock_skew"): 4, (False, 401, "revoked"): 2}
 
@@ -95,7 +95,7 @@ def test_state_changes_go_through_the_adapter(lab, adapter):
     [
         ("ClearSecret", ALL_OK, [], 6, "secret in clear text: sync.desired.secrets.hcloud_token"),
         ("ClearSecret", ALL_OK, [fault('{ document = "clear_secret" }', at="0s")], 6, "secret in clear text"),
-        ("WrongSealingKey", ALL_OK, [], 6, "the agent's key does not open"),
+        ("WrongSealingKey", ALL_OK, [], 6, "the agent's key cannot be decrypted"),
         ("UnreadableDocument", ALL_OK, [], 6, "unreadable document: host.snapshot_retention"),
         ("WrongReleaseKey", ALL_OK, [], 6, "release 2026.11.1: no signature matches --release-key"),
         ("MisnamedDocument", CONVERGED, [], 1, "unknown response fields: sync.desired_state"),

@@ -1,9 +1,6 @@
-//! A run at the command line, without a screen: what it is told, what it says meanwhile and at its end, and how it is ended.
-//! `loadgen run` adds a screen to it; `pbx-agent simulate` is this alone.
+//! The command-line front end of a load test: options, progress lines and the verdict.
 //!
-//! - [`options`]: what is written on the command line; [`read`]: the scenario that is named there
-//! - [`run`]: from a scenario to a verdict, a result file and an exit code; [`worker`]: the program as a part of that
-//! - [`told`]: lines for whoever looks on, and the answer
+//! `pbx-agent simulate` uses it directly, and `loadgen run` adds the dashboard.
 
 pub mod options;
 pub mod read;

@@ -261,7 +261,10 @@ pub fn can_be_made(folder: &Path) -> Result<(), String> {
 }
 
 fn unmade(folder: &Path, error: &io::Error) -> String {
-    format!("--out {}: cannot create the directory: {error}", folder.display())
+    format!(
+        "--out {}: cannot create the directory: {error}",
+        folder.display()
+    )
 }
 
 /// Whether a result can be written to this folder, over the one that may be there.

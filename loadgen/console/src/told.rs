@@ -179,6 +179,6 @@ mod tests {
             kept.push(&line.to_string());
         }
         let told: Vec<String> = kept.told().collect();
-        assert_eq!(told[..2], ["2 lines left out", "2"]);
+        assert_eq!(told[..2], ["2 lines omitted", "2"]);
     }
 }

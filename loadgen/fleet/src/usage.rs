@@ -102,9 +102,8 @@ pub fn room_for_threads(count: usize) -> io::Result<()> {
             .collect();
         drop(held);
         started.map(drop).map_err(|error| {
-            let why = format!(
-                "cannot start {count} more threads: {error} (`ulimit -u`, `ulimit -v`)"
-            );
+            let why =
+                format!("cannot start {count} more threads: {error} (`ulimit -u`, `ulimit -v`)");
             io::Error::new(error.kind(), why)
         })
     })

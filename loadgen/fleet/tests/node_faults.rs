@@ -95,11 +95,15 @@ fn each_fault_of_a_node_is_seen_in_the_trace_of_a_run() {
         (rule("disk", disk.word()), SAVE, seen)
     });
     let fetches = Fetch::ALL.iter().map(|fetch| match fetch {
-        Fetch::OtherHash => (rule("fetch", fetch.word()), UPDATE, "has another SHA-256"),
+        Fetch::OtherHash => (
+            rule("fetch", fetch.word()),
+            UPDATE,
+            "SHA-256 does not match",
+        ),
     });
     let others = [
         (r#"fault.task = "fails""#, SAVE, "injected task failure"),
-        (r#"fault = "unhealthy""#, UPGRADE, "before it went back"),
+        (r#"fault = "unhealthy""#, UPGRADE, "last health check"),
         (r#"fault = "partition""#, "", "timed_out_connect"),
         (r#"fault = "api_down""#, "", "api: Down"),
         ("fault.node_clock = { offset_ms = 90_000 }", "", "ClockSkew"),

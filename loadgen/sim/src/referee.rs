@@ -35,7 +35,10 @@ use crate::trace::{Event, Tap};
 /// The referees that are here: their numbers, and what each watches over.
 pub const NAMES: &[(u8, &str)] = &[
     (1, "every step is recorded before it runs"),
-    (2, "a destructive step is repeated only if it had not started"),
+    (
+        2,
+        "a destructive step is repeated only if it had not started",
+    ),
     (3, "one operation per cluster"),
     (4, "no request is sent again after its third 400"),
     (
@@ -49,19 +52,10 @@ pub const NAMES: &[(u8, &str)] = &[
         "k3s restarts only in an operation or the maintenance window",
     ),
     (9, "no secret appears in logs, state or requests"),
-    (
-        10,
-        "agents converge in time after the last fault",
-    ),
-    (
-        11,
-        "every operation result reaches the portal",
-    ),
+    (10, "agents converge in time after the last fault"),
+    (11, "every operation result reaches the portal"),
     (12, "no signature is used twice within a boot"),
-    (
-        13,
-        "only the leader changes a cluster's configuration",
-    ),
+    (13, "only the leader changes a cluster's configuration"),
 ];
 
 /// What the referees are told about a run.

@@ -51,7 +51,7 @@ fn a_text_that_is_no_scenario() {
 #[test]
 fn a_file_that_is_no_text() {
     let place = Place::new();
-    refused(&place, "input.toml: it cannot be read: No such file");
+    refused(&place, "input.toml: cannot read the file: No such file");
 
     let place = Place::new();
     fs::create_dir(place.path("input.toml")).unwrap();
@@ -62,7 +62,7 @@ fn a_file_that_is_no_text() {
 
     let place = Place::new();
     place.write("input.toml", b"name = \"\xff\xfe\"");
-    refused(&place, "input.toml: it is no UTF-8 from byte 8 on");
+    refused(&place, "input.toml: it is not UTF-8 from byte 8 on");
 
     // 100 MB, and the first bytes of it are a scenario.
     let place = Place::new();
@@ -82,11 +82,11 @@ fn what_may_have_no_end_is_not_read() {
     assert!(made.success());
     refused(
         &place,
-        "input.toml: it is a named pipe; expected a scenario file, or a pipe as /dev/stdin or <(…)",
+        "input.toml: it is a named pipe; expected a scenario file, or a pipe such as /dev/stdin or <(…)",
     );
     for (file, what) in [("result", "a named pipe"), ("/dev/zero", "a device")] {
         let says = format!(
-            "{file}: it is {what}; expected a result file, or a pipe as /dev/stdin or <(…)"
+            "{file}: it is {what}; expected a result file, or a pipe such as /dev/stdin or <(…)"
         );
         place.call(&["view", file]).refused(&[&says]);
     }
@@ -123,11 +123,11 @@ fn an_option_that_cannot_be_meant() {
         ),
         (
             run(&["--duration", "90"]),
-            "--duration: `90` is no duration",
+            "--duration: `90` is not a duration",
         ),
         (
             run(&["--duration", "-5s"]),
-            "--duration: `-5s` is no duration: it is negative",
+            "--duration: `-5s` is not a duration: it is negative",
         ),
         (run(&["--agents", "0"]), "--agents: "),
         (run(&["--log", "loud=="]), "--log \"loud==\" is no filter"),
@@ -157,8 +157,7 @@ fn an_option_that_cannot_be_meant() {
         ),
         (
             run(&["--portal", "https://portal.example", "--tokens", "t"]),
-            "--portal: https://portal.example is no loopback address; a load test of somebody else's portal is an attack. \
-             If it is yours, say so with --i-own-this-target",
+            "--portal: https://portal.example is not a loopback address. If you are authorized to load-test it, add --i-own-this-target",
         ),
     ];
     let before = place.names();
@@ -217,10 +216,7 @@ fn what_a_check_has_to_say() {
     let place = Place::with(&expecting(ENROLLED));
     let right = place.call(&["check", "s.toml"]);
     assert_eq!(right.status.code(), Some(0), "{right:#?}");
-    assert_eq!(
-        right.answered,
-        "s.toml: no mistake: 5 agents, 1 expectation\n"
-    );
+    assert_eq!(right.answered, "s.toml: valid: 5 agents, 1 expectation\n");
     assert_eq!(place.call(&["check", "s.toml", "--json"]).answered, "[]\n");
 
     for (name, what) in [
@@ -228,7 +224,7 @@ fn what_a_check_has_to_say() {
             "stedy",
             "there is no scenario `stedy`; did you mean `steady`?",
         ),
-        ("none.toml", "none.toml: it cannot be read: No such file"),
+        ("none.toml", "none.toml: cannot read the file: No such file"),
     ] {
         for command in ["check", "explain"] {
             let none = place.call(&[command, name, "--json"]);

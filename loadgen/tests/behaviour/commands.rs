@@ -69,13 +69,13 @@ fn a_scenario_is_explained_and_nothing_is_run() {
     let done = place.call(&["explain", "s.toml", "--agents", "50", "--seed", "9"]);
     assert_eq!(done.status.code(), Some(0), "{done:#?}");
     for line in [
-        "  50 agents in 50 clusters, all chance from seed 9",
-        "  nodes: 50 agents, 1 server a cluster, a sync every 0.3 s",
-        "  2 s long, judged from 0 s to 2 s",
-        "  once all are there, 167/s syncs; operations add calls as their steps come",
+        "  50 agents in 50 clusters, seed 9",
+        "  nodes: 50 agents, 1 server per cluster, a sync every 0.3 s",
+        "  2 s long, evaluated from 0 s to 2 s",
+        "  in steady state, 167/s syncs; operations add further requests",
         "  1 s         operation `snapshot.save` for 100 % of the clusters",
         "  all agents are enrolled",
-        "  6  syncs and waits keep their bounds",
+        "  6  sync intervals and backoffs stay within their bounds",
         "  3   1 % of the requests start more than 30 s late, or more than 100 % never",
     ] {
         assert!(
@@ -106,8 +106,7 @@ fn what_referees_need_is_told_before_a_run() {
     let plain = expecting(ENROLLED);
     let by_default = plain.replace("referees = [6, 12]\n", "");
     let named = plain.replace("[6, 12]", "[6, 9]");
-    let lacks = "referee 9 will have nothing to judge, and `referees` names it: it needs a document, whose secrets it looks \
-                 for; or leave it out: `referees = [6]`";
+    let lacks = "invariant 9 cannot be checked, but `referees` requires it: it needs a document with secrets; or leave it out: `referees = [6]`";
     for (scenario, ahead) in [(&plain, None), (&by_default, None), (&named, Some(lacks))] {
         let place = Place::with(scenario);
         for command in ["check", "explain", "run"] {
@@ -128,12 +127,10 @@ fn what_referees_need_is_told_before_a_run() {
     let explained = Place::with(&by_default)
         .call(&["explain", "s.toml"])
         .answered;
-    let (_, not_owed) = explained
-        .split_once("Optional invariants")
-        .unwrap();
+    let (_, not_owed) = explained.split_once("Optional invariants").unwrap();
     for needs in [
-        "  9  no secret is in any text: needs a document, whose secrets it looks for\n",
-        "  3  one operation per cluster: needs an operation in the time line\n",
+        "  9  no secret appears in logs, state or requests: needs a document with secrets\n",
+        "  3  one operation per cluster: needs an operation in the timeline\n",
     ] {
         assert!(not_owed.contains(needs), "{explained}");
     }
@@ -335,7 +332,7 @@ fn a_result_that_contradicts_itself_is_told_by_field() {
     let changed = "other.json: it contradicts itself, so it was changed or damaged after its run:";
     view("/exit_code", 1.into()).refused(&[
         changed,
-        "  verdict: it says `pass`, but exit code 1 is `fail`",
+        "  verdict: the verdict is `pass`, but exit code 1 means `fail`",
     ]);
     view("/account/sync/ended/ok", u64::MAX.into()).refused(&[
         changed,
@@ -376,8 +373,8 @@ fn what_is_no_result_is_told() {
     let place = Place::with(&expecting(ENROLLED));
     place.write("newer.json", "{\"schema\": 2}");
     for (file, told) in [
-        ("none.json", "none.json: it cannot be read: "),
-        (".", "./result.json: it cannot be read: "),
+        ("none.json", "none.json: cannot read the file: "),
+        (".", "./result.json: cannot read the file: "),
         ("s.toml", "s.toml: not a result file: "),
         (
             "newer.json",

@@ -34,7 +34,7 @@ fn wait_for_syncs(requests: &Receiver<String>, count: usize) {
 /// Checks the end of an interrupted run, and gives its report.
 fn interrupted(place: &Place, done: &Done) -> RunResult {
     let last = done.ended(130, "ABORTED");
-    assert_eq!(last, "ABORTED interrupted; this is the report so far");
+    assert_eq!(last, "ABORTED interrupted; the report is partial");
     let result = place.result();
     assert!(result.interrupted);
     assert_eq!(
@@ -55,7 +55,9 @@ fn an_interrupted_run_has_its_report_130() {
     for ((mut going, requests, _between), place, _portal, signal) in going {
         wait_for_syncs(&requests, 10);
         going.signal(signal);
-        going.tells("interrupted: waiting for requests in flight; interrupt again to report immediately");
+        going.tells(
+            "interrupted: waiting for requests in flight; interrupt again to report immediately",
+        );
         let done = going.end();
         let result = interrupted(&place, &done);
         assert!(result.account.total().successes() >= 10, "{signal}");
@@ -79,7 +81,7 @@ fn a_second_interrupt_reports_at_once_130() {
     let (mut going, requests, _between) = long(&place, &portal, true);
     wait_for_syncs(&requests, 5);
     going.signal("-INT");
-    going.tells("interrupted: calls under way may end");
+    going.tells("interrupted: waiting for requests in flight");
     going.signal("-INT");
     going.tells("interrupted: reporting immediately");
     let done = going.end();
@@ -96,9 +98,9 @@ fn to_be_terminated_twice_is_to_be_terminated_130() {
     wait_for_syncs(&requests, 5);
     going.signal("-TERM");
     going.signal("-TERM");
-    going.tells("interrupted: calls under way may end");
+    going.tells("interrupted: waiting for requests in flight");
     let done = going.end();
-    assert!(!done.told.contains("reporting at once"), "{done:#?}");
+    assert!(!done.told.contains("reporting immediately"), "{done:#?}");
     interrupted(&place, &done);
 }
 
@@ -144,7 +146,7 @@ fn one_interrupt_is_enough_130() {
     let (mut going, requests, _between) = long(&place, &portal, true);
     wait_for_syncs(&requests, 5);
     going.signal("-INT");
-    going.tells("interrupted: calls under way may end");
+    going.tells("interrupted: waiting for requests in flight");
     let done = going.end();
     let result = interrupted(&place, &done);
     assert_eq!(result.account.total().ended[record::Outcome::Aborted], 5);
@@ -168,7 +170,7 @@ fn before_the_run_there_is_nothing_to_report_130() {
     going.signal("-INT");
     let done = going.end();
     let last = done.ended(130, "ABORTED");
-    assert_eq!(last, "ABORTED interrupted before the run had begun");
+    assert_eq!(last, "ABORTED interrupted before the run started");
     assert_eq!(place.names(), before);
 }
 
@@ -183,7 +185,7 @@ fn a_command_for_tokens_ends_with_its_run_130() {
         going.signal(signal);
         let done = going.end();
         let last = done.ended(130, "ABORTED");
-        assert_eq!(last, "ABORTED interrupted before the run had begun");
+        assert_eq!(last, "ABORTED interrupted before the run started");
     }
 }
 

@@ -55,7 +55,7 @@ const CANNOT_HOLD: &[(&str, &str)] = &[
     ),
     (
         r#"latency = { of = "response", endpoint = "sync", percentile = 50, at_most = "1us" }"#,
-        "50 % of sync requests that end `ok` do within 1 µs of being due: ",
+        "50 % of sync requests with outcome `ok` finish within 1 µs of being due: ",
     ),
     (
         r#"count = { endpoint = "sync", outcome = "ok", exactly = 0 }"#,
@@ -79,27 +79,27 @@ const CANNOT_HOLD: &[(&str, &str)] = &[
     ),
     (
         r#"convergence = { share = 1.0, within = "1us" }"#,
-        "100 % of the agents have a new document within 1 µs: 0 %…, broken first at ",
+        "100 % of the agents apply a new document within 1 µs: 0 %…, broken first at ",
     ),
     (
         r#"staleness = { at_most = "1us" }"#,
-        "no agent is longer than 1 µs without a successful sync: …, broken first at ",
+        "no agent goes longer than 1 µs without a successful sync: …, broken first at ",
     ),
     (
         r#"recovery = { after = "1s", within = "1us" }"#,
-        "from 1 s on 100 % of the agents are back within 1 µs: 0 % (1 s to 1 s), broken first at 1 s, by nodes-",
+        "after 1 s, 100 % of the agents recover within 1 µs: 0 % (1 s to 1 s), broken first at 1 s, by nodes-",
     ),
     (
         r#"agents = { state = "healthy", at_most = 0.1 }"#,
-        "never more than 10 % of the agents are `healthy`: …, by nodes-",
+        "at no time are more than 10 % of the agents `healthy`: …, by nodes-",
     ),
     (
         "retries = { at_most = 0.5 }",
-        "there are at most 0.5 times as many requests as succeed: 1 times",
+        "there are at most 0.5 times as many requests as successes: 1 times",
     ),
     (
         "results = { once = 0 }",
-        "exactly 0 results of operations are at the portal once: 5 of 5",
+        "exactly 0 operation results reach the portal exactly once: 5 of 5",
     ),
     (
         r#"operations = { kind = "snapshot.save", state = "failed", exactly = "all" }"#,
@@ -116,7 +116,7 @@ fn what_was_expected_held_0() {
     let place = Place::with(&small(&format!("{DOCUMENT}{SAVES}{expected}")));
     let done = place.run(&[]);
     let last = done.ended(0, "PASS");
-    assert_eq!(last, "PASS 20 expectations held");
+    assert_eq!(last, "PASS 20 expectations passed");
     let passed = done
         .answered
         .lines()
@@ -319,8 +319,7 @@ fn without_a_sample_there_is_nothing_to_judge_5() {
             expecting(r#"duplicate_identities = { at_most = 0, allow_empty = true }"#)
                 .replace("[6, 12]", "[9]")
                 .replace("boot_time = \"0s\"", "boot_time = \"10h\""),
-            "referee 9 had nothing to judge, and `referees` names it: it needs a document, whose secrets it looks for; or leave \
-             it out: `referees = []`",
+            "invariant 9 was never checked, but `referees` requires it: it needs a document with secrets; or leave it out: `referees = []`",
         ),
     ];
     let going: Vec<_> = rows
@@ -333,7 +332,7 @@ fn without_a_sample_there_is_nothing_to_judge_5() {
     // Nobody has to rotate keys for ever: what may be empty fails nothing.
     let allowed = rows[0].0.replace("\"1h\"", "\"1h\", allow_empty = true");
     let allowed = Place::with(&format!("{allowed}[[expect]]\n{ENROLLED}\n")).run(&[]);
-    assert_eq!(allowed.ended(0, "PASS"), "PASS 2 expectations held");
+    assert_eq!(allowed.ended(0, "PASS"), "PASS 2 expectations passed");
     for (going, place, begins) in going {
         let done = going.end();
         let last = done.ended(5, "NO_DATA");
@@ -380,7 +379,7 @@ fn an_account_that_does_not_agree_with_the_portals_6() {
     let done = going.end();
     let last = done.ended(6, "FAIL");
     assert!(
-        last.starts_with("FAIL the account does not add up: sync: the portal "),
+        last.starts_with("FAIL request counters are inconsistent: sync: the portal "),
         "{last}"
     );
     assert!(!place.result().account_errors().is_empty());
@@ -395,7 +394,8 @@ fn two_agents_with_one_identity_6() {
     place.write("tokens", portal.tokens(5));
     let done = place.run(&["--portal", &liar.url, "--tokens", "tokens"]);
     let last = done.ended(6, "FAIL");
-    let who = last.strip_prefix("FAIL 4 identities are not one an agent, broken by ");
+    let who =
+        last.strip_prefix("FAIL 4 identities are duplicated or shared between agents, broken by ");
     assert_eq!(who.map(|who| who.split(", ").count()), Some(4), "{last}");
     assert!(
         done.answered

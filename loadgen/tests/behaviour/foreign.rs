@@ -74,7 +74,7 @@ fn a_result_says_what_the_agents_complained_of() {
         (
             0,
             "PASS",
-            "5 agents say `manifest_rejected` of their last document; the first: ",
+            "5 agents report `manifest_rejected` for their last document; the first: ",
         ),
         (0, "PASS", "no agent ever received a document"),
     ];
@@ -135,7 +135,7 @@ fn without_tokens_or_keys_that_can_be_used_nothing_runs_4() {
             &["--tokens", "cmd:exit 3"],
             "--tokens: cmd:exit 3: it ended with exit status: 3",
         ),
-        (&["--tokens", &gone], "it answered 404, expected 200"),
+        (&["--tokens", &gone], "HTTP 404, expected 200"),
         (
             &["--tokens", "http://me:secret@127.0.0.1:1/t?key=secret"],
             "--tokens: http://…@127.0.0.1:1/t?…: error sending request: client error (Connect): tcp connect error: ",
@@ -304,7 +304,7 @@ fn every_agent_is_somebody_and_stays_it() {
     let told =
         "FAIL all agents are enrolled: 0 of 5 (at the end), broken by n-1, n-2, n-3, n-4, n-5";
     assert_eq!(last, told);
-    let why = "5 agents have given up (`token_refused`) and ask for nothing any more; the first: its last request ended as `token_used`";
+    let why = "5 agents have given up (`token_refused`) and send no more requests; the first: its last request ended as `token_used`";
     assert!(done.told.contains(why), "{done:#?}");
     let line = place.result().account.line(Endpoint::Enroll).clone();
     let used = Outcome::Problem(protocol::problem::ProblemCode::TokenUsed);
@@ -492,7 +492,7 @@ fn the_clock_of_a_run_starts_when_everything_is_there() {
     let slow = "cmd:sleep 3; cat tokens";
     let done = place.run(&["--portal", &portal.running.manager_url, "--tokens", slow]);
     done.ended(0, "PASS");
-    let waited_for = "waits for the command of --tokens";
+    let waited_for = "waiting for the --tokens command";
     assert!(done.told.contains(waited_for), "{}", done.told);
     let result = place.result();
     let took_ms = result.run.ended_at.unix_ms() - result.run.started_at.unix_ms();
@@ -573,5 +573,5 @@ fn the_environment_says_what_options_say() {
     command.env("LOADGEN_I_OWN_THIS_TARGET", "0");
     Going::start(&mut command)
         .end()
-        .refused(&["say so with --i-own-this-target"]);
+        .refused(&["add --i-own-this-target"]);
 }

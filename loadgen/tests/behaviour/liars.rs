@@ -74,7 +74,7 @@ fn a_lost_answer_of_each_endpoint_ends_well() {
     ];
     let done = place.run(&arguments);
     let last = done.ended(0, "PASS");
-    assert_eq!(last, "PASS 4 expectations held");
+    assert_eq!(last, "PASS 4 expectations passed");
     let result = place.result();
     adds_up(&result);
     for endpoint in [

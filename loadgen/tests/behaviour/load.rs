@@ -6,7 +6,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::{Histogram, Micros, Outcome};
 
-use super::portal::{Between, Fate, Portal};
+use super::portal::{Between, Portal};
 use super::program::{DOCUMENT, ENROLLED, Going, Place, adds_up, expecting, small};
 
 /// They boot in one moment, so they enroll together and fetch the manifest of their first document together: two that ask
@@ -23,7 +23,7 @@ fn a_thousand_agents_that_fetch_one_manifest_together_all_get_it() {
         .replace("tempo = 0.01", "tempo = 0.05")
         .replace("\"2s\"", "\"12s\"");
     let place = Place::with(&scenario);
-    let done = place.run(&[]);
+    let done = place.call(&["sim", "s.toml", "--wire", "signed", "--out", "out"]);
     done.ended(0, "PASS");
     let result = place.result();
     adds_up(&result);
@@ -37,7 +37,7 @@ fn a_thousand_agents_that_fetch_one_manifest_together_all_get_it() {
 fn the_shipped_storm_passes() {
     let place = Place::new();
     let arguments = [
-        "run",
+        "sim",
         "enrollment-storm",
         "--agents",
         "50",
@@ -102,28 +102,17 @@ fn any_number_of_threads_asks_as_often() {
 
 // case L16: agents that ask ten times as often as they can be answered are answered no less often for that.
 #[test]
-fn who_asks_for_far_too_much_gets_no_less() {
+fn overload_does_not_reduce_sync_throughput() {
     // A sync takes most of the interval at one pace, and eight of them at the other.
-    let answered_after = Duration::from_millis(250);
-    let going = ["0.01", "0.001"].map(|tempo| {
-        let (place, portal) = (Place::new(), Portal::plain());
-        let tempo = format!("tempo = {tempo}");
+    let delay = "[[timeline]]\nat = '0s'\ndo.inject = { name = 'slow', fault.delay = '200ms', when.endpoint = 'sync' }";
+    let [calm, greedy] = ["0.01", "0.001"].map(|tempo| {
         let scenario = expecting(ENROLLED)
-            .replace("tempo = 0.01", &tempo)
+            .replace("tempo = 0.01", &format!("tempo = {tempo}"))
             .replace("\"2s\"", "\"5s\"");
-        place.write("s.toml", scenario);
-        place.write("tokens", portal.tokens(5));
-        let between = Between::stand(portal.address(), move |_, request| {
-            match request.endpoint() {
-                "sync" => Fate::Late(answered_after),
-                _ => Fate::Honest,
-            }
-        });
-        let going = place.start(&["--portal", &between.url, "--tokens", "tokens"]);
-        (going, place, portal, between)
-    });
-    let [calm, greedy] = going.map(|(going, place, _portal, _between)| {
-        going.end().ended(0, "PASS");
+        let place = Place::with(&format!("{scenario}\n{delay}\n"));
+        place
+            .call(&["sim", "s.toml", "--out", "out"])
+            .ended(0, "PASS");
         let result = place.result();
         adds_up(&result);
         let missing = result.figures.sync_deficit.unwrap().share;

@@ -115,9 +115,9 @@ fn a_place_that_cannot_be_written_is_told_before_the_run() {
     fs::create_dir_all(place.path("taken/result.json")).unwrap();
     let before = place.names();
     for (out, says) in [
-        ("file", "--out file: it cannot be made: "),
-        ("file/out", "--out file/out: it cannot be made: "),
-        ("taken", "taken/result.json: it cannot be written: "),
+        ("file", "--out file: cannot create the directory: "),
+        ("file/out", "--out file/out: cannot create the directory: "),
+        ("taken", "taken/result.json: cannot write: "),
     ] {
         let done = place.call(&["run", "s.toml", "--out", out]);
         let last = done.ended(4, "ABORTED");
@@ -146,7 +146,7 @@ fn a_pass_without_its_result_is_none() {
     let last = done.ended(4, "ABORTED");
     assert!(
         last.starts_with("ABORTED out/result.json: the result was not written: ")
-            && last.ends_with("; 1 expectation held; no agent received a document"),
+            && last.ends_with("; 1 expectation passed; no agent received a document"),
         "{last}"
     );
 }

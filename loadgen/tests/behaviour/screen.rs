@@ -242,7 +242,7 @@ fn long() -> (Place, Pty, Running) {
 }
 
 const RUN: [&str; 6] = ["run", "s.toml", "--out", "out", "--screen", "on"];
-const INTERRUPTED: &str = "ABORTED interrupted; this is the report so far";
+const INTERRUPTED: &str = "ABORTED interrupted; the report is partial";
 
 // case L44: by a key, a signal or a hang-up, the terminal is given back in all its modes, and nothing is lost.
 #[test]
@@ -429,7 +429,7 @@ fn an_agent_is_followed_and_arrivals_are_held() {
     running.end();
     pty.given_back();
     let notes = place.result().notes;
-    let still = |note: &String| note.starts_with("arrivals were held by hand from ");
+    let still = |note: &String| note.starts_with("agent starts were paused manually at ");
     assert!(notes.iter().any(still), "{notes:?}");
 }
 
@@ -469,7 +469,7 @@ fn a_terminal_that_gets_another_size_is_drawn_anew() {
     pty.resize(40, 12);
     pty.shows(" 1-6 Tab p f s q Q  ? help");
     pty.resize(200, 60);
-    pty.shows("q end  Q at once  ? help");
+    pty.shows("q stop  Q stop now  ? help");
     pty.press("Q");
     running.end();
     pty.given_back();
@@ -609,7 +609,7 @@ fn by_itself_there_is_a_screen_where_there_are_terminals_that_are_not_dumb() {
         let mut running = Running(command.spawn().unwrap());
         drop(command);
         assert_eq!(running.0.wait().unwrap().code(), Some(0));
-        pty.gets("PASS 1 expectation held");
+        pty.gets("PASS 1 expectation passed");
         let before_pass = pty.text.split("PASS 1").next().unwrap();
         assert_eq!(
             before_pass.contains(LEFT),
@@ -641,7 +641,7 @@ fn a_hangup_ends_a_run_with_its_report_130() {
     going.signal("-HUP");
     let done = going.end();
     assert_eq!(done.ended(130, "ABORTED"), INTERRUPTED);
-    assert!(!done.told.contains("reporting at once"), "{done:#?}");
+    assert!(!done.told.contains("reporting immediately"), "{done:#?}");
     assert!(place.result().interrupted);
 }
 
@@ -669,7 +669,7 @@ fn viewed(columns: u16, rows: u16) -> (Place, Pty, Running) {
 fn a_finished_run_is_at_its_end_until_it_is_played() {
     let (_place, mut pty, running) = viewed(80, 24);
     pty.shows("PAUSED 2s/2s");
-    pty.shows("Expectations: PASS 1 expectation held");
+    pty.shows("Expectations: PASS 1 expectation passed");
     pty.shows("all agents are enrolled");
     pty.press(" ");
     pty.shows("PLAYS 1s/2s");

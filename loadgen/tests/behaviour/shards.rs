@@ -178,7 +178,7 @@ fn a_shard_that_is_lost_ends_the_run_and_nothing_is_judged_3() {
         let last = done.ended(3, "OVERLOADED");
         assert_eq!(
             last,
-            "OVERLOADED 2 of 5 agents of `nodes` are not in this result, so it cannot be judged"
+            "OVERLOADED 2 of 5 agents of `nodes` are missing from this result, so it cannot be evaluated"
         );
         let result = place.result();
         assert!(result.notes.contains(note), "{:?}", result.notes);
@@ -188,7 +188,7 @@ fn a_shard_that_is_lost_ends_the_run_and_nothing_is_judged_3() {
         assert_eq!(result.populations[0].ranges, [rest]);
         assert_eq!(result.fleet.enrolled, 3);
     };
-    let killed = "its process has ended (killed, perhaps for want of memory)";
+    let killed = "its process exited (killed, possibly out of memory)";
     std::thread::scope(|scope| {
         for part in ["agents", "portal"] {
             scope.spawn(move || {
@@ -242,11 +242,11 @@ fn at_once_does_not_wait_for_a_shard_that_does_not_answer_130() {
     let agents = workers.iter().find(|(_, part)| part == "agents").unwrap();
     signal("-STOP", agents.0);
     going.signal("-INT");
-    going.tells("interrupted: calls under way may end");
+    going.tells("interrupted: waiting for requests in flight");
     going.signal("-INT");
     going.end().ended(130, "ABORTED");
     let result = place.result();
-    let note = "the shard 0 is lost: it did not answer at once";
+    let note = "the shard 0 is lost: it did not respond immediately";
     assert!(result.notes.contains(note), "{:?}", result.notes);
     adds_up(&result);
     assert_eq!(result.populations[0].here(), 3);
@@ -279,5 +279,8 @@ fn one_identity_in_two_shards_is_seen_6() {
     let with = ["--portal", &liar.url, "--tokens", "tokens"];
     let done = place.run(&[&with[..], &["--shards", "5"]].concat());
     let last = done.ended(6, "FAIL");
-    assert_eq!(last, "FAIL 4 identities are not one an agent (and 1 more)");
+    assert_eq!(
+        last,
+        "FAIL 4 identities are duplicated or shared between agents (and 1 more)"
+    );
 }

@@ -302,7 +302,7 @@ fn seeds_that_do_not_pass_are_told_with_how_to_run_them_again() {
 
     let place = Place::with(&expecting(ENROLLED));
     let done = place.call(&["sim", "s.toml", "--trace", "./s.toml"]);
-    done.refused(&["--trace ./s.toml: it is the scenario, which would be lost; name another file"]);
+    done.refused(&["--trace ./s.toml: this would overwrite the scenario; choose another file"]);
     let done = place.call(&["sim", "s.toml", "--seeds", "1..20"]);
     assert_eq!(done.answered, "PASS 20 seeds passed\n");
     assert!(place.names().iter().all(|name| !name.contains("result")));

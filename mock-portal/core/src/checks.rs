@@ -179,7 +179,11 @@ fn one_header<'a>(request: &RawRequest<'a>, name: &str) -> Result<&'a str, Box<R
         (Some(line), 0) => std::str::from_utf8(line)
             .map_err(|_| malformed(name, "ASCII", "non-text bytes".to_owned())),
         (None, _) => Err(malformed(name, "exactly one header", "none".to_owned())),
-        (Some(_), more) => Err(malformed(name, "exactly one header", format!("{}", more + 1))),
+        (Some(_), more) => Err(malformed(
+            name,
+            "exactly one header",
+            format!("{}", more + 1),
+        )),
     }
 }
 

@@ -93,8 +93,7 @@ fn fits(what: &str, bytes: usize, most: usize) -> Result<(), ControlError> {
     if bytes <= most {
         return Ok(());
     }
-    let why =
-        format!("it has {bytes} bytes, but agents accept at most {most}");
+    let why = format!("it has {bytes} bytes, but agents accept at most {most}");
     Err(ControlError::invalid(what, why))
 }
 
@@ -455,9 +454,8 @@ impl<'a> Control<'a> {
         for (member, value) in [("label", &server.label), ("name", &server.name)] {
             let length = value.as_ref().map_or(0, String::len);
             if length > HETZNER_TEXT_BYTES_MAX {
-                let why = format!(
-                    "{length} bytes is too long; the limit is {HETZNER_TEXT_BYTES_MAX}"
-                );
+                let why =
+                    format!("{length} bytes is too long; the limit is {HETZNER_TEXT_BYTES_MAX}");
                 return Err(ControlError::invalid(member, why));
             }
         }

@@ -446,7 +446,10 @@ impl Strikes {
         Explanation {
             rule: "fault",
             expected: "no fault (the request may have been valid)".to_owned(),
-            came: format!("a request that triggered the fault `{}`", names.join("`, `")),
+            came: format!(
+                "a request that triggered the fault `{}`",
+                names.join("`, `")
+            ),
             signature: None,
         }
     }

@@ -104,10 +104,18 @@ impl Wrong<'_> {
             VerifyingKey::parse(key).is_ok_and(|key| key.verify(due, self.signature))
         };
         self.keys.all().find_map(|pair| {
-            let replaced = pair.replaces.filter(verifies).map(|key| format!("key {}, which was replaced", key.key_id()));
-            let expired = || verifies(&pair.signing.public()).then(|| {
-                format!("key {}, which expired 24 hours after its rotation", pair.signing.key_id())
-            });
+            let replaced = pair
+                .replaces
+                .filter(verifies)
+                .map(|key| format!("key {}, which was replaced", key.key_id()));
+            let expired = || {
+                verifies(&pair.signing.public()).then(|| {
+                    format!(
+                        "key {}, which expired 24 hours after its rotation",
+                        pair.signing.key_id()
+                    )
+                })
+            };
             replaced.or_else(expired)
         })
     }

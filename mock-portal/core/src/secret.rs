@@ -30,8 +30,7 @@ pub(crate) fn redacted<T, S: Serializer>(_: &T, serializer: S) -> Result<S::Ok, 
     serializer.serialize_str(REDACTED)
 }
 
-const SEND_IT: &str =
-    "`(redacted)` is a placeholder; send the secret itself";
+const SEND_IT: &str = "`(redacted)` is a placeholder; send the secret itself";
 
 /// A secret in clear; wiped when the last clone is dropped.
 #[derive(Clone, PartialEq, Eq)]

@@ -1,37 +1,35 @@
-//! All calls of the control API, and what each does: reads what is asked, calls the portal's verb, shows what it says.
+//! The route table of the control API, which also generates its OpenAPI document. Handlers are in one submodule per resource.
 
-use std::collections::BTreeMap;
-use std::num::NonZeroU64;
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+mod agents;
+mod clusters;
+mod counters;
+mod faults;
+mod journal;
+mod manager;
+mod releases;
 
 use axum::routing::MethodFilter;
+use portal_core::ControlError;
 use portal_core::control::{
-    AgentDetail, AgentSummary, AgentsPage, AgentsQuery, AgentsState, ClockInput, ClockView,
-    CounterLine, Counters, DesiredInput, DesiredSet, DesiredView, FaultView, HetznerServer,
-    OperationInput, OperationPosted, OperationView, ReleaseKeyView, ReleasePublished, ReleaseView,
-    TokensInput, TokensMade,
+    AgentSummary, AgentsPage, AgentsState, ClockInput, ClockView, DesiredInput, DesiredSet,
+    DesiredView, FaultView, HetznerServer, OperationInput, OperationPosted, OperationView,
+    ReleasePublished, TokensInput, TokensMade,
 };
 use portal_core::manager::mail::{MailInput, MailView};
 use portal_core::manager::site::SiteInput;
 use portal_core::manager::{KeyInput, KeyMade, SiteView};
-use portal_core::{Changes, ControlError};
-use protocol::checkin::SiteId;
-use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, OperationId, ServerId};
 use protocol::pbx::release::Manifest;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use super::reading::{self, Inside, Members};
-use super::{Answer, Asked, BASE_PATH, ControlApi, Done, Refusal, answered, changed, done, later};
+pub use self::counters::{ConnectionsView, CountersView};
+use super::{Asked, BASE_PATH, ControlApi, Done, Refusal, done};
 use crate::journal::export::{self, Format};
-use crate::journal::verify::{Expected, Found};
-use crate::journal::{Fill, Filter, Match, Oddities, Page};
-use crate::latency::LatencyLine;
+use crate::journal::verify::Found;
+use crate::journal::{Match, Page};
 use crate::openapi::{self, Api};
 
 /// A call of the control API.
@@ -87,10 +85,7 @@ const AGENTS_QUERY: &[Parameter] = &[
         schema: |_| json_schema!({"type": "integer", "minimum": 1, "maximum": 1000}),
         does: "Maximum number of items. Default: 100.",
     },
-    parameter::<AgentId>(
-        "cursor",
-        "The next_cursor of the previous page.",
-    ),
+    parameter::<AgentId>("cursor", "The next_cursor of the previous page."),
 ];
 
 const SINCE: Parameter = parameter::<u64>(
@@ -102,7 +97,7 @@ const PAGE_QUERY: &[Parameter] = &[
     SINCE,
     Parameter {
         name: "limit",
-        schema: |_| json_schema!({"type": "integer", "minimum": 1, "maximum": JOURNAL_LIMIT_MAX}),
+        schema: |_| json_schema!({"type": "integer", "minimum": 1, "maximum": journal::JOURNAL_LIMIT_MAX}),
         does: "Maximum number of items. Default: 100.",
     },
     parameter::<bool>("bodies", "Include the stored bodies."),
@@ -192,7 +187,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "creates enrollment tokens; count numbers the nodes n1-1, n1-2 …, and servers_per_cluster the clusters c1-1, c1-2 …",
         answer: schema_of::<TokensMade>,
-        run: make_tokens,
+        run: agents::make_tokens,
     },
     Call {
         verb: Verb::Get,
@@ -202,7 +197,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "lists the fleet; state is active, rotating or revoked; the next page begins at cursor=next_cursor",
         answer: schema_of::<AgentsPage>,
-        run: agents,
+        run: agents::agents,
     },
     Call {
         verb: Verb::Get,
@@ -211,8 +206,8 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::None,
         does: "shows an agent with its keys, last report and request anomalies",
-        answer: schema_of::<AgentView>,
-        run: agent,
+        answer: schema_of::<agents::AgentView>,
+        run: agents::agent,
     },
     Call {
         verb: Verb::Post,
@@ -222,7 +217,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "revokes an agent",
         answer: schema_of::<AgentSummary>,
-        run: revoke,
+        run: agents::revoke,
     },
     Call {
         verb: Verb::Put,
@@ -235,7 +230,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "sets a cluster's desired state; secrets are sent as plain text and sealed for each agent",
         answer: schema_of::<DesiredSet>,
-        run: set_desired,
+        run: clusters::set_desired,
     },
     Call {
         verb: Verb::Get,
@@ -245,7 +240,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows a cluster's document without its secrets",
         answer: schema_of::<DesiredView>,
-        run: desired,
+        run: clusters::desired,
     },
     Call {
         verb: Verb::Post,
@@ -258,7 +253,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "queues an operation; secrets are sent as plain text; without target the portal chooses the node",
         answer: schema_of::<OperationPosted>,
-        run: post_operation,
+        run: clusters::post_operation,
     },
     Call {
         verb: Verb::Put,
@@ -271,12 +266,12 @@ pub const CALLS: &[Call] = &[
         },
         does: "sets a server's record in the simulated Hetzner API; omitted fields match the token",
         answer: schema_of::<HetznerServer>,
-        run: put_hetzner_server,
+        run: agents::put_hetzner_server,
     },
     Call {
         verb: Verb::Put,
         path: "/sites/{id}",
-        id: Some(site_id),
+        id: Some(manager::site_id),
         query: &[],
         body: Body::Json {
             example: r#"{"name": "One", "internal_domain": "one.internal", "dhcp_range": "10.0.0.100,10.0.0.200", "subnet_mask": "255.255.255.0", "gateway": "10.0.0.1", "dns_forwarders": "192.0.2.53", "domains": [{"name": "apps.example.com", "auth_server": null}], "nodes": [{"name": "pve1", "ipv4_address": "10.0.0.2", "containers": [{"hostname": "web", "ipv4_address": "10.0.0.11", "mac_address": null, "services": [{"type": "http", "port": 3000, "host": "web", "domain": "apps.example.com"}, {"type": "tcp", "port": 22, "external_port": 2222}], "volumes": [{"id": 42, "host_path": "/mnt/volumes/web", "read_only": false}]}]}]}"#,
@@ -284,17 +279,17 @@ pub const CALLS: &[Call] = &[
         },
         does: "creates or replaces a site; its hosts receive it at their next check-in",
         answer: schema_of::<SiteView>,
-        run: put_site,
+        run: manager::put_site,
     },
     Call {
         verb: Verb::Get,
         path: "/sites/{id}",
-        id: Some(site_id),
+        id: Some(manager::site_id),
         query: &[],
         body: Body::None,
         does: "shows a site, its volume states and its hosts' last reports",
         answer: schema_of::<SiteView>,
-        run: site,
+        run: manager::site,
     },
     Call {
         verb: Verb::Put,
@@ -307,7 +302,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "sets the mail configuration; the first capable mail host claims it",
         answer: schema_of::<MailView>,
-        run: put_mail,
+        run: manager::put_mail,
     },
     Call {
         verb: Verb::Get,
@@ -317,7 +312,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows the mail configuration without secrets, and the host that holds the claim",
         answer: schema_of::<MailView>,
-        run: mail,
+        run: manager::mail,
     },
     Call {
         verb: Verb::Delete,
@@ -327,7 +322,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "releases the mail claim for the next capable host",
         answer: schema_of::<MailView>,
-        run: release_mail,
+        run: manager::release_mail,
     },
     Call {
         verb: Verb::Post,
@@ -340,7 +335,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "creates a Manager API key; loopback clients need none",
         answer: schema_of::<KeyMade>,
-        run: make_api_key,
+        run: manager::make_api_key,
     },
     Call {
         verb: Verb::Get,
@@ -350,7 +345,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows an operation with its events",
         answer: schema_of::<OperationView>,
-        run: operation,
+        run: clusters::operation,
     },
     Call {
         verb: Verb::Post,
@@ -363,7 +358,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "signs and publishes a release manifest, byte for byte",
         answer: schema_of::<ReleasePublished>,
-        run: publish_release,
+        run: releases::publish_release,
     },
     Call {
         verb: Verb::Get,
@@ -372,8 +367,8 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::None,
         does: "lists the releases and the keys that sign them",
-        answer: schema_of::<ReleasesView>,
-        run: releases,
+        answer: schema_of::<releases::ReleasesView>,
+        run: releases::releases,
     },
     Call {
         verb: Verb::Post,
@@ -382,11 +377,11 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::Json {
             example: r#"{"name": "storm", "when": {"endpoint": "sync", "share": 0.3}, "fault": {"problem": {"code": "too_many_requests", "retry_after": "30"}}, "times": 5, "lasts": "2m"}"#,
-            schema: fault_rule,
+            schema: faults::fault_rule,
         },
         does: "adds a fault rule in the form of a scenario's do.inject, replacing any rule with the same name",
         answer: schema_of::<FaultView>,
-        run: add_fault,
+        run: faults::add_fault,
     },
     Call {
         verb: Verb::Get,
@@ -395,18 +390,18 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::None,
         does: "lists the fault rules, including expired ones, with their injection counts",
-        answer: schema_of::<FaultsView>,
-        run: faults,
+        answer: schema_of::<faults::FaultsView>,
+        run: faults::faults,
     },
     Call {
         verb: Verb::Delete,
         path: "/faults/{id}",
-        id: Some(fault_name),
+        id: Some(faults::fault_name),
         query: &[],
         body: Body::None,
         does: "removes a fault rule by number or name",
         answer: schema_of::<FaultView>,
-        run: clear_fault,
+        run: faults::clear_fault,
     },
     Call {
         verb: Verb::Delete,
@@ -415,8 +410,8 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::None,
         does: "removes all fault rules",
-        answer: schema_of::<FaultsView>,
-        run: clear_faults,
+        answer: schema_of::<faults::FaultsView>,
+        run: faults::clear_faults,
     },
     Call {
         verb: Verb::Put,
@@ -429,7 +424,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "sets the offset of the portal's clock",
         answer: schema_of::<ClockView>,
-        run: set_clock,
+        run: faults::set_clock,
     },
     Call {
         verb: Verb::Get,
@@ -439,7 +434,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows the portal's clock",
         answer: schema_of::<ClockView>,
-        run: clock,
+        run: faults::clock,
     },
     Call {
         verb: Verb::Get,
@@ -449,7 +444,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows response counts by endpoint, status and code, with latencies and connections",
         answer: schema_of::<CountersView>,
-        run: counters,
+        run: counters::counters,
     },
     Call {
         verb: Verb::Get,
@@ -460,7 +455,7 @@ pub const CALLS: &[Call] = &[
         does: "lists requests with the reasons for rejections: the newest limit (100), or those after since=next; code is an error \
          code, ok or refused",
         answer: schema_of::<Page>,
-        run: journal,
+        run: journal::journal,
     },
     Call {
         verb: Verb::Post,
@@ -469,11 +464,11 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::Json {
             example: r#"{"match": {"endpoint": "rotate-key", "agent": null, "node": "n1", "cluster": "c1", "code": "ok", "status": null, "rule": null, "flag": null}, "exactly": 1, "at_least": null, "at_most": null}"#,
-            schema: schema_of::<VerifyInput>,
+            schema: schema_of::<journal::VerifyInput>,
         },
         does: "checks the number of matching requests (default: at least one); a 409 response lists the nearest matches",
         answer: schema_of::<Found>,
-        run: verify,
+        run: journal::verify,
     },
     Call {
         verb: Verb::Post,
@@ -482,11 +477,11 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::Json {
             example: r#"{"match": {"endpoint": "sync", "node": "n1"}, "count": 2, "since": null, "timeout_seconds": 30}"#,
-            schema: schema_of::<WaitInput>,
+            schema: schema_of::<journal::WaitInput>,
         },
         does: "waits for count matching requests, from now or after since; returns 409 on timeout",
         answer: schema_of::<Found>,
-        run: wait,
+        run: journal::wait,
     },
     Call {
         verb: Verb::Get,
@@ -496,7 +491,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "exports the journal without secrets as JSON Lines, or as HAR with format=har",
         answer: export::har_schema,
-        run: export_journal,
+        run: journal::export_journal,
     },
     Call {
         verb: Verb::Get,
@@ -516,7 +511,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "clears all state except addresses and release keys, and returns the final counters",
         answer: schema_of::<CountersView>,
-        run: reset,
+        run: counters::reset,
     },
 ];
 
@@ -568,572 +563,12 @@ fn index(_: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
     })
 }
 
-const TOKENS: Members = Members(&[
-    ("cluster_id", Inside::Free),
-    ("node_name", Inside::Free),
-    ("server_id", Inside::Free),
-    ("boot_image_sha256", Inside::Free),
-    ("expires_in_seconds", Inside::Free),
-    ("count", Inside::Free),
-    ("first", Inside::Free),
-    ("servers_per_cluster", Inside::Free),
-]);
-
-fn make_tokens(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: TokensInput = reading::body(&asked.body, &TOKENS)?;
-    let (made, changes) = api.control().make_tokens(&input)?;
-    tracing::info!(tokens = made.tokens.len(), cluster = %input.cluster_id, "tokens created");
-    changed(&made, changes)
-}
-
-fn agents(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let query = AgentsQuery {
-        state: asked.query.word::<AgentsState>("state")?,
-        cluster: asked.query.get("cluster")?,
-        limit: asked.query.get("limit")?,
-        cursor: asked.query.get("cursor")?,
-    };
-    done(&api.control().agents(&query)?)
-}
-
-/// What `GET /agents/{id}` shows.
-#[derive(Serialize, JsonSchema)]
-struct AgentView {
-    /// What the portal knows of it.
-    #[serde(flatten)]
-    detail: AgentDetail,
-    /// What the journal does.
-    #[serde(flatten)]
-    oddities: Oddities,
-}
-
-fn agent(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let id = asked.id()?;
-    done(&AgentView {
-        detail: api.control().agent(&id)?,
-        oddities: api.journal.oddities(&id),
-    })
-}
-
-fn revoke(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let (agent, changes) = api.control().revoke(&asked.id()?)?;
-    tracing::info!(agent = %agent.id, node = %agent.node_name, "agent revoked");
-    changed(&agent, changes)
-}
-
-const DESIRED: Members = Members(&[
-    ("release", Inside::Free),
-    ("agent_version", Inside::Free),
-    ("host", Inside::Object(&HOST)),
-    ("maintenance_window", Inside::Object(&WINDOW)),
-    ("secrets", Inside::Object(&SECRETS)),
-    ("addons", Inside::Each(&ADDON)),
-]);
-const HOST: Members = Members(&[
-    ("snapshot_schedule", Inside::Free),
-    ("snapshot_retention", Inside::Free),
-    ("ingress_mode", Inside::Free),
-]);
-const WINDOW: Members = Members(&[
-    ("days", Inside::Free),
-    ("start", Inside::Free),
-    ("duration_minutes", Inside::Free),
-    ("time_zone", Inside::Free),
-]);
-const SECRETS: Members = Members(&[
-    ("hcloud_token", Inside::Free),
-    ("hcloud_network", Inside::Free),
-    ("s3", Inside::Object(&S3)),
-]);
-const S3: Members = Members(&[
-    ("endpoint", Inside::Free),
-    ("region", Inside::Free),
-    ("bucket", Inside::Free),
-    ("folder", Inside::Free),
-    ("access_key", Inside::Free),
-    ("secret_key", Inside::Free),
-]);
-const ADDON: Members = Members(&[
-    ("name", Inside::Free),
-    ("enabled", Inside::Free),
-    ("options", Inside::Free),
-    ("secret_options", Inside::Free),
-]);
-
-fn set_desired(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let cluster = asked.id()?;
-    let input: DesiredInput = reading::body(&asked.body, &DESIRED)?;
-    let (set, changes) = api.control().set_desired(&cluster, input)?;
-    tracing::info!(%cluster, generation = %set.generation, "document set");
-    changed(&set, changes)
-}
-
-fn desired(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    done(&api.control().desired(&asked.id()?)?)
-}
-
-const OPERATION: Members = Members(&[
-    ("kind", Inside::Free),
-    ("target", Inside::Free),
-    ("params", Inside::Free),
-    ("consent", Inside::Object(&CONSENT)),
-]);
-const CONSENT: Members = Members(&[
-    ("by", Inside::Free),
-    ("at", Inside::Free),
-    ("text", Inside::Free),
-]);
-
-fn post_operation(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let cluster = asked.id()?;
-    let input: OperationInput = reading::body(&asked.body, &OPERATION)?;
-    let kind = input.kind.clone();
-    let (posted, changes) = api.control().post_operation(&cluster, input)?;
-    tracing::info!(%cluster, operation = %posted.id, %kind, "operation queued");
-    changed(&posted, changes)
-}
-
-const HETZNER_SERVER: Members = Members(&[
-    ("label", Inside::Free),
-    ("name", Inside::Free),
-    ("reachable", Inside::Free),
-]);
-
-fn put_hetzner_server(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let server_id = ServerId(asked.id()?);
-    let input: HetznerServer = reading::body(&asked.body, &HETZNER_SERVER)?;
-    let (server, changes) = api.control().put_hetzner_server(server_id, input)?;
-    tracing::info!(server = %server_id, reachable = server.reachable, "Hetzner server set");
-    changed(&server, changes)
-}
-
-fn site_id(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({"type": "integer", "minimum": 1})
-}
-
-const SITE: Members = Members(&[
-    ("name", Inside::Free),
-    ("internal_domain", Inside::Free),
-    ("dhcp_range", Inside::Free),
-    ("subnet_mask", Inside::Free),
-    ("gateway", Inside::Free),
-    ("dns_forwarders", Inside::Free),
-    (
-        "domains",
-        Inside::Each(&Members(&[
-            ("name", Inside::Free),
-            ("auth_server", Inside::Free),
-        ])),
-    ),
-    (
-        "nodes",
-        Inside::Each(&Members(&[
-            ("name", Inside::Free),
-            ("ipv4_address", Inside::Free),
-            ("containers", Inside::Each(&CONTAINER)),
-        ])),
-    ),
-    ("older", Inside::Free),
-]);
-
-const CONTAINER: Members = Members(&[
-    ("hostname", Inside::Free),
-    ("ipv4_address", Inside::Free),
-    ("mac_address", Inside::Free),
-    (
-        "services",
-        Inside::Each(&Members(&[
-            ("type", Inside::Free),
-            ("port", Inside::Free),
-            ("external_port", Inside::Free),
-            ("host", Inside::Free),
-            ("domain", Inside::Free),
-            ("https", Inside::Free),
-            ("auth_required", Inside::Free),
-        ])),
-    ),
-    (
-        "volumes",
-        Inside::Each(&Members(&[
-            ("id", Inside::Free),
-            ("host_path", Inside::Free),
-            ("read_only", Inside::Free),
-        ])),
-    ),
-]);
-
-fn put_site(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let id = SiteId(asked.id::<NonZeroU64>()?.get());
-    let input: SiteInput = reading::body(&asked.body, &SITE)?;
-    let put = api.manager.put_site(id, input);
-    let view = put.map_err(|mistake| {
-        Refusal::invalid(
-            mistake.to_string(),
-            "nothing was changed; correct the description",
-        )
-    })?;
-    tracing::info!(site = %id, tag = view.tag, "site set");
-    done(&view)
-}
-
-fn site(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let id = SiteId(asked.id::<NonZeroU64>()?.get());
-    let view = api.manager.site(id).ok_or_else(|| {
-        Refusal::not_found(format!("there is no site {id}"), "create it with PUT")
-    })?;
-    done(&view)
-}
-
-const MAIL: Members = Members(&[
-    ("hostname", Inside::Free),
-    (
-        "domains",
-        Inside::Each(&Members(&[
-            ("name", Inside::Free),
-            ("selector", Inside::Free),
-            ("private_key", Inside::Free),
-        ])),
-    ),
-    ("accounts", Inside::Free),
-    (
-        "database",
-        Inside::Object(&Members(&[
-            ("host", Inside::Free),
-            ("port", Inside::Free),
-            ("name", Inside::Free),
-        ])),
-    ),
-    (
-        "relay",
-        Inside::Object(&Members(&[
-            ("host", Inside::Free),
-            ("username", Inside::Free),
-            ("password", Inside::Free),
-        ])),
-    ),
-]);
-
-fn put_mail(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: MailInput = reading::body(&asked.body, &MAIL)?;
-    let view = api.manager.put_mail(input);
-    let domains = view.mail.as_ref().map(|mail| mail.domains.len());
-    tracing::info!(domains, "mail set");
-    done(&view)
-}
-
-fn mail(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    done(&api.manager.mail())
-}
-
-fn release_mail(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    let view = api.manager.release_mail();
-    tracing::info!("mail host released");
-    done(&view)
-}
-
-fn make_api_key(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: KeyInput = reading::body(&asked.body, &Members(&[("admin", Inside::Free)]))?;
-    let made = api.manager.make_key(input);
-    tracing::info!(key = made.id, admin = input.admin, "API key created");
-    done(&made)
-}
-
-fn operation(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    done(&api.control().operation(&asked.id()?)?)
-}
-
-fn publish_release(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let (published, changes) = api.control().publish_release(&asked.body)?;
-    tracing::info!(release = %published.version, "release published");
-    changed(&published, changes)
-}
-
-/// What `GET /releases` shows.
-#[derive(Serialize, JsonSchema)]
-struct ReleasesView {
-    /// The releases.
-    releases: Vec<ReleaseView>,
-    /// The keys that sign them.
-    release_keys: Vec<ReleaseKeyView>,
-}
-
-fn releases(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    let control = api.control();
-    done(&ReleasesView {
-        releases: control.releases(),
-        release_keys: control.release_keys(),
-    })
-}
-
-/// What `GET /faults` shows.
-#[derive(Serialize, JsonSchema)]
-struct FaultsView {
-    /// The rules, in order of creation.
-    faults: Vec<FaultView>,
-}
-
-/// The form of a rule, as the crate that reads it describes it.
-fn fault_rule(_: &mut SchemaGenerator) -> Schema {
-    Schema::try_from(scenario::FaultRule::schema()).expect("a schema is an object")
-}
-
-fn fault_name(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({"type": "string", "pattern": "^[a-z0-9][a-z0-9-]{0,39}$"})
-}
-
-fn add_fault(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let written = reading::any_object(&asked.body)?;
-    if !api.doors.speak_tls() && written["fault"].get("tls").is_some() {
-        return Err(Refusal::invalid(
-            "fault: `tls` needs a portal that serves TLS",
-            "start it with --tls",
-        ));
-    }
-    let rule = api.control().add_fault(&written)?;
-    tracing::info!(fault = %rule.name, "fault rule added");
-    done(&rule)
-}
-
-fn faults(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    let faults = api.control().faults();
-    done(&FaultsView { faults })
-}
-
-fn clear_fault(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let cleared = api.control().clear_fault(&asked.id)?;
-    tracing::info!(fault = %cleared.name, struck = cleared.struck, "fault rule cleared");
-    done(&cleared)
-}
-
-fn clear_faults(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    let faults = api.control().clear_faults();
-    tracing::info!(rules = faults.len(), "all fault rules cleared");
-    done(&FaultsView { faults })
-}
-
-const CLOCK: Members = Members(&[("offset_ms", Inside::Free), ("drift_ppm", Inside::Free)]);
-
-fn set_clock(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: ClockInput = reading::body(&asked.body, &CLOCK)?;
-    let (clock, changes) = api.control().set_clock(input);
-    tracing::info!(
-        offset_ms = clock.offset_ms,
-        drift_ppm = clock.drift_ppm,
-        "clock set"
-    );
-    changed(&clock, changes)
-}
-
-fn clock(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    done(&api.control().clock())
-}
-
-/// The response of `GET /counters` and `POST /reset`.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct CountersView {
-    /// What became of each request, at the portal and at the Manager beside it.
-    #[serde(flatten)]
-    pub counters: Counters,
-    /// The portal's processing times.
-    pub latencies: Vec<LatencyLine>,
-    /// The journal's fill level.
-    pub journal: Fill,
-    /// Accepted requests with anomalies, by flag.
-    pub flagged: BTreeMap<&'static str, u64>,
-    /// The agents' connections, from the start of the server.
-    pub connections: ConnectionsView,
-}
-
-/// Connection counters.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-#[expect(missing_docs, reason = "each is the field of that name there")]
-pub struct ConnectionsView {
-    pub accepted: u64,
-    pub open: u64,
-    pub tls_full: u64,
-    pub tls_resumed: u64,
-    pub tls_failed: u64,
-    pub broken: u64,
-    pub out_of_descriptors: u64,
-}
-
-impl CountersView {
-    /// What stands beside the portal's own counters now.
-    fn of(api: &ControlApi, mut counters: Counters) -> Self {
-        let check_ins = api.check_ins.by_status().into_iter();
-        counters
-            .answers
-            .extend(check_ins.map(|(status, count)| CounterLine {
-                endpoint: Some(Endpoint::CheckIn),
-                status,
-                code: None,
-                count,
-            }));
-        let connections = &api.connections;
-        Self {
-            counters,
-            latencies: api.latencies.lines(),
-            journal: api.journal.fill(),
-            flagged: api.journal.flagged(),
-            connections: ConnectionsView {
-                accepted: connections.accepted.load(Relaxed),
-                open: connections.open.load(Relaxed),
-                tls_full: connections.tls_full.load(Relaxed),
-                tls_resumed: connections.tls_resumed.load(Relaxed),
-                tls_failed: connections.tls_failed.load(Relaxed),
-                broken: connections.broken.load(Relaxed),
-                out_of_descriptors: connections.out_of_descriptors.load(Relaxed),
-            },
-        }
-    }
-}
-
-fn counters(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    done(&CountersView::of(api, api.control().counters()))
-}
-
-/// Entries of the journal in an answer, where nobody says how many.
-const JOURNAL_LIMIT: usize = 100;
-/// Entries of the journal in an answer at most.
-const JOURNAL_LIMIT_MAX: usize = 1000;
-
-fn journal(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let limit = asked.query.get("limit")?.unwrap_or(JOURNAL_LIMIT);
-    if !(1..=JOURNAL_LIMIT_MAX).contains(&limit) {
-        return Err(Refusal::invalid(
-            format!("limit={limit} is invalid: it must be 1 to {JOURNAL_LIMIT_MAX}"),
-            "ask for the next page with since=next",
-        ));
-    }
-    let filter = Filter {
-        matching: Match::read(&asked.query)?,
-        since: asked.query.get("since")?,
-        limit,
-        bodies: asked.query.get("bodies")?.unwrap_or(false),
-    };
-    done(&api.journal.page(&filter))
-}
-
-/// `POST /journal/verify`.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct VerifyInput {
-    /// The request filter.
-    #[serde(rename = "match")]
-    matching: Match,
-    /// The exact number of matches.
-    exactly: Option<u64>,
-    /// The minimum number of matches.
-    at_least: Option<u64>,
-    /// The maximum number of matches.
-    at_most: Option<u64>,
-}
-
-const VERIFY: Members = Members(&[
-    ("match", Inside::Object(&Match::MEMBERS)),
-    ("exactly", Inside::Free),
-    ("at_least", Inside::Free),
-    ("at_most", Inside::Free),
-]);
-
-fn verify(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: VerifyInput = reading::body(&asked.body, &VERIFY)?;
-    let (at_least, at_most) = match (input.exactly, input.at_least, input.at_most) {
-        (None, None, None) => (1, None),
-        (Some(exactly), None, None) => (exactly, Some(exactly)),
-        (None, least, most) if most.is_none_or(|most| least.unwrap_or(0) <= most) => {
-            (least.unwrap_or(0), most)
-        }
-        (None, ..) => {
-            return Err(Refusal::invalid(
-                "at_least is greater than at_most",
-                "change one of them, or leave it out",
-            ));
-        }
-        (Some(_), ..) => {
-            return Err(Refusal::invalid(
-                "exactly cannot be combined with at_least or at_most",
-                "use either exactly or the other two",
-            ));
-        }
-    };
-    let expected = Expected { at_least, at_most };
-    done(&expected.judge(api.journal.find(&input.matching, 0))?)
-}
-
-/// `POST /journal/wait`.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct WaitInput {
-    /// The request filter.
-    #[serde(rename = "match")]
-    matching: Match,
-    /// The number of matches to wait for. Default: 1.
-    count: Option<NonZeroU64>,
-    /// Count entries after this number (`next` of a page). Default: new requests only.
-    since: Option<u64>,
-    /// The timeout in seconds, 0 to 300. Default: 30.
-    #[schemars(range(max = 300))]
-    timeout_seconds: Option<u64>,
-}
-
-const WAIT: Members = Members(&[
-    ("match", Inside::Object(&Match::MEMBERS)),
-    ("count", Inside::Free),
-    ("since", Inside::Free),
-    ("timeout_seconds", Inside::Free),
-]);
-
-/// How long a call waits for a request, where nobody says it.
-const WAIT_SECONDS: u64 = 30;
-/// How long a call waits for a request at most.
-const WAIT_SECONDS_MAX: u64 = 300;
-
-fn wait(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: WaitInput = reading::body(&asked.body, &WAIT)?;
-    let seconds = input.timeout_seconds.unwrap_or(WAIT_SECONDS);
-    if seconds > WAIT_SECONDS_MAX {
-        return Err(Refusal::invalid(
-            format!("timeout_seconds: {seconds} is invalid; it must be 0 to {WAIT_SECONDS_MAX}"),
-            "after a timeout, wait again with the same since",
-        ));
-    }
-    let count = input.count.unwrap_or(NonZeroU64::MIN);
-    // From this moment on, not from when the answer's turn comes.
-    let waiting = api.journal.wait(input.matching, count, input.since);
-    let patience = Duration::from_secs(seconds);
-    later(async move { waiting.within(patience).await.map_err(Refusal::from) })
-}
-
-fn export_journal(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let format: Format = asked.query.word("format")?.unwrap_or_default();
-    let matching = Match::read(&asked.query)?;
-    let since = asked.query.get("since")?.unwrap_or(0);
-    let file = export::file(Arc::clone(&api.journal), matching, since, format);
-    let body = axum::body::Body::new(file);
-    Ok(Done {
-        answer: Answer::Now(answered(format.content_type(), body)),
-        changes: Changes::default(),
-    })
-}
-
 fn openapi(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
     let document = match asked.query.word::<Api>("api")?.unwrap_or(Api::Lab) {
         Api::Lab => openapi::lab(),
         Api::Agent => openapi::agent(&api.portal.settings().dialect),
     };
     done(&document)
-}
-
-fn reset(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    let (counters, changes) = api.control().reset();
-    api.manager.reset();
-    let view = CountersView::of(api, counters);
-    api.journal.clear();
-    api.latencies.clear();
-    api.check_ins.clear();
-    tracing::info!("reset");
-    changed(&view, changes)
 }
 
 impl ControlApi {

@@ -157,9 +157,7 @@ impl FromRequest<Arc<ControlApi>> for Asked {
         let whole = Limited::new(body, BODY_BYTES_MAX).collect();
         let body = timeout(BODY_TIME_MAX, whole)
             .await
-            .map_err(|_| {
-                Refusal::invalid("timed out reading the body", "send it again")
-            })?
+            .map_err(|_| Refusal::invalid("timed out reading the body", "send it again"))?
             .map_err(|error| {
                 if error.is::<LengthLimitError>() {
                     let detail = format!("the body is larger than {BODY_BYTES_MAX} bytes");
@@ -189,11 +187,7 @@ impl Call {
         asked.query.only(&self.query_names())?;
         let nothing = matches!(asked.body.trim_ascii(), b"" | b"{}");
         if matches!(self.body, calls::Body::None) && !nothing {
-            let detail = format!(
-                "{} {} takes no body",
-                self.verb.as_str(),
-                self.path
-            );
+            let detail = format!("{} {} takes no body", self.verb.as_str(), self.path);
             return Err(Refusal::invalid(
                 detail,
                 "nothing was changed; leave the body out",

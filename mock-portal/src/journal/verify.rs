@@ -126,7 +126,8 @@ impl Expected {
         {
             let why =
                 format!("{said}; {count} more that may match were dropped, from {from} to {to}");
-            let hint = "start the portal with a larger --journal, or call POST /reset before the test";
+            let hint =
+                "start the portal with a larger --journal, or call POST /reset before the test";
             (why, hint.to_owned())
         } else if too_few {
             let hint = match found.nearest.first() {

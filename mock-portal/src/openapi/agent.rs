@@ -52,11 +52,7 @@ pub fn document(dialect: &Dialect) -> Map<String, Value> {
     }
     schemas.extend(generator.take_definitions(true));
 
-    let mut document = head(
-        "Portal agent API",
-        DESCRIPTION,
-        "http://127.0.0.1:8470",
-    );
+    let mut document = head("Portal agent API", DESCRIPTION, "http://127.0.0.1:8470");
     document.insert("paths".to_owned(), paths.into());
     document.insert("components".to_owned(), json!({ "schemas": schemas }));
     document
@@ -340,7 +336,7 @@ fn kinds(generator: &mut SchemaGenerator) -> Value {
                 generator.subschema_for::<ServerRejoinResult>(),
             ),
             OperationKind::NodeDrain => (
-                generator.subschema_for::<NodeParams>(),
+                schemars::json_schema!({"allOf": [generator.subschema_for::<NodeParams>(), generator.subschema_for::<protocol::pbx::operation::DrainOptions>()]}),
                 generator.subschema_for::<NodeDrainResult>(),
             ),
             OperationKind::NodeForget => (

@@ -115,8 +115,7 @@ fn responses(done: Value, codes: &[Code], generator: &mut SchemaGenerator) -> Va
 
 fn health(generator: &mut SchemaGenerator) -> Value {
     let health = health_schema(generator);
-    let done =
-        json!({"description": "The portal is healthy.", "content": content("application/json", &health)});
+    let done = json!({"description": "The portal is healthy.", "content": content("application/json", &health)});
     let failed = json!({"description": "The portal cannot write its data file.", "content": content("application/json", &health)});
     json!({
         "operationId": "health", "summary": "reports the portal's health; needs no token",

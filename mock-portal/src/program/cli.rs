@@ -280,8 +280,9 @@ fn address(text: &str) -> Result<SocketAddr, String> {
         Some(port) => format!("127.0.0.1:{port}"),
         None => text.to_owned(),
     };
-    text.parse()
-        .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:8470 or [::1]:0".to_owned())
+    text.parse().map_err(|_| {
+        "expected an IP address and a port, such as 127.0.0.1:8470 or [::1]:0".to_owned()
+    })
 }
 
 /// Commands of `keys`.

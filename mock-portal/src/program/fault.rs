@@ -58,10 +58,7 @@ fn written(options: &AddFault) -> anyhow::Result<Value> {
         .map(|injection| injection.written)
         .map_err(|mistakes| {
             let told: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
-            anyhow!(
-                "{}; see `mock-portal fault kinds`",
-                told.join("; ")
-            )
+            anyhow!("{}; see `mock-portal fault kinds`", told.join("; "))
         })
 }
 

@@ -222,7 +222,7 @@ mod tests {
         });
         assert_eq!(
             told(&refused, ""),
-            "     8  2026-11-30T01:02:03Z      -                     GET / [2Jx  404 not_found  SIGN-6: expected a path; got a b  struck by `storm`\n"
+            "     8  2026-11-30T01:02:03Z      -                     GET / [2Jx  404 not_found  SIGN-6: expected a path; got a b  fault `storm`\n"
         );
     }
 

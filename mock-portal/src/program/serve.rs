@@ -174,6 +174,5 @@ fn ca_file(pem: &str) -> anyhow::Result<NamedTempFile> {
         file.write_all(pem.as_bytes())?;
         Ok::<_, std::io::Error>(file)
     };
-    write()
-        .context("cannot write the CA certificate to the temporary directory")
+    write().context("cannot write the CA certificate to the temporary directory")
 }

@@ -511,7 +511,7 @@ async fn a_mistake_is_told_with_its_place_and_the_way_out() {
             r#"{"match": {}, "exactly": 1, "at_most": 1}"#,
             400,
             "invalid_request",
-            &["exactly stands beside"],
+            &["exactly cannot be combined"],
         ),
         (
             "POST",
@@ -519,7 +519,7 @@ async fn a_mistake_is_told_with_its_place_and_the_way_out() {
             r#"{"match": {}, "at_least": 2, "at_most": 1}"#,
             400,
             "invalid_request",
-            &["no number is both"],
+            &["is greater than at_most"],
         ),
         (
             "POST",

@@ -484,7 +484,7 @@ async fn key_4_a_full_disk_ends_the_portal_and_takes_nothing_back() {
     let (status, told) = portal.ended();
     assert_eq!(status.code(), Some(1), "{told}");
     assert!(told.contains("cannot be written"), "{told}");
-    assert!(told.contains("make room"), "{told}");
+    assert!(told.contains("free some space"), "{told}");
     assert!(known.syncs > 0);
 
     let portal = Serving::on_free_ports(&data);
@@ -660,13 +660,13 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "a text",
             |file| std::fs::write(file, "# my notes").unwrap(),
             2,
-            &["is no data file of mock-portal", "name another file"],
+            &["is not a mock-portal data file", "name another file"],
         ),
         (
             "another database",
             |file| database(file, OTHER, &json!({})),
             2,
-            &["a database of something else"],
+            &["another application's database"],
         ),
         (
             "another program's",
@@ -721,7 +721,7 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "one that only begins like a database",
             |file| std::fs::write(file, "redbrick houses").unwrap(),
             2,
-            &["is no data file of mock-portal"],
+            &["is not a mock-portal data file"],
         ),
     ];
     for (what, make, code, says) in rows {
@@ -769,8 +769,8 @@ async fn a_file_that_has_lost_a_page_is_said_to_be_damaged() {
             Ok(running) => running.shutdown().await,
             Err(error) => {
                 let said = error.to_string();
-                let is_told =
-                    said.contains("is damaged") || page == 0 && said.contains("is no data file");
+                let is_told = said.contains("is damaged")
+                    || page == 0 && said.contains("is not a mock-portal data file");
                 assert!(is_told, "page {page}: {said}");
                 damaged += 1;
             }
@@ -817,7 +817,7 @@ fn one_portal_owns_the_file_and_its_release_key_stays() {
     let free = ["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"];
     let (code, told) = failing(&[&free[..], &data].concat());
     assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("another running portal's"), "{told}");
+    assert!(told.contains("in use by another portal"), "{told}");
 
     let first = portal.ready["release_keys"].clone();
     portal.end("-TERM");
@@ -830,5 +830,5 @@ fn one_portal_owns_the_file_and_its_release_key_stays() {
     let named = ["--release-key", key.to_str().unwrap()];
     let (code, told) = failing(&[&free[..], &data, &named].concat());
     assert_eq!(code, Some(2), "{told}");
-    assert!(told.contains("agents know the first"), "{told}");
+    assert!(told.contains("omit --release-key"), "{told}");
 }

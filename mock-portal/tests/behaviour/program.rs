@@ -162,7 +162,7 @@ fn it_is_described_for_shells_and_readers() {
 fn profiles_say_what_they_refuse_and_what_their_manager_does() {
     let told = String::from_utf8(run(&["profiles"]).stdout).unwrap();
     for line in [
-        "wants exactly one Host, and refuses the rest (RFC 9112, 3.2)",
+        "requires exactly one Host (RFC 9112, 3.2)",
         "accepts the HTTP variations that `strict` rejects",
         "X-Forwarded-For",
         "byte for byte",
@@ -304,7 +304,7 @@ fn tokens_come_from_a_running_portal_line_by_line() {
     let (code, told) = failing(&order);
     assert_eq!(code, Some(1));
     assert!(
-        told.contains("asks for a token") && told.contains("Authorization: Bearer"),
+        told.contains("requires a token") && told.contains("Authorization: Bearer"),
         "{told}"
     );
     let (status, told) = serving.end("-TERM");
@@ -494,7 +494,7 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
         (
             serve(&["--release-key", &empty]),
             2,
-            vec![&empty, "holds no key"],
+            vec![&empty, "contains no key"],
         ),
         (
             serve(&["--release-key", &not_text]),
@@ -514,7 +514,7 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
         (
             vec!["keys", "show", &empty],
             2,
-            vec![&empty, "holds no key"],
+            vec![&empty, "contains no key"],
         ),
         (
             vec![

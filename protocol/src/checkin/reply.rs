@@ -170,7 +170,7 @@ mod tests {
             (
                 302,
                 "",
-                "302: it leads to nowhere: set MANAGER_URL to where the Manager is",
+                "302: redirected to nowhere; set MANAGER_URL to the Manager's own URL",
             ),
         ];
         for (status, body, says) in rows {

@@ -236,9 +236,7 @@ impl<'a> Scanner<'a> {
                 }
                 Some(b'\\') => unescaped.push(self.escape()?),
                 Some(_) => {
-                    return Err(SyntaxFault::Expected(
-                        "an escaped control character",
-                    ));
+                    return Err(SyntaxFault::Expected("an escaped control character"));
                 }
                 None => return Err(SyntaxFault::Ended),
             }

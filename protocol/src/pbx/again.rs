@@ -1,7 +1,6 @@
-//! What is said again: most syncs say what the one before said, and are answered as that one was.
+//! Optional caches for repeated sync messages, used by the load generator and the mock portal but not by a node's agent.
 //!
-//! Whoever remembers the last one writes and reads only what is new: of an answer what stands around the document, of a
-//! report its number. Nobody can tell, but by the time that it takes.
+//! Most syncs repeat the previous one. These types parse or write only what changed, with identical results.
 
 use std::sync::Arc;
 

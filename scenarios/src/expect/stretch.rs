@@ -71,7 +71,8 @@ impl Stretch {
             let (first, last) = (duration_text(from.value.0), duration_text(to.value.0));
             let swapped = format!("from = \"{last}\", to = \"{first}\"");
             let swapped = (first != last).then_some(Suggestion::Write(swapped));
-            let what = format!("leaves nothing to evaluate: it begins at {first} and ends at {last}");
+            let what =
+                format!("leaves nothing to evaluate: it begins at {first} and ends at {last}");
             reader.unfit(to, what, swapped);
         }
         Some(Stretch {

@@ -333,7 +333,8 @@ impl Written for RetryAfter {
                 let line = HeaderLine::read(node, reader)?;
                 if let Ok(span) = read_duration(text) {
                     let seconds = span.as_secs_f64().ceil();
-                    let what = "the header takes seconds without a unit; agents would ignore this value";
+                    let what =
+                        "the header takes seconds without a unit; agents would ignore this value";
                     let instead = Suggestion::Write(format!("\"{seconds}\""));
                     reader.wrong(node, what, Some(instead));
                     return None;
@@ -341,7 +342,10 @@ impl Written for RetryAfter {
                 Some(Self::Lines(vec![line.0]))
             }
             _ => {
-                reader.mistyped(node, "a header value, a list of them, or a date such as { imf_date = \"30s\" }");
+                reader.mistyped(
+                    node,
+                    "a header value, a list of them, or a date such as { imf_date = \"30s\" }",
+                );
                 None
             }
         }

@@ -744,10 +744,7 @@ pub(crate) fn as_json(node: &Node<'_>, reader: &mut Reader) -> Option<Value> {
             number.map(Value::Number)
         }
         DeValue::Datetime(_) => {
-            reader.mistyped(
-                node,
-                "a JSON value (write the date as a string)",
-            );
+            reader.mistyped(node, "a JSON value (write the date as a string)");
             None
         }
         DeValue::Array(array) => array

@@ -151,7 +151,7 @@ fn said(result: &Value) -> Vec<Complaint> {
     let list = |name: &str| result[name].as_array().map_or(&[][..], Vec::as_slice);
     let reason = result["reason"].as_str().unwrap_or_default();
     let mut said = Vec::new();
-    if reason.contains("the account does not add up") {
+    if reason.contains("request counters are inconsistent") {
         said.push(Complaint::Account);
     }
     if result["fleet"]["duplicate_identities"].as_u64() > Some(0) {
@@ -329,7 +329,7 @@ mod tests {
     fn what_is_said_against_a_run_is_read_from_its_result() {
         let result = json!({
             "verdict": "fail",
-            "reason": "the account does not add up: sync (and 3 more)",
+            "reason": "request counters are inconsistent: sync (and 3 more)",
             "fleet": { "duplicate_identities": 2 },
             "referees": [{ "number": 5, "breaches": 0 }, { "number": 6, "breaches": 7 }],
             "expectations": [

@@ -18,7 +18,7 @@ use clap::builder::FalseyValueParser;
 use crate::project::{Project, Stopwatch};
 use count::Count;
 pub(crate) use tiers::MEASURED;
-use tiers::TIERS;
+use tiers::{PRIVILEGED, TIERS};
 
 /// How `cargo xtask test` runs.
 #[derive(Debug, Args)]
@@ -63,7 +63,10 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         }
         return Ok(());
     }
-    let chosen = |name: &str| options.tiers.is_empty() || options.tiers.iter().any(|t| t == name);
+    let chosen = |name: &str| match options.tiers.is_empty() {
+        true => !PRIVILEGED.contains(&name),
+        false => options.tiers.iter().any(|t| t == name),
+    };
     let mut lines = Vec::new();
     for tier in TIERS.iter().filter(|t| chosen(t.name)) {
         eprintln!("xtask: {} …", tier.name);
@@ -80,7 +83,14 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         eprintln!("xtask: {line}");
         lines.push(line);
     }
-    // A tier that was asked for by name is owed as in CI.
+    if options.tiers.is_empty() {
+        writeln!(
+            out,
+            "left out, because they need root and Docker: cargo xtask test {}",
+            PRIVILEGED.join(" ")
+        )?;
+    }
+    // A tier that was named must run, as in CI.
     summary(&lines, options.ci || !options.tiers.is_empty(), out)
 }
 

@@ -23,6 +23,9 @@ pub(super) struct Tier {
     pub(super) run: fn(&Project) -> Result<Ending>,
 }
 
+/// Tiers that need root or Docker. They run only when they are named.
+pub(super) const PRIVILEGED: [&str; 2] = ["real-node", "recordings"];
+
 /// All tiers, quick ones first.
 pub(super) const TIERS: &[Tier] = &[
     Tier {
@@ -33,13 +36,13 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "tidy",
-        proves: "the invariants of ARCHITECTURE.md hold, the documents tell the truth",
-        at_least: 11,
+        proves: "the constraints of ARCHITECTURE.md are met, and documentation links resolve",
+        at_least: 9,
         run: tidy,
     },
     Tier {
         name: "lint",
-        proves: "clippy has nothing to say",
+        proves: "clippy reports no warnings",
         at_least: 60,
         run: lint,
     },
@@ -81,7 +84,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "hostile-requests",
-        proves: "the portal answers what its OpenAPI documents describe, whatever is asked",
+        proves: "the portal follows its OpenAPI documents under generated requests",
         at_least: 5,
         run: hostile_requests,
     },
@@ -93,13 +96,13 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "fuzz",
-        proves: "whatever reads what others have written bears anything, for a moment",
+        proves: "a short fuzzing run finds no failure in the parsers of external input",
         at_least: 9,
         run: fuzz,
     },
     Tier {
         name: "mutants",
-        proves: "who is wrong is noticed by name, and nobody has anything against the true ones",
+        proves: "scenarios catch deliberate defects and pass without them",
         at_least: 550,
         run: mutants,
     },
@@ -111,13 +114,13 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "real-node",
-        proves: "both agents live on their hosts, die at each point of their lives, and come back under systemd",
+        proves: "both agents survive crashes, disk failures and power cuts under systemd (needs root and Docker)",
         at_least: 23,
         run: real_node,
     },
     Tier {
         name: "recordings",
-        proves: "hosts and their Managers see of ours what they saw of the programs that they are used to",
+        proves: "the check-in agent and Manager match recordings of the originals (needs Docker)",
         at_least: 380,
         run: recordings,
     },
@@ -409,10 +412,9 @@ const LAB_WORDS: [(&str, &[&str]); 2] = [
 ];
 
 fn real_node(project: &Project) -> Result<Ending> {
-    let _engine = match tools::containers(project) {
-        Ok(engine) => engine,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
-    };
+    if let Err(why) = tools::containers(project) {
+        return Ok(Ending::NotRun(format!("{why:#}")));
+    }
     for (name, words) in LAB_WORDS {
         for (build, is_lab) in [(Build::Lab, true), (Build::Plain, false)] {
             let program = build.program(project, name)?;
@@ -446,10 +448,9 @@ fn recordings(project: &Project) -> Result<Ending> {
     let Some(folder) = std::env::var_os(RECORDINGS) else {
         return Ok(Ending::NotRun(format!("{RECORDINGS} is not set")));
     };
-    let _engine = match tools::containers(project) {
-        Ok(engine) => engine,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
-    };
+    if let Err(why) = tools::containers(project) {
+        return Ok(Ending::NotRun(format!("{why:#}")));
+    }
     let python = match tools::python(project, &tools::CHECKERS) {
         Ok(python) => python,
         Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),

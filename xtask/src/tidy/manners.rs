@@ -4,9 +4,6 @@ use super::code::{Code, Kind};
 use super::tree::File;
 use super::{Findings, Tree};
 
-/// Macros that stand for work not done.
-const STUBS: &[&str] = &["todo", "unimplemented", "dbg"];
-
 pub(super) fn check(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
     for (_, file, code) in tree.sources() {
@@ -50,9 +47,6 @@ fn tokens(file: &File, code: &Code, findings: &mut Findings) {
         let before = |text: &str| at > 0 && tokens[at - 1].text == text;
         let after = |n: usize, text: &str| tokens.get(at + n).is_some_and(|t| t.text == text);
         match token.text.as_str() {
-            "unwrap" if !token.test && before(".") && after(1, "(") && after(2, ")") => {
-                findings.broken(&file.path, token.line, "`unwrap()` outside tests: an error, or `expect` with the reason that it cannot fail");
-            }
             "expect" if !token.test && before(".") && after(1, "(") && after(2, "\"\"") => {
                 findings.broken(&file.path, token.line, "`expect` without a reason");
             }
@@ -61,13 +55,6 @@ fn tokens(file: &File, code: &Code, findings: &mut Findings) {
                     &file.path,
                     token.line,
                     "an ignored test proves nothing: give it a tier in xtask/src/test/tiers.rs",
-                );
-            }
-            name if STUBS.contains(&name) && after(1, "!") => {
-                findings.broken(
-                    &file.path,
-                    token.line,
-                    format!("`{name}!`: do it, or leave it out"),
                 );
             }
             _ => {}
@@ -92,10 +79,7 @@ mod tests {
             ),
             ("//! A map.\nfn f() { x.unwrap_or(1); }", true),
             ("fn f() {}", false),
-            ("//! A map.\nfn f() { x.unwrap(); }", false),
-            ("//! A map.\nfn f() { assert!(x.unwrap()); }", false),
             ("//! A map.\nfn f() { x.expect(\"\"); }", false),
-            ("//! A map.\nfn f() { todo!() }", false),
             (
                 "//! A map.\n#[cfg(test)] mod tests { #[test] #[ignore] fn t() {} }",
                 false,

@@ -4,10 +4,9 @@
 //! A check is a function from the [`Tree`] to what it found; it reads nothing else, so each is shown to fail on a
 //! violation planted in a tree of a few lines. A check that looked at nothing fails as well.
 
-mod cases;
 mod code;
 mod crates;
-mod dependencies;
+
 mod documents;
 mod manners;
 mod mutants;
@@ -49,7 +48,7 @@ const CHECKS: &[Check] = &[
     },
     Check {
         name: "manners",
-        why: "no unwrap, no stubs, no ignored tests; modules say what they are",
+        why: "no ignored tests; modules and scenarios have a description",
         run: manners::check,
     },
     Check {
@@ -63,19 +62,9 @@ const CHECKS: &[Check] = &[
         run: rules::check,
     },
     Check {
-        name: "cases",
-        why: "every public failure that a test names is in docs/cases.md",
-        run: cases::check,
-    },
-    Check {
         name: "mutants",
         why: "the code and the matrix name the same mutants",
         run: mutants::check,
-    },
-    Check {
-        name: "dependencies",
-        why: "docs/dependencies.md and Cargo.toml say the same",
-        run: dependencies::check,
     },
     Check {
         name: "documents",

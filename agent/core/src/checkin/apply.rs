@@ -177,7 +177,9 @@ impl Apply {
 
     /// It cannot go on: what it is about to do could not be recorded.
     pub(super) fn without_record(self, why: &str) -> Ending {
-        let failed = Some(format!("cannot save the rollback record, so no file was replaced: {why}"));
+        let failed = Some(format!(
+            "cannot save the rollback record, so no file was replaced: {why}"
+        ));
         Self { failed, ..self }.ending(false)
     }
 

@@ -163,7 +163,10 @@ impl Listed {
             };
             let host = format!("{host}.{domain}");
             if service.internal_port == 0 {
-                lacking.push(format!("{} is 0, which is not a valid port", field("internalPort")));
+                lacking.push(format!(
+                    "{} is 0, which is not a valid port",
+                    field("internalPort")
+                ));
                 continue;
             }
             if !names.insert(host.clone()) {
@@ -186,7 +189,10 @@ impl Listed {
                 &service.container.ipv4_address,
             )?;
             if service.internal_port == 0 {
-                lacking.push(format!("{} is 0, which is not a valid port", field("internalPort")));
+                lacking.push(format!(
+                    "{} is 0, which is not a valid port",
+                    field("internalPort")
+                ));
                 continue;
             }
             streams.push(ListedStream {
@@ -231,7 +237,9 @@ fn open_ports<'a>(listed: &'a Listed, build: &Build) -> (Vec<&'a ListedStream>, 
         } else if taken.insert((port, stream.is_udp)) {
             open.push(stream);
         } else {
-            lacking.push(format!("{field} is {port}, which another service already uses"));
+            lacking.push(format!(
+                "{field} is {port}, which another service already uses"
+            ));
         }
     }
     (open, lacking)

@@ -162,7 +162,11 @@ pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
     let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
     match name(&field, bare.unwrap_or(host)).is_ok() && is_port {
         true => Ok(text.to_owned()),
-        false => Err(unfit(field(), text, "relay, such as [relay.example.net]:587")),
+        false => Err(unfit(
+            field(),
+            text,
+            "relay, such as [relay.example.net]:587",
+        )),
     }
 }
 
@@ -197,13 +201,13 @@ mod tests {
             let refused = printable(field, secret).unwrap_err().to_string();
             assert_eq!(
                 refused,
-                "f is \"(not shown)\", which is no password of one line"
+                "f is \"(not shown)\", which is not a valid single-line password"
             );
         }
         let refused = name(|| "nginx.externalDomains[0].name".to_owned(), "a;b").unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "nginx.externalDomains[0].name is \"a;b\", which is no host name"
+            "nginx.externalDomains[0].name is \"a;b\", which is not a valid host name"
         );
     }
 

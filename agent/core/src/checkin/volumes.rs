@@ -190,7 +190,7 @@ mod tests {
             ("/mnt/pve/ceph fs/deepest/a", "/mnt/pve/ceph fs: deepest/a"),
             (
                 "/mnt/pve/ceph fs",
-                "/mnt/pve/ceph fs is where the storage is mounted: a volume is a directory in it",
+                "/mnt/pve/ceph fs is the mount point itself; a volume must be a directory inside it",
             ),
             (
                 "/mnt/pve/other/a",
@@ -198,19 +198,19 @@ mod tests {
             ),
             (
                 "/run/a",
-                "/run/a lies on /run, which is of type tmpfs and keeps no files",
+                "/run/a is on /run, whose type tmpfs is not persistent storage",
             ),
             (
                 "/mnt/pve/ceph fs/../../etc",
-                "\"/mnt/pve/ceph fs/../../etc\" is no path of a volume: it must be absolute, without `.`, `..` and control characters",
+                "\"/mnt/pve/ceph fs/../../etc\" is not a valid volume path: it must be absolute, without `.`, `..` and control characters",
             ),
             (
                 "/mnt/pve/a\nERROR",
-                "\"/mnt/pve/a\\nERROR\" is no path of a volume: it must be absolute, without `.`, `..` and control characters",
+                "\"/mnt/pve/a\\nERROR\" is not a valid volume path: it must be absolute, without `.`, `..` and control characters",
             ),
             (
                 "mnt/a",
-                "\"mnt/a\" is no path of a volume: it must be absolute, without `.`, `..` and control characters",
+                "\"mnt/a\" is not a valid volume path: it must be absolute, without `.`, `..` and control characters",
             ),
         ];
         for (path, says) in rows {

@@ -4,7 +4,6 @@
 //! |---|---|
 //! | [`object`] | what an add-on may consist of; there is no way to name anything else |
 //! | [`render`](mod@render) | from a template to objects |
-//! | `written` | what templates wrote last, so that it is not written again |
 //! | [`seen`] | what a look at the cluster shows, and what is kept on disk of what was applied |
 //! | `table` | the decision table: facts come to a state, a message and one thing to do |
 //! | `order` | what is required comes first; cycles |
@@ -16,6 +15,5 @@ mod plan;
 pub mod render;
 pub mod seen;
 mod table;
-mod written;
 
 pub(super) use plan::Addons;

@@ -19,7 +19,7 @@ use super::lead::Leadership;
 use super::shared::{Conditions, Shared};
 use super::task::{DocumentStep, Done, DropIns, Secrets, Task};
 use super::window::Window;
-use super::{cron, k3s, read_lately};
+use super::{cron, k3s};
 use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
 use crate::machine::{TaskFailure, Wake, WakeReason};
@@ -557,7 +557,7 @@ fn read<'a>(
     taken: &TakenDocument,
 ) -> Option<&'a DesiredState> {
     if desired.is_none() {
-        *desired = read_lately::document(&taken.raw);
+        *desired = taken.desired().map(Arc::new);
     }
     desired.as_deref()
 }

@@ -18,7 +18,7 @@ use super::converge::Converge;
 use super::durable::TakenDocument;
 use super::manifest;
 use super::pace::{RequestRefused, Tries, code_or_status};
-use super::read_lately;
+
 use super::shared::{Shared, sealed_values};
 use crate::machine::{FieldPath, Unopenable};
 use crate::note::Note;
@@ -209,9 +209,8 @@ impl Document {
             }
         };
         // A portal may write the same document in another order, or with other escapes, each time.
-        let says_the_same = |taken: &&TakenDocument| {
-            read_lately::document(&taken.raw).is_some_and(|known| *known == desired)
-        };
+        let says_the_same =
+            |taken: &&TakenDocument| taken.desired().is_some_and(|known| known == desired);
         if let Some(taken) = at_hand.filter(says_the_same) {
             self.offered_again(shared, converge, taken);
             return;
@@ -381,8 +380,7 @@ impl Document {
         let generation = taking.desired.generation;
         if self.refused.is_none() {
             let said = said.map_or_else(|| "an unreadable response".to_owned(), code_or_status);
-            let why =
-                format!("the request for the manifest of release {release} returned {said}");
+            let why = format!("the request for the manifest of release {release} returned {said}");
             self.stand(shared, Some(generation), DocumentResult::Pending, Some(why));
         }
     }

@@ -7,7 +7,6 @@
 //! with the same schema; a newer schema is refused.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use protocol::hash::Sha256Hex;
@@ -19,8 +18,7 @@ use protocol::json::RawJson;
 use protocol::pbx::operation::{
     DiagCollectResult, OperationEvent, OperationKind, OperationOffer, SnapshotSaveResult, Step,
 };
-use protocol::pbx::sync::{OperationReport, OperationState};
-use protocol::problem::ProblemCode;
+use protocol::pbx::sync::{DesiredState, OperationReport, OperationState};
 use protocol::seal::{Kubeconfig, Sealed};
 use protocol::sign::Signature;
 use protocol::time::Timestamp;
@@ -35,6 +33,8 @@ use crate::machine::KeyHandle;
 use crate::pbx::boot::{Booted, Image};
 use crate::pbx::task::Program;
 use crate::pbx::task::{AccountName, SubjectHash, Uid};
+pub use crate::reason::{BanReason, IdleReason};
+pub use crate::work::{EnrollStep, UpdateStep};
 
 /// The schema that this program writes, and the newest that it reads.
 pub const SCHEMA: u32 = 1;
@@ -263,95 +263,6 @@ pub struct Enrollment {
     pub refusals: u32,
 }
 
-/// A step of the enrollment, in its order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum EnrollStep {
-    /// The keys are made and kept (ENR-1).
-    MakeKeys,
-    /// The server's number is asked for (ENR-2).
-    ReadServerId,
-    /// The portal is asked (ENR-3).
-    Ask,
-    /// Its answer is kept (ENR-5).
-    StoreAnswer,
-    /// The token is deleted from the configuration (ENR-5).
-    DropToken,
-    /// k3s's configuration is written (ENR-6).
-    WriteK3s,
-    /// k3s is started.
-    StartK3s,
-    /// Its API is waited for.
-    WaitApi,
-    /// The Secrets are written.
-    WriteSecrets,
-}
-
-impl fmt::Display for EnrollStep {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::MakeKeys => "make_keys",
-            Self::ReadServerId => "read_server_id",
-            Self::Ask => "ask",
-            Self::StoreAnswer => "store_answer",
-            Self::DropToken => "drop_token",
-            Self::WriteK3s => "write_k3s",
-            Self::StartK3s => "start_k3s",
-            Self::WaitApi => "wait_api",
-            Self::WriteSecrets => "write_secrets",
-        })
-    }
-}
-
-/// Why an agent sends nothing any more.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum IdleReason {
-    /// Its identity was revoked; asked once again at each start (ANS-4).
-    Revoked {
-        /// The portal's code, if it gave one.
-        code: Option<ProblemCode>,
-    },
-    /// Its token was refused three times; a new token comes with a new server (ENR-7).
-    TokenRefused {
-        /// The last code; none where a crash has swallowed the last answer.
-        code: Option<ProblemCode>,
-    },
-    /// Its request to be enrolled was refused with 400 three times (ANS-2).
-    EnrollmentRefused {
-        /// The last code, or the status where there was none.
-        code: String,
-    },
-    /// The node has booted another image than its release's (ENR-8).
-    ImageMismatch,
-    /// Who it was cannot be read any more (FILE-13); a new identity comes with a new server.
-    IdentityLost,
-}
-
-impl fmt::Display for IdleReason {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Revoked { code: Some(code) } => {
-                write!(formatter, "its identity is revoked ({code})")
-            }
-            Self::Revoked { code: None } => formatter.write_str("its identity is revoked"),
-            Self::TokenRefused { code: Some(code) } => {
-                write!(formatter, "its token was refused three times ({code})")
-            }
-            Self::TokenRefused { code: None } => {
-                formatter.write_str("its token was refused three times")
-            }
-            Self::EnrollmentRefused { code } => {
-                write!(formatter, "its request was refused three times ({code})")
-            }
-            Self::ImageMismatch => {
-                formatter.write_str("the node has booted another image than its release's")
-            }
-            Self::IdentityLost => formatter.write_str("who it was cannot be read any more: the agent identity (identity.json) is damaged"),
-        }
-    }
-}
-
 /// The document that was taken last: believed whole, perhaps not in force yet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TakenDocument {
@@ -363,6 +274,13 @@ pub struct TakenDocument {
     pub raw: RawJson,
     /// The release's manifest, verified before this was written (SYNC-4).
     pub manifest: Arc<SignedManifest>,
+}
+
+impl TakenDocument {
+    /// Parses the document, which was validated before it was accepted.
+    pub(super) fn desired(&self) -> Option<DesiredState> {
+        serde_json::from_str(self.raw.get()).ok()
+    }
 }
 
 /// The agent's own update under way (UPD-1).
@@ -386,40 +304,6 @@ pub struct Update {
     pub resumes: u32,
 }
 
-/// A step of the agent's own update, in its order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum UpdateStep {
-    /// The new program is fetched.
-    Fetch,
-    /// It is seen to run.
-    Check,
-    /// The running program is kept as the previous one.
-    Keep,
-    /// The rollback timer is started.
-    Arm,
-    /// The programs are swapped.
-    Swap,
-    /// The new program runs, until its first good sync.
-    Trial,
-    /// It stays, and the timer is stopped.
-    Commit,
-}
-
-impl fmt::Display for UpdateStep {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Fetch => "fetch",
-            Self::Check => "check",
-            Self::Keep => "keep",
-            Self::Arm => "arm",
-            Self::Swap => "swap",
-            Self::Trial => "trial",
-            Self::Commit => "commit",
-        })
-    }
-}
-
 /// A version that is left alone for a while (UPD-3).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ban {
@@ -430,30 +314,6 @@ pub struct Ban {
     /// Until when, by the portal's time; none until that was heard.
     #[serde(default)]
     pub until: Option<Timestamp>,
-}
-
-/// Why a version is left alone.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BanReason {
-    /// It was put back by the rollback timer.
-    RolledBack,
-    /// It does not run on this node.
-    DoesNotRun,
-    /// The portal does not speak its protocol any more.
-    TooOld,
-}
-
-impl fmt::Display for BanReason {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::RolledBack => "it was rolled back, and will not be retried for six hours",
-            Self::DoesNotRun => "it does not run here, and will not be retried for six hours",
-            Self::TooOld => {
-                "the portal rejects its protocol version; it will not be retried for six hours"
-            }
-        })
-    }
 }
 
 /// A release that a 426 has named, and that came to nothing (ANS-6).

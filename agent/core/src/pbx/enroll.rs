@@ -344,7 +344,10 @@ impl Enroll {
                 begin(shared, EnrollStep::Ask);
             }
             (EnrollStep::StoreAnswer, Done::Plain) => {
-                let answer = self.answer.take().ok_or("the enrollment response was lost")?;
+                let answer = self
+                    .answer
+                    .take()
+                    .ok_or("the enrollment response was lost")?;
                 let keys = shared
                     .journal
                     .enrollment

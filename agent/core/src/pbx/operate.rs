@@ -471,8 +471,7 @@ impl Operate {
         code: &str,
     ) {
         if self.wants_manifest(shared).as_ref() == Some(release) {
-            let why =
-                format!("the request for the manifest of release {release} returned {code}");
+            let why = format!("the request for the manifest of release {release} returned {code}");
             let Failure { why, reason } = upgrade::rejected(why);
             self.fail(shared, why, reason, Vec::new());
         }

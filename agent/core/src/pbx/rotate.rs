@@ -18,7 +18,7 @@ use protocol::pbx::rotate::RotateKeyRequest;
 use protocol::time::Timestamp;
 
 use super::durable::{Durable, Identity, KeyPairs, NewKeys, StepData};
-use super::read_lately;
+
 use super::steps::{Doing, Failure, Progress};
 use super::task::{Done, KeySlot, Task};
 use crate::journal::Journal;
@@ -43,7 +43,7 @@ pub(super) fn doing(durable: &Durable, step: Step, data: &StepData) -> Option<Do
         }
         (Step::Confirm, Some(new)) if *confirmed => {
             let taken = durable.document.as_deref();
-            let taken = taken.and_then(|taken| read_lately::document(&taken.raw));
+            let taken = taken.and_then(|taken| taken.desired());
             let secrets = taken.iter().flat_map(|taken| taken.sealed_values());
             Doing::Task(Task::PromoteKeys {
                 new: new.handle,

@@ -23,6 +23,7 @@ use super::boot::{Booted, Health, Image, NodeFacts};
 use crate::limits::Limits;
 use crate::machine::{Deadline, KeyHandle};
 use crate::time::Monotonic;
+pub use crate::work::DocumentStep;
 
 /// A task of the host.
 #[derive(Debug, Clone, PartialEq, Hash)]
@@ -584,42 +585,5 @@ impl Done {
             Self::AddonApplied(_) => "add-on applied",
             Self::Applications(_) => "applications",
         }
-    }
-}
-
-/// A step of putting a document into force, in its order (SYNC-2).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum DocumentStep {
-    /// The host's configuration.
-    WriteDropIns,
-    /// k3s lets go of the first-start manifests of the document's add-ons; on every server, since each has its own.
-    LetGoOfManifests,
-    /// The restart of k3s that a drop-in needs, in the maintenance window.
-    RestartK3s,
-    /// The cluster's Secrets; the leader's alone.
-    WriteSecrets,
-    /// The add-ons, one after the other; the leader's alone.
-    Addons,
-}
-
-impl DocumentStep {
-    /// Whether it changes the cluster's configuration, which is the leader's alone (SYNC-6).
-    pub fn changes_cluster(self) -> bool {
-        match self {
-            Self::WriteDropIns | Self::LetGoOfManifests | Self::RestartK3s => false,
-            Self::WriteSecrets | Self::Addons => true,
-        }
-    }
-}
-
-impl fmt::Display for DocumentStep {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::WriteDropIns => "write_drop_ins",
-            Self::LetGoOfManifests => "let_go_of_manifests",
-            Self::RestartK3s => "restart_k3s",
-            Self::WriteSecrets => "write_secrets",
-            Self::Addons => "addons",
-        })
     }
 }

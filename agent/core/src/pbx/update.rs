@@ -525,7 +525,9 @@ fn believed_program(
     let manifest = manifest::believe(shared, release, signed)?;
     let version = &manifest.agent.version;
     if *version == shared.facts.agent_version {
-        return Err(format!("it contains agent {version}, which is already running"));
+        return Err(format!(
+            "it contains agent {version}, which is already running"
+        ));
     }
     if let Some(ban) = ban_of(shared, version) {
         return Err(format!(

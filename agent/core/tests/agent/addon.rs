@@ -255,7 +255,7 @@ fn add_5_what_is_switched_off_is_deleted_and_nothing_else() {
         world.work(),
         ["secrets", "look", "delete a HelmChart kube-system/a"]
     );
-    let waits = "a pending: waits until its objects and its releases are gone";
+    let waits = "a pending: waiting for its objects and releases to be removed";
     assert_eq!(world.states(), [waits, "b applied"]);
     assert_eq!(
         world.states(),
@@ -347,7 +347,7 @@ fn add_5_what_the_document_does_not_have_is_deleted() {
     world.switch(1, &release, "a");
     world.node.addons.charts_wait = true;
     world.switch(2, &signed_release(vec![]), "");
-    let waits = "a pending: waits until its objects and its releases are gone";
+    let waits = "a pending: waiting for its objects and releases to be removed";
     assert_eq!(world.states(), [waits]);
     world.node.addons.clear();
     world.states();
@@ -373,7 +373,7 @@ fn add_6_a_failed_render_uninstalls_nothing() {
     assert_eq!(world.work(), ["secrets", "look", "apply b b"]);
     let states = world.states();
     assert!(
-        states[0].starts_with("a failed: its template fails: undefined value"),
+        states[0].starts_with("a failed: template error: undefined value"),
         "{states:?}"
     );
     assert_eq!(states[1], "b applied");
@@ -412,7 +412,7 @@ fn add_12_the_cluster_is_configured_at_every_cycle_until_the_health_check_passes
         states,
         [
             "a pending: health check not passing yet",
-            "b pending: waits for add-on a"
+            "b pending: waiting for add-on a"
         ]
     );
     assert_eq!(world.work(), ["secrets", "look"]);
@@ -468,7 +468,7 @@ fn add_10_a_conflicting_add_on_is_waited_for_until_it_is_gone() {
     world.node.addons.charts_wait = true;
     world.switch(3, &release, "x -c");
     let states = world.states();
-    assert_eq!(states[0], "x pending: waits until add-on c is gone");
+    assert_eq!(states[0], "x pending: waiting for add-on c to be removed");
     world.node.addons.charts_wait = false;
     world.node.addons.clear();
     world.states();
@@ -515,7 +515,7 @@ fn add_15_the_platform_is_switched_off_in_two_steps() {
     world.work();
     world.states();
     assert_eq!(world.work(), ["secrets", "look", "empty Platform clu-1"]);
-    let clears = "platform pending: waits until Flux has removed what the platform has installed";
+    let clears = "platform pending: waiting for Flux to remove the platform's components";
     assert_eq!(world.states(), [clears]);
     assert!(!world.work().iter().any(|task| task.starts_with("delete")));
 
@@ -721,7 +721,7 @@ fn add_6_a_template_neither_drops_nor_moves_what_is_there() {
     let rows = [
         (
             chart("other"),
-            "its template has no HelmChart kube-system/a any more; it is kept",
+            "the template no longer contains HelmChart kube-system/a; the object is kept",
         ),
         (
             chart("a").replace("targetNamespace: a", "targetNamespace: b"),
@@ -729,7 +729,7 @@ fn add_6_a_template_neither_drops_nor_moves_what_is_there() {
         ),
         (
             format!("{}---\n{}", chart("a"), chart("b")),
-            "HelmChart kube-system/b is of add-on b",
+            "HelmChart kube-system/b belongs to add-on b",
         ),
     ];
     for (template, refused) in rows {

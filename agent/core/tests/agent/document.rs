@@ -268,7 +268,7 @@ fn seal_3_a_secret_that_does_not_open_refuses_the_whole_document() {
             0,
             1,
             DocumentResult::UnopenableSecret,
-            Some("secrets.hcloud_token does not open")
+            Some("secrets.hcloud_token cannot be decrypted")
         )
     );
     assert_eq!(world.tasks(), [""; 0]);
@@ -295,7 +295,7 @@ fn sync_7_an_older_document_is_refused() {
             5,
             4,
             DocumentResult::StaleDocument,
-            Some("generation 5 was taken before")
+            Some("generation 5 was already accepted")
         )
     );
     assert_eq!(world.tasks(), [""; 0]);

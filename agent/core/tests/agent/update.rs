@@ -131,7 +131,7 @@ fn upd_1_the_program_that_the_document_names_takes_the_running_ones_place() {
     assert_eq!(first.report().update.running.as_str(), "1.5.0");
     assert!(
         !world.tasks().contains(&"CommitProgram"),
-        "not before the portal has answered"
+        "not before the portal responded"
     );
     world.answer_sync(Some(&document(2, "2026.12.1", "1.5.0")), None);
     assert!(world.tasks().contains(&"CommitProgram"));
@@ -542,7 +542,7 @@ fn ans_6_a_426_that_leads_nowhere_is_backed_off_from_and_tried_once_in_six_hours
         (
             "the running version",
             signed(&release("2026.12.1", 9, "1.4.0")),
-            "which runs",
+            "which is already running",
         ),
         (
             "below the floor",
@@ -553,7 +553,7 @@ fn ans_6_a_426_that_leads_nowhere_is_backed_off_from_and_tried_once_in_six_hours
         (
             "banned",
             signed(&release("2026.12.1", 9, "1.4.9")),
-            "left alone",
+            "not be retried",
         ),
         (
             "another release",

@@ -109,7 +109,7 @@ fn svc_10_nginx_has_a_server_for_each_name() {
     assert!(!text.contains("\n\n\n") && !text.contains(";  "), "{text}");
     assert_eq!(
         all.lacking,
-        ["nginx.streamServices[1].externalPort is 2222, which another service has"]
+        ["nginx.streamServices[1].externalPort is 2222, which another service already uses"]
     );
 }
 
@@ -135,7 +135,7 @@ fn svc_8_a_domain_without_a_certificate_takes_no_other_with_it() {
     let stays = nginx(SITE, &later);
     assert_eq!(stays.files, all.files);
     assert!(
-        stays.lacking[1].contains("nginx keeps the one that it has"),
+        stays.lacking[1].contains("nginx keeps the loaded certificate"),
         "{:?}",
         stays.lacking
     );
@@ -163,7 +163,7 @@ fn svc_7_a_value_that_would_change_more_than_its_place_is_named() {
     let refused = wanted(Service::Nginx, &hostile, &seen(&[])).unwrap_err();
     assert_eq!(
         refused,
-        "nginx.httpServices[0].externalHostname is \"web; return 200\", which is no host name"
+        "nginx.httpServices[0].externalHostname is \"web; return 200\", which is not a valid host name"
     );
 }
 
@@ -181,13 +181,13 @@ fn svc_8_a_service_that_cannot_be_served_takes_no_other_with_it() {
     let wanted = nginx(&twice, &seen(&[]));
     assert_eq!(
         wanted.lacking[0],
-        "nginx.httpServices[1].externalHostname: another service is web.example.com"
+        "nginx.httpServices[1].externalHostname: another service already uses web.example.com"
     );
     let no_port = SITE.replace("\"internalPort\": 3000", "\"internalPort\": 0");
     let wanted = nginx(&no_port, &seen(&[]));
     assert_eq!(
         wanted.lacking[0],
-        "nginx.httpServices[0].internalPort is 0, which is no port"
+        "nginx.httpServices[0].internalPort is 0, which is not a valid port"
     );
     assert!(names(&wanted).contains(&"db.example.org"));
 }

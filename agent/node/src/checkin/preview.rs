@@ -114,7 +114,9 @@ pub async fn ask(
                 None => Ok(snapshot),
             }
         }
-        Ok(Reply::NotModified) => Err("the Manager returned 304 to a request without an ETag".to_owned()),
+        Ok(Reply::NotModified) => {
+            Err("the Manager returned 304 to a request without an ETag".to_owned())
+        }
         Ok(Reply::Refused(refusal)) => Err(format!("the Manager rejected the check-in: {refusal}")),
         Err(unreachable) => Err(format!("cannot reach the Manager: {unreachable}")),
     }
@@ -155,9 +157,7 @@ async fn of_service(
         service: managed.service,
         ends: false,
         files: Vec::new(),
-        lacking: missing
-            .map(|it| format!("{it} is not installed"))
-            .collect(),
+        lacking: missing.map(|it| format!("{it} is not installed")).collect(),
     };
     let look = match facts.groups.contains(&managed.service.group()) {
         true => (managed.looks)(snapshot, facts).map_err(in_words)?,

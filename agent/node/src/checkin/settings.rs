@@ -70,8 +70,8 @@ impl Settings {
             }
         };
 
-        let site = set("SITE_ID")
-            .ok_or("not set; expected the site's ID in the Manager".to_owned());
+        let site =
+            set("SITE_ID").ok_or("not set; expected the site's ID in the Manager".to_owned());
         let site = site.and_then(|text| match text.parse() {
             Ok(number) if number > 0 => Ok(SiteId(number)),
             _ => Err(format!("{text:?} is not a positive integer")),
@@ -79,7 +79,9 @@ impl Settings {
         taken("SITE_ID", site.as_ref().map(drop).map_err(Clone::clone));
 
         let manager = set("MANAGER_URL")
-            .ok_or("not set; expected the Manager's URL, such as http://192.168.1.10:3000".to_owned())
+            .ok_or(
+                "not set; expected the Manager's URL, such as http://192.168.1.10:3000".to_owned(),
+            )
             .and_then(|url| BaseUrl::of_manager(&url).map_err(|refused| refused.why));
         taken(
             "MANAGER_URL",
@@ -105,7 +107,9 @@ impl Settings {
             word => ["error", "warn", "info", "debug"]
                 .into_iter()
                 .find(|level| *level == word)
-                .ok_or(format!("{word:?} is not a log level: error, warn, info or debug")),
+                .ok_or(format!(
+                    "{word:?} is not a log level: error, warn, info or debug"
+                )),
         };
         taken("LOG_LEVEL", level.as_ref().map(drop).map_err(Clone::clone));
 
@@ -170,7 +174,8 @@ fn mail(
             let why = format!("{path:?} is not an absolute path of letters, digits and `._-`");
             taken(name, Err(why));
         } else if is_socket && !path.starts_with(&format!("{QUEUE}/")) {
-            let why = format!("{path} is not in {QUEUE}, the only directory that Postfix can reach");
+            let why =
+                format!("{path} is not in {QUEUE}, the only directory that Postfix can reach");
             taken(name, Err(why));
         } else {
             *place = path.trim_end_matches('/').to_owned();

@@ -33,7 +33,8 @@ pub(super) fn report(root: &Root) -> (BootReport, Option<String>) {
 
 fn booted(root: &Root) -> Result<BootReport, String> {
     let selected = Variables::of(root).text(Variable::Selected);
-    let selected = selected.map_err(|error| format!("cannot read LoaderEntrySelected ({error})"))?;
+    let selected =
+        selected.map_err(|error| format!("cannot read LoaderEntrySelected ({error})"))?;
     let selected = selected.ok_or("the boot loader did not set LoaderEntrySelected")?;
     let folder = root.path(IMAGES);
     let files = fs::read_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
@@ -108,7 +109,10 @@ mod tests {
         let nothing = tempfile::tempdir().unwrap();
         for (root, told) in [
             (gone, "has no pbx-2-amd64.efi"),
-            (Root::new(nothing.path()), "the boot loader did not set LoaderEntrySelected"),
+            (
+                Root::new(nothing.path()),
+                "the boot loader did not set LoaderEntrySelected",
+            ),
         ] {
             let (report, problem) = report(&root);
             assert_eq!(report.image_sha256, Sha256Hex::of(b""));

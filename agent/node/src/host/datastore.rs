@@ -211,7 +211,8 @@ impl Datastore {
         let folder = self.0.path(FETCHED);
         let mut made = DirBuilder::new();
         made.recursive(true).mode(0o700);
-        made.create(&folder).map_err(failed(&folder, "creating it"))?;
+        made.create(&folder)
+            .map_err(failed(&folder, "creating it"))?;
         let file = match bucket {
             None => self.0.path(SNAPSHOTS).join(name.as_str()),
             Some(bucket) => {
@@ -548,7 +549,7 @@ mod tests {
             (Vec::new(), Err("does not end with a hash")),
             (
                 zipped[..zipped.len() - 30].to_owned(),
-                Err("no whole snapshot"),
+                Err("snapshot is damaged"),
             ),
         ];
         let name: SnapshotName = "nightly-n-1-1".parse().unwrap();

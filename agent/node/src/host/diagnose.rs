@@ -1,8 +1,6 @@
 //! What a node has to say of itself when a fault is looked for (OP-11). What may be in it is the closed list of
 //! [`Section`]: no file is read here, no environment, and no Secret.
 
-use std::process::Stdio;
-
 use agent_core::machine::LogLine;
 use agent_core::pbx::diagnostics::{self, SECTION_LINES_MAX, Section};
 use agent_drive::files::Root;

@@ -147,7 +147,8 @@ impl Downloads {
     /// When it says nothing, or no text.
     pub async fn word(&self, url: &str) -> Result<String, DownloadRefused> {
         let bytes = get(&self.inside, url, METADATA_BYTES_MAX).await?;
-        let text = String::from_utf8(bytes).map_err(|_| failed(url, "the response is not UTF-8"))?;
+        let text =
+            String::from_utf8(bytes).map_err(|_| failed(url, "the response is not UTF-8"))?;
         Ok(text.trim().to_owned())
     }
 
@@ -197,7 +198,10 @@ impl Downloads {
             size += chunk.len() as u64;
             if size > size_max {
                 let _ = fs::remove_file(&part);
-                return Err(failed(named, format!("the download exceeds {size_max} bytes")));
+                return Err(failed(
+                    named,
+                    format!("the download exceeds {size_max} bytes"),
+                ));
             }
             hash.update(&*chunk);
             open.write_all(&chunk).map_err(on_disk)?;
@@ -226,7 +230,10 @@ pub(super) async fn get(
     let mut bytes = Vec::new();
     while let Some(chunk) = chunk_of(&mut answer, url).await? {
         if bytes.len() + chunk.len() > bytes_max {
-            return Err(failed(url, format!("the download exceeds {bytes_max} bytes")));
+            return Err(failed(
+                url,
+                format!("the download exceeds {bytes_max} bytes"),
+            ));
         }
         bytes.extend_from_slice(&chunk);
     }

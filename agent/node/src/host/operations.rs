@@ -155,7 +155,7 @@ impl Node<'_> {
             Ok(None) => {}
             // Credentials that the target does not know mean that this server was no member there.
             Err(error) if error.is_untrusted() => {
-                log(&format!("cannot check for an old etcd member: {error}"))
+                log(&format!("cannot check for an old etcd member: {error}"));
             }
             Err(error) => return Err(error.into()),
         }
@@ -166,8 +166,7 @@ impl Node<'_> {
     async fn joinable(&self, params: &ServerRejoinParams) -> Result<Secret, Undone> {
         let token = self.opened(&params.token);
         let token = token.ok_or_else(|| undone("the token cannot be decrypted"))?;
-        let refused =
-            |why: String| Undone(format!("cannot reach {}: {why}", params.server_url));
+        let refused = |why: String| Undone(format!("cannot reach {}: {why}", params.server_url));
         let url: reqwest::Url = params
             .server_url
             .parse()
@@ -277,12 +276,7 @@ impl Node<'_> {
         let seconds = text.lines().find_map(|line| line.strip_prefix("btime "));
         let seconds = seconds.and_then(|seconds| seconds.trim().parse().ok());
         let at = seconds.and_then(|seconds| Timestamp::from_second(seconds).ok());
-        at.ok_or_else(|| {
-            Undone(format!(
-                "{}: the boot time is missing",
-                path.display()
-            ))
-        })
+        at.ok_or_else(|| Undone(format!("{}: the boot time is missing", path.display())))
     }
 
     /// The copying and reading back of an image takes many seconds, in which the agent syncs on.

@@ -8,7 +8,6 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use agent_core::pbx::task::Program;
 use agent_drive::crash_point;

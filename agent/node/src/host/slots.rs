@@ -144,8 +144,8 @@ impl Slots {
     /// What is free for another image, in bytes, once all are gone but the one that runs and the one before.
     pub(super) fn bytes_free(&self) -> Result<u64, SlotRefused> {
         let folder = self.root.path(IMAGES);
-        let room =
-            statvfs(&folder).map_err(|error| failed(&folder, "checking free space")(error.into()))?;
+        let room = statvfs(&folder)
+            .map_err(|error| failed(&folder, "checking free space")(error.into()))?;
         let surplus = self.others()?.into_iter().skip(1);
         let surplus: u64 = surplus.map(|other| other.bytes).sum();
         Ok(room.f_bavail * room.f_frsize + surplus)

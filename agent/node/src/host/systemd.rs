@@ -337,7 +337,14 @@ impl Units {
                 let hex = id.iter().map(|byte| format!("{byte:02x}"));
                 Ok(Some(hex.collect::<String>()).filter(|id| !id.is_empty()))
             }
-            Self::Noted(folder) => Ok(fs::read_to_string(folder.join(unit)).ok()),
+            // The count starts again after a stop, so the time distinguishes the runs.
+            Self::Noted(folder) => {
+                let file = folder.join(unit);
+                let started = fs::metadata(&file).and_then(|it| it.modified()).ok();
+                Ok(fs::read_to_string(file)
+                    .ok()
+                    .map(|count| format!("{count} {started:?}")))
+            }
         }
     }
 

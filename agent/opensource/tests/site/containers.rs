@@ -291,7 +291,7 @@ fn a_bad_certificate_takes_no_other_domain_with_it(host: &Host) {
     host.run();
     let told = host.told("nginx");
     assert!(
-        told.contains("no certificate for example.org: its key is another one's"),
+        told.contains("no certificate for example.org: the key does not match the certificate"),
         "{told}"
     );
     host.serves("https://more.example.com/");
@@ -355,8 +355,7 @@ fn what_nginx_cannot_use_leaves_the_old_configuration(host: &Host) {
     host.run();
     let told = host.told("nginx");
     assert!(
-        told.contains("did not take its new configuration")
-            && told.contains("Address already in use"),
+        told.contains("rejected its new configuration") && told.contains("Address already in use"),
         "{told}"
     );
     assert_eq!(host.status("https://web.example.com/"), 200);
@@ -373,7 +372,7 @@ fn what_nginx_cannot_use_leaves_the_old_configuration(host: &Host) {
         said == Some(0)
     });
     assert!(
-        host.told("nginx").contains("cannot be loaded"),
+        host.told("nginx").contains("cannot reload"),
         "{}",
         host.told("nginx")
     );

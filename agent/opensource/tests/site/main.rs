@@ -60,7 +60,7 @@ fn it_says_why_it_cannot() {
     assert!(
         wrong
             .told
-            .starts_with("SITE_ID: \"12abc\" is no whole positive number\nAGENT_SERVICES: "),
+            .starts_with("SITE_ID: \"12abc\" is not a positive integer\nAGENT_SERVICES: "),
         "{wrong:?}"
     );
 
@@ -68,7 +68,7 @@ fn it_says_why_it_cannot() {
     assert_eq!(away.code, 1);
     assert!(
         away.told
-            .contains("the Manager does not answer: the connection was refused"),
+            .contains("cannot reach the Manager: the connection was refused"),
         "{away:?}"
     );
     // Where nobody has a key, the answer to one is the Manager's.
@@ -76,7 +76,7 @@ fn it_says_why_it_cannot() {
     let lost = lab.run_with(&[("MANAGER_URL", &elsewhere)]);
     assert_eq!(lost.code, 1);
     assert!(
-        lost.told.contains("the Manager refuses the check-in: 404"),
+        lost.told.contains("the Manager rejected the check-in: 404"),
         "{lost:?}"
     );
 }
@@ -226,9 +226,7 @@ fn svc_11_a_look_says_what_stands_in_the_way() {
     std::fs::remove_file(lab.path("usr/sbin/dnsmasq")).unwrap();
     lab.describe(|site| site["gateway"] = serde_json::Value::Null);
     let told = lab.answer(&["check"]);
-    let wants = "dnsmasq: nothing would change\n\
-                 dnsmasq: there is no dnsmasq on this host\n\
-                 dnsmasq: left as it is until the site has all of its network; the Manager does not know gateway\n";
+    let wants = "dnsmasq: nothing would change\ndnsmasq: dnsmasq is not installed\ndnsmasq: unchanged because the site's network settings are incomplete; set gateway\n in the Manager";
     assert!(told.ends_with(wants), "{told}");
     let elsewhere = lab.command().arg("check").env("SITE_ID", "2").output();
     assert_eq!(
@@ -241,7 +239,7 @@ fn svc_11_a_look_says_what_stands_in_the_way() {
     assert!(
         other
             .told
-            .contains("the Manager refuses the check-in: it does not know site 2"),
+            .contains("the Manager rejected the check-in: it does not know site 2"),
         "{other:?}"
     );
 }
@@ -268,7 +266,9 @@ fn svc_11_nobody_gets_the_mail_for_a_look() {
     lab.portal.manager.put_mail(Default::default());
     let told = lab.answer(&["check"]);
     assert!(
-        told.contains("postfix: this host has no mail; only a run asks for it"),
+        told.contains(
+            "postfix: this host does not hold the mail claim; only a real run requests it"
+        ),
         "{told}"
     );
     assert!(lab.portal.manager.mail().host.is_none());
@@ -301,7 +301,7 @@ fn svc_11_nobody_loses_the_mail_for_a_look() {
 
     let told = lab.answer(&["check"]);
     assert!(
-        told.contains("postfix: it would end, since this host has no mail any more\n"),
+        told.contains("postfix: would be stopped because this host lost the mail claim\n"),
         "{told}"
     );
     assert!(lab.portal.manager.mail().host.is_some());
@@ -313,7 +313,7 @@ fn svc_11_nobody_loses_the_mail_for_a_look() {
     let refused = lab.command().arg("check").output().unwrap();
     let why = String::from_utf8(refused.stderr).unwrap();
     assert!(
-        why.contains("nobody knows whether this host has the mail"),
+        why.contains("cannot tell whether this host holds the mail claim"),
         "{why}"
     );
     assert_eq!(lab.files(), before, "what is broken stays where it is");

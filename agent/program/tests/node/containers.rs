@@ -249,7 +249,10 @@ fn a_hanging_restart_does_not_block_a_restore() {
         "/etc/systemd/system/k3s.service",
     ]);
     node.exec(&["systemctl", "daemon-reload"]);
-    node.lab.set_document("2026.11.1", "1.4.0");
+    // With an add-on, the agent would first wait for k3s to rescan its manifests.
+    let mut document = node.lab.document("2026.11.1", "1.4.0", false);
+    document["addons"] = serde_json::json!([]);
+    node.lab.desire(document);
     node.until("the restart hangs", |node| {
         node.report()["k3s"]["unit"] == "activating"
     });

@@ -266,8 +266,13 @@ impl Lab {
     /// The same, with the add-on switched on or off.
     #[cfg(feature = "lab")]
     pub(crate) fn set_document_with(&self, release: &str, agent_version: &str, addon: bool) {
+        self.desire(self.document(release, agent_version, addon));
+    }
+
+    #[cfg(feature = "lab")]
+    pub(crate) fn document(&self, release: &str, agent_version: &str, addon: bool) -> Value {
         let secret = |name: &str| format!("{CANARY}-{name}");
-        let document = json!({
+        json!({
             "release": release,
             "agent_version": agent_version,
             "host": {
@@ -288,7 +293,11 @@ impl Lab {
                 "name": "cert-manager", "enabled": addon, "options": {"replicas": 1},
                 "secret_options": {"password": secret("option")},
             }],
-        });
+        })
+    }
+
+    #[cfg(feature = "lab")]
+    pub(crate) fn desire(&self, document: Value) {
         let document = serde_json::from_value(document).unwrap();
         let cluster = "c-1".parse().unwrap();
         let (set, _) = self

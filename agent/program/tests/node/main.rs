@@ -141,7 +141,7 @@ fn cmd_2_the_status_says_where_a_node_stands_and_no_secret() {
         assert_eq!(status["idle_reason"], serde_json::Value::Null);
         assert!(!status.to_string().contains(CANARY));
         let problems = status["problems"].to_string();
-        assert_eq!(problems.contains("the agent does not run"), !runs);
+        assert_eq!(problems.contains("the agent is not running"), !runs);
     };
     stands(true);
     let second = lab.answer(&["run"]);
@@ -173,7 +173,7 @@ fn an_uninstalled_node_keeps_its_k3s() {
     let again = lab.answer(&["uninstall", "--yes"]);
     assert_eq!(
         String::from_utf8_lossy(&again.stdout),
-        "nothing of pbx-agent is on this node\n"
+        "pbx-agent is not installed on this node\n"
     );
 }
 
@@ -197,4 +197,33 @@ fn a_wrong_configuration_is_told_in_one_line() {
         lab.files_with(CANARY).len() == 1,
         "only where it was written"
     );
+}
+
+#[test]
+fn state_written_by_63906f7_loads() {
+    let lab = Lab::new();
+    let fixture =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/state-63906f7");
+    let read = |name: &str| std::fs::read_to_string(fixture.join(name)).unwrap();
+    for name in ["bootstrap.json", "identity.json", "state.json"] {
+        lab.write(&format!("var/lib/pbx-agent/{name}"), &read(name));
+    }
+    let before: serde_json::Value = serde_json::from_str(&read("expected-status.json")).unwrap();
+    let status = lab.status();
+    for field in [
+        "agent_id",
+        "enrolled",
+        "document",
+        "keys_created_at",
+        "operation",
+        "undelivered_events",
+    ] {
+        assert_eq!(status[field], before[field], "{field}");
+    }
+    // This portal never enrolled that identity, so a signed sync is rejected.
+    let _agent = lab.start();
+    lab.until("a sync with the stored identity", |lab| {
+        lab.read("agent.log").contains("401")
+    });
+    assert_eq!(lab.status()["agent_id"], before["agent_id"]);
 }

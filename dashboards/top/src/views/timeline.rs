@@ -31,10 +31,7 @@ pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let mut lines = vec![rule(look, width, &heading)];
     let width = usize::from(width);
     if width >= WIDE {
-        let names = format!(
-            " {:<DUE$}{:<DONE$}{}",
-            "due", "done", "step and outcome"
-        );
+        let names = format!(" {:<DUE$}{:<DONE$}{}", "due", "done", "step and outcome");
         lines.push(line(look, Tone::Quiet, names));
     }
     for step in steps.iter() {

@@ -27,7 +27,10 @@ pub(crate) fn measure(loadgen: &str) -> Result<Figures> {
     let result = result.with_context(|| String::from_utf8_lossy(&run.stderr).into_owned())?;
     let result = RunResult::read(&result)?;
     let errors = result.account_errors();
-    ensure!(errors.is_empty(), "the account does not add up: {errors:?}");
+    ensure!(
+        errors.is_empty(),
+        "request counters are inconsistent: {errors:?}"
+    );
     let failed = failed(&result);
     ensure!(failed.is_empty(), "calls failed: {failed:?}");
     ensure!(

@@ -111,6 +111,9 @@ pub(crate) fn run_a_bad_day(
     });
     let (result, _) = run.wait();
     let errors = result.account_errors();
-    ensure!(errors.is_empty(), "the account does not add up: {errors:?}");
+    ensure!(
+        errors.is_empty(),
+        "request counters are inconsistent: {errors:?}"
+    );
     Ok(result)
 }

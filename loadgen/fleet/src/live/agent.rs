@@ -351,6 +351,7 @@ async fn life(
                     node.clone(),
                     place.clone(),
                 )
+                .with_reply_cache()
                 .intercepted_by(home.interceptor(
                     external,
                     member,

@@ -127,7 +127,10 @@ impl Checked {
                 })?;
                 let key = text.trim().to_owned();
                 if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
-                    let why = format!("--api-key-file: {}: the file contains no key", file.display());
+                    let why = format!(
+                        "--api-key-file: {}: the file contains no key",
+                        file.display()
+                    );
                     return Err(preflight_failed(why));
                 }
                 Some(key)

@@ -155,9 +155,8 @@ mod tests {
             [
                 "2 `cluster.restore` operations ended as `failed`; the first: no snapshot `a`",
                 "1 `cluster.restore` operations ended as `refused`",
-                "1 agents say `manifest_rejected` of their last document; the first: no such key",
-                "1 agents have given up (`revoked`) and ask for nothing any more; the first: its last request ended as \
-                 `unknown_agent`",
+                "1 agents report `manifest_rejected` for their last document; the first: no such key",
+                "1 agents have given up (`revoked`) and send no more requests; the first: its last request ended as `unknown_agent`",
             ]
         );
     }

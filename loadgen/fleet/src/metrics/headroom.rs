@@ -102,8 +102,7 @@ mod tests {
         }
         assert_eq!(
             headroom.to_string(),
-            "of what limits the generator it took at most: processors 75 %, open files 50 %, memory 12 %, lateness 20 %, so \
-             processors would be the first limit (lateness: 99 % within 2 ms, 10 ms allowed)"
+            "peak use of the generator's limits: processors 75 %, open files 50 %, memory 12 %, lateness 20 %, so processors would be the first limit (lateness: 99 % within 2 ms, 10 ms allowed)"
         );
     }
 

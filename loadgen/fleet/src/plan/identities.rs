@@ -241,7 +241,7 @@ mod tests {
         let held = Identities::hold(folder.path()).unwrap();
         let refused = Identities::hold(folder.path()).unwrap_err().to_string();
         assert!(
-            refused.contains("another run has these agents"),
+            refused.contains("another run is using these identities"),
             "{refused}"
         );
         drop(held);
@@ -343,6 +343,6 @@ mod tests {
             ..keys()[0]
         };
         let why = furnished(spoiled, None).map(drop).unwrap_err();
-        assert!(why.contains("not made from the seed"), "{why}");
+        assert!(why.contains("do not match the stored seed"), "{why}");
     }
 }

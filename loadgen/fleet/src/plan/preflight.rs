@@ -260,7 +260,7 @@ mod tests {
                 [
                     "open files: 2200 needed, 20000 allowed",
                     "memory: about 184 MiB needed, 8192 MiB free",
-                    "processors: at least 0 % of a core for 33 syncs a second, 2 cores",
+                    "CPU: at least 0 % of a core for 33 syncs per second, 2 cores",
                 ]
             );
             assert_eq!((fit.shards, fit.parts()), (0, 1));
@@ -403,7 +403,9 @@ mod tests {
         let told = fit(need, PLENTY).told;
         let processors = told.last().unwrap();
         assert!(
-            processors.starts_with("processors: at least 260 % of a core for 20000 syncs a second, 2 cores: it will be late"),
+            processors.starts_with(
+                "CPU: at least 260 % of a core for 20000 syncs per second, 2 cores: it will be late"
+            ),
             "{processors}"
         );
     }

@@ -413,6 +413,9 @@ mod tests {
         let broken: Vec<_> = broken
             .map(|referee| (referee.name.as_str(), referee.judged, referee.broken.len()))
             .collect();
-        assert_eq!(broken, [("sync intervals and backoffs stay within their bounds", 1, 1)]);
+        assert_eq!(
+            broken,
+            [("sync intervals and backoffs stay within their bounds", 1, 1)]
+        );
     }
 }

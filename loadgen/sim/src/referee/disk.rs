@@ -98,9 +98,7 @@ impl Disk {
         };
         self.destructive = Some((operation.clone(), step, false));
         again.then(|| {
-            format!(
-                "{step:?} of {operation} was repeated without evidence that it had not started"
-            )
+            format!("{step:?} of {operation} was repeated without evidence that it had not started")
         })
     }
 

@@ -238,7 +238,7 @@ fn referee_1_wants_a_record_before_a_task() {
         .see(Event::Began(began("op_1", Step::StopK3s)));
     run.fine(1);
     run.see(Event::Began(began("op_1", Step::ResetRestore)));
-    run.broken(1, "the disk does not hold it");
+    run.broken(1, "began before it was recorded");
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn referee_3_allows_one_operation_per_cluster() {
     run.of(1, Event::Began(began("op_2", Step::Save)));
     run.fine(3);
     run.of(0, Event::Began(began("op_3", Step::Save)));
-    run.broken(3, "op_3 works in a cluster where op_2 runs");
+    run.broken(3, "op_3 runs in the same cluster as op_2");
 }
 
 #[test]
@@ -708,7 +708,7 @@ fn referee_13_lets_nobody_change_the_cluster_while_another_may_lead() {
     let mut run = Run::new();
     lead(&mut run, 0);
     run.at(107).of(0, began());
-    run.broken(13, "longer ago");
+    run.broken(13, "after the Lease renewal deadline");
     let mut run = Run::new();
     run.of(0, began());
     run.broken(13, "does not hold the Lease");
@@ -801,7 +801,7 @@ fn referee_10_lets_nobody_go_back_to_an_older_document() {
     run.see(in_force(1)).see(in_force(3)).see(in_force(3));
     assert_eq!(run.report(10).breaches, 0);
     run.see(in_force(2));
-    run.broken(10, "generation 2 is in force after 3");
+    run.broken(10, "generation 2 was applied after 3");
     // A node that has lost its record begins anew.
     let mut run = Run::new();
     run.see(in_force(3)).see(Event::Booted(Arc::default()));

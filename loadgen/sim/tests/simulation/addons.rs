@@ -142,7 +142,7 @@ impl Wanted {
         let has_platform = there.iter().any(of_platform);
         let state = |&(name, is_on): &(&str, bool)| match is_on {
             true if self.fails(name) => {
-                format!("{name} failed: its template fails: undefined value (in {name}:1)")
+                format!("{name} failed: template error: undefined value (in {name}:1)")
             }
             true => format!("{name} applied"),
             // A restore has brought one back.

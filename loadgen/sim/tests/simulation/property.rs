@@ -413,7 +413,7 @@ fn where_nothing_goes_wrong_everything_succeeds() {
             OperationKind::ClusterUpgrade => {
                 let last = view.events.last().and_then(|last| last.message.as_deref());
                 view.state == OperationStatus::Succeeded
-                    || last.is_some_and(|why| why.ends_with("runs already"))
+                    || last.is_some_and(|why| why.ends_with("already running"))
             }
             _ => view.state == OperationStatus::Succeeded,
         };

@@ -93,8 +93,7 @@ impl TokensInput {
             ));
         }
         if self.servers_per_cluster == Some(0) {
-            let why =
-                "0 is invalid; it must be at least 1, or omitted for a single cluster";
+            let why = "0 is invalid; it must be at least 1, or omitted for a single cluster";
             return Err(ControlError::invalid("servers_per_cluster", why.to_owned()));
         }
         if count > 1 && self.server_id.is_some() {

@@ -338,7 +338,7 @@ fn a_rule_with_a_mistake_is_refused_with_its_place() {
         ),
         (
             json!({"name": "x", "fault": {"reset": "befor"}}),
-            "fault.reset: unknown word `befor`",
+            "fault.reset: unknown value `befor`",
         ),
         (
             json!({"name": "x", "fault": "revoke", "when": {"shar": 0.3}}),
@@ -354,9 +354,9 @@ fn a_rule_with_a_mistake_is_refused_with_its_place() {
         ),
         (
             json!({"name": "x", "fault": "revoke", "when": {"label": {"site": "a"}}}),
-            "only a scenario knows which nodes have a label",
+            "labels exist only in scenarios",
         ),
-        (json!(["x"]), "is no object"),
+        (json!(["x"]), "is not an object"),
     ];
     for (rule, says) in rows {
         let refused = lab.portal.control(lab.now).add_fault(&rule).unwrap_err();

@@ -23,7 +23,6 @@ use super::object::{
     Content, NAMESPACE, Object, ObjectId, ObjectKind, ObjectRefused, PLATFORM_ADDON, Piece,
     SecretForm, SecretText, labels_of, platform_name, secret_name,
 };
-use super::written::documents;
 
 /// What a template may do: about so many instructions, or 64 bytes of memory for each.
 const FUEL: u64 = 50_000;
@@ -97,7 +96,7 @@ pub enum RenderRefused {
 /// # Errors
 /// When anything about them is not as it must be; there is no part of them then.
 pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderRefused> {
-    let documents = documents(inputs, |inputs| read_yaml(&written(inputs)?))?;
+    let documents = read_yaml(&written(inputs)?)?;
     if documents.len() > OBJECTS_MAX {
         let count = documents.len();
         return Err(RenderRefused::Yaml(format!(
@@ -211,7 +210,9 @@ fn shape(object: &ObjectId, what: impl Into<String>) -> RenderRefused {
 /// One object, if it is on the list (ADD-2), with the labels of ADD-3.
 fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> {
     let Value::Object(mut members) = document else {
-        return Err(RenderRefused::Yaml("a document is not a mapping".to_owned()));
+        return Err(RenderRefused::Yaml(
+            "a document is not a mapping".to_owned(),
+        ));
     };
     let mut word = |member: &str| match members.remove(member) {
         Some(Value::String(word)) => Ok(word),
@@ -393,9 +394,7 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
                 SecretForm::Quoted
             }
             _ => {
-                return Err(refused(
-                    "it must be the entire value",
-                ));
+                return Err(refused("it must be the entire value"));
             }
         };
         if !plain.is_empty() {
@@ -580,7 +579,7 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
             ),
             ("x", format!("{CHART}status: {{}}\n"), "a member status"),
             ("x", format!("{CHART}---\n{CHART}"), "the same name"),
-            ("x", "- a\n".to_owned(), "no mapping"),
+            ("x", "- a\n".to_owned(), "not a mapping"),
             ("x", "kind: HelmChart\n".to_owned(), "no apiVersion"),
         ];
         for (addon, template, refused) in rows {
@@ -689,11 +688,11 @@ stringData:
             ),
             (
                 in_secret("Bearer{{ secret_options.token }}"),
-                "a whole value",
+                "the entire value",
             ),
             (
                 in_secret("'{{ secret_options.token }}{{ secret_options.token }}'"),
-                "a whole value",
+                "the entire value",
             ),
             (in_secret("'{{ secret_options.token | first }}'"), "was cut"),
             (in_secret("'{{ secret_options.token | last }}'"), "was cut"),

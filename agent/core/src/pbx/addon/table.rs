@@ -147,9 +147,7 @@ fn on(facts: &Facts) -> Verdict {
         return pending(format!("waiting for add-on {}", other.name));
     }
     if let Some(object) = &shows.deleting {
-        return pending(format!(
-            "waiting for the deletion of {object}"
-        ));
+        return pending(format!("waiting for the deletion of {object}"));
     }
     match &facts.form {
         Form::Unknown => to_do(Act::Compare, pending("checking")),
@@ -352,7 +350,7 @@ mod tests {
                 "add_10",
                 ON,
                 &|f| f.conflicts = vec![other("c", false, true, false)],
-                "pending: waits until add-on c is gone",
+                "pending: waiting for add-on c to be removed",
                 Nothing,
             ),
             (
@@ -379,7 +377,7 @@ mod tests {
                 "add_11",
                 ON,
                 &|f| f.requires = vec![other("r", true, true, false)],
-                "pending: waits for add-on r",
+                "pending: waiting for add-on r",
                 Nothing,
             ),
             (
@@ -393,7 +391,7 @@ mod tests {
             (
                 "add_6: the template",
                 ON,
-                &|f| f.form = Form::Refused("its template fails".into()),
+                &|f| f.form = Form::Refused("template error".into()),
                 "failed: its template fails",
                 Nothing,
             ),
@@ -444,14 +442,14 @@ mod tests {
                 "add_14: that is off, too",
                 OFF,
                 &|f| f.required_by = vec![other("x", false, false, false)],
-                "pending: waits until its objects and its releases are gone",
+                "pending: waiting for its objects and releases to be removed",
                 Delete,
             ),
             (
                 "add_16: what requires it goes first",
                 OFF,
                 &|f| f.required_by = vec![other("x", false, true, false)],
-                "pending: waits until add-on x, which requires it, is gone",
+                "pending: waiting for the dependent add-on x to be removed",
                 Nothing,
             ),
             // rule ADD-15
@@ -484,21 +482,21 @@ mod tests {
                 "add_15: step one",
                 OFF,
                 &platform(|_| {}),
-                "pending: waits until Flux has removed what the platform has installed",
+                "pending: waiting for Flux to remove the platform's components",
                 EmptyPlatform,
             ),
             (
                 "add_15: waits",
                 OFF,
                 &platform(|p| p.is_empty = true),
-                "pending: waits until Flux has removed what the platform has installed",
+                "pending: waiting for Flux to remove the platform's components",
                 Nothing,
             ),
             (
                 "add_15: step two",
                 OFF,
                 &platform(|p| (p.is_empty, p.is_cleared) = (true, true)),
-                "pending: waits until its objects and its releases are gone",
+                "pending: waiting for its objects and releases to be removed",
                 Delete,
             ),
             // rule ADD-5
@@ -506,21 +504,21 @@ mod tests {
                 "add_5",
                 OFF,
                 &|_| {},
-                "pending: waits until its objects and its releases are gone",
+                "pending: waiting for its objects and releases to be removed",
                 Delete,
             ),
             (
                 "add_5: being deleted",
                 OFF,
                 &|f| f.shows.has_deletable = false,
-                "pending: waits until its objects and its releases are gone",
+                "pending: waiting for its objects and releases to be removed",
                 Nothing,
             ),
             (
                 "add_5: gone, as it seems",
                 OFF,
                 &|f| f.shows = Shows::default(),
-                "pending: is looked at once more",
+                "pending: confirming the removal",
                 LookAgain,
             ),
             (
@@ -554,7 +552,7 @@ mod tests {
                 "add_16: off",
                 OFF,
                 &|f| f.cycle = Some(["a", "a"].map(|it| it.parse().unwrap()).to_vec()),
-                "pending: waits until its objects and its releases are gone",
+                "pending: waiting for its objects and releases to be removed",
                 Delete,
             ),
             // What the rules leave open.
@@ -562,7 +560,7 @@ mod tests {
                 "on again while it is being deleted",
                 ON,
                 &|f| f.shows.deleting = Some("HelmChart kube-system/x".into()),
-                "pending: waits until HelmChart kube-system/x, which is being deleted, is gone",
+                "pending: waiting for the deletion of HelmChart kube-system/x",
                 Nothing,
             ),
             (
@@ -583,7 +581,7 @@ mod tests {
                 "off, and not in the release",
                 OFF,
                 &|f| f.is_in_release = false,
-                "pending: waits until its objects and its releases are gone",
+                "pending: waiting for its objects and releases to be removed",
                 Delete,
             ),
             (

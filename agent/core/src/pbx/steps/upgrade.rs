@@ -393,12 +393,12 @@ mod tests {
         let rows: [Row; 9] = [
             (|_| (), None),
             (|it| it.k3s_version = "v1.35.9+k3s1".into(), None),
-            (|it| it.variables_persist = false, Some("not read back")),
-            (|it| it.knows_one_shot = false, Some("one boot only")),
+            (|it| it.variables_persist = false, Some("does not persist")),
+            (|it| it.knows_one_shot = false, Some("one-shot entries")),
             (|it| it.boot_bytes_free = 1_099, Some("needs 1100")),
             (
                 |it| (it.booted.entry, it.default_entry) = (image().entry, image().entry),
-                Some("runs already"),
+                Some("already running"),
             ),
             (
                 |it| it.k3s_version = "v1.36.0+k3s1".into(),
@@ -502,10 +502,10 @@ mod tests {
         let rows: [Row; 9] = [
             (|it| it.api_ready = false, "API"),
             (|it| it.node_ready = false, "not Ready"),
-            (|it| it.node_boot_id = None, "another boot"),
+            (|it| it.node_boot_id = None, "earlier boot"),
             (
                 |it| it.node_boot_id = Some(BootId("one".into())),
-                "another boot",
+                "earlier boot",
             ),
             (
                 |it| it.kubelet_version = Some("v1.34.1+k3s1".into()),

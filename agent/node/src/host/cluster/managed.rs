@@ -106,7 +106,7 @@ impl Cluster {
                     .await,
             ) {
                 Err(ApiError::Status { code: 409, .. }) if conflicts < CONFLICTS_MAX => {
-                    conflicts += 1
+                    conflicts += 1;
                 }
                 result => return result,
             }

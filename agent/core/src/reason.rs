@@ -1,0 +1,81 @@
+//! Why an agent is idle or a version is blocked. Both appear in the stored state and in log events.
+
+use std::fmt;
+
+use protocol::problem::ProblemCode;
+use serde::{Deserialize, Serialize};
+
+/// Why an agent sends nothing any more.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IdleReason {
+    /// Its identity was revoked; asked once again at each start (ANS-4).
+    Revoked {
+        /// The portal's code, if it gave one.
+        code: Option<ProblemCode>,
+    },
+    /// Its token was refused three times; a new token comes with a new server (ENR-7).
+    TokenRefused {
+        /// The last code; none where a crash has swallowed the last answer.
+        code: Option<ProblemCode>,
+    },
+    /// Its request to be enrolled was refused with 400 three times (ANS-2).
+    EnrollmentRefused {
+        /// The last code, or the status where there was none.
+        code: String,
+    },
+    /// The node has booted another image than its release's (ENR-8).
+    ImageMismatch,
+    /// Who it was cannot be read any more (FILE-13); a new identity comes with a new server.
+    IdentityLost,
+}
+
+impl fmt::Display for IdleReason {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Revoked { code: Some(code) } => {
+                write!(formatter, "its identity is revoked ({code})")
+            }
+            Self::Revoked { code: None } => formatter.write_str("its identity is revoked"),
+            Self::TokenRefused { code: Some(code) } => {
+                write!(formatter, "its token was refused three times ({code})")
+            }
+            Self::TokenRefused { code: None } => {
+                formatter.write_str("its token was refused three times")
+            }
+            Self::EnrollmentRefused { code } => {
+                write!(formatter, "its request was refused three times ({code})")
+            }
+            Self::ImageMismatch => {
+                formatter.write_str("the node has booted another image than its release's")
+            }
+            Self::IdentityLost => formatter.write_str(
+                "who it was cannot be read any more: the agent identity (identity.json) is damaged",
+            ),
+        }
+    }
+}
+
+/// Why a version is left alone.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BanReason {
+    /// It was put back by the rollback timer.
+    RolledBack,
+    /// It does not run on this node.
+    DoesNotRun,
+    /// The portal does not speak its protocol any more.
+    TooOld,
+}
+
+impl fmt::Display for BanReason {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::RolledBack => "it was rolled back, and will not be retried for six hours",
+            Self::DoesNotRun => "it does not run here, and will not be retried for six hours",
+            Self::TooOld => {
+                "the portal rejects its protocol version; it will not be retried for six hours"
+            }
+        })
+    }
+}

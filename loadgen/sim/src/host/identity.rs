@@ -1,0 +1,132 @@
+//! Keys, sealed secrets and the enrollment record.
+
+use std::sync::Arc;
+
+use agent_core::machine::KeyHandle;
+use agent_core::pbx::task::Done;
+use protocol::pbx::enroll::EnrollAnswer;
+use protocol::seal::{Sealed, SealingSecretKey, Secret};
+use protocol::sign::SigningPublicKey;
+use protocol::sign::rotation_proof_bytes;
+use sha2::{Digest as _, Sha256};
+
+use super::effects::{Effects, Undone};
+use super::{Bootstrap, Keys, SimHost};
+use crate::signing::NodeKey;
+
+impl SimHost {
+    pub(super) fn make_first_keys(&mut self, effects: &mut Effects) -> Result<Done, Undone> {
+        if self.keys.is_empty() {
+            effects.next()?;
+            self.make_keys();
+        }
+        Ok(Done::Keys {
+            handle: self.keys[0].handle,
+            proof: None,
+        })
+    }
+
+    pub(super) fn make_next_keys(
+        &mut self,
+        old: &SigningPublicKey,
+        effects: &mut Effects,
+    ) -> Result<Done, Undone> {
+        let kept = (self.keys.iter()).position(|keys| keys.handle.signing == *old);
+        let Some(kept) = kept else {
+            return Err(format!("there is no key {} on this node", old.key_id()).into());
+        };
+        effects.next()?;
+        self.keys.truncate(kept + 1);
+        self.opened.clear();
+        let new = self.make_keys();
+        let proof = new
+            .signing
+            .sign(&rotation_proof_bytes(old, &new.handle.signing));
+        Ok(Done::Keys {
+            handle: new.handle,
+            proof: Some(proof),
+        })
+    }
+
+    pub(super) fn promote_keys(
+        &mut self,
+        new: &KeyHandle,
+        taken: &[Sealed],
+        effects: &mut Effects,
+    ) -> Result<Done, Undone> {
+        if !self.keys.iter().any(|keys| keys.handle == *new) {
+            let key = new.signing.key_id();
+            return Err(format!("there is no key {key} on this node").into());
+        }
+        effects.next()?;
+        let answer = self.bootstrap.iter().flat_map(Bootstrap::sealed);
+        let kept: Vec<&Sealed> = answer.chain(taken).collect();
+        self.keys.retain(|keys| {
+            keys.handle == *new || kept.iter().any(|sealed| keys.open(sealed).is_some())
+        });
+        for keys in &mut self.keys {
+            keys.is_retired = keys.handle != *new;
+        }
+        self.opened.clear();
+        Ok(Done::Plain)
+    }
+
+    pub(super) fn store_bootstrap(
+        &mut self,
+        answer: &Arc<EnrollAnswer>,
+        effects: &mut Effects,
+    ) -> Result<Done, Undone> {
+        effects.next()?;
+        self.bootstrap = Some(Bootstrap::from(&**answer));
+        Ok(Done::Plain)
+    }
+
+    pub(super) fn drop_token(&mut self, effects: &mut Effects) -> Result<Done, Undone> {
+        effects.next()?;
+        self.token_dropped = true;
+        Ok(Done::Plain)
+    }
+
+    pub(super) fn make_keys(&mut self) -> &Keys {
+        self.keys_made += 1;
+        let seed = |purpose: &[u8]| -> [u8; 32] {
+            let mut hash = Sha256::new();
+            hash.update(self.server.key_seed.to_le_bytes());
+            hash.update(self.keys_made.to_le_bytes());
+            hash.update(purpose);
+            hash.finalize().into()
+        };
+        let (signing, public) = NodeKey::from_seed(seed(b"signing"));
+        let sealing = SealingSecretKey::from_seed(seed(b"sealing"));
+        let handle = KeyHandle {
+            signing: public,
+            sealing: sealing.public(),
+        };
+        self.keys.reserve_exact(1);
+        self.keys.push(Keys {
+            handle,
+            signing,
+            sealing,
+            is_retired: false,
+        });
+        self.keys.last().expect("one was pushed just now")
+    }
+
+    /// All other keys are forgotten, and with them what was opened.
+    pub(super) fn open_one(&self, sealed: &Sealed) -> Option<Arc<Secret>> {
+        self.open_by(sealed, |_| true)
+    }
+
+    pub(super) fn open_by(
+        &self,
+        sealed: &Sealed,
+        with: impl Fn(&&Keys) -> bool,
+    ) -> Option<Arc<Secret>> {
+        if let Some((_, secret)) = self.opened.iter().find(|(known, _)| known == sealed) {
+            return Some(Arc::clone(secret));
+        }
+        let mut keys = self.keys.iter().filter(with);
+        let opened = keys.find_map(|keys| keys.open(sealed));
+        opened.map(Arc::new)
+    }
+}

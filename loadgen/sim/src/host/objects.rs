@@ -1,0 +1,124 @@
+//! Managed Kubernetes objects: add-ons and the cluster's Secrets.
+
+use std::sync::Arc;
+
+use agent_core::pbx::addon::object::Object;
+use agent_core::pbx::addon::seen::Look;
+use agent_core::pbx::task::Done;
+use agent_core::pbx::task::Doomed;
+use agent_core::time::Monotonic;
+use protocol::hash::Sha256Hex;
+use protocol::id::AddonName;
+use protocol::pbx::enroll::BootstrapSecrets;
+use protocol::seal::Sealed;
+use sha2::{Digest as _, Sha256};
+
+use super::SimHost;
+use super::effects::{Effects, Undone};
+use crate::addons::{self};
+
+impl SimHost {
+    pub(super) fn skip_manifests(
+        &mut self,
+        addons: &[AddonName],
+        effects: &mut Effects,
+    ) -> Result<Done, Undone> {
+        for addon in addons {
+            if self.has_first_manifest(addon) && !self.let_go.contains(addon) {
+                effects.next()?;
+                self.let_go.insert(addon.clone());
+            }
+        }
+        Ok(Done::Plain)
+    }
+
+    pub(super) fn read_addons(&mut self, look: &Look, now: Monotonic) -> Result<Done, Undone> {
+        let costs = Arc::clone(&self.server.costs);
+        let seen = self.cluster().addons()?.look(look, now, &costs.addons);
+        Ok(Done::AddonsSeen(Box::new(seen)))
+    }
+
+    pub(super) fn apply_addon(
+        &mut self,
+        objects: &[Object],
+        now: Monotonic,
+        effects: &mut Effects,
+    ) -> Result<Done, Undone> {
+        // Nothing is applied before all of them are admitted.
+        let open = |sealed: &Sealed| self.open_one(sealed);
+        let ready: Result<Vec<_>, String> =
+            objects.iter().map(|it| addons::admit(it, open)).collect();
+        let mut applied = Vec::with_capacity(objects.len());
+        for (object, fingerprint) in objects.iter().zip(ready?) {
+            effects.next()?;
+            let mut cluster = self.cluster();
+            applied.push(cluster.addons()?.apply(object, fingerprint, now));
+        }
+        Ok(Done::AddonApplied(applied))
+    }
+
+    pub(super) fn empty_platform(
+        &mut self,
+        platform: &Object,
+        now: Monotonic,
+        effects: &mut Effects,
+    ) -> Result<Done, Undone> {
+        let mut cluster = self.cluster();
+        let applications = cluster.addons()?.applications();
+        if applications.is_empty() {
+            let fingerprint = addons::admit(platform, |_| None)?;
+            effects.next()?;
+            cluster.addons()?.apply(platform, fingerprint, now);
+        }
+        Ok(Done::Applications(applications))
+    }
+
+    pub(super) fn delete_addon(
+        &mut self,
+        objects: &[Doomed],
+        now: Monotonic,
+        effects: &mut Effects,
+    ) -> Result<Done, Undone> {
+        for doomed in objects {
+            effects.next()?;
+            self.cluster().addons()?.delete(doomed, now);
+        }
+        Ok(Done::Plain)
+    }
+
+    pub(super) fn write_secrets(
+        &mut self,
+        secrets: &BootstrapSecrets,
+        effects: &mut Effects,
+    ) -> Result<Done, Undone> {
+        let hcloud = self.content(&[&secrets.hcloud_token])?;
+        let s3 = self.content(&[&secrets.s3.access_key, &secrets.s3.secret_key])?;
+        let mut cluster = self.cluster();
+        for (name, content) in [
+            ("kube-system/hcloud", hcloud),
+            ("kube-system/pbx-etcd-s3", s3),
+        ] {
+            effects.next()?;
+            cluster.write_secret(name, content)?;
+        }
+        Ok(Done::Plain)
+    }
+
+    /// What a Secret holds that is made of these, as a hash.
+    pub(super) fn content(&self, sealed: &[&Sealed]) -> Result<Sha256Hex, String> {
+        let mut hash = Sha256::new();
+        for sealed in sealed {
+            let secret = self
+                .open_one(sealed)
+                .ok_or("a cluster secret cannot be decrypted")?;
+            hash.update(secret.expose());
+        }
+        Ok(Sha256Hex::of(&hash.finalize()))
+    }
+
+    /// Whether an add-on has a first-start manifest: `pbx-<name>.yaml`.
+    pub(super) fn has_first_manifest(&self, addon: &AddonName) -> bool {
+        let mut manifests = self.bootstrap.iter().flat_map(|it| &it.manifests);
+        manifests.any(|(of, _)| of == addon)
+    }
+}

@@ -1,0 +1,88 @@
+//! Counters, and the reset that clears them.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use portal_core::control::{CounterLine, Counters};
+use protocol::endpoint::Endpoint;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::control_api::{Asked, ControlApi, Done, Refusal, changed, done};
+use crate::journal::Fill;
+use crate::latency::LatencyLine;
+
+/// The response of `GET /counters` and `POST /reset`.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct CountersView {
+    /// What became of each request, at the portal and at the Manager beside it.
+    #[serde(flatten)]
+    pub counters: Counters,
+    /// The portal's processing times.
+    pub latencies: Vec<LatencyLine>,
+    /// The journal's fill level.
+    pub journal: Fill,
+    /// Accepted requests with anomalies, by flag.
+    pub flagged: BTreeMap<&'static str, u64>,
+    /// The agents' connections, from the start of the server.
+    pub connections: ConnectionsView,
+}
+
+/// Connection counters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[expect(missing_docs, reason = "each is the field of that name there")]
+pub struct ConnectionsView {
+    pub accepted: u64,
+    pub open: u64,
+    pub tls_full: u64,
+    pub tls_resumed: u64,
+    pub tls_failed: u64,
+    pub broken: u64,
+    pub out_of_descriptors: u64,
+}
+
+impl CountersView {
+    /// What stands beside the portal's own counters now.
+    fn of(api: &ControlApi, mut counters: Counters) -> Self {
+        let check_ins = api.check_ins.by_status().into_iter();
+        counters
+            .answers
+            .extend(check_ins.map(|(status, count)| CounterLine {
+                endpoint: Some(Endpoint::CheckIn),
+                status,
+                code: None,
+                count,
+            }));
+        let connections = &api.connections;
+        Self {
+            counters,
+            latencies: api.latencies.lines(),
+            journal: api.journal.fill(),
+            flagged: api.journal.flagged(),
+            connections: ConnectionsView {
+                accepted: connections.accepted.load(Relaxed),
+                open: connections.open.load(Relaxed),
+                tls_full: connections.tls_full.load(Relaxed),
+                tls_resumed: connections.tls_resumed.load(Relaxed),
+                tls_failed: connections.tls_failed.load(Relaxed),
+                broken: connections.broken.load(Relaxed),
+                out_of_descriptors: connections.out_of_descriptors.load(Relaxed),
+            },
+        }
+    }
+}
+
+pub(super) fn counters(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
+    done(&CountersView::of(api, api.control().counters()))
+}
+
+pub(super) fn reset(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
+    let (counters, changes) = api.control().reset();
+    api.manager.reset();
+    let view = CountersView::of(api, counters);
+    api.journal.clear();
+    api.latencies.clear();
+    api.check_ins.clear();
+    tracing::info!("reset");
+    changed(&view, changes)
+}
