@@ -132,7 +132,7 @@ fn about(result: &RunResult) -> Vec<String> {
         format!("seed    {}", run.seed),
         format!("portal  {portal}"),
         format!("from    {} to {}", run.started_at, run.ended_at),
-        format!("judged  from {} to {}", run.window.from, run.window.until),
+        format!("window  from {} to {}", run.window.from, run.window.until),
     ];
     let taken = &result.generator;
     lines.push(format!(

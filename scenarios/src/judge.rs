@@ -315,8 +315,8 @@ fn never_answered(total: &Line) -> Vec<String> {
 /// What a referee has seen.
 fn breaches(report: &RefereeReport) -> String {
     let count = match report.breaches {
-        1 => "1 breach".to_owned(),
-        more => format!("{} breaches", grouped(more)),
+        1 => "1 violation".to_owned(),
+        more => format!("{} violations", grouped(more)),
     };
     let first = report.broken.first();
     format!(

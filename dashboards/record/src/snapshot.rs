@@ -257,7 +257,7 @@ impl LastSyncs {
 const COLUMNS_MAX: usize = 120;
 
 /// The run at this second in one plain line of at most 120 columns, without control characters:
-/// `30s/120s 1,000/1,000 enrolled | ok 1,930 | 3 of 9 hold | 33/s done | sync p50 1.2 ms p99 4.1 ms | late p99 1.1 ms`.
+/// `30s/120s 1,000/1,000 enrolled | ok 1,930 | 3 of 9 pass | 33/s done | sync p50 1.2 ms p99 4.1 ms | late p99 1.1 ms`.
 pub fn progress_line(snapshot: &Snapshot) -> String {
     let mut line = format!(
         "{:.0}s/{:.0}s {}/{} enrolled",
@@ -330,10 +330,10 @@ fn outcomes(snapshot: &Snapshot) -> String {
     text
 }
 
-/// How many expectations hold, and what the others are: `3 of 5 hold, 1 FAIL, 1 SO FAR`.
+/// How many expectations hold, and what the others are: `3 of 5 pass, 1 FAIL, 1 SO FAR`.
 pub fn standing(judgements: &[Judgement]) -> String {
     let count = |verdict: Verdict| judgements.iter().filter(|j| j.verdict == verdict).count();
-    let mut text = format!("{} of {} hold", count(Verdict::Pass), judgements.len());
+    let mut text = format!("{} of {} pass", count(Verdict::Pass), judgements.len());
     for verdict in [
         Verdict::Fail,
         Verdict::NoData,
@@ -429,7 +429,7 @@ mod tests {
     fn a_progress_line_says_how_it_stands() {
         assert_eq!(
             progress_line(&snapshot()),
-            "30s/120s 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | 1 of 2 hold, 1 NO DATA | 33/s done"
+            "30s/120s 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | 1 of 2 pass, 1 NO DATA | 33/s done"
         );
         assert_eq!(
             progress_line(&Snapshot::default()),
@@ -441,7 +441,7 @@ mod tests {
         };
         assert!(
             progress_line(&short).ends_with(
-                "| ok 0 | 1 of 2 hold, 1 NO DATA | 33/s done | sync p50 3.97 ms p99 3.97 ms"
+                "| ok 0 | 1 of 2 pass, 1 NO DATA | 33/s done | sync p50 3.97 ms p99 3.97 ms"
             ),
             "{}",
             progress_line(&short)

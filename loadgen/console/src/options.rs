@@ -202,7 +202,7 @@ pub fn yes_or_no() -> FalseyValueParser {
 /// A part of a run that is split into processes.
 #[derive(Debug, Args)]
 pub struct WorkerOptions {
-    /// The time window.
+    /// The part to run.
     #[arg(value_enum)]
     pub part: WorkerPart,
 }

@@ -7,6 +7,9 @@
 //!
 //! - `part`: a part, and what the time line does to it.
 //! - `eyes`: what is counted of it, and its [`Trace`].
+//!
+//! Parts have about 100 agents, whatever the number of CPUs. They fit the CPU cache, and a seed gives the same run on every
+//! machine.
 
 mod eyes;
 mod part;

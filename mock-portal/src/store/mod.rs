@@ -12,6 +12,9 @@
 //! |---|---|
 //! | `file` | the database: what is in it, and reading it back |
 //! | `writer` | the thread that writes, and what it does in which order |
+//!
+//! A response that changed nothing also waits for the disk, since it may reveal another request's change. After a failed write
+//! the memory is ahead of the file, so the portal stops. Each start uses fresh randomness, to avoid reusing ephemeral keys.
 
 mod file;
 mod writer;

@@ -84,7 +84,7 @@ const fn posting(name: &'static str, what: &'static str, unit: &'static str) -> 
 
 const CLIENT: Figure = posting(POST, "processor time a request", "µs");
 const MEMORY: Figure = posting(CONNECTION, "memory a connection", "KiB");
-const REQUESTS: Figure = posting(RATE, "requests (passed time)", "/s");
+const REQUESTS: Figure = posting(RATE, "requests (wall time)", "/s");
 const OPENED: Figure = posting(HANDSHAKES, "connections opened meanwhile", "");
 
 const fn peer(name: &'static str, peer: Peer, how: &'static str) -> Measurement {
@@ -105,8 +105,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 5,
         seconds: 2,
         program: None,
-        how: "`ed25519-dalek` alone, which nodes and the portal use, and `aws-lc`, with which simulated nodes sign the same: \
-              20,000 times, over the 95 bytes that are signed for a request.",
+        how: "20,000 signatures over a request's 95 signed bytes, with `ed25519-dalek` (nodes and portal) and `aws-lc` \
+              (simulated nodes).",
         figures: &[
             Figure {
                 name: "fleet_sign_us",
@@ -122,7 +122,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             },
             Figure {
                 name: "verify_strict_us",
-                what: "Ed25519: verify strictly, the key parsed",
+                what: "Ed25519: strict verification with a parsed key",
                 unit: "µs",
                 is: Is::Peer,
             },
@@ -133,12 +133,10 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 5,
         seconds: 13,
         program: None,
-        how: "1,000 connections of the agents' transport, over TLS, post the bytes of a report in a closed loop to a route \
-              that reads them and answers with the bytes of a sync's answer, in a process of its own. Nothing is signed, \
-              checked, parsed or counted. The client is looked at from outside, its children included, between two moments \
-              4 s apart when all connections have been open for a second: its start and end are in no figure. The memory of \
-              a connection is what the client takes with 1,000 more than with 100, by each of the 900. The route says how \
-              many requests came. It shares the two processors with the client, so requests a second say little.",
+        how: "1,000 TLS connections post a sync report in a closed loop to a separate process that returns a fixed response \
+              and counts requests. The client and its children are measured externally for 4 s, starting 1 s after all \
+              connections are open. Memory per connection is the difference between 1,000 and 100 connections, divided by 900. \
+              Client and server share the CPUs, which limits the request rate.",
         figures: &[
             CLIENT,
             MEMORY,
@@ -155,41 +153,40 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
     peer(
         "wrk",
         Peer::Wrk,
-        "the same by `wrk`, two threads; it checks no certificate.",
+        "The same with `wrk`, two threads, without certificate checks.",
     ),
     peer(
         "oha",
         Peer::Oha,
-        "the same by `oha`, told to accept the certificate.",
+        "The same with `oha`, without certificate checks.",
     ),
     peer(
         "hey",
         Peer::Hey,
-        "the same by `hey`, which checks no certificate.",
+        "The same with `hey`, without certificate checks.",
     ),
     peer(
         "k6",
         Peer::K6,
-        "the same by `k6`, a virtual user for each connection, told to accept the certificate.",
+        "The same with `k6`, one user per connection, without certificate checks.",
     ),
     peer(
         "locust",
         Peer::Locust,
-        "the same by Locust, one process, a user with its faster client for each connection; that checks no certificate.",
+        "The same with Locust's fast client, one process and one user per connection, without certificate checks.",
     ),
     peer(
         "goose",
         Peer::Goose,
-        "the same by goose, a user for each connection, told to accept the certificate.",
+        "The same with goose, one user per connection, without certificate checks.",
     ),
     Measurement {
         name: "sync",
         runs: 5,
         seconds: 14,
         program: None,
-        how: "1,000 agents of `loadgen` against its embedded portal, over TLS, in a closed loop: the tempo makes a sync due \
-              about when the one before has ended. Everything of a run is in it: engine, node model, referees, counting; \
-              and every 20 syncs the cluster's configuration is applied again.",
+        how: "1,000 agents sync with the embedded portal over TLS in a closed loop. Includes the engine, node model, invariant \
+              checks, metrics, and reapplying the configuration every 20 syncs.",
         figures: &[
             Figure {
                 name: "generator_us",
@@ -205,7 +202,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             },
             Figure {
                 name: "syncs_per_second",
-                what: "signed syncs over TLS, both ends on this machine (passed time)",
+                what: "signed syncs over TLS, both ends on this machine (wall time)",
                 unit: "/s",
                 is: Is::Beside,
             },
@@ -216,8 +213,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 5,
         seconds: 8,
         program: None,
-        how: "10,000 connections are opened, 100 at a time, each with one unsigned POST, and kept; then each posts once more. \
-              What the second time took is taken off. Each leaves from an address of its own, as a run's nodes do.",
+        how: "10,000 connections, each from its own address, open 100 at a time and post once. The cost of a second POST on \
+              each is subtracted.",
         figures: &[
             Figure {
                 name: "generator_us",
@@ -227,7 +224,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             },
             Figure {
                 name: "portal_us",
-                what: "portal, for taking such a connection",
+                what: "portal, for accepting a TLS connection",
                 unit: "µs",
                 is: Is::Beside,
             },
@@ -238,9 +235,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 5,
         seconds: 2,
         program: None,
-        how: "4,096 requests of mixed endpoints, outcomes and durations are told to a recorder, a thousand a second, 2,000 \
-              times: that they are due and started, and then the sample of how they ended, with its endpoint and its \
-              outcome. What a second takes as it ends and as a screen looks at it is shared by its samples.",
+        how: "4,096 mixed requests are recorded 2,000 times, at 1,000 per recorded second. Includes the per-second aggregation \
+              for the dashboard.",
         figures: &[
             Figure {
                 name: "record_ns",
@@ -250,7 +246,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             },
             Figure {
                 name: "begin_ns",
-                what: "recording before that a request is due and started",
+                what: "recording the start of a request",
                 unit: "ns",
                 is: Is::Beside,
             },
@@ -261,18 +257,18 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 3,
         seconds: 62,
         program: None,
-        how: "1,000 agents at their real pace, 30 s and 5 s to either side, over TLS. Lateness is from when a request was \
-              due to when it was started. At this pace each sync finds cold caches and sleeping threads.",
+        how: "1,000 agents sync over TLS every 25 to 35 s, so caches are cold and threads asleep. Lateness is the delay from a \
+              request's due time to its start.",
         figures: &[
             Figure {
                 name: "lateness_p99_ms",
-                what: "lateness of 1,000 agents at 30 s, 99 % (passed time)",
+                what: "lateness of 1,000 agents at 30 s, p99 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
             Figure {
                 name: "lateness_p50_ms",
-                what: "lateness of 1,000 agents at 30 s, half (passed time)",
+                what: "lateness of 1,000 agents at 30 s, p50 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
@@ -295,8 +291,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 3,
         seconds: 40,
         program: None,
-        how: "The growth of resident memory while 1,000 agents come to 200 that are there, fleet and portal in a process \
-              each, over TLS.",
+        how: "Growth of resident memory from 200 to 1,200 agents over TLS, with fleet and portal in separate processes.",
         figures: &[
             Figure {
                 name: "agent_kib",
@@ -306,7 +301,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             },
             Figure {
                 name: "portal_kib",
-                what: "memory of its connection and records at the portal",
+                what: "portal memory per connected agent",
                 unit: "KiB",
                 is: Is::Beside,
             },
@@ -317,57 +312,55 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 3,
         seconds: 162,
         program: Some(Program::Loadgen),
-        how: "`loadgen run` with 10,000 agents at 30 s, over TLS, portals and all on this machine, its live screen on a \
-              terminal of 200 columns and 60 rows. They arrive in 40 s; 90 s after the start is when looking begins, for 50 s. \
-              Memory is what the processes have grown by since before they came; what is made for each before that (a token, a \
-              place where it is counted and watched, a task that waits) is told beside, against as many processes with 16 \
-              agents.",
+        how: "`loadgen run` with 10,000 agents at 30 s over TLS, local portals and a 200 × 60 dashboard. Agents arrive over 40 \
+              s; measurement runs from 90 s to 140 s. Memory is the growth since before their arrival. Preallocated memory is \
+              listed separately, relative to a run with 16 agents.",
         figures: &[
             Figure {
                 name: "lateness_p99_ms",
-                what: "10,000 agents: lateness, 99 % (passed time)",
+                what: "10,000 agents: lateness, p99 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
             Figure {
                 name: "agent_kib",
-                what: "10,000 agents: memory of the fleet by connected agent",
+                what: "10,000 agents: generator memory per connected agent",
                 unit: "KiB",
                 is: Is::AtMost(33.0),
             },
             Figure {
                 name: "errors",
-                what: "10,000 agents: calls that did not end with what they asked for",
+                what: "10,000 agents: failed requests",
                 unit: "",
                 is: Is::AtMost(0.0),
             },
             Figure {
                 name: "account_errors",
-                what: "10,000 agents: sums of the account that are not exact",
+                what: "10,000 agents: inconsistent counters",
                 unit: "",
                 is: Is::AtMost(0.0),
             },
             Figure {
                 name: "screen_percent",
-                what: "10,000 agents: the thread of the screen, of one core",
+                what: "10,000 agents: dashboard thread, share of one core",
                 unit: "%",
                 is: Is::Beside,
             },
             Figure {
                 name: "portal_kib",
-                what: "10,000 agents: memory of the portals by connected agent",
+                what: "10,000 agents: portal memory per connected agent",
                 unit: "KiB",
                 is: Is::Beside,
             },
             Figure {
                 name: "waiting_kib",
-                what: "10,000 agents: memory of the fleet by agent before it comes, which is not in the figure above",
+                what: "10,000 agents: additional preallocated memory per agent",
                 unit: "KiB",
                 is: Is::Beside,
             },
             Figure {
                 name: "cores",
-                what: "10,000 agents: processors, all processes together",
+                what: "10,000 agents: cores used by all processes",
                 unit: "",
                 is: Is::Beside,
             },
@@ -384,18 +377,18 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 145,
         program: Some(Program::Loadgen),
-        how: "`loadgen run` with 10,000 hosts that check in every 30 s, their Manager on this machine. They arrive in 40 s, and are \
-              counted from 80 s after the start on, for a minute.",
+        how: "`loadgen run` with 10,000 hosts that check in with a local Manager every 30 s. They arrive over 40 s; \
+              measurement runs from 80 s to 140 s.",
         figures: &[
             Figure {
                 name: "lateness_p99_ms",
-                what: "10,000 hosts that check in: lateness, 99 % (passed time)",
+                what: "10,000 hosts that check in: lateness, p99 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
             Figure {
                 name: "lateness_p50_ms",
-                what: "10,000 hosts that check in: lateness, half (passed time)",
+                what: "10,000 hosts that check in: lateness, p50 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
@@ -406,9 +399,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 75,
         program: None,
-        how: "100 agents in virtual time, typed, one thread, whose calls are recorded as a run records them: resident memory \
-              when 10 million requests have ended, beside that after the first million, which is three days for each agent, \
-              so that what is kept up to a limit has reached it.",
+        how: "100 agents in virtual time, typed, on one thread. Compares resident memory after 10 million requests with that \
+              after 1 million, when all bounded buffers are full.",
         figures: &[
             Figure {
                 name: "growth_mib",
@@ -429,19 +421,18 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 5,
         seconds: 1,
         program: None,
-        how: "The growth of resident memory by 20,000 engines that are enrolled, have the document in force and have synced, \
-              with nothing around them. The document is one for all, and so is what is recorded of the objects that were applied \
-              for its three add-ons: 20,000 more that have this for themselves show what that takes.",
+        how: "Growth of resident memory for 20,000 enrolled and converged engines that share one document and one add-on \
+              record. Another 20,000 with their own records give the size of a record.",
         figures: &[
             Figure {
                 name: "engine_kib",
-                what: "memory of an engine beside the shared document",
+                what: "memory of an engine, excluding the shared document",
                 unit: "KiB",
                 is: Is::AtMost(2.0),
             },
             Figure {
                 name: "addons_kib",
-                what: "memory of its record of what was applied for three add-ons",
+                what: "memory of an engine's record of three add-ons",
                 unit: "KiB",
                 is: Is::Beside,
             },
@@ -452,8 +443,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 3,
         seconds: 15,
         program: None,
-        how: "24 hours of 1,000 agents at 30 s as `loadgen sim` runs them, typed (no bytes, no signatures), on one thread: counted, \
-              refereed and judged.",
+        how: "24 hours of 1,000 agents at 30 s in virtual time on one thread, without serialization or signatures. Includes \
+              metrics, invariants and the verdict.",
         figures: &[
             Figure {
                 name: "cpu_s",
@@ -474,7 +465,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 30,
         program: None,
-        how: "the same with requests and answers as JSON.",
+        how: "The same with JSON messages.",
         figures: &[
             Figure {
                 name: "cpu_s",
@@ -495,8 +486,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 50,
         program: None,
-        how: "6 hours of the same with all that HTTP carries, held against what signing and verifying take alone, which is \
-              measured before and after in the same process.",
+        how: "6 hours of the same with signatures, compared with signing and verifying alone, measured before and after in the \
+              same process.",
         figures: &[
             Figure {
                 name: "times_signatures",
@@ -517,7 +508,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 60,
         program: None,
-        how: "An hour of 100,000 agents at 30 s, typed, on one thread. Memory is the most that the process has held.",
+        how: "One hour of 100,000 agents at 30 s, typed, on one thread. Memory is the process's peak.",
         figures: &[
             Figure {
                 name: "cpu_s",
@@ -538,10 +529,10 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 3,
         seconds: 6,
         program: Some(Program::Loadgen),
-        how: "`loadgen sim steady --seeds 1..2 --duration 1h`: its processor time against what two processors have meanwhile.",
+        how: "CPU utilization of `loadgen sim steady --seeds 1..2 --duration 1h` on two cores.",
         figures: &[Figure {
             name: "idle_percent",
-            what: "two seeds at once: what they leave idle of two processors (passed time)",
+            what: "two seeds in parallel: idle share of two cores",
             unit: "%",
             is: Is::AtMost(10.0),
         }],
@@ -551,18 +542,17 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 3,
         seconds: 5,
         program: None,
-        how: "4 hours of 1,000 agents in virtual time, typed, with their referees and nothing else that looks on, and once more \
-              without.",
+        how: "4 hours of 1,000 agents in virtual time, typed, with and without invariant checks.",
         figures: &[
             Figure {
                 name: "share_percent",
-                what: "referees, of a typed run in virtual time that they watch",
+                what: "invariant checks, share of a typed simulation",
                 unit: "%",
                 is: Is::AtMost(50.0),
             },
             Figure {
                 name: "sync_us",
-                what: "referees, for a sync",
+                what: "invariant checks, per sync",
                 unit: "µs",
                 is: Is::Beside,
             },
@@ -573,11 +563,11 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 3,
         seconds: 5,
         program: None,
-        how: "The same without referees: a quarter of an hour without fault rules at the portal and one with 20, 16 times in turns. \
-              Each rule is meant for every request and leaves it to chance; half of the differences are smaller.",
+        how: "Median difference of 16 pairs of 15-minute simulations without invariant checks, with and without 20 \
+              probabilistic rules that match every request.",
         figures: &[Figure {
             name: "request_us",
-            what: "deciding about faults, with 20 rules, a request",
+            what: "evaluating 20 fault rules, per request",
             unit: "µs",
             is: Is::Beside,
         }],
@@ -587,18 +577,17 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 125,
         program: None,
-        how: "1,000 live agents of the scenario `storm-426`, from the moment in which all are told that they are too old until \
-              nobody is any more.",
+        how: "1,000 live agents in `storm-426`, from the first 426 to the last.",
         figures: &[
             Figure {
                 name: "lateness_p99_ms",
-                what: "1,000 agents that are told to update themselves: lateness, 99 % (passed time)",
+                what: "1,000 agents in a 426 storm: lateness, p99 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
             Figure {
                 name: "lateness_p50_ms",
-                what: "1,000 agents that are told to update themselves: lateness, half (passed time)",
+                what: "1,000 agents in a 426 storm: lateness, p50 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
@@ -609,9 +598,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 5,
         seconds: 3,
         program: None,
-        how: "50 hosts, each on its connection, ask a Manager 400 times whether anything is new, and wait for each other; then one \
-              asks 20,000 times, for each of which the Manager's threads wake and sleep again; and nginx's configuration for \
-              1,000 services is made 51 times from its snapshot, of which half are faster.",
+        how: "50 hosts check in 400 times in lockstep, then one host 20,000 times. Rendering is the median of 51 nginx \
+              configurations with 1,000 services.",
         figures: &[
             Figure {
                 name: "answer_us",
@@ -621,13 +609,13 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             },
             Figure {
                 name: "alone_us",
-                what: "a Manager, for a 304 to a host that asks alone",
+                what: "a Manager, for a 304 with a single client",
                 unit: "µs",
                 is: Is::Beside,
             },
             Figure {
                 name: "render_ms",
-                what: "a site's host, for nginx's configuration of 1,000 services",
+                what: "opensource-agent: rendering 1,000 nginx services",
                 unit: "ms",
                 is: Is::Beside,
             },
@@ -638,25 +626,24 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 665,
         program: Some(Program::Node),
-        how: "`pbx-agent run` as a node is given it, beneath a folder, with a portal, a metadata service and a Kubernetes API on \
-              loopback: until its enrollment is at the portal, and, a minute later, over ten minutes in which it syncs every \
-              30 s and has nothing to do.",
+        how: "The released `pbx-agent run` under `--root`, with a portal, a metadata service and a fake Kubernetes API on \
+              loopback. Idle use is measured for ten minutes, starting one minute after enrollment.",
         figures: &[
             Figure {
                 name: "enrollment_ms",
-                what: "a node's agent: from its start to its enrollment (passed time)",
+                what: "pbx-agent: start to enrollment (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
             Figure {
                 name: "resident_mib",
-                what: "a node's agent: memory while it has nothing to do",
+                what: "pbx-agent: idle memory",
                 unit: "MiB",
                 is: Is::AtMost(15.0),
             },
             Figure {
                 name: "core_percent",
-                what: "a node's agent: processor time while it has nothing to do, of one core",
+                what: "pbx-agent: idle CPU, share of one core",
                 unit: "%",
                 is: Is::Beside,
             },
@@ -667,24 +654,23 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 30,
         program: Some(Program::Site),
-        how: "`opensource-agent` as a site's host is given it, in a container with systemd, whose Manager has nothing new: half of \
-              51 runs are faster.",
+        how: "Median of 51 runs of the released `opensource-agent` in a systemd container, with an unchanged snapshot.",
         figures: &[
             Figure {
                 name: "pass_ms",
-                what: "a site's host: a run that ends in 304, its whole process (passed time)",
+                what: "opensource-agent: a whole run that gets a 304 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
             },
             Figure {
                 name: "node_ms",
-                what: "Node.js, which the original is written for: a program that does nothing (passed time)",
+                what: "Node.js, the original agent's runtime: an empty program (wall time)",
                 unit: "ms",
                 is: Is::Peer,
             },
             Figure {
                 name: "resident_mib",
-                what: "a site's host: the most that such a run has of memory",
+                what: "opensource-agent: peak memory of a run that gets a 304",
                 unit: "MiB",
                 is: Is::AtMost(10.0),
             },

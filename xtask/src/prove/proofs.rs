@@ -93,7 +93,7 @@ pub(super) const HERDS: &[&str] = &[
 pub(super) const PROOFS: &[Proof] = &[
     Proof {
         name: "crash-matrix",
-        shows: "every operation, crashed at every point of every step and then at every point of its recovery, ends as it must",
+        shows: "every operation ends correctly after a crash at any point, and another at any point of its recovery",
         by: By::Test(Test {
             profile: Profile::Release,
             package: "fleet-sim",
@@ -106,7 +106,7 @@ pub(super) const PROOFS: &[Proof] = &[
     },
     Proof {
         name: "small-fleets",
-        shows: "whatever goes wrong in a fleet of one to four, every agent ends well, and the run can be repeated",
+        shows: "fleets of one to four agents recover from random faults, reproducibly",
         by: By::Test(Test {
             profile: Profile::Release,
             package: "fleet-sim",
@@ -122,7 +122,7 @@ pub(super) const PROOFS: &[Proof] = &[
     },
     Proof {
         name: "mixed-fleets",
-        shows: "fifty agents in clusters of one to three servers live through six hours of trouble, and no referee is broken",
+        shows: "50 agents in clusters of one to three servers violate no invariant in six hours of faults",
         by: By::Test(Test {
             profile: Profile::Release,
             package: "fleet-sim",
@@ -138,28 +138,27 @@ pub(super) const PROOFS: &[Proof] = &[
     },
     herd(
         "outage-30s",
-        "a hundred thousand agents whose portal is gone for 30 s come back within a minute, at most 3.5 times as many in a \
-         second as ever",
+        "100,000 agents recover from a 30 s outage within a minute, peaking at no more than 3.5 times the steady rate",
     ),
     herd(
         "outage-5m",
-        "the same after five minutes, at most 1.5 times as many in a second as ever",
+        "100,000 agents recover from a five-minute outage, peaking at no more than 1.5 times the steady rate",
     ),
     herd(
         "outage-1h",
-        "the same after an hour, at most 1.5 times as many in a second as ever",
+        "100,000 agents recover from a one-hour outage, peaking at no more than 1.5 times the steady rate",
     ),
     herd(
         "power-cut",
-        "a hundred thousand agents that boot in one second ask at most twice as much in a second as ever",
+        "100,000 agents that boot together peak at no more than twice the steady rate",
     ),
     herd(
         "wave-429",
-        "a hundred thousand agents that were all told to wait until one moment ask at most 3 times as much in a second as ever",
+        "100,000 agents with the same Retry-After date peak at no more than 3 times the steady rate",
     ),
     Proof {
         name: "live-herds",
-        shows: "a thousand agents do all of that over real connections as well, but for what chance adds to so few",
+        shows: "1,000 live agents meet the same peak limits, allowing for random variation",
         by: By::Live,
         about: &["agent/core", "loadgen/fleet"],
         pieces: Some(Pieces {
@@ -169,7 +168,7 @@ pub(super) const PROOFS: &[Proof] = &[
     },
     Proof {
         name: "power-cuts",
-        shows: "a node whose power goes while its agent works has what it said it had, and goes on",
+        shows: "a node keeps its acknowledged state through power cuts",
         by: By::Test(Test {
             profile: Profile::Lab,
             package: "pbx-agent",
@@ -183,26 +182,26 @@ pub(super) const PROOFS: &[Proof] = &[
     node_lives(
         "deaths",
         "life::a_node_lives_through_the_death_of_its_agent_at_every_point",
-        "a node lives through the death of its agent at every point, twice, the second time in what comes after the first",
+        "pbx-agent recovers from a crash at every crash point, and from a second during recovery",
     ),
     node_lives(
         "failing-disks",
         "life::a_node_lives_through_a_failure_of_its_disk_at_every_step",
-        "a node lives through failures of its disk at every step of replacing a file, two after the other",
+        "pbx-agent recovers from two disk failures at every step of replacing a file",
     ),
     site_lives(
         "site-deaths",
         "life::svc_6_a_host_lives_through_the_death_of_its_agent_at_every_point",
-        "a site's host lives through the death of its agent at every point, twice, the second time in what comes after the first",
+        "opensource-agent recovers from a crash at every crash point, and from a second during recovery",
     ),
     site_lives(
         "site-disks",
         "life::svc_6_a_host_lives_through_a_failure_of_its_disk_at_every_step",
-        "a site's host lives through failures of its disk at every step of replacing a file, two after the other",
+        "opensource-agent recovers from two disk failures at every step of replacing a file",
     ),
     Proof {
         name: "fuzz",
-        shows: "whatever reads what others have written bears anything",
+        shows: "fuzzing finds no failure in the parsers of external input",
         by: By::Fuzz,
         about: NODE,
         pieces: Some(Pieces {
@@ -212,7 +211,7 @@ pub(super) const PROOFS: &[Proof] = &[
     },
     Proof {
         name: "mutants",
-        shows: "agents and portals that are wrong in one line are noticed by whoever is meant to, and by nobody else",
+        shows: "each one-line defect is detected by the intended check, and by no unrelated one",
         by: By::Mutants,
         about: MEASURED,
         pieces: Some(Pieces {
@@ -222,7 +221,7 @@ pub(super) const PROOFS: &[Proof] = &[
     },
     Proof {
         name: "truth",
-        shows: "nobody has anything against the true ones, whatever the seed of a scenario",
+        shows: "the unmodified agent and portal pass the scenarios with every seed tried",
         by: By::Truth,
         about: MEASURED,
         pieces: Some(Pieces {

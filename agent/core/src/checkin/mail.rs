@@ -7,6 +7,9 @@
 //!
 //! Who has an account, and with which password, Postfix and Dovecot ask the Manager's database at every turn. The helper adds what a
 //! message needs so that people can unsubscribe; it comes before OpenDKIM, whose signature covers that.
+//!
+//! Mail is deferred while the helper or OpenDKIM is down, because a message sent without its signature or unsubscribe link
+//! cannot be recalled.
 
 use std::collections::BTreeSet;
 

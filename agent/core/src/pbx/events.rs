@@ -3,6 +3,10 @@
 //!
 //! Only writing down stands here; when an event is sent, and what the portal's answer means, is
 //! [`deliver`](super::deliver)'s.
+//!
+//! Retention counts days on which the agent ran, so that clock jumps cannot make it forget and repeat a restore. Results are
+//! limited to 1 MiB because the state is rewritten at every step. After lost state, numbering continues above the portal's,
+//! which keeps the first event of each number.
 
 use std::sync::Arc;
 

@@ -14,6 +14,10 @@
 //!   It holds and renews it all the same, so that a server that joins finds it, but less often: nobody could take over.
 //! - What it holds it knows by what it wrote in this life. A Lease that names it and that it did not write is from the past
 //!   (a restored cluster's) and expires as anybody's.
+//!
+//! The timings are those of OpenShift: a one-minute API pause changes no leader, and 30 s separate two leaders. A single server
+//! renews half as often to save disk writes, but still waits for another holder to expire, because a restored cluster may list
+//! too few servers. A failed poll or a k3s restart resets that wait. A leader's tasks time out with its Lease.
 
 use std::sync::Arc;
 

@@ -8,6 +8,8 @@
 //! - **confirm**: calls are signed with the new keys. A 200 makes them the active ones; after a *sync* with them, whose
 //!   document is sealed to them, the old ones are taken from the record, and then the host forgets them, unless what it keeps
 //!   is still sealed to them. If the new ones are refused before, the pace tries the old ones; if those are accepted, the rotation has failed, and both pairs stay.
+//!
+//! The node keeps old keys while stored data, such as the enrollment response, is sealed to them.
 
 use std::sync::Arc;
 

@@ -18,6 +18,10 @@
 //!
 //! Which release counts is decided as for a document: a built-in key has signed its manifest, and its floor is not below one
 //! that was seen. When an answer of the portal makes the agent ask for one (426), one try a release and six hours is all.
+//!
+//! An update blocks the rest of the document only until its first failure, so that Secrets do not depend on the artifact
+//! server. After three failed swaps the rollback timer cleans up. A version that received a 426 is banned too; otherwise the
+//! document would reinstall it in a loop.
 
 use protocol::id::{AgentVersion, ReleaseVersion};
 use protocol::mutant;

@@ -6,6 +6,9 @@
 //! that is built in: no file of the node changes what a window means.
 //!
 //! What is done in a window is not decided here.
+//!
+//! A window lasts its duration in elapsed time, as in RFC 5545, so daylight saving time does not change how much work fits. An
+//! invalid window only blocks restarts: an unknown time zone must not hold up Secrets.
 
 use std::sync::LazyLock;
 

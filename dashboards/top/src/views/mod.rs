@@ -260,12 +260,12 @@ impl Keys {
 pub(crate) static KEYS_OF_RUN: Keys = Keys {
     line: [
         " 1-6 Tab  p pause starts  f freeze  s snapshot  q stop  Q stop now  ? help",
-        " 1-6 Tab  p hold  f freeze  s snapshot  q end  ? help",
+        " 1-6 Tab  p pause  f freeze  s snapshot  q stop  ? help",
         " 1-6 Tab p f s q Q  ? help",
     ],
     agents: [
-        " 1-6 Tab  / filter  Enter follow  Esc  p hold  f freeze  s snapshot  q  ? help",
-        " 1-6 Tab  / filter  Enter Esc  p hold  f s q  ? help",
+        " 1-6 Tab  / filter  Enter follow  Esc  p pause  f freeze  s snapshot  q  ? help",
+        " 1-6 Tab  / filter  Enter Esc  p pause  f s q  ? help",
         " 1-6 Tab / Enter Esc p f s q ? help",
     ],
     help: &[

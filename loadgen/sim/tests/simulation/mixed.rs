@@ -80,9 +80,9 @@ fn fifty_agents_of_mixed_clusters_live_through_six_hours_of_trouble() {
         let mut counts = BTreeMap::from([
             ("seeds".to_owned(), 1),
             ("agents".to_owned(), lab.simulation.members() as u64),
-            ("agents that end well".to_owned(), u64::from(ends.well)),
+            ("agents that end healthy".to_owned(), u64::from(ends.well)),
             ("operations".to_owned(), lab.operations.len() as u64),
-            ("troubles".to_owned(), struck(&lab).values().sum()),
+            ("faults".to_owned(), struck(&lab).values().sum()),
         ]);
         for report in lab.reports() {
             counts.insert(judged_by(report.number), report.judged);

@@ -340,7 +340,7 @@ fn whatever_goes_wrong_every_agent_ends_well_and_the_run_can_be_repeated() {
         ("seeds", lives.len() as u64),
         ("agents", u64::from(well + idle + stopped)),
         (
-            "troubles",
+            "faults",
             lives.iter().flat_map(|life| life.struck.values()).sum(),
         ),
     ]

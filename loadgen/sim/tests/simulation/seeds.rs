@@ -75,5 +75,5 @@ pub(crate) fn tell(what: &str, counts: &BTreeMap<String, u64>) {
 
 /// The name of a count: how many events a referee has judged.
 pub(crate) fn judged_by(referee: u8) -> String {
-    format!("judged by referee {referee}")
+    format!("checks of invariant {referee}")
 }

@@ -5,6 +5,10 @@
 //! and a comparison (SYNC-3). An add-on that fails holds up no other; what waits is looked at again at every cycle (ADD-12).
 //!
 //! What will be applied is on disk by name before it is ([`KeptAddon`]), and nothing else is ever deleted (ADD-5).
+//!
+//! An add-on missing from the document is off. Names of removed objects are remembered, because a restore brings them back. A
+//! template that drops an object fails instead of uninstalling a chart by accident. Dependents are removed first, or their
+//! removal would hang on missing webhooks. Unchanged objects are not written, to avoid needless Helm jobs.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};

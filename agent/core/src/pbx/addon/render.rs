@@ -8,6 +8,10 @@
 //! in `stringData` of the Secret `{{ secret_name }}` alone (ADD-4): as the whole text of a key, where it becomes the secret's
 //! bytes, or as a value of the YAML in it, with or without quotes around it, where it becomes a JSON string. The host puts
 //! the secrets in. Nothing is applied here, and nothing is compared.
+//!
+//! Templates receive placeholders for secret options, so they can neither print a secret nor let it alter the YAML. Objects
+//! must be in `kube-system`, because helm-controller reads Secrets only from the chart's namespace. Its defaults are overridden
+//! because they uninstall a release after a failed upgrade and retry 1,000 times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;

@@ -2,6 +2,10 @@
 //!
 //! A token is never in clear outside the host: it leaves it sealed to the agent's own key, is kept like that between two
 //! steps, and becomes a kubeconfig that only whoever asked can open.
+//!
+//! Revocations are stored and applied again after a restore, which brings deleted accounts back. Beyond 1,000 subjects the
+//! oldest is widened to everyone, so forgetting never restores access. A token is stored sealed between steps, so a crash
+//! neither loses nor exposes it.
 
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult, OperationResult,

@@ -1,4 +1,7 @@
 //! `server.rejoin`, `node.drain` and `node.forget`: clusters of several servers (OP-12).
+//!
+//! A rejoin writes the join configuration before moving the datastore, so that a power cut cannot found a second cluster. A
+//! Node is deleted by UID, so that one that registered again survives.
 
 use protocol::pbx::operation::{
     DrainOptions, NodeDrainResult, NodeForgetResult, NodeParams, OperationResult, Reason,

@@ -4,6 +4,10 @@
 //! The default entry stays the old one until `commit`, so the way back is a reboot, and that is the node's own affair: a
 //! timer that is armed before the reboot takes it if nobody commits within 20 minutes of the boot. The agent then finds
 //! the old entry running and fails, with `returned`; it never tries again by itself.
+//!
+//! An upgrade starts only from the default entry, so that an unverified image never becomes the fallback. The reboot is
+//! recorded before the one-shot entry is set: a power cut may fail an untried upgrade, but never repeats one. A return across a
+//! k3s minor version is reported separately, because the new k3s may have changed the datastore.
 
 use protocol::id::{Arch, ReleaseVersion, SnapshotName};
 use protocol::pbx::call::Request;

@@ -57,6 +57,7 @@ impl Inspector {
                 "k3s",
                 "secrets",
                 "manifests",
+                "host",
             ],
             Endpoint::Sync => &["portal_time", "desired", "operation"],
             Endpoint::Events => &["accepted_sequence"],
