@@ -57,6 +57,8 @@ pub(crate) struct Agent {
     files: &'static [(&'static str, &'static str, u32)],
     /// The folder of what the package manager runs.
     scripts: &'static str,
+    /// The prefix of the Debian version.
+    epoch: &'static str,
     /// Packages that it needs.
     needs: &'static str,
     about: &'static str,
@@ -82,8 +84,9 @@ pub(crate) const PBX_AGENT: Agent = Agent {
         ("launcher", "usr/bin/pbx-agent", 0o755),
     ],
     scripts: "deb",
+    epoch: "",
     needs: "",
-    about: "The agent of a node of a k3s cluster\n Enrolls the node at its portal, keeps it as it is wanted there, and updates itself.",
+    about: "Agent for k3s servers\n Enrolls the node with its portal, applies the desired state, and updates itself.",
 };
 
 /// The agent of a site's host.
@@ -105,9 +108,11 @@ pub(crate) const OPENSOURCE_AGENT: Agent = Agent {
         ("opensource/share", "usr/share/opensource-agent", 0o644),
     ],
     scripts: "opensource/deb",
+    // The Node agent has the same package name and versions like 2026.7.4, to which apt would otherwise upgrade.
+    epoch: "1:",
     needs: "Depends: nginx, libnginx-mod-stream, dnsmasq, ssl-cert\n\
             Suggests: postfix-pgsql, dovecot-imapd, dovecot-lmtpd, dovecot-pgsql, opendkim\n",
-    about: "The agent of a site's host\n Checks in with the site's Manager, and has nginx, dnsmasq and the mail serve what it says.",
+    about: "Site configuration agent\n Applies nginx, dnsmasq and mail configuration from the site's Manager.",
 };
 
 /// Manual page and completions, which are a program's own words; `@` stands for its name.
@@ -331,9 +336,9 @@ fn pack(
     tar(project, &folder.join(&tarball), &tree, "usr")?;
 
     let control = format!(
-        "Package: {name}\nVersion: {version}\nArchitecture: {arch}\nMaintainer: pbx-lab\nSection: admin\nPriority: optional\n\
+        "Package: {name}\nVersion: {}{version}\nArchitecture: {arch}\nMaintainer: pbx-lab\nSection: admin\nPriority: optional\n\
          {}Description: {}\n",
-        agent.needs, agent.about
+        agent.epoch, agent.needs, agent.about
     );
     put(Path::new("DEBIAN/control"), 0o644, control.as_bytes())?;
     let scripts = packaging.join(agent.scripts);

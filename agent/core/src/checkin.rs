@@ -20,6 +20,7 @@ mod apply;
 pub mod dnsmasq;
 pub mod durable;
 pub mod facts;
+mod field;
 pub mod mail;
 pub mod mailboxes;
 pub mod nginx;

@@ -14,4 +14,5 @@ mod owners;
 pub mod preview;
 pub mod records;
 pub mod settings;
+mod takeover;
 mod volumes;

@@ -97,10 +97,22 @@ fn measure(program: &str) {
         assert!(node.expect("node is what it is held against").success());
     });
 
+    let resident_mib = resident_mib(gateway, start);
+
+    host.exec(&["sh", "-c", "cd /etc/ssl && cp certs/ssl-cert-snakeoil.pem certs/example.com.crt && cp private/ssl-cert-snakeoil.key private/example.com.key"]);
+    let [small, large] = [1_000, 10_000].map(|count| {
+        portal
+            .manager
+            .put_site(SiteId(1), serde_json::from_value(site_with(count)).unwrap())
+            .unwrap();
+        let apply_ms = ms(1, pass);
+        let report = &portal.manager.site(SiteId(1)).unwrap().agents[0].services;
+        assert_eq!(report["nginx"]["lastApply"], "success", "{report}");
+        (apply_ms, ms(1, || drop(host.exec(&["nginx", "-q", "-t"]))))
+    });
     let figures = json!({
-        "pass_ms": pass_ms,
-        "node_ms": node_ms,
-        "resident_mib": resident_mib(gateway, start),
+        "pass_ms": pass_ms, "node_ms": node_ms, "resident_mib": resident_mib,
+        "apply_1000_ms": small.0, "test_1000_ms": small.1, "apply_10000_ms": large.0, "test_10000_ms": large.1,
     });
     writeln!(std::io::stdout().lock(), "{figures}").unwrap();
 }
@@ -121,4 +133,17 @@ fn resident_mib(gateway: IpAddr, start: impl Fn(&str) -> Command) -> f64 {
     drop(connection);
     assert!(run.wait().unwrap().success());
     highest.parse::<f64>().unwrap() / 1024.0
+}
+
+/// A site with `count` HTTP services.
+fn site_with(count: usize) -> serde_json::Value {
+    let service =
+        |n| json!({"type": "http", "port": 80, "host": format!("h{n}"), "domain": "example.com"});
+    let services: Vec<_> = (0..count).map(service).collect();
+    let container = json!({"hostname": "web", "ipv4_address": "127.0.0.1", "services": services});
+    json!({
+        "name": "One",
+        "domains": [{"name": "example.com"}],
+        "nodes": [{"name": "n", "containers": [container]}],
+    })
 }

@@ -68,10 +68,15 @@ fn with_settings(root: &Root, work: impl FnOnce(Settings) -> anyhow::Result<()>)
     )]
     let own = |name: &str| std::env::var(name).ok();
     let of_host = settings::of_host(root);
-    let settings = Settings::read(|name| own(name).or_else(|| of_host.get(name).cloned()));
-    match settings {
+    let variable = |name: &str| own(name).or_else(|| of_host.get(name).cloned());
+    match Settings::read(variable) {
         Ok(settings) => {
             log(settings.level);
+            if let Some(level) =
+                variable("LOG_LEVEL").filter(|it| settings::log_level(it).is_none())
+            {
+                tracing::warn!("LOG_LEVEL {level:?} is not error, warn, info or debug; using info");
+            }
             ended(work(settings))
         }
         Err(mistakes) => {

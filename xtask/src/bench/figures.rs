@@ -652,7 +652,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
     Measurement {
         name: "site",
         runs: 1,
-        seconds: 30,
+        seconds: 90,
         program: Some(Program::Site),
         how: "Median of 51 runs of the released `opensource-agent` in a systemd container, with an unchanged snapshot.",
         figures: &[
@@ -661,6 +661,30 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 what: "opensource-agent: a whole run that gets a 304 (wall time)",
                 unit: "ms",
                 is: Is::Beside,
+            },
+            Figure {
+                name: "apply_1000_ms",
+                what: "opensource-agent: applying 1,000 services (wall time)",
+                unit: "ms",
+                is: Is::Beside,
+            },
+            Figure {
+                name: "test_1000_ms",
+                what: "`nginx -t` with 1,000 services (wall time)",
+                unit: "ms",
+                is: Is::Peer,
+            },
+            Figure {
+                name: "apply_10000_ms",
+                what: "opensource-agent: applying 10,000 services (wall time)",
+                unit: "ms",
+                is: Is::Beside,
+            },
+            Figure {
+                name: "test_10000_ms",
+                what: "`nginx -t` with 10,000 services (wall time)",
+                unit: "ms",
+                is: Is::Peer,
             },
             Figure {
                 name: "node_ms",

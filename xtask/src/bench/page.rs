@@ -387,7 +387,7 @@ mod tests {
             "| ours | 20 µs | 1 | 10 KiB | 1 | – | – |\n",
             "| wrk 4.1.0 | 8 µs | 0.4 | 25 KiB | 2.5 | – | – |\n",
             "| hey 0.1.4 | not measured: no package / here | – | – | – | – | – |\n",
-            "adds to an unsigned POST, for its generator: 30 µs,",
+            "over an unsigned POST: 30 µs,",
         ] {
             assert!(page.contains(line), "{line}: {page}");
         }
@@ -405,6 +405,6 @@ mod tests {
             assert!(page.contains(part), "{part}: {page}");
         }
         let tables = write(None, &[measured(&[50.0])]);
-        assert!(tables.starts_with("## Figures"), "{tables}");
+        assert!(tables.starts_with("## Measurements"), "{tables}");
     }
 }

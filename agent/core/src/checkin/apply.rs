@@ -19,7 +19,7 @@ use super::services::{Managed, Wanted};
 use super::task::{Done, File, Folder, Look, Place, Seen, Task};
 
 /// What a report tells of a failure at most, in characters.
-const DETAIL_CHARS_MAX: usize = 500;
+const DETAIL_CHARS_MAX: usize = 2_000;
 
 /// A service on its way.
 #[derive(Debug)]
@@ -81,6 +81,8 @@ pub(super) enum Now {
 pub(super) struct Ending {
     pub(super) last: LastApply,
     pub(super) detail: Option<String>,
+    /// All problems for the log, if they do not fit into `detail`.
+    pub(super) overflow: Vec<String>,
     /// Something stood in the way. Where there is only something lacking, the rest is in force, and is put right like any other.
     pub(super) has_failed: bool,
     /// What it was about.
@@ -103,6 +105,7 @@ impl Ending {
             has_failed: why.is_some(),
             of: Sha256Hex::of(why.as_deref().unwrap_or_default().as_bytes()),
             detail: why,
+            overflow: Vec::new(),
             replaced: Vec::new(),
             is_half_done: false,
         }
@@ -323,8 +326,18 @@ impl Apply {
             Some(_) => Vec::new(),
         };
         let why: Vec<String> = self.failed.into_iter().chain(self.lacking).collect();
-        let detail: String = why.join("; ").chars().take(DETAIL_CHARS_MAX).collect();
+        let (detail, overflow) = match why.join("; ") {
+            all if all.chars().count() <= DETAIL_CHARS_MAX => (all, Vec::new()),
+            all => (
+                format!("{} problems, all in the host's log: {all}", why.len())
+                    .chars()
+                    .take(DETAIL_CHARS_MAX)
+                    .collect(),
+                why,
+            ),
+        };
         Ending {
+            overflow,
             last: match detail.is_empty() {
                 true => LastApply::Success,
                 false => LastApply::Failure,

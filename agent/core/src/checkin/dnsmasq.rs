@@ -1,16 +1,16 @@
-//! dnsmasq: the site's own names, and the addresses that are handed out there (SVC-10).
+//! Renders dnsmasq's DNS and DHCP configuration (SVC-10).
 //!
-//! It has something to do once the Manager knows the whole network: its domain, the range, the mask, the gateway and who is asked for
-//! other names. Before that, and where these are taken away again, its files stay as they are.
+//! Its files stay untouched while a network setting is unset. An invalid host entry is skipped; an invalid network setting keeps
+//! its previous value, because dropping it would take DHCP or DNS away from everyone.
 
 use protocol::checkin::RawSnapshot;
-use protocol::checkin::snapshot::Site;
-use serde::Serialize;
+use serde_json::json;
 
 use super::facts::BootFacts;
+use super::field::{Field, Skipped};
 use super::services::{Cannot, Wanted, rendered};
 use super::task::{File, Look, Seen};
-use super::values::{address, forwarder, ipv4, mac, name};
+use super::values::{address, forwarder, ipv4, mac, mask, name};
 
 /// What is read once, at its start.
 pub const PATH: &str = "/etc/dnsmasq.conf";
@@ -22,135 +22,142 @@ pub const LISTS: [&str; 4] = [
     "/var/lib/dnsmasq/servers",
 ];
 
-/// What its files depend on; nothing while there is nothing to do.
+fn unset(site: &Field<'_>) -> Vec<&'static str> {
+    [
+        "internalDomain",
+        "dhcpRange",
+        "subnetMask",
+        "gateway",
+        "dnsForwarders",
+    ]
+    .into_iter()
+    .filter(|name| site.optional(name).is_none())
+    .collect()
+}
+
+/// The files to inspect; none while there is nothing to do.
 pub(super) fn looks(snapshot: &RawSnapshot, _: &BootFacts) -> Result<Option<Look>, Cannot> {
-    let site = snapshot.site()?;
-    let files = || [PATH].into_iter().chain(LISTS).map(str::to_owned);
-    Ok(site
-        .as_ref()
-        .and_then(|site| Network::of(site).ok())
-        .map(|_| Look {
-            files: files().collect(),
-            ..Look::default()
-        }))
+    let site = Field::part(snapshot, "site");
+    if !site.is_null() {
+        site.get("nodes").items()?;
+    }
+    let files = [PATH].into_iter().chain(LISTS).map(str::to_owned).collect();
+    Ok(unset(&site).is_empty().then(|| Look {
+        files,
+        ..Look::default()
+    }))
 }
 
-/// What the Manager does not know yet of the network.
-pub(super) fn idle(site: &Site) -> Option<String> {
-    let lacking = Network::of(site).err()?.join(", ");
-    Some(format!(
-        "unchanged because the site's network settings are incomplete; set {lacking} in the Manager"
-    ))
+/// Why there is nothing to do.
+pub(super) fn idle(snapshot: &RawSnapshot) -> Option<String> {
+    let site = Field::part(snapshot, "site");
+    let unset = unset(&site).join(", ");
+    (!site.is_null() && !unset.is_empty()).then(|| format!("unchanged because the site's network settings are incomplete; set {unset} in the Manager"))
 }
 
-/// What stands in its files.
-pub(super) fn wants(snapshot: &RawSnapshot, _: &BootFacts, _: &Seen) -> Result<Wanted, Cannot> {
-    let site = snapshot.site()?;
-    let Some((site, network)) = site
-        .as_ref()
-        .and_then(|site| Some((site, Network::of(site).ok()?)))
-    else {
+pub(super) fn wants(snapshot: &RawSnapshot, _: &BootFacts, seen: &Seen) -> Result<Wanted, Cannot> {
+    let site = Field::part(snapshot, "site");
+    if !unset(&site).is_empty() {
         return Ok(Wanted::default());
+    }
+    let mut skipped = Skipped::default();
+    let previous = |option| {
+        seen.text(PATH)
+            .lines()
+            .find_map(|line| line.strip_prefix(option))
+            .map(str::to_owned)
     };
-    let domain = name(|| "site.internalDomain".to_owned(), network.domain)?;
-    let range = || "site.dhcpRange".to_owned();
-    let (first, last) = network.range.split_once(',').unwrap_or((network.range, ""));
-    let page = Page {
-        domain: &domain,
-        first: ipv4(range, first)?.to_string(),
-        last: ipv4(range, last)?.to_string(),
-        mask: ipv4(|| "site.subnetMask".to_owned(), network.mask)?.to_string(),
+    let domain = site.get("internalDomain").read(name);
+    let domain = match previous("domain=").and_then(|it| name(String::new, &it).ok()) {
+        Some(previous) => skipped.ok(domain).unwrap_or(previous),
+        None => domain?,
     };
+    let range = skipped.ok(range(&site)).or_else(|| previous("dhcp-range="));
     let main = rendered(
         "dnsmasq.conf",
         include_str!("templates/dnsmasq.conf"),
-        &page,
+        &json!({"domain": domain, "range": range}),
     )?;
-    let [dhcp_hosts, hosts] = of_hosts(site, &domain)?;
-    let gateway = ipv4(|| "site.gateway".to_owned(), network.gateway)?;
-    let mut servers = String::new();
-    for server in network.forwarders.split(',') {
-        let server = forwarder(|| "site.dnsForwarders".to_owned(), server)?;
-        servers.push_str(&format!("server={server}\n"));
-    }
-    let lists = [
-        dhcp_hosts,
-        hosts,
-        format!("option:router,{gateway}\n"),
-        servers,
-    ];
-    let file = |(path, content): (&str, String)| File::open(path, content);
-    let all = [(PATH, main)]
+    let gateway = skipped
+        .ok(site.get("gateway").read(ipv4))
+        .map(|it| format!("option:router,{it}\n"));
+    let servers = servers(&site.get("dnsForwarders"), &mut skipped);
+    let [leases, hosts] = hosts(&site.get("nodes").items()?, &domain, &mut skipped);
+    let lists = LISTS
         .into_iter()
-        .chain(LISTS.into_iter().zip(lists));
+        .zip([Some(leases), Some(hosts), gateway, servers])
+        .map(|(path, text)| File::open(path, text.unwrap_or_else(|| seen.text(path).into_owned())));
     Ok(Wanted {
-        files: all.map(file).collect(),
+        files: std::iter::once(File::open(PATH, main))
+            .chain(lists)
+            .collect(),
+        lacking: skipped.0,
         ..Wanted::default()
     })
 }
 
-/// A network of which everything is known.
-struct Network<'a> {
-    domain: &'a str,
-    range: &'a str,
-    mask: &'a str,
-    gateway: &'a str,
-    forwarders: &'a str,
-}
-
-impl<'a> Network<'a> {
-    /// The names of what is not known, if there is any.
-    fn of(site: &'a Site) -> Result<Self, Vec<&'static str>> {
-        let mut lacking = Vec::new();
-        let mut known = |name, value: &'a Option<String>| {
-            let text = value.as_deref().unwrap_or_default();
-            if text.is_empty() {
-                lacking.push(name);
-            }
-            text
-        };
-        let network = Self {
-            domain: known("internalDomain", &site.internal_domain),
-            range: known("dhcpRange", &site.dhcp_range),
-            mask: known("subnetMask", &site.subnet_mask),
-            gateway: known("gateway", &site.gateway),
-            forwarders: known("dnsForwarders", &site.dns_forwarders),
-        };
-        match lacking.is_empty() {
-            true => Ok(network),
-            false => Err(lacking),
+/// The value of `dhcp-range`.
+fn range(site: &Field<'_>) -> Result<String, Cannot> {
+    let (field, mask) = (site.get("dhcpRange"), site.get("subnetMask").read(mask)?);
+    let text = field.text()?;
+    let ends: Vec<_> = text
+        .split([',', '-'])
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .collect();
+    let parse = |text| ipv4(|| field.path.clone(), text);
+    match ends[..] {
+        [first, "static"] => Ok(format!("{},static,{mask},12h", parse(first)?)),
+        [first, last] if parse(first)? & mask == parse(last)? & mask => {
+            Ok(format!("{},{},{mask},12h", parse(first)?, parse(last)?))
+        }
+        _ => {
+            Err(field.error("expected two addresses in one subnet, such as 10.0.0.100,10.0.0.200"))
         }
     }
 }
 
-#[derive(Serialize)]
-struct Page<'a> {
-    domain: &'a str,
-    first: String,
-    last: String,
-    mask: String,
+/// None if no forwarder is valid.
+fn servers(field: &Field<'_>, skipped: &mut Skipped) -> Option<String> {
+    let text = skipped.ok(field.text())?;
+    let entries = text
+        .split(|c: char| c.is_whitespace() || ",;".contains(c))
+        .filter(|it| !it.is_empty());
+    let valid = entries
+        .filter_map(|it| skipped.ok(forwarder(|| field.path.clone(), it).map_err(Cannot::from)));
+    let lines: String = valid.map(|it| format!("server={it}\n")).collect();
+    skipped.ok(Some(lines)
+        .filter(|it| !it.is_empty())
+        .ok_or_else(|| field.error("it has no valid name server")))
 }
 
-/// Who gets which address, and who is at which one.
-fn of_hosts(site: &Site, domain: &str) -> Result<[String; 2], Cannot> {
-    let (mut by_card, mut machines, mut containers) = (String::new(), String::new(), String::new());
-    for (at, node) in site.nodes.iter().enumerate() {
-        let of_node = |member: &str| format!("site.nodes[{at}].{member}");
-        if let Some(there) = node.ipv4_address.as_deref().filter(|it| !it.is_empty()) {
-            let there = address(|| of_node("ipv4Address"), there)?;
-            let name = name(|| of_node("name"), &node.name)?;
-            machines.push_str(&format!("{there} {name}.{domain}\n"));
+/// The static leases and the host names.
+fn hosts(nodes: &[Field<'_>], domain: &str, skipped: &mut Skipped) -> [String; 2] {
+    let containers: Vec<_> = nodes
+        .iter()
+        .filter_map(|node| skipped.ok(node.get("containers").items()))
+        .flatten()
+        .collect();
+    let nodes = nodes
+        .iter()
+        .filter(|it| it.optional("ipv4Address").is_some())
+        .map(|it| (it, "name"));
+    let (mut leases, mut hosts) = (String::new(), String::new());
+    for (entry, key) in nodes.chain(containers.iter().map(|it| (it, "hostname"))) {
+        let host = skipped.ok(entry.get(key).read(name)).unwrap_or_default();
+        let Some(address) = skipped.ok_for(&host, entry.get("ipv4Address").read(address)) else {
+            continue;
+        };
+        if !host.is_empty() {
+            hosts += &format!("{address} {host}.{domain}\n");
         }
-        for (number, container) in node.containers.iter().enumerate() {
-            let field = |member: &str| of_node(&format!("containers[{number}].{member}"));
-            let there = address(|| field("ipv4Address"), &container.ipv4_address)?;
-            let name = name(|| field("hostname"), &container.hostname)?;
-            containers.push_str(&format!("{there} {name}.{domain}\n"));
-            if let Some(card) = container.mac_address.as_deref().filter(|it| !it.is_empty()) {
-                let card = mac(|| field("macAddress"), card)?;
-                by_card.push_str(&format!("{card},{there}\n"));
-            }
+        if let Some(mac) = entry
+            .optional("macAddress")
+            .and_then(|it| skipped.ok_for(&host, it.read(mac)))
+            && address.is_ipv4()
+        {
+            leases += &format!("{mac},{address}\n");
         }
     }
-    Ok([by_card, machines + &containers])
+    [leases, hosts]
 }

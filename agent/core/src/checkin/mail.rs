@@ -11,15 +11,16 @@
 //! Mail is deferred while the helper or OpenDKIM is down, because a message sent without its signature or unsubscribe link
 //! cannot be recalled.
 
+mod entries;
+
 use std::collections::BTreeSet;
 
-use protocol::checkin::RawSnapshot;
 use protocol::checkin::snapshot::{InClear, Mail, MailDatabase};
+use protocol::checkin::{RawSnapshot, Service};
 use serde::Serialize;
 use serde_json::json;
 
 use super::facts::BootFacts;
-use super::nginx::certificate_files;
 use super::services::{Cannot, Wanted, rendered};
 use super::task::{File, Folder, Look, Seen};
 use super::values::{self, name, pem, plain, printable, relay, word};
@@ -84,7 +85,7 @@ pub(super) fn looks(
     facts: &BootFacts,
     makes: Makes,
 ) -> Result<Option<Look>, Cannot> {
-    let Some(mail) = snapshot.mail()? else {
+    let Some((mail, _)) = entries::read(snapshot)? else {
         return Ok(None);
     };
     let wanted = makes(&mail, facts, &Seen::default())?;
@@ -93,7 +94,7 @@ pub(super) fn looks(
     Ok(Some(Look {
         files: files.chain(folders).collect(),
         certificates: names(&mail)?,
-        nginx: false,
+        ..Look::default()
     }))
 }
 
@@ -102,10 +103,16 @@ pub(super) fn wants(
     snapshot: &RawSnapshot,
     facts: &BootFacts,
     seen: &Seen,
+    service: Service,
     makes: Makes,
 ) -> Result<Wanted, Cannot> {
-    let mail = snapshot.mail()?;
-    mail.map_or_else(|| Ok(Wanted::default()), |mail| makes(&mail, facts, seen))
+    let Some((mail, mut skipped)) = entries::read(snapshot)? else {
+        return Ok(Wanted::default());
+    };
+    Ok(Wanted {
+        lacking: skipped.remove(&service).unwrap_or_default().0,
+        ..makes(&mail, facts, seen)?
+    })
 }
 
 /// Every name that somebody may ask for.
@@ -143,7 +150,7 @@ impl Certificates {
     fn of(mail: &Mail, seen: &Seen) -> Result<Self, Cannot> {
         let names = names(mail)?;
         let usable = |name: &String| {
-            let (file, key) = certificate_files(name);
+            let (file, key) = seen.certificate_files(name);
             let mark = seen.certificates.get(name)?.clone();
             Some(Certificate {
                 name: name.clone(),
@@ -360,11 +367,17 @@ fn relayhost(mail: &Mail) -> Result<(Option<String>, String), Cannot> {
     let Some(user) = told.username.as_deref().filter(|user| !user.is_empty()) else {
         return Ok((Some(host), String::new()));
     };
-    let user = plain(|| field("username"), user)?;
-    let password = told.password.as_ref().map_or("", |password| &password.0);
+    let user = values::login(|| field("username"), user)?;
+    let password = told
+        .password
+        .as_ref()
+        .map_or("", |password| password.0.trim_end());
     // A refusal would show it.
     let password = printable(|| field("password"), password)?;
-    let account = format!("{host} {user}:{password}\n");
+    let account = host
+        .split(", ")
+        .map(|relay| format!("{relay} {user}:{password}\n"))
+        .collect();
     Ok((Some(host), account))
 }
 

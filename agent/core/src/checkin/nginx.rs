@@ -4,21 +4,26 @@
 //! an unknown one; all others are served (SVC-8). But what is served already is not taken away because its certificate has broken
 //! meanwhile: a running nginx still has the one that it was started with.
 
+mod directives;
+mod listed;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::checkin::RawSnapshot;
-use protocol::checkin::snapshot::Nginx;
 use serde::Serialize;
 
+pub use self::directives::top_level_directives;
+use self::listed::{Access, Listed, ListedStream};
 use super::facts::BootFacts;
 use super::services::{Cannot, Wanted, rendered};
 use super::task::{File, Folder, Look, Seen};
-use super::values::{address, name, server, word};
 
 /// Its one file.
 pub const PATH: &str = "/etc/nginx/nginx.conf";
 /// Where the pages and the landing page lie that come with the agent.
 pub const SHARE: &str = "/usr/share/opensource-agent";
+/// The upstream documentation site. If it is installed, it replaces the landing page.
+const DOCUMENTATION: &str = "/opt/opensource-server/mie-opensource-landing/site";
 /// nginx makes the last folder of its cache, and no other.
 const CACHE: &str = "/var/cache/nginx";
 /// Below this no name has pages of its own.
@@ -26,60 +31,107 @@ const PAGES_PATH: &str = "/.opensource-agent/";
 
 /// What its configuration depends on.
 pub(super) fn looks(snapshot: &RawSnapshot, _: &BootFacts) -> Result<Option<Look>, Cannot> {
+    let listed = Listed::read(snapshot)?;
     Ok(Some(Look {
-        files: vec![PATH.to_owned(), CACHE.to_owned()],
-        certificates: Listed::read(&snapshot.nginx()?)?.domains_needed(),
+        files: [PATH, CACHE, DOCUMENTATION].map(str::to_owned).into(),
+        certificates: listed.domains_needed(),
         nginx: true,
+        auth_servers: listed
+            .hosts
+            .iter()
+            .filter_map(|host| match &host.access {
+                Access::Authenticated(server) => Some(server.clone()),
+                _ => None,
+            })
+            .collect(),
+        ports: listed
+            .streams
+            .iter()
+            .map(|it| (it.port, it.is_udp))
+            .collect(),
     }))
 }
 
-/// What stands in its configuration.
+/// Renders the configuration.
 pub(super) fn wants(snapshot: &RawSnapshot, _: &BootFacts, seen: &Seen) -> Result<Wanted, Cannot> {
-    let listed = Listed::read(&snapshot.nginx()?)?;
+    let listed = Listed::read(snapshot)?;
     let build = Build::read(&seen.nginx_build, &seen.nginx_modules);
-    let (streams, no_ports) = open_ports(&listed, &build);
-    let mut lacking = listed.lacking.clone();
-    lacking.extend(no_ports);
-    let usable = |domain: &str| match seen.no_certificate.contains_key(domain) {
-        true => None,
-        false => Some(seen.certificates.get(domain).cloned().unwrap_or_default()),
-    };
-    let held = seen.files.get(PATH);
-    let content = held.and_then(|held| held.content.as_deref());
-    let content = String::from_utf8_lossy(content.unwrap_or_default());
-    let served: BTreeMap<&str, &str> = (seen.no_certificate.keys())
-        .filter(|_| seen.nginx_runs)
-        .filter_map(|domain| Some((domain.as_str(), mark_in(&content, domain)?)))
-        .collect();
-    let file = |mark: &dyn Fn(&str) -> Option<String>| -> Result<File, Cannot> {
-        let page = Page::of(&listed, &streams, build, mark);
-        let content = rendered("nginx.conf", include_str!("templates/nginx.conf"), &page)?;
-        Ok(File::open(PATH, content))
-    };
-    for (domain, why) in &seen.no_certificate {
-        let stays = if served.contains_key(&**domain) {
-            "; nginx keeps the loaded certificate until it restarts"
-        } else {
-            ""
+    let (streams, no_ports) = open_ports(&listed, &build, seen);
+    // What the running nginx has `loaded` still works, even if it could not be loaded again.
+    let render = |loaded: &str| -> Result<File, Cannot> {
+        let marks = seen
+            .no_certificate
+            .keys()
+            .map(|domain| {
+                (
+                    domain.as_str(),
+                    mark_in(loaded, &seen.certificate_files(domain).0),
+                )
+            })
+            .collect::<BTreeMap<_, _>>();
+        let mark = |domain: &str| match marks.get(domain) {
+            Some(mark) => mark.map(str::to_owned),
+            None => Some(seen.certificates.get(domain).cloned().unwrap_or_default()),
         };
+        let unusable = seen
+            .bad_auth_servers
+            .keys()
+            .filter(|server| !loaded.contains(&format!("proxy_pass {server}/oauth2/auth;")))
+            .collect();
+        let page = Page::of(&listed, &streams, build, seen, &unusable, &mark);
+        Ok(File::open(
+            PATH,
+            rendered("nginx.conf", &template(&seen.nginx_tuning), &page)?,
+        ))
+    };
+    let current = seen.text(PATH);
+    let is_degraded = !seen.no_certificate.is_empty() || !seen.bad_auth_servers.is_empty();
+    let stays = seen.nginx_runs && is_degraded && render(&current)?.is(seen.files.get(PATH));
+    let loaded = if stays { &current } else { "" };
+    let mut lacking = [listed.skipped.0.clone(), no_ports].concat();
+    for (domain, why) in &seen.no_certificate {
+        let stays = mark_in(loaded, &seen.certificate_files(domain).0).map_or(
+            "",
+            |_| "; nginx keeps the loaded certificate until it restarts",
+        );
         lacking.push(format!("no certificate for {domain}: {why}{stays}"));
     }
-    if !served.is_empty() {
-        let kept = |domain: &str| served.get(domain).map(|mark| (*mark).to_owned());
-        let as_it_is = file(&|domain| usable(domain).or_else(|| kept(domain)))?;
-        if as_it_is.is(held) {
-            return Ok(Wanted {
-                files: vec![as_it_is],
-                folders: vec![Folder::open(CACHE)],
-                lacking,
-            });
-        }
-    }
+    lacking.extend(seen.bad_auth_servers.iter().map(|(server, why)| {
+        format!("auth server {server}: {why}; its services return 503 once nginx reloads")
+    }));
     Ok(Wanted {
-        files: vec![file(&usable)?],
+        files: vec![render(loaded)?],
         folders: vec![Folder::open(CACHE)],
         lacking,
     })
+}
+
+/// The template without the settings of the `http` block that the operator has set too.
+fn template(tuning: &BTreeSet<String>) -> String {
+    const TEMPLATE: &str = include_str!("templates/nginx.conf");
+    const REPEATABLE: [&str; 5] = [
+        "include",
+        "log_format",
+        "access_log",
+        "proxy_cache_path",
+        "add_header",
+    ];
+    let is_overridden = |name: &str| match name {
+        // nginx derives a value that fits the operator's buffers.
+        "proxy_busy_buffers_size" => [name, "proxy_buffers", "proxy_buffer_size"]
+            .iter()
+            .any(|it| tuning.contains(*it)),
+        _ => tuning.contains(name) && !REPEATABLE.contains(&name),
+    };
+    let mut in_settings = false;
+    TEMPLATE
+        .split_inclusive('\n')
+        .filter(|line| {
+            let name = line.split_whitespace().next().unwrap_or_default();
+            in_settings = name == "http" || (in_settings && name != "server");
+            !(in_settings && is_overridden(name))
+        })
+        .collect()
 }
 
 fn certificate(domain: &str) -> String {
@@ -95,132 +147,18 @@ pub fn certificate_files(domain: &str) -> (String, String) {
 }
 
 /// What the file says of the certificate that a domain had when it was written; nothing if it had none.
-fn mark_in<'a>(content: &'a str, domain: &str) -> Option<&'a str> {
-    let line = format!("ssl_certificate {};", certificate(domain));
+fn mark_in<'a>(content: &'a str, certificate: &str) -> Option<&'a str> {
+    let line = format!("ssl_certificate {certificate};");
     let rest = content.split_once(&line)?.1.lines().next()?;
     Some(rest.trim_start_matches([' ', '#']))
 }
 
-/// What the Manager lists, every value checked.
-struct Listed {
-    hosts: Vec<ListedHost>,
-    streams: Vec<ListedStream>,
-    domains: Vec<String>,
-    /// Entries that nginx would refuse the whole file for, or serve nobody.
-    lacking: Vec<String>,
-}
-
-struct ListedHost {
-    name: String,
-    domain: String,
-    backend: String,
-    access: Access,
-}
-
-/// Who gets in.
-enum Access {
-    Everybody,
-    /// Whom this server knows.
-    Known(String),
-    /// Nobody: people are to be known, and there is no server that knows them.
-    Closed,
-}
-
-struct ListedStream {
-    field: String,
-    port: u16,
-    is_udp: bool,
-    backend: String,
-}
-
-impl Listed {
-    fn read(nginx: &Nginx) -> Result<Self, Cannot> {
-        let mut hosts = Vec::with_capacity(nginx.http_services.len());
-        let (mut lacking, mut names) = (Vec::new(), BTreeSet::new());
-        for (at, service) in nginx.http_services.iter().enumerate() {
-            let field = |member: &str| format!("nginx.httpServices[{at}].{member}");
-            let host = name(|| field("externalHostname"), &service.external_hostname)?;
-            let domain = name(
-                || field("externalDomain.name"),
-                &service.external_domain.name,
-            )?;
-            let scheme = word(
-                || field("backendProtocol"),
-                &service.backend_protocol,
-                &["http", "https"],
-                "backend protocol (http or https)",
-            )?;
-            let place = address(
-                || field("container.ipv4Address"),
-                &service.container.ipv4_address,
-            )?;
-            let place = core::net::SocketAddr::new(place, service.internal_port);
-            let auth_server = service.external_domain.auth_server.as_deref();
-            let access = match auth_server.filter(|url| !url.is_empty()) {
-                _ if !service.auth_required => Access::Everybody,
-                Some(url) => Access::Known(server(|| field("externalDomain.authServer"), url)?),
-                None => Access::Closed,
-            };
-            let host = format!("{host}.{domain}");
-            if service.internal_port == 0 {
-                lacking.push(format!(
-                    "{} is 0, which is not a valid port",
-                    field("internalPort")
-                ));
-                continue;
-            }
-            if !names.insert(host.clone()) {
-                let field = field("externalHostname");
-                lacking.push(format!("{field}: another service already uses {host}"));
-                continue;
-            }
-            hosts.push(ListedHost {
-                name: host,
-                domain,
-                backend: format!("{scheme}://{place}"),
-                access,
-            });
-        }
-        let mut streams = Vec::with_capacity(nginx.stream_services.len());
-        for (at, service) in nginx.stream_services.iter().enumerate() {
-            let field = |member: &str| format!("nginx.streamServices[{at}].{member}");
-            let place = address(
-                || field("container.ipv4Address"),
-                &service.container.ipv4_address,
-            )?;
-            if service.internal_port == 0 {
-                lacking.push(format!(
-                    "{} is 0, which is not a valid port",
-                    field("internalPort")
-                ));
-                continue;
-            }
-            streams.push(ListedStream {
-                field: field("externalPort"),
-                port: service.external_port,
-                is_udp: service.protocol == "udp",
-                backend: core::net::SocketAddr::new(place, service.internal_port).to_string(),
-            });
-        }
-        let domains = nginx.external_domains.iter().enumerate();
-        let domains = domains
-            .map(|(at, domain)| name(|| format!("nginx.externalDomains[{at}].name"), &domain.name));
-        Ok(Self {
-            hosts,
-            streams,
-            domains: domains.collect::<Result<_, _>>()?,
-            lacking,
-        })
-    }
-
-    fn domains_needed(&self) -> BTreeSet<String> {
-        let of_hosts = self.hosts.iter().map(|host| &host.domain);
-        of_hosts.chain(&self.domains).cloned().collect()
-    }
-}
-
 /// The ports that can be opened, and why others cannot: nginx would refuse the whole file for one of them.
-fn open_ports<'a>(listed: &'a Listed, build: &Build) -> (Vec<&'a ListedStream>, Vec<String>) {
+fn open_ports<'a>(
+    listed: &'a Listed,
+    build: &Build,
+    seen: &Seen,
+) -> (Vec<&'a ListedStream>, Vec<String>) {
     let (mut open, mut lacking) = (Vec::new(), Vec::new());
     if !build.stream && !listed.streams.is_empty() {
         let why = "nginx lacks the stream module; install libnginx-mod-stream";
@@ -232,8 +170,10 @@ fn open_ports<'a>(listed: &'a Listed, build: &Build) -> (Vec<&'a ListedStream>, 
     }
     for stream in &listed.streams {
         let (field, port) = (&stream.field, stream.port);
-        if port == 0 {
-            lacking.push(format!("{field} is 0, which is not a valid port"));
+        if seen.busy_ports.contains(&(port, stream.is_udp)) {
+            lacking.push(format!(
+                "{field} is {port}, which another program on this host uses"
+            ));
         } else if taken.insert((port, stream.is_udp)) {
             open.push(stream);
         } else {
@@ -282,6 +222,7 @@ struct Page<'a> {
     share: &'static str,
     pages_path: &'static str,
     is_new: bool,
+    site: String,
     hosts: Vec<Host<'a>>,
     domains: Vec<Domain<'a>>,
     streams: Vec<Stream<'a>>,
@@ -318,15 +259,19 @@ impl<'a> Page<'a> {
         listed: &'a Listed,
         streams: &[&'a ListedStream],
         build: Build,
+        seen: &'a Seen,
+        unusable_servers: &BTreeSet<&String>,
         mark: &dyn Fn(&str) -> Option<String>,
     ) -> Self {
         let hosts = listed.hosts.iter().filter_map(|host| {
             let mark = mark(&host.domain)?;
-            let (certificate, key) = certificate_files(&host.domain);
+            let (certificate, key) = seen.certificate_files(&host.domain);
             let (access, auth_server) = match &host.access {
-                Access::Everybody => ("everybody", None),
-                Access::Known(server) => ("known", Some(server.as_str())),
-                Access::Closed => ("closed", None),
+                Access::Public => ("everybody", None),
+                Access::Authenticated(server) if !unusable_servers.contains(server) => {
+                    ("known", Some(server.as_str()))
+                }
+                Access::Authenticated(_) | Access::Closed => ("closed", None),
             };
             Some(Host {
                 name: &host.name,
@@ -339,7 +284,7 @@ impl<'a> Page<'a> {
             })
         });
         let domains = listed.domains.iter().filter_map(|name| {
-            let (certificate, key) = certificate_files(name);
+            let (certificate, key) = seen.certificate_files(name);
             Some(Domain {
                 name,
                 certificate,
@@ -356,7 +301,11 @@ impl<'a> Page<'a> {
             build,
             share: SHARE,
             pages_path: PAGES_PATH,
-            is_new: listed.hosts.is_empty(),
+            is_new: listed.is_new,
+            site: match seen.files.contains_key(DOCUMENTATION) {
+                true => DOCUMENTATION.to_owned(),
+                false => format!("{SHARE}/site"),
+            },
             hosts: hosts.collect(),
             domains: domains.collect(),
             streams: streams.collect(),

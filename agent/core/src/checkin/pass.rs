@@ -454,8 +454,8 @@ impl Agent {
                 let apply = Apply::begin(managed, look, is_on);
                 self.stage = Stage::Works(Box::new(Job::Apply(apply)), jobs);
             }
-            // rule MAIL-3: somebody else has the claim, or nobody.
-            Some(Ok(None)) if managed.is_switched && (runs || is_enabled) => {
+            // rule MAIL-3: the claim is lost. A host that never held it keeps its own mail services.
+            Some(Ok(None)) if managed.is_switched && is_enabled => {
                 self.stage = Stage::Works(Box::new(Job::Disable(managed)), jobs);
             }
             other => {
@@ -536,7 +536,7 @@ impl Agent {
                         Ok(directory) => {
                             let left = self.journal.volumes.get(&volume.id);
                             let directory = Directory {
-                                is_in_use: left.is_some_and(|left| left.is_like(about(&volume))),
+                                is_in_use: left.is_none_or(|left| left.of == about(&volume)),
                                 ..directory
                             };
                             jobs.push_front(Job::Volume(volume, directory));
@@ -618,6 +618,15 @@ impl Agent {
                 });
             }
         }
+        if tells || self.is_new {
+            for why in ending.overflow {
+                self.note(Note::NotApplied {
+                    service,
+                    last: left.last,
+                    why,
+                });
+            }
+        }
         if !ending.replaced.is_empty() {
             self.note(Note::Applied {
                 service,
@@ -673,10 +682,16 @@ pub fn against(
 ) -> Option<String> {
     let own = facts.site;
     let had_site = || before.is_some_and(|before| !matches!(before.site(), Ok(None)));
-    match snapshot.site().ok()? {
-        Some(site) if site.id != own => Some(format!(
-            "the snapshot is for site {}, but this host serves site {own}",
-            site.id
+    // Only the ID is read, so that an invalid entry cannot disable this check.
+    let site = super::field::Field::part(snapshot, "site");
+    let id: Option<protocol::checkin::SiteId> = if site.is_null() {
+        None
+    } else {
+        Some(site.get("id").parse().ok()?)
+    };
+    match id {
+        Some(id) if id != own => Some(format!(
+            "the snapshot is for site {id}, but this host serves site {own}"
         )),
         None if had_site() || !facts.is_with_manager => Some(format!(
             "unknown site {own}; create it in the Manager, or correct SITE_ID"

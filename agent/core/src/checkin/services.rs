@@ -3,7 +3,7 @@
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
 use minijinja::{AutoEscape, Environment, UndefinedBehavior, Value};
-use protocol::checkin::snapshot::{PartRefused, Site};
+use protocol::checkin::snapshot::PartRefused;
 use protocol::checkin::{RawSnapshot, Service};
 use serde::Serialize;
 
@@ -24,7 +24,7 @@ pub struct Managed {
     /// What its files depend on; none while there is nothing to do for it.
     pub looks: fn(&RawSnapshot, &BootFacts) -> Result<Option<Look>, Cannot>,
     /// What a site would have to say for that, if it does not.
-    idle: fn(&Site) -> Option<String>,
+    idle: fn(&RawSnapshot) -> Option<String>,
     /// What stands in its files.
     pub wants: fn(&RawSnapshot, &BootFacts, &Seen) -> Result<Wanted, Cannot>,
     /// The file that its program tests before it is replaced, and how, less the file's name (SVC-5).
@@ -101,7 +101,9 @@ pub const MANAGED: &[Managed] = &[
         programs: &[],
         looks: |snapshot, facts| mail::looks(snapshot, facts, mail::opendkim),
         idle: |_| None,
-        wants: |snapshot, facts, seen| mail::wants(snapshot, facts, seen, mail::opendkim),
+        wants: |snapshot, facts, seen| {
+            mail::wants(snapshot, facts, seen, Service::Opendkim, mail::opendkim)
+        },
         // It reads its tables as well, so they have to be there.
         test: None,
         settles: &[&["opendkim", "-n"]],
@@ -115,7 +117,9 @@ pub const MANAGED: &[Managed] = &[
         programs: &[],
         looks: |snapshot, facts| mail::looks(snapshot, facts, mail::dovecot),
         idle: |_| None,
-        wants: |snapshot, facts, seen| mail::wants(snapshot, facts, seen, mail::dovecot),
+        wants: |snapshot, facts, seen| {
+            mail::wants(snapshot, facts, seen, Service::Dovecot, mail::dovecot)
+        },
         test: Some(("/etc/dovecot/dovecot.conf", &["doveconf", "-n", "-c"])),
         settles: &[],
         load: |_| Load::Command,
@@ -129,7 +133,9 @@ pub const MANAGED: &[Managed] = &[
         programs: &["postfix", "dovecot", "opendkim"],
         looks: |snapshot, facts| mail::looks(snapshot, facts, mail::postfix),
         idle: |_| None,
-        wants: |snapshot, facts, seen| mail::wants(snapshot, facts, seen, mail::postfix),
+        wants: |snapshot, facts, seen| {
+            mail::wants(snapshot, facts, seen, Service::Postfix, mail::postfix)
+        },
         test: None,
         settles: &[
             &["postmap", "-F", "hash:/etc/postfix/sni_map"],
@@ -146,7 +152,9 @@ pub const MANAGED: &[Managed] = &[
         programs: &[],
         looks: |snapshot, facts| mail::looks(snapshot, facts, mail::helper),
         idle: |_| None,
-        wants: |snapshot, facts, seen| mail::wants(snapshot, facts, seen, mail::helper),
+        wants: |snapshot, facts, seen| {
+            mail::wants(snapshot, facts, seen, Service::MailHelper, mail::helper)
+        },
         test: None,
         settles: &[],
         load: |_| Load::Restart,
@@ -164,7 +172,7 @@ impl Managed {
 
     /// Why there is nothing to do for it, where that is the site's doing.
     pub fn idle(&self, snapshot: Option<&RawSnapshot>) -> Option<String> {
-        (self.idle)(&snapshot?.site().ok()??)
+        (self.idle)(snapshot?)
     }
 
     /// The command that finds out whether the program takes its main file, if that is among those that are staged.

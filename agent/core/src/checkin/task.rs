@@ -59,8 +59,7 @@ impl Task {
     /// How long it may take, in milliseconds.
     pub fn ms_max(&self) -> u64 {
         match self {
-            Self::Look(_)
-            | Self::MakeFolders(_)
+            Self::MakeFolders(_)
             | Self::Stage(_)
             | Self::Replace(_)
             | Self::PutBack(_)
@@ -68,7 +67,9 @@ impl Task {
             | Self::ReadMounts
             | Self::ReadMailboxes
             | Self::MakeDirectory(_) => 10_000,
-            Self::Run(_) => 30_000,
+            // nginx builds a TLS context per service whenever it reads its configuration: once for a test, twice for a reload.
+            Self::Look(_) | Self::Run(_) => 120_000,
+            Self::Load(Service::Nginx, _) => 240_000,
             // systemd gives a service 90 s to start, and as long to end; a mailbox may have a million files.
             Self::Load(..) | Self::Enable(_) | Self::Disable(_) | Self::CollectMailboxes(_) => {
                 100_000
@@ -86,6 +87,10 @@ pub struct Look {
     pub certificates: BTreeSet<String>,
     /// Whether it matters which nginx there is.
     pub nginx: bool,
+    /// URLs of authentication servers, which nginx must be able to resolve.
+    pub auth_servers: BTreeSet<String>,
+    /// Ports that nginx is to open, each with whether it is UDP.
+    pub ports: BTreeSet<(u16, bool)>,
 }
 
 /// What came of a [`Look`].
@@ -105,6 +110,35 @@ pub struct Seen {
     pub nginx_build: String,
     /// The names in nginx's folder of enabled modules.
     pub nginx_modules: Vec<String>,
+    /// The directives that the operator's `conf.d` sets for the whole `http` block.
+    pub nginx_tuning: BTreeSet<String>,
+    /// The authentication servers that nginx cannot use, each with the reason.
+    pub bad_auth_servers: BTreeMap<String, String>,
+    /// The ports that another program has.
+    pub busy_ports: BTreeSet<(u16, bool)>,
+    /// The spelling of a domain in its certificate's file name, where it has capitals.
+    pub certificate_names: BTreeMap<String, String>,
+}
+
+impl Seen {
+    /// A file's content; empty if there is none.
+    pub fn text(&self, path: &str) -> std::borrow::Cow<'_, str> {
+        String::from_utf8_lossy(
+            self.files
+                .get(path)
+                .and_then(|it| it.content.as_deref())
+                .unwrap_or_default(),
+        )
+    }
+
+    /// The paths of a domain's certificate and key.
+    pub fn certificate_files(&self, domain: &str) -> (String, String) {
+        super::nginx::certificate_files(
+            self.certificate_names
+                .get(domain)
+                .map_or(domain, String::as_str),
+        )
+    }
 }
 
 /// A file or a folder that is there.

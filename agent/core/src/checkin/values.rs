@@ -1,7 +1,7 @@
 //! What a value of the Manager may be made of, before it stands in a file (SVC-7): nothing that could end a line, a word or a block
 //! there. Who reads a value gets it in its one spelling.
 
-use core::net::{IpAddr, Ipv4Addr};
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// A value that must not stand in a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,20 +28,19 @@ fn unfit(field: String, value: &str, expected: &'static str) -> Unfit {
 pub fn name(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
     let is_label = |label: &str| {
         let in_alphabet = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        (1..=63).contains(&label.len())
-            && label.bytes().all(in_alphabet)
-            && !label.starts_with('-')
-            && !label.ends_with('-')
+        (1..=63).contains(&label.len()) && label.bytes().all(in_alphabet)
     };
-    match text.len() <= 253 && text.split('.').all(is_label) {
-        true => Ok(text.to_ascii_lowercase()),
+    let bare = text.trim();
+    let bare = bare.strip_suffix('.').unwrap_or(bare);
+    match bare.len() <= 253 && bare.split('.').all(is_label) {
+        true => Ok(bare.to_ascii_lowercase()),
         false => Err(unfit(field(), text, "host name")),
     }
 }
 
 /// An address, which may carry the length of its network; that is cut off.
 pub fn address(field: impl Fn() -> String, text: &str) -> Result<IpAddr, Unfit> {
-    let bare = match text.split_once('/') {
+    let bare = match text.trim().split_once('/') {
         Some((bare, length)) if length.parse::<u8>().is_ok_and(|bits| bits <= 128) => bare,
         Some(_) => return Err(unfit(field(), text, "address")),
         None => text,
@@ -50,44 +49,96 @@ pub fn address(field: impl Fn() -> String, text: &str) -> Result<IpAddr, Unfit> 
     address.map_err(|_| unfit(field(), text, "address"))
 }
 
-/// An IPv4 address.
+/// An IPv4 address. A prefix length is dropped.
 pub fn ipv4(field: impl Fn() -> String, text: &str) -> Result<Ipv4Addr, Unfit> {
-    let address = text.trim().parse();
-    address.map_err(|_| unfit(field(), text, "IPv4 address"))
+    match address(&field, text) {
+        Ok(IpAddr::V4(address)) => Ok(address),
+        _ => Err(unfit(field(), text, "IPv4 address")),
+    }
 }
 
-/// The address of a network card: six bytes in hex.
+/// A subnet mask, or its length as `24` or `/24`.
+pub(super) fn mask(field: impl Fn() -> String, text: &str) -> Result<Ipv4Addr, Unfit> {
+    let mask = match text.trim().trim_start_matches('/').parse::<u32>() {
+        Ok(length @ 1..=32) => Some(u32::MAX << (32 - length)),
+        _ => ipv4(&field, text).ok().map(u32::from),
+    };
+    mask.filter(|it| it.leading_ones() == it.count_ones())
+        .map(Ipv4Addr::from)
+        .ok_or_else(|| unfit(field(), text, "subnet mask"))
+}
+
+pub(super) fn port(field: impl Fn() -> String, text: &str) -> Result<u16, Unfit> {
+    text.trim()
+        .parse()
+        .ok()
+        .filter(|port| *port > 0)
+        .ok_or_else(|| unfit(field(), text, "port"))
+}
+
+/// Whether the text consists of letters, digits and the `extra` characters.
+fn consists_of(text: &str, extra: &str) -> bool {
+    text.chars()
+        .all(|c| c.is_ascii_alphanumeric() || extra.contains(c))
+}
+
+// The next two check parts of a value that is written unchanged, so they allow no spaces.
+fn is_port(text: &str) -> bool {
+    consists_of(text, "") && port(String::new, text).is_ok()
+}
+
+fn is_name(text: &str) -> bool {
+    text.trim() == text && name(String::new, text).is_ok()
+}
+
+fn split_port(text: &str) -> (&str, Option<&str>) {
+    match text.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
+        _ => (text, None),
+    }
+}
+
+fn in_brackets(text: &str) -> Option<&str> {
+    text.strip_prefix('[')?.strip_suffix(']')
+}
+
+/// A MAC address with colons or hyphens; returned with colons.
 pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
-    let is_byte = |part: &str| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit());
-    match text.split(':').count() == 6 && text.split(':').all(is_byte) {
-        true => Ok(text.to_owned()),
+    let bytes: Vec<_> = text.trim().split([':', '-']).collect();
+    match bytes.len() == 6
+        && bytes
+            .iter()
+            .all(|it| (1..=2).contains(&it.len()) && it.bytes().all(|b| b.is_ascii_hexdigit()))
+    {
+        true => Ok(bytes.join(":")),
         false => Err(unfit(field(), text, "MAC address")),
     }
 }
 
-/// Another server's address as `http://host:port`, without a path.
+/// An HTTP or HTTPS URL, without a trailing slash.
 pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
-    let expected = "server URL, such as http://10.0.0.9:4180";
-    let bare = text.strip_suffix('/').unwrap_or(text);
-    let place = ["http://", "https://"]
-        .iter()
-        .find_map(|scheme| bare.strip_prefix(scheme))
-        .ok_or_else(|| unfit(field(), text, expected))?;
-    let (host, port) = match place.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
-        _ => (place, None),
-    };
-    let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
-    let is_host = match host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
+    let (scheme, rest) = text
+        .trim()
+        .trim_end_matches('/')
+        .split_once("://")
+        .unwrap_or_default();
+    let scheme = scheme.to_ascii_lowercase();
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let (host, port) = split_port(authority);
+    let is_host =
+        is_name(host) || in_brackets(host).is_some_and(|it| it.parse::<Ipv6Addr>().is_ok());
+    match matches!(&*scheme, "http" | "https")
+        && is_host
+        && port.is_none_or(is_port)
+        && rest.len() <= 1024
+        && consists_of(path, "/._~%-")
     {
-        Some(v6) => v6.parse::<core::net::Ipv6Addr>().is_ok(),
-        None => name(&field, host).is_ok(),
-    };
-    match is_host && is_port {
-        true => Ok(bare.to_owned()),
-        false => Err(unfit(field(), text, expected)),
+        true => Ok(format!("{scheme}://{rest}")),
+        false => Err(unfit(
+            field(),
+            text,
+            "server URL, such as http://10.0.0.9:4180",
+        )),
     }
 }
 
@@ -104,15 +155,28 @@ pub fn word<'a>(
     }
 }
 
-/// Who answers questions about names: an address, and a port behind `#`.
+/// A value of dnsmasq's `server` option: `[/zone/…/]address[#port][@source]`. After zones, the address may be empty or `#`.
 pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
     let text = text.trim();
-    let (bare, port) = match text.split_once('#') {
-        Some((bare, port)) => (bare, Some(port)),
-        None => (text, None),
+    let is_server = |text: &str| {
+        let (server, source) = text.split_once('@').unwrap_or((text, "any"));
+        let (address, port) = server.split_once('#').unwrap_or((server, "53"));
+        let (address, scope) = address.split_once('%').unwrap_or((address, "any"));
+        address.parse::<IpAddr>().is_ok()
+            && is_port(port)
+            && is_name(scope)
+            && (is_name(source) || source.parse::<IpAddr>().is_ok())
     };
-    let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
-    match bare.parse::<IpAddr>().is_ok() && is_port {
+    let is_valid = match text.strip_prefix('/').and_then(|it| it.rsplit_once('/')) {
+        Some((zones, server)) => {
+            zones.split('/').all(|zone| {
+                matches!(zone, "" | "#") || is_name(zone.trim_start_matches(['*', '.']))
+            }) && (matches!(server, "" | "#") || is_server(server))
+        }
+        None => is_server(text),
+    };
+    // dnsmasq reads the rest of a line above 1,024 bytes as another option.
+    match is_valid && text.len() <= 1000 {
         true => Ok(text.to_owned()),
         false => Err(unfit(field(), text, "name server address")),
     }
@@ -122,6 +186,7 @@ pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, Unfit
 pub fn plain(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
     let in_alphabet =
         |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'@' | b'+');
+    let text = text.trim();
     match (1..=128).contains(&text.len()) && text.bytes().all(in_alphabet) {
         true => Ok(text.to_owned()),
         false => Err(unfit(field(), text, "name")),
@@ -145,28 +210,52 @@ pub fn pem(field: impl Fn() -> String, secret: &str) -> Result<String, Unfit> {
     let in_alphabet = |byte: u8| {
         byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'=' | b'-' | b' ' | b'\n')
     };
-    let text = secret.replace("\r\n", "\n");
+    let text = secret.trim_start().replace("\r\n", "\n");
     match text.starts_with("-----BEGIN ") && text.bytes().all(in_alphabet) {
         true => Ok(text.trim_end().to_owned() + "\n"),
         false => Err(unfit(field(), HIDDEN, "private key in PEM")),
     }
 }
 
-/// A server that takes mail, with a port behind `:`; in brackets it is asked itself, and not who takes mail for that name.
+/// Postfix's `relayhost`: a comma-separated list of `host` or `[host]`, each with an optional port number or service name.
 pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
-    let (host, port) = match text.rsplit_once(':') {
-        Some((host, port)) => (host, Some(port)),
-        None => (text, None),
+    let is_relay = |text: &&str| {
+        let (host, port) = split_port(text);
+        let is_ipv6 = |it: &str| {
+            it.to_ascii_lowercase()
+                .trim_start_matches("ipv6:")
+                .parse::<Ipv6Addr>()
+                .is_ok()
+        };
+        let is_service =
+            |it: &str| it.starts_with(|c: char| c.is_ascii_alphabetic()) && consists_of(it, "-_");
+        (is_name(host) || in_brackets(host).is_some_and(|it| is_name(it) || is_ipv6(it)))
+            && port.is_none_or(|it| is_port(it) || is_service(it))
     };
-    let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
-    match name(&field, bare.unwrap_or(host)).is_ok() && is_port {
-        true => Ok(text.to_owned()),
+    // Spaces separate too, unless a part is a bare word, which suggests a typo.
+    let is_spaced_list = text
+        .split_whitespace()
+        .all(|it| it.contains(['.', ':', '[']));
+    let relays: Vec<_> = text
+        .split(|c| c == ',' || (c == ' ' && is_spaced_list))
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .collect();
+    match !relays.is_empty() && relays.iter().all(is_relay) {
+        true => Ok(relays.join(", ")),
         false => Err(unfit(
             field(),
             text,
             "relay, such as [relay.example.net]:587",
         )),
+    }
+}
+
+/// A SASL user name, which ends at the first colon.
+pub(super) fn login(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
+    match text.trim().contains(|c: char| c.is_control() || c == ':') {
+        false => Ok(text.trim().to_owned()),
+        true => Err(unfit(field(), text, "user name")),
     }
 }
 
@@ -230,7 +319,8 @@ mod tests {
         ] {
             assert_eq!(server(field, url).unwrap(), url);
             assert_eq!(server(field, &format!("{url}/")).unwrap(), url);
-            assert!(server(field, &format!("{url}/path")).is_err());
+            assert!(server(field, &format!("{url}/path")).is_ok());
+            assert!(server(field, &format!("{url}/$uri")).is_err());
         }
         assert_eq!(
             forwarder(field, " 192.0.2.53#5353 ").unwrap(),
@@ -240,6 +330,9 @@ mod tests {
             "[relay.example.net]:587",
             "relay.example.net",
             "10.0.0.7:25",
+            "[relay.example.net]:submission",
+            "[ipv6:2001:db8::1]:25",
+            "[a.example]:25, b.example",
         ] {
             assert_eq!(relay(field, server).unwrap(), server);
         }

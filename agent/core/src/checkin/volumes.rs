@@ -17,7 +17,7 @@ pub struct Directory {
     pub mode: u32,
     /// Its owner and group, where the Manager says both.
     pub owner: Option<(u32, u32)>,
-    /// It was made like this before: whatever owner and mode its container has given it since stay.
+    /// The Manager has not changed the volume, so an existing directory keeps the owner and mode that its container gave it.
     pub is_in_use: bool,
 }
 

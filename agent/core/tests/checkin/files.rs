@@ -160,9 +160,8 @@ fn svc_7_a_value_that_would_change_more_than_its_place_is_named() {
         "\"externalHostname\": \"web\"",
         "\"externalHostname\": \"web; return 200\"",
     );
-    let refused = wanted(Service::Nginx, &hostile, &seen(&[])).unwrap_err();
     assert_eq!(
-        refused,
+        nginx(&hostile, &seen(&[])).lacking[0],
         "nginx.httpServices[0].externalHostname is \"web; return 200\", which is not a valid host name"
     );
 }
@@ -187,7 +186,7 @@ fn svc_8_a_service_that_cannot_be_served_takes_no_other_with_it() {
     let wanted = nginx(&no_port, &seen(&[]));
     assert_eq!(
         wanted.lacking[0],
-        "nginx.httpServices[0].internalPort is 0, which is not a valid port"
+        "nginx.httpServices[0].internalPort is \"0\", which is not a valid port (web.example.com)"
     );
     assert!(names(&wanted).contains(&"db.example.org"));
 }
@@ -229,4 +228,146 @@ fn a_renewed_certificate_is_loaded() {
     gone.files
         .insert(before.files[0].path.clone(), before.files[0].held());
     assert_eq!(nginx(SITE, &gone).files, before.files);
+}
+
+/// The JSON pointers of a value and of everything in it.
+fn pointers(root: &serde_json::Value, at: &str) -> Vec<String> {
+    let fields = root
+        .pointer(at)
+        .unwrap()
+        .as_object()
+        .into_iter()
+        .flat_map(|it| it.keys());
+    fields
+        .flat_map(|name| pointers(root, &format!("{at}/{name}")))
+        .chain([at.to_owned()])
+        .collect()
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(64))]
+
+    // rule SVC-7
+    #[test]
+    fn corrupting_any_one_entry_leaves_all_others_served(text in r#"[ -~\n\x00ä]{0,8}[;\n {"'$#]INJECTED=1"#, number in 65_536u64..) {
+        corrupt_each_field(&serde_json::to_string(&text).unwrap());
+        corrupt_each_field(&number.to_string());
+    }
+}
+
+#[test]
+fn an_entry_of_any_json_type_leaves_all_others_served() {
+    let long = format!("\"{}a\"", "a.".repeat(3_000));
+    for json in [
+        "null",
+        "[]",
+        "{}",
+        "-1",
+        "1e999",
+        "\"\"",
+        "\"\\ud800\"",
+        "\"manual\"",
+        &long,
+    ] {
+        corrupt_each_field(json);
+    }
+}
+
+fn corrupt_each_field(json: &str) {
+    let entries = [
+        ("/nginx/httpServices/0", "proxy_pass http://10.0.0.11:3000;"),
+        (
+            "/nginx/httpServices/1",
+            "proxy_pass https://10.0.0.12:8443;",
+        ),
+        ("/nginx/streamServices/0", "proxy_pass 10.0.0.11:22;"),
+        ("/nginx/streamServices/2", "listen 2222 udp;"),
+        ("/nginx/externalDomains/0", "server_name example.com;"),
+        ("/nginx/externalDomains/1", "server_name example.org;"),
+        ("/site/nodes/0/name", "10.0.0.2 pve1."),
+        ("/site/nodes/1", ""),
+        ("/site/nodes/0/containers/0", "10.0.0.11 web."),
+        ("/site/nodes/0/containers/1", "10.0.0.12 db."),
+    ];
+    let site: serde_json::Value = serde_json::from_str(SITE).unwrap();
+    for (entry, _) in entries {
+        for pointer in pointers(&site, entry) {
+            let mut corrupt = site.clone();
+            *corrupt.pointer_mut(&pointer).unwrap() = "HOLE".into();
+            let corrupt = corrupt.to_string().replace("\"HOLE\"", json);
+            let files = [Service::Nginx, Service::Dnsmasq]
+                .map(|it| wanted(it, &corrupt, &seen(&[])).unwrap().files)
+                .concat();
+            let text: String = files.into_iter().map(|it| it.content).collect();
+            for (other, line) in entries {
+                assert!(
+                    other == entry || text.contains(line),
+                    "{pointer} = {json} removes {other}"
+                );
+            }
+            assert!(
+                !text.to_lowercase().contains("injected"),
+                "{pointer} = {json}"
+            );
+            assert!(
+                !text.contains("10.0.0.12:8443") || text.contains("auth_request "),
+                "{pointer} = {json} removes authentication"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_invalid_network_setting_keeps_its_previous_value() {
+    let before = wanted(Service::Dnsmasq, SITE, &Seen::default())
+        .unwrap()
+        .files;
+    let seen = Seen {
+        files: before
+            .iter()
+            .map(|it| (it.path.clone(), it.held()))
+            .collect(),
+        ..Seen::default()
+    };
+    for (valid, invalid) in [
+        ("one.internal", "a b"),
+        ("10.0.0.200", "10.9.0.200"),
+        ("255.255.255.0", "255.0.255.0"),
+        ("10.0.0.1\"", "none\""),
+        ("192.0.2.53, 192.0.2.54", ","),
+    ] {
+        let after = wanted(Service::Dnsmasq, &SITE.replace(valid, invalid), &seen).unwrap();
+        assert_eq!(
+            (&after.files, after.lacking.len()),
+            (&before, 1),
+            "{invalid}"
+        );
+    }
+}
+
+#[test]
+fn a_site_with_only_invalid_services_does_not_expose_the_manager() {
+    let site = SITE.replace("internalPort", "port");
+    assert!(
+        !nginx(&site, &seen(&[])).files[0]
+            .content
+            .contains("localhost:3000")
+    );
+}
+
+#[test]
+fn a_dns_outage_does_not_close_a_running_service() {
+    let before = nginx(SITE, &seen(&[])).files;
+    let mut seen = Seen {
+        nginx_runs: true,
+        bad_auth_servers: [(
+            "http://10.0.0.9:4180".to_owned(),
+            "host not found".to_owned(),
+        )]
+        .into(),
+        ..seen(&[])
+    };
+    assert!(!nginx(SITE, &seen).files[0].content.contains(":8443"));
+    seen.files.insert(before[0].path.clone(), before[0].held());
+    assert_eq!(nginx(SITE, &seen).files, before);
 }

@@ -129,7 +129,8 @@ fn svc_7_a_secret_is_checked_and_never_told() {
         }),
     ];
     for (service, field, change) in rows {
-        let refused = wanted(service, &site(change), &Seen::default()).unwrap_err();
+        let refused = wanted(service, &site(change), &Seen::default())
+            .map_or_else(|error| error, |it| it.lacking.concat());
         assert!(refused.starts_with(field), "{refused}");
         assert!(!refused.contains("canary"), "{refused}");
     }

@@ -335,7 +335,7 @@ fn without_a_record_nothing_is_replaced() {
     assert_eq!(world.done, ["make 1 folders"]);
     let told = world.last_report(Service::Nginx);
     assert!(
-        told.starts_with("failure nothing is replaced without"),
+        told.starts_with("failure cannot save the rollback record"),
         "{told}"
     );
 }
@@ -378,7 +378,7 @@ fn volumes_are_made_and_told_of_until_somebody_has_heard() {
     world.mounts = MOUNTS.to_owned();
     assert!(matches!(world.run(), Some(Ending::Refused(_))));
     assert!(
-        world.done.contains(&"make a".to_owned()),
+        world.done.contains(&"keep a".to_owned()),
         "{:?}",
         world.done
     );
@@ -477,7 +477,7 @@ fn a_site_that_its_manager_does_not_know_any_more_is_kept() {
     let Some(Ending::Refused(why)) = world.run() else {
         panic!("it is a refusal: {:?}", world.notes);
     };
-    assert!(why.to_string().contains("does not know site 1"), "{why}");
+    assert!(why.to_string().contains("unknown site 1"), "{why}");
     assert_eq!(world.files, before);
     // A new one may serve something as well, of which its Manager knows nothing.
     let mut new = World::new([snapshot("\"e2\"", nobody)]);

@@ -2,6 +2,9 @@
 //!
 //! Beneath another root than the machine's own the programs are those beneath it, and units are noted only.
 
+mod nginx;
+mod ports;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -166,7 +169,11 @@ impl<'a> Host<'a> {
             }
         }
         for domain in &look.certificates {
-            let (certificate, key) = certificate_files(domain);
+            seen.certificate_names.extend(
+                self.certificate_spelling(domain)
+                    .map(|it| (domain.clone(), it)),
+            );
+            let (certificate, key) = seen.certificate_files(domain);
             let why = match (plain(&self.path(&certificate)), plain(&self.path(&key))) {
                 (Ok(certificate), Ok(key)) => match against_pair(&certificate, &key) {
                     Some(why) => why.to_owned(),
@@ -195,8 +202,25 @@ impl<'a> Host<'a> {
             let modules = fs::read_dir(self.path(MODULES)).into_iter().flatten();
             let modules = modules.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
             seen.nginx_modules = modules.collect();
+            self.inspect_nginx(look, &mut seen).await;
         }
         Ok(seen)
+    }
+
+    /// The name of a certificate file that differs from the lowercase domain only in case, if there is no exact match.
+    fn certificate_spelling(&self, domain: &str) -> Option<String> {
+        let exact = Some(self.path(&certificate_files(domain).0)).filter(|it| !it.exists())?;
+        let names = fs::read_dir(exact.parent()?).ok()?.filter_map(|entry| {
+            Some(
+                entry
+                    .ok()?
+                    .file_name()
+                    .to_str()?
+                    .strip_suffix(".crt")?
+                    .to_owned(),
+            )
+        });
+        names.filter(|name| name.eq_ignore_ascii_case(domain)).min()
     }
 
     /// What nginx says of its build.
@@ -467,8 +491,11 @@ fn refused_since(log: &Path, bytes: u64) -> Option<String> {
 /// Whether a unit has taken its configuration. That is so when there are processes that were not there before.
 async fn reload(units: &Units, unit: &str) -> Result<bool, Undone> {
     let before = units.processes(unit).await?;
+    let began = tokio::time::Instant::now();
     units.reload_or_start(unit).await?;
-    for _ in 0..LOOKS_MAX {
+    // The reload command has parsed the configuration, and the master process needs about as long again.
+    let extra = 3 * began.elapsed().as_millis() / LOOK_EVERY.as_millis();
+    for _ in 0..u128::from(LOOKS_MAX) + extra {
         if !units.processes(unit).await?.is_subset(&before) {
             return Ok(true);
         }

@@ -58,11 +58,24 @@ impl<'a> Records<'a> {
         broken: Broken,
     ) -> Result<(Self, Durable, Vec<String>), Unusable> {
         let mut problems = Vec::new();
-        let (state, found) = folder.file(STATE, parsed, broken)?;
-        let kept = whole(STATE, found, &mut problems).unwrap_or_default();
+        let inherited =
+            super::takeover::inherit(&folder.path().join(STATE), broken == Broken::GoesAside)?;
+        let is_takeover = inherited.is_some();
+        let (state, found) = folder.file(
+            STATE,
+            parsed,
+            if is_takeover { Broken::Stays } else { broken },
+        )?;
+        let kept = inherited
+            .or_else(|| whole(STATE, found, &mut problems))
+            .unwrap_or_default();
         let (snapshot, found) = folder.file(SNAPSHOT, parsed, broken)?;
         let known: Option<Tagged<RawSnapshot>> = whole(SNAPSHOT, found, &mut problems);
-        let (tag, last) = known.map(|it| (it.tag, Arc::new(it.snapshot))).unzip();
+        // A snapshot from before a return to the Node agent is stale.
+        let (tag, last) = known
+            .filter(|_| !is_takeover)
+            .map(|it| (it.tag, Arc::new(it.snapshot)))
+            .unzip();
         let durable = Durable {
             seen: tag.flatten(),
             snapshot: last,

@@ -32,13 +32,19 @@ pub struct Settings {
 
 /// What `/etc/environment` of a host sets (pam_env(8)): systemd starts the agent with that, and people call it without.
 pub fn of_host(root: &Root) -> BTreeMap<String, String> {
-    let text = fs::read_to_string(root.path("/etc/environment")).unwrap_or_default();
+    let bytes = fs::read(root.path("/etc/environment")).unwrap_or_default();
+    // Other programs' lines may be in any encoding.
+    let text = String::from_utf8_lossy(&bytes);
     let set = |line: &str| {
-        let (name, value) = line.trim().split_once('=')?;
+        let (name, value) = line
+            .trim_start_matches('\u{feff}')
+            .trim()
+            .trim_start_matches("export ")
+            .split_once('=')?;
         let value = value.trim().trim_matches(['"', '\'']);
         Some((name.trim().to_owned(), value.to_owned()))
     };
-    text.lines().filter_map(set).collect()
+    text.split(['\n', '\r']).filter_map(set).collect()
 }
 
 /// What is wrong with the environment: a line a mistake.
@@ -101,21 +107,17 @@ impl Settings {
             groups.as_ref().map(drop).map_err(Clone::clone),
         );
 
-        let level = set("LOG_LEVEL").unwrap_or_default().to_ascii_lowercase();
-        let level = match level.as_str() {
-            "" => Ok("info"),
-            word => ["error", "warn", "info", "debug"]
-                .into_iter()
-                .find(|level| *level == word)
-                .ok_or(format!(
-                    "{word:?} is not a log level: error, warn, info or debug"
-                )),
-        };
-        taken("LOG_LEVEL", level.as_ref().map(drop).map_err(Clone::clone));
+        let level = log_level(&set("LOG_LEVEL").unwrap_or_default()).unwrap_or("info");
 
-        let mail = mail(&set, &mut taken);
-        match (site, manager, groups, level) {
-            (Ok(site), Ok(manager), Ok(groups), Ok(level)) if mistakes.is_empty() => Ok(Self {
+        let has_mail = groups.as_ref().is_ok_and(|it| it.contains(&Group::Mail));
+        let mail = mail(&set, &mut |name, value| {
+            if has_mail || name == "STATE_DIRECTORY" {
+                taken(name, value);
+            }
+        });
+
+        match (site, manager, groups) {
+            (Ok(site), Ok(manager), Ok(groups)) if mistakes.is_empty() => Ok(Self {
                 state: PathBuf::from(&mail.state),
                 facts: BootFacts {
                     site,
@@ -133,6 +135,17 @@ impl Settings {
             _ => Err(Mistakes(mistakes)),
         }
     }
+}
+
+/// The level that `LOG_LEVEL` names. Other programs use the variable too, so an unknown value is no error.
+pub fn log_level(text: &str) -> Option<&'static str> {
+    Some(match text.trim().to_ascii_lowercase().as_str() {
+        "error" | "fatal" | "critical" => "error",
+        "warn" | "warning" => "warn",
+        "" | "info" | "notice" => "info",
+        "debug" | "trace" | "verbose" => "debug",
+        _ => return None,
+    })
 }
 
 /// Reads what the mail needs besides; what is wrong is told to `taken`, and what is not set is as the packages have it.
@@ -283,6 +296,7 @@ mod tests {
         assert_eq!(mail.manager, "http://localhost:3000");
 
         let Mistakes(lines) = read(&[
+            ("AGENT_SERVICES", "mail"),
             ("OPENDKIM_SOCKET_DIR", "/run/opendkim"),
             ("VMAIL_DIR", "/srv/a b"),
             ("MAIL_POSTFIX_DB_PASSWORD", "can%ary"),
@@ -308,13 +322,7 @@ mod tests {
             .iter()
             .map(|it| it.split(':').next().unwrap())
             .collect();
-        let all = [
-            "SITE_ID",
-            "MANAGER_URL",
-            "API_KEY",
-            "AGENT_SERVICES",
-            "LOG_LEVEL",
-        ];
+        let all = ["SITE_ID", "MANAGER_URL", "API_KEY", "AGENT_SERVICES"];
         assert_eq!(names, all, "{lines:?}");
         assert!(!lines.concat().contains("can ary"), "{lines:?}");
         for site in ["0", "-3", "1.9", "0x10", ""] {

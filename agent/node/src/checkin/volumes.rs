@@ -43,9 +43,15 @@ pub(super) fn make(root: &Root, directory: &Directory) -> Result<(), NotMade> {
         open = openat(&open, name.as_str(), folder, Mode::empty())
             .map_err(|errno| failed("open", &path, errno))?;
     }
-    if was_there && directory.is_in_use {
+    if was_there
+        && directory.is_in_use
+        && !is_unfinished(&open, directory.mode).map_err(|errno| failed("read", &path, errno))?
+    {
         return Ok(());
     }
+    // The owner changes last, because it marks the directory as finished.
+    fchmod(&open, Mode::from_raw_mode(directory.mode))
+        .map_err(|errno| failed("change the mode of", &path, errno))?;
     if let Some((user, group)) = directory.owner {
         let (user, group) = (Uid::from_raw(user), Gid::from_raw(group));
         match chownat(&open, "", Some(user), Some(group), AtFlags::EMPTY_PATH) {
@@ -55,8 +61,15 @@ pub(super) fn make(root: &Root, directory: &Directory) -> Result<(), NotMade> {
             _ => {}
         }
     }
-    fchmod(&open, Mode::from_raw_mode(directory.mode))
-        .map_err(|errno| failed("change the mode of", &path, errno))
+    Ok(())
+}
+
+/// Whether the directory is as an interrupted run would leave it: ours, and empty except for `.` and `..`.
+fn is_unfinished(directory: &OwnedFd, mode: u32) -> Result<bool, Errno> {
+    let status = rustix::fs::fstat(directory)?;
+    Ok(status.st_uid == rustix::process::geteuid().as_raw()
+        && [0o755, mode].contains(&(status.st_mode & 0o7777))
+        && rustix::fs::Dir::read_from(directory)?.nth(2).is_none())
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use crate::container::{Container, image, is_static};
 use crate::lab::{PATIENCE, PROGRAM, SITE, rest};
 
-const IMAGE: [&str; 3] = [
+pub(crate) const IMAGE: [&str; 3] = [
     "site-host",
     "trixie",
     "nginx,libnginx-mod-stream,dnsmasq,ssl-cert,openssl,curl",
@@ -26,10 +26,10 @@ pub(crate) const AGENT: &str = "opensource-agent.service";
 
 pub(crate) struct Host {
     pub(crate) container: Container,
-    runtime: Runtime,
+    pub(crate) runtime: Runtime,
     pub(crate) portal: Running,
     /// Where the site's containers are.
-    backend: SocketAddr,
+    pub(crate) backend: SocketAddr,
 }
 
 /// Answers with what it was asked.
@@ -91,14 +91,14 @@ impl Host {
         host
     }
 
-    fn write(&self, path: &str, text: &str) {
+    pub(crate) fn write(&self, path: &str, text: &str) {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
         self.container.copy(file.path().to_str().unwrap(), path);
     }
 
     /// Makes a certificate for a domain and its names, as a certificate authority's client would leave it there.
-    fn certify(&self, domain: &str) {
+    pub(crate) fn certify(&self, domain: &str) {
         let make = format!(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={domain} \
              -keyout /etc/ssl/private/{domain}.key -out /etc/ssl/certs/{domain}.crt 2> /dev/null"
@@ -161,7 +161,7 @@ impl Host {
     }
 
     /// What the host's nginx answers: the status, and what the container behind it was asked.
-    fn asks(&self, url: &str) -> (u16, Value) {
+    pub(crate) fn asks(&self, url: &str) -> (u16, Value) {
         let host = url.split('/').nth(2).unwrap();
         let script = format!(
             "curl -sk --max-time 10 --resolve '{host}:443:127.0.0.1' --resolve '{host}:80:127.0.0.1' -w '\\n%{{http_code}}' '{url}' || true"
@@ -172,17 +172,17 @@ impl Host {
         (status.parse().unwrap(), body)
     }
 
-    fn status(&self, url: &str) -> u16 {
+    pub(crate) fn status(&self, url: &str) -> u16 {
         self.asks(url).0
     }
 
     /// What is new is served once nginx has taken it: a process of before may still take a request right after its reload.
-    fn serves(&self, url: &str) {
+    pub(crate) fn serves(&self, url: &str) {
         self.until(url, |host| host.status(url) == 200);
     }
 
     /// Asks the host's dnsmasq for the address of a name (RFC 1035).
-    fn resolves(&self, name: &str) -> Option<Ipv4Addr> {
+    pub(crate) fn resolves(&self, name: &str) -> Option<Ipv4Addr> {
         let format = "{{.NetworkSettings.IPAddress}}";
         let address = crate::container::told(&["inspect", "--format", format, &self.container.id]);
         let address: IpAddr = address.parse().unwrap();
@@ -347,11 +347,8 @@ fn what_nginx_cannot_use_leaves_the_old_configuration(host: &Host) {
     host.until("the port is taken", |host| {
         host.sh("ss -Hltn").contains(":8099 ")
     });
-    let port = json!({"type": "tcp", "port": host.backend.port(), "external_port": 8099});
-    host.describe(
-        &["web.example.com", "new.example.com"],
-        std::slice::from_ref(&port),
-    );
+    host.write("/etc/nginx/conf.d/own.conf", "server { listen 8099; }");
+    host.describe(&["web.example.com", "new.example.com"], &[]);
     host.run();
     let told = host.told("nginx");
     assert!(

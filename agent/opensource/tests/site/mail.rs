@@ -16,7 +16,7 @@ const SERVICES: [&str; 4] = ["opendkim", "dovecot", "postfix", "opensource-mail-
 const HELPER: &str = "/opt/opensource-server/mail-helper";
 
 /// A host with everything that the packages of a mail host bring along.
-fn mail_host() -> Host {
+pub(crate) fn mail_host() -> Host {
     let host = Host::new(&["mail-host", "trixie", PACKAGES], SETTINGS);
     let here = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/site/mail");
     host.sh(&format!(

@@ -18,6 +18,8 @@ mod mail;
 #[cfg(feature = "lab")]
 #[path = "../../../../e2e/trouble.rs"]
 mod trouble;
+#[cfg(feature = "lab")]
+mod untidy;
 
 use lab::Lab;
 use serde_json::json;
@@ -226,7 +228,7 @@ fn svc_11_a_look_says_what_stands_in_the_way() {
     std::fs::remove_file(lab.path("usr/sbin/dnsmasq")).unwrap();
     lab.describe(|site| site["gateway"] = serde_json::Value::Null);
     let told = lab.answer(&["check"]);
-    let wants = "dnsmasq: nothing would change\ndnsmasq: dnsmasq is not installed\ndnsmasq: unchanged because the site's network settings are incomplete; set gateway\n in the Manager";
+    let wants = "dnsmasq: nothing would change\ndnsmasq: dnsmasq is not installed\ndnsmasq: unchanged because the site's network settings are incomplete; set gateway in the Manager\n";
     assert!(told.ends_with(wants), "{told}");
     let elsewhere = lab.command().arg("check").env("SITE_ID", "2").output();
     assert_eq!(
@@ -239,7 +241,7 @@ fn svc_11_a_look_says_what_stands_in_the_way() {
     assert!(
         other
             .told
-            .contains("the Manager rejected the check-in: it does not know site 2"),
+            .contains("the Manager rejected the check-in: unknown site 2"),
         "{other:?}"
     );
 }

@@ -1,0 +1,111 @@
+//! The mail section of a snapshot, without its invalid entries.
+//!
+//! An invalid relay or database is not skipped: mail must not bypass the relay, so the services that need it keep their files.
+
+use std::collections::BTreeMap;
+
+use protocol::checkin::snapshot::{DkimKey, InClear, Mail, MailDatabase, Relayhost, Unsubscribe};
+use protocol::checkin::{RawSnapshot, Service};
+
+use crate::checkin::field::{Field, Skipped};
+use crate::checkin::services::Cannot;
+use crate::checkin::values::{name, pem};
+
+/// Replaces an invalid message size limit.
+const DEFAULT_SIZE_MB: u32 = 25;
+
+/// Skipped entries, by the service that reports them.
+type Problems = BTreeMap<Service, Skipped>;
+
+/// None on a host without the claim. The result is for rendering only: it has no mailbox IDs.
+pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, Cannot> {
+    let mail = Field::part(snapshot, "mail");
+    if mail.is_null() {
+        return Ok(None);
+    }
+    let [mut postfix, mut opendkim, mut helper] = <[Skipped; 3]>::default();
+    let mut dkim = Vec::new();
+    for entry in mail.get("dkim").items()? {
+        dkim.extend(opendkim.ok(dkim_key(&entry, &dkim)));
+    }
+    let size = mail.get("messageSizeLimitMb");
+    let size = size.text().and_then(|it| {
+        it.trim()
+            .parse()
+            .map_err(|_| size.error("expected a whole number"))
+    });
+    let keys = mail.get("unsubscribe").get("keys").items()?;
+    let read = Mail {
+        hostname: mail
+            .optional("hostname")
+            .and_then(|it| postfix.ok(it.read(name))),
+        relayhost: mail
+            .optional("relayhost")
+            .map(|it| relay(&it))
+            .transpose()?
+            .filter(|it| !it.host.trim().is_empty()),
+        message_size_limit_mb: postfix.ok(size).unwrap_or(DEFAULT_SIZE_MB),
+        default_quota_mb: None,
+        dkim,
+        receive_domains: mail
+            .get("receiveDomains")
+            .items()?
+            .iter()
+            .filter_map(|it| postfix.ok(it.read(name)))
+            .collect(),
+        mailbox_ids: Vec::new(),
+        db: database(&mail.get("db"))?,
+        unsubscribe: Unsubscribe {
+            base_url: None,
+            keys: keys.iter().filter_map(|it| helper.ok(it.parse())).collect(),
+        },
+    };
+    Ok(Some((
+        read,
+        [
+            (Service::Postfix, postfix),
+            (Service::Opendkim, opendkim),
+            (Service::MailHelper, helper),
+        ]
+        .into(),
+    )))
+}
+
+fn dkim_key(entry: &Field<'_>, earlier: &[DkimKey]) -> Result<DkimKey, Cannot> {
+    let domain = entry.get("domain").read(name)?;
+    if earlier.iter().any(|it| it.domain == domain) {
+        return Err(entry.error(format!("{domain} already has a key")));
+    }
+    // The key's file name, with the suffixes for staging, must fit into 255 bytes.
+    if domain.len() > 200 {
+        return Err(entry.error("the domain is longer than 200 characters"));
+    }
+    Ok(DkimKey {
+        domain,
+        selector: entry.get("selector").read(name)?,
+        private_key: InClear(entry.get("privateKey").read(pem)?),
+    })
+}
+
+fn optional_text(field: &Field<'_>, name: &str) -> Result<Option<String>, Cannot> {
+    field.optional(name).map(|it| it.text()).transpose()
+}
+
+fn relay(relay: &Field<'_>) -> Result<Relayhost, Cannot> {
+    Ok(Relayhost {
+        host: relay.get("host").text()?,
+        username: optional_text(relay, "username")?,
+        password: optional_text(relay, "password")?.map(InClear),
+    })
+}
+
+fn database(db: &Field<'_>) -> Result<MailDatabase, Cannot> {
+    Ok(MailDatabase {
+        dialect: db.get("dialect").text()?,
+        host: optional_text(db, "host")?,
+        port: db.optional("port").map(|it| it.port()).transpose()?,
+        database: optional_text(db, "database")?,
+        dovecot_user: db.get("dovecotUser").text()?,
+        postfix_user: db.get("postfixUser").text()?,
+    })
+}

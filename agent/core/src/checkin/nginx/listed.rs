@@ -1,0 +1,168 @@
+//! The valid nginx entries of a snapshot.
+
+use core::net::SocketAddr;
+use std::collections::BTreeSet;
+
+use protocol::checkin::RawSnapshot;
+
+use crate::checkin::field::{Field, Skipped};
+use crate::checkin::services::Cannot;
+use crate::checkin::values::{address, name, server, word};
+
+#[derive(Default)]
+pub(super) struct Listed {
+    pub(super) hosts: Vec<ListedHost>,
+    pub(super) streams: Vec<ListedStream>,
+    pub(super) domains: Vec<String>,
+    pub(super) skipped: Skipped,
+    /// The site has no HTTP service, not even an invalid one. Only then does the default server lead to the Manager.
+    pub(super) is_new: bool,
+}
+
+pub(super) struct ListedHost {
+    pub(super) name: String,
+    pub(super) domain: String,
+    pub(super) backend: String,
+    pub(super) access: Access,
+}
+
+pub(super) enum Access {
+    Public,
+    /// Through the server at this URL.
+    Authenticated(String),
+    /// Authentication is required, or might be, but cannot be configured.
+    Closed,
+}
+
+pub(super) struct ListedStream {
+    pub(super) field: String,
+    pub(super) port: u16,
+    pub(super) is_udp: bool,
+    pub(super) backend: String,
+}
+
+impl Listed {
+    /// Fails only if a whole list is missing, which must not be taken for an empty one.
+    pub(super) fn read(snapshot: &RawSnapshot) -> Result<Self, Cannot> {
+        let nginx = Field::part(snapshot, "nginx");
+        if nginx.is_null() {
+            return Err(nginx.error("it is missing"));
+        }
+        let services = nginx.get("httpServices").items()?;
+        let mut listed = Self {
+            is_new: services.is_empty(),
+            ..Self::default()
+        };
+        let (skipped, mut names) = (&mut listed.skipped, BTreeSet::new());
+        for service in &services {
+            let Some(host) = host(service, skipped) else {
+                continue;
+            };
+            match names.insert(host.name.clone()) {
+                true => listed.hosts.push(host),
+                false => skipped.0.push(format!(
+                    "{}.externalHostname: another service already uses {}",
+                    service.path, host.name
+                )),
+            }
+        }
+        listed.streams = nginx
+            .get("streamServices")
+            .items()?
+            .iter()
+            .filter_map(|it| skipped.ok(stream(it)))
+            .collect();
+        let mut domains = BTreeSet::new();
+        listed.domains = nginx
+            .get("externalDomains")
+            .items()?
+            .iter()
+            .filter_map(|it| skipped.ok(it.get("name").read(name)))
+            .filter(|it| domains.insert(it.clone()))
+            .collect();
+        Ok(listed)
+    }
+
+    pub(super) fn domains_needed(&self) -> BTreeSet<String> {
+        self.hosts
+            .iter()
+            .map(|host| &host.domain)
+            .chain(&self.domains)
+            .cloned()
+            .collect()
+    }
+}
+
+fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<ListedHost> {
+    let domain = skipped.ok(service.get("externalDomain").get("name").read(name))?;
+    let full_name = service
+        .get("externalHostname")
+        .read(|field, text| match text.trim() {
+            "*" => Ok(format!("*.{domain}")),
+            text => {
+                let (wildcard, host) = text.split_at(if text.starts_with("*.") { 2 } else { 0 });
+                Ok(
+                    wildcard.to_owned()
+                        + &name(field, &format!("{}.{domain}", name(field, host)?))?,
+                )
+            }
+        });
+    let name = skipped.ok(full_name)?;
+    let scheme = service.get("backendProtocol").read(|field, text| {
+        word(
+            field,
+            &text.trim().to_ascii_lowercase(),
+            &["http", "https"],
+            "backend protocol (http or https)",
+        )
+        .map(str::to_owned)
+    });
+    let backend = format!(
+        "{}://{}",
+        skipped.ok_for(&name, scheme)?,
+        skipped.ok_for(&name, backend(service))?
+    );
+    let access = skipped
+        .ok_for(&name, access(service))
+        .unwrap_or(Access::Closed);
+    Some(ListedHost {
+        name,
+        domain,
+        backend,
+        access,
+    })
+}
+
+fn access(service: &Field<'_>) -> Result<Access, Cannot> {
+    Ok(
+        match (
+            service.get("authRequired").flag()?,
+            service.get("externalDomain").optional("authServer"),
+        ) {
+            (false, _) => Access::Public,
+            (true, Some(url)) => Access::Authenticated(url.read(server)?),
+            (true, None) => Access::Closed,
+        },
+    )
+}
+
+fn backend(service: &Field<'_>) -> Result<SocketAddr, Cannot> {
+    Ok(SocketAddr::new(
+        service.get("container").get("ipv4Address").read(address)?,
+        service.get("internalPort").port()?,
+    ))
+}
+
+fn stream(service: &Field<'_>) -> Result<ListedStream, Cannot> {
+    let port = service.get("externalPort");
+    Ok(ListedStream {
+        port: port.port()?,
+        field: port.path,
+        is_udp: service
+            .get("protocol")
+            .text()?
+            .trim()
+            .eq_ignore_ascii_case("udp"),
+        backend: backend(service)?.to_string(),
+    })
+}
