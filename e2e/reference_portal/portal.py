@@ -5,6 +5,7 @@ It has no rate limits, token expiry or Hetzner lookup. Rule IDs refer to docs/ru
 
 import hashlib
 import json
+import re
 import secrets
 import sqlite3
 import time
@@ -14,7 +15,8 @@ from email.message import Message
 from functools import cache
 from typing import Any
 
-from nacl.exceptions import BadSignatureError
+from nacl.bindings import crypto_core_ed25519_is_valid_point, crypto_scalarmult
+from nacl.exceptions import BadSignatureError, CryptoError
 from nacl.public import PublicKey, SealedBox
 from nacl.signing import SigningKey, VerifyKey
 
@@ -81,6 +83,37 @@ def seal(value: Any, key: str, is_secret: bool = False) -> Any:
     return {"sealed": sealed_box(value, key)} if is_secret else value
 
 
+def unique_fields(pairs: list[tuple[str, Any]]) -> Json:
+    if len(dict(pairs)) < len(pairs):
+        raise ValueError("duplicate field")
+    return dict(pairs)
+
+
+def depth(value: Any) -> int:
+    if isinstance(value, dict):
+        value = list(value.values())
+    return 1 + max(map(depth, value), default=0) if isinstance(value, list) else 0
+
+
+def parse(body: bytes, has_version: bool = False) -> Json:
+    """Reads a request body (KEY-2)."""
+    request = json.loads(body, object_pairs_hook=unique_fields)
+    if not isinstance(request, dict) or depth(request) > 32:
+        raise ValueError("expected an object that nests at most 32 levels")
+    if has_version and request["protocol"] < 1:
+        raise Problem(426, "protocol_too_old", "update the agent", release=BOOTSTRAP["release"])
+    return request
+
+
+def check_keys(request: Json) -> None:
+    if not crypto_core_ed25519_is_valid_point(b64decode(request["signing_key"])):
+        raise Problem(400, "invalid_key", "the signing key is weak")
+    try:
+        crypto_scalarmult(bytes(range(32)), bytes(PublicKey(b64decode(request["sealing_key"]))))
+    except CryptoError:
+        raise Problem(400, "invalid_key", "the sealing key is weak") from None
+
+
 class Portal:
     """The agent API. The caller serializes requests."""
 
@@ -89,29 +122,40 @@ class Portal:
         self.seen: OrderedDict[str, float] = OrderedDict()
 
     def handle(self, method: str, path: str, headers: Message, body: bytes) -> Json:
+        route = path.partition("?")[0].removeprefix("/agent/v1/")
+        if not re.fullmatch(r"enroll|sync|rotate-key|operations/[^/]+/events|releases/[^/]+/manifest", route):
+            raise Problem(404, "not_found", "no such endpoint")
+        if method != ("GET" if route.endswith("manifest") else "POST"):
+            raise Problem(405, "method_not_allowed", "wrong method")
+        if method == "POST" and headers.get_content_type() != "application/json":
+            raise Problem(415, "unsupported_media_type", "expected application/json")
+        if "?" in path:
+            raise ValueError("unexpected query")
+
         def sender() -> sqlite3.Row:
             return self.authenticate(method, path, headers, body)
 
-        match method, path.removeprefix("/agent/v1/").split("/"):
-            case "POST", ["enroll"]:
-                return self.enroll(json.loads(body))
-            case "POST", ["sync"]:
-                return self.sync(sender(), json.loads(body))
-            case "POST", ["operations", operation, "events"]:
-                return self.events(sender(), operation, json.loads(body)["events"])
-            case "POST", ["rotate-key"]:
-                return self.rotate(sender(), json.loads(body))
-            case "GET", ["releases", version, "manifest"]:
+        match route.split("/"):
+            case ["enroll"]:
+                return self.enroll(parse(body, has_version=True))
+            case ["sync"]:
+                return self.sync(sender(), parse(body, has_version=True))
+            case ["operations", operation, "events"]:
+                return self.events(sender(), operation, parse(body)["events"])
+            case ["releases", version, "manifest"]:
                 sender()
                 return self.manifest(version, store.release_key(self.db))
-        raise Problem(404, "not_found", "no such endpoint")
+        return self.rotate(sender(), parse(body))
 
     def one(self, query: str, *parameters: Any) -> Any:
         return self.db.execute(query, parameters).fetchone()
 
     def authenticate(self, method: str, path: str, headers: Message, body: bytes) -> sqlite3.Row:
         """Checks a signed request in the order of SIGN-6."""
-        agent_id, at, signature = (headers.get(f"Pbx-{name}", "") for name in ("Agent-Id", "Timestamp", "Signature"))
+        values = [headers.get_all(f"Pbx-{name}", []) for name in ("Agent-Id", "Timestamp", "Signature")]
+        if any(len(value) != 1 for value in values):
+            raise Problem(401, "bad_signature", "each signature header is needed once")
+        agent_id, at, signature = (value[0] for value in values)
         agent: sqlite3.Row | None = self.one("SELECT * FROM agents WHERE id = ?", agent_id)
         if agent is None:
             raise Problem(401, "unknown_agent", "no agent has this ID")
@@ -121,7 +165,7 @@ class Portal:
             raise Problem(401, "bad_signature", "the signature does not match the agent's key")
         self.check_revocation(agent)
         self.check_clock(int(at))
-        self.check_replay(signature)
+        self.check_replay(b64decode(signature).hex())
         return self.promote_key(agent) if uses_next_key else agent
 
     def check_revocation(self, agent: sqlite3.Row) -> None:
@@ -149,6 +193,7 @@ class Portal:
         return promoted
 
     def enroll(self, request: Json) -> Json:
+        check_keys(request)
         token = self.one("SELECT * FROM tokens WHERE token = ?", request["token"])
         if token is None:
             raise Problem(401, "invalid_token", "unknown token")
@@ -205,6 +250,9 @@ class Portal:
     def rotate(self, agent: sqlite3.Row, request: Json) -> Json:
         new = request["signing_key"]
         if new != agent["signing_key"]:
+            check_keys(request)
+            if self.one("SELECT 1 FROM agents WHERE signing_key = ?", new):
+                raise Problem(400, "invalid_key", "another agent has this key")
             if not verifies(new, b64decode(agent["signing_key"]) + b64decode(new), request["proof"]):
                 raise Problem(400, "invalid_key", "the proof does not match the new key")
             self.db.execute(

@@ -39,6 +39,8 @@ http {{
         ssl_certificate cert.pem;
         ssl_certificate_key key.pem;
         client_max_body_size 256k; client_body_buffer_size 512k; proxy_max_temp_file_size 0;
+        error_page 413 @too_large;
+        location @too_large {{ default_type application/problem+json; return 413 '{{"status":413,"code":"body_too_large"}}'; }}
         {extra}
         location / {{ proxy_pass http://portal; proxy_http_version 1.1; proxy_set_header Connection ""; }}
     }}

@@ -197,6 +197,15 @@ pub(crate) enum Command {
     /// Replay a finished run in the terminal, or print its summary.
     #[command(after_help = VIEW_EXAMPLES)]
     View(ViewOptions),
+    /// Print a result as HTML, JUnit XML, Markdown or CSV.
+    #[command(after_help = crate::export::EXAMPLES)]
+    Report(crate::export::Options),
+    /// Compare two results, and optionally fail on a regression.
+    #[command(after_help = crate::compare::EXAMPLES)]
+    Compare(crate::compare::Options),
+    /// Check that a portal follows the protocol.
+    #[command(after_help = crate::conformance::EXAMPLES)]
+    Conformance(crate::conformance::Options),
     /// Print the JSON Schema of scenarios or results.
     #[command(after_help = SCHEMA_EXAMPLES)]
     Schema(SchemaOptions),
@@ -233,6 +242,9 @@ pub(crate) struct ViewOptions {
 pub(crate) struct ShownRunOptions {
     #[command(flatten)]
     pub run: console::options::RunOptions,
+    /// Serve Prometheus metrics at this address during the run, such as 127.0.0.1:9464.
+    #[arg(long, value_name = "IP:PORT", env = "LOADGEN_METRICS")]
+    pub metrics: Option<std::net::SocketAddr>,
     #[command(flatten)]
     pub screen: ScreenOptions,
     /// Lets the live screen panic in this second of the run, so that a test sees what becomes of the terminal.

@@ -3,9 +3,13 @@
 
 mod check;
 mod cli;
+mod compare;
+mod conformance;
 mod described;
 mod explain;
+mod export;
 mod list;
+mod metrics;
 mod run;
 mod screen;
 mod sim;
@@ -51,6 +55,9 @@ fn done(command: Command, terminal: &TerminalOptions, part: Program) -> Result<E
         Command::List(options) => Ok(list::list(&options)),
         Command::View(options) => view::view(options, terminal),
         Command::Show(options) => list::show(&options),
+        Command::Report(options) => export::report(&options),
+        Command::Compare(options) => compare::compare(&options),
+        Command::Conformance(options) => conformance::check(options),
         Command::Reference => Ok(described::reference()),
         Command::Schema(options) => Ok(described::schema(&options)),
         Command::Completions(options) => Ok(described::completions(&options)),

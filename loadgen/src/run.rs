@@ -32,12 +32,26 @@ pub(crate) fn run(
     let breaks_at = options.screen_breaks_at.map(Duration::from_secs);
     #[cfg(not(debug_assertions))]
     let breaks_at: Option<Duration> = None;
+    let (runtime, listener) = match options.metrics.map(crate::metrics::bind).transpose() {
+        Ok(server) => server.unzip(),
+        Err(error) => {
+            return Ok(console::run::not_started(
+                vec![format!("--metrics: {error}; choose another address")],
+                options.run.json,
+            ));
+        }
+    };
     let face = Face {
         version: VERSION,
         commit: COMMIT,
         program: part,
         keeps_results: true,
-        show: |run: &_, out: &_| screen::show(show, run, out, breaks_at),
+        show: |run: &fleet::run::Run, out: &_| {
+            if let Some((runtime, listener)) = runtime.as_ref().zip(listener) {
+                runtime.spawn(crate::metrics::serve(listener, run.metrics()));
+            }
+            screen::show(show, run, out, breaks_at)
+        },
     };
     console::run::run(options.run, face)
 }

@@ -219,7 +219,7 @@ fn quoted_file(file: &str) -> String {
 }
 
 /// A word as a shell takes it.
-fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:,@%".contains(char);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.to_owned(),

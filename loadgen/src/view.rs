@@ -22,6 +22,8 @@ use top::{Look, Screen};
 use crate::cli::{TerminalOptions, ViewOptions};
 use crate::screen::{Show, show_again};
 
+const RESULT_BYTES_MAX: u64 = 256 << 20;
+
 pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<Exit, Usage> {
     let show = Show::of(&options.screen, terminal);
     let result = Arc::new(read(&options.result)?);
@@ -38,7 +40,7 @@ pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<E
 }
 
 /// The result in this file, or in this folder.
-fn read(path: &Path) -> Result<RunResult, Usage> {
+pub(crate) fn read(path: &Path) -> Result<RunResult, Usage> {
     let file = match path.is_dir() {
         true => path.join(RESULT),
         false => PathBuf::from(path),
@@ -46,9 +48,20 @@ fn read(path: &Path) -> Result<RunResult, Usage> {
     let wrong = |why: String| Usage(format!("{}: {why}", file.display()));
     let mut text = Vec::new();
     open(&file, "a result file")
-        .and_then(|mut opened| opened.read_to_end(&mut text).map_err(unreadable))
+        .and_then(|opened| {
+            opened
+                .take(RESULT_BYTES_MAX + 1)
+                .read_to_end(&mut text)
+                .map_err(unreadable)
+        })
         .map_err(wrong)?;
-    RunResult::read(&text).map_err(|error| wrong(error.to_string()))
+    if text.len() as u64 > RESULT_BYTES_MAX {
+        return Err(wrong(
+            "it is larger than 256 MiB; expected a result file".to_owned(),
+        ));
+    }
+    RunResult::read(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
+        .map_err(|error| wrong(error.to_string()))
 }
 
 /// Shows it until somebody leaves; none where there is no screen for it.

@@ -290,7 +290,7 @@ mod tests {
     fn a_fault_is_placed() {
         let syntax = scan(b"{\n  \"a\": 1,\n  \"b\": ?\n}").unwrap_err();
         assert_eq!((syntax.line, syntax.column, syntax.offset), (3, 8, 19));
-        assert_eq!(syntax.to_string(), "line 3, column 8: a value is due here");
+        assert_eq!(syntax.to_string(), "line 3, column 8: expected a value");
     }
 
     #[test]

@@ -713,13 +713,13 @@ fn every_kind_has_its_steps_in_order() {
 
 // rule OPS-6
 #[test]
-fn two_kinds_run_without_the_api_ops_6() {
+fn three_kinds_run_without_the_api_ops_6() {
     let kinds: Vec<_> = OperationKind::KNOWN
         .iter()
         .filter(|kind| kind.runs_without_api())
         .map(OperationKind::as_str)
         .collect();
-    assert_eq!(kinds, ["cluster.restore", "diag.collect"]);
+    assert_eq!(kinds, ["cluster.restore", "diag.collect", "server.rejoin"]);
 }
 
 // rule OPS-3, OPS-8

@@ -129,7 +129,7 @@ pub enum Expected {
     },
     /// At most such a part of the expected syncs is missing.
     SyncDeficit {
-        /// The time window.
+        /// The largest allowed share.
         at_most: Share,
         /// In which part of the run.
         during: Stretch,

@@ -471,9 +471,9 @@ form! {
         endpoint: Endpoint, required;
         /// The request outcome.
         outcome: Outcome, required;
-        /// The minimum share, fleet-wide.
+        /// The minimum share of requests, fleet-wide.
         at_least: Share, optional;
-        /// The maximum share, fleet-wide.
+        /// The maximum share of requests, fleet-wide.
         at_most: Share, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
@@ -491,9 +491,9 @@ form! {
     pub(crate) struct Throughput {
         /// The endpoint.
         endpoint: Endpoint, required;
-        /// The minimum rate, fleet-wide.
+        /// The minimum requests per second, fleet-wide.
         at_least: Rate, optional;
-        /// The maximum rate, fleet-wide.
+        /// The maximum requests per second, fleet-wide.
         at_most: Rate, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
@@ -707,7 +707,7 @@ form! {
 form! {
     /// The number of duplicate identities.
     pub(crate) struct DuplicateIdentities {
-        /// The maximum number, fleet-wide.
+        /// The maximum number of identities, fleet-wide.
         at_most: Number, required;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;

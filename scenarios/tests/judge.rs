@@ -637,7 +637,7 @@ fn an_invariant_that_broke_outweighs_what_held() {
     check(
         &mut breached,
         6,
-        "FAIL invariant 6 (pace) had 2 breaches: agent 7 came 3 s early",
+        "FAIL invariant 6 (pace) had 2 violations: agent 7 came 3 s early",
     );
 
     let mut doubled = run(well);
@@ -667,7 +667,7 @@ fn a_generator_that_was_late_is_no_proof_against_an_agent() {
         });
         result
     };
-    let seen = "invariant 13 (leaders) had 1 breach: agent 7 changed the cluster";
+    let seen = "invariant 13 (leaders) had 1 violation: agent 7 changed the cluster";
     check(&mut leaders(run(well)), 6, &format!("FAIL {seen}"));
     let mut late = run(well);
     late.samples.lateness.record(Micros::from_ms(4_000));
@@ -825,7 +825,7 @@ fn the_order_of_what_is_expected_changes_no_verdict() {
 fn invariants_are_accepted_by_name() {
     let parse = |list| Scenario::parse("small.toml", &TEXT.replacen("[6]", list, 1));
     let verdict = |list| parse(list).unwrap().judge(&mut run(well)).line();
-    assert_eq!(verdict("['pacing']"), None);
+    assert_eq!(verdict("['pacing']").unwrap(), "PASS 3 expectations passed");
     assert_eq!(
         verdict("[6, 'unique-signatures']").unwrap(),
         verdict("[6, 12]").unwrap()

@@ -503,7 +503,7 @@ fn what_the_time_line_does_not_allow_is_told() {
     let twice = format!("{RIGHT}\n{fault}{fault}");
     let told_twice = told(&twice);
     assert!(
-        told_twice.contains("there are two faults `x`; write another name"),
+        told_twice.contains("there are two faults `x`; write a unique name"),
         "{told_twice}"
     );
     let late = "[[timeline]]\nat = \"100s\"\ndo.set_document = { release = \"2026.11.1\", agent_version = \"1.4.0\" }\n\
@@ -642,7 +642,7 @@ fn what_the_command_line_says_is_checked_like_what_is_written() {
     // A run that is made shorter: the option is what to change, and says for what.
     let short = Scenario::parse_with("s.toml", RIGHT, overrides(None, Some("4s"), None));
     insta::assert_snapshot!(short.unwrap_err().to_string(), @r"
-    --duration: leaves nothing to judge: the warm-up is 10s, the run 4s
+    --duration: leaves nothing to evaluate: the warm-up is 10s, the run 4s
     --duration: population[0].arrival: takes 5s, the run ends after 4s
     --duration: timeline[0].at: 30s is not before the end of the run, 4s
     --duration: timeline[1].at: 40s is not before the end of the run, 4s
@@ -658,7 +658,7 @@ fn all_that_is_wrong_with_parameters_is_told_at_once() {
             &[
                 "params.source: does not fit `cluster.restore`: missing field `source`",
                 "params.snapshot: does not fit `cluster.restore`: invalid type: integer `7`, expected snapshot name",
-                "params.sorce: is no parameter of `cluster.restore`",
+                "params.sorce: is not a parameter of `cluster.restore`",
                 "params.token_hash: does not fit `cluster.restore`: invalid type: integer `8`",
             ],
         ),

@@ -289,13 +289,18 @@ fn the_schema_says_what_each_key_is() {
 // case L15: a number that counts or measures something says what, so that nobody takes a total for one agent's part.
 #[test]
 fn the_schema_says_of_each_number_what_it_is_a_number_of() {
-    const SAID: [&str; 15] = [
+    const SAID: [&str; 20] = [
         "byte",
-        "part of the answer",
+        "share of the response",
+        "ratio",
+        "steps",
+        "nodes",
+        "services",
+        "injection",
         "agents",
         "servers",
         "clusters",
-        "requests",
+        "request",
         "operations",
         "identities",
         "syncs",

@@ -70,6 +70,12 @@ pub(crate) const REFERENCE_PORTAL: PythonEnvironment = PythonEnvironment {
     packages: "e2e/reference_portal/requirements.txt",
 };
 
+/// Selenium, its test runner and its linter.
+pub(crate) const DASHBOARDS: PythonEnvironment = PythonEnvironment {
+    home: "python-dashboards",
+    packages: "e2e/dashboards/requirements.txt",
+};
+
 /// The k3s stand-in, its test runner and its linters.
 pub(crate) const CLUSTER: PythonEnvironment = PythonEnvironment {
     home: "python-cluster",

@@ -275,9 +275,9 @@ mod tests {
             ("https://user:secret@example.com", "user name"),
             ("https://example.com/?x=1", "`?`"),
             ("https://example.com/#x", "`#`"),
-            ("https://example.com:0", "no port"),
-            ("https://example.com:", "no port"),
-            ("https://example.com:99999", "no port"),
+            ("https://example.com:0", "not a valid port"),
+            ("https://example.com:", "not a valid port"),
+            ("https://example.com:99999", "not a valid port"),
             ("https:///agent/v1", ""),
             ("https://exa mple.com", ""),
         ] {

@@ -348,7 +348,7 @@ ca_file: /etc/ssl/lab.pem
             ),
             (
                 TEXT.replace("https", "http"),
-                "invalid `portal`: it must be a URL as",
+                "invalid `portal`: it must be a URL such as",
             ),
             (
                 TEXT.replace("//agents", "//user:canary@agents"),
@@ -356,15 +356,15 @@ ca_file: /etc/ssl/lab.pem
             ),
             (
                 format!("{TEXT}metadata_url: canary/number\n"),
-                "invalid `metadata_url`: it must be the whole URL",
+                "invalid `metadata_url`: it must be the full URL",
             ),
             (
                 TEXT.replace("canary-token", "[canary-token]"),
-                "invalid `enrollment_token`: it must be a text",
+                "invalid `enrollment_token`: it must be a string",
             ),
             (
                 TEXT.replace("canary-token", "\"canary-token\\u0007\""),
-                "invalid `enrollment_token`: it must be a token",
+                "invalid `enrollment_token`: it must be the token",
             ),
             (
                 TEXT.replace("n-1", "n-1\nnode_name: canary-token"),
@@ -379,16 +379,8 @@ ca_file: /etc/ssl/lab.pem
                 "invalid YAML",
             ),
             ("canary-token".to_owned(), "expected `key: value` lines"),
-            (
-                "canary-token\n".repeat(10_000),
-                "it has more than 65536 bytes",
-            ),
+            ("canary-token\n".repeat(10_000), "larger than 65536 bytes"),
             (String::new(), "expected `key: value` lines"),
-            (
-                "{portal: 'https://a.example', cluster_id: c, node_name: n, enrollment_token: canary}"
-                    .to_owned(),
-                "invalid `enrollment_token`: it must stand on a line of its own",
-            ),
         ];
         for (text, told) in rows {
             let refused = Config::parse(&text).unwrap_err().to_string();
@@ -425,8 +417,7 @@ ca_file: /etc/ssl/lab.pem
         }
         assert_eq!(without_token("enrollment_token: a\n").unwrap(), "");
         let on_one_line = "{portal: a, enrollment_token: canary-token}\n";
-        let refused = without_token(on_one_line).unwrap_err().to_string();
-        assert!(refused.contains("on its own line"), "{refused}");
+        assert_eq!(without_token(on_one_line).unwrap(), "{portal: a}\n");
     }
 
     #[test]

@@ -425,7 +425,7 @@ mod tests {
                 6,
                 &[(ok, 6)],
                 &[
-                    "sync: the portal gave 6 answers, 5 arrived, and only 0 can",
+                    "sync: the portal sent 6 responses and 5 arrived, but at most 0 can",
                     "sync: the portal received 6 requests; the generator counted between 6 and 5",
                 ],
             ),
@@ -433,7 +433,7 @@ mod tests {
                 &[(ok, 5)],
                 5,
                 &[(ok, 4), (REPLAYED, 1)],
-                &["sync: 5 answers were `ok`, but the portal gave only 4"],
+                &["sync: received 5 `ok` responses, but the portal sent only 4"],
             ),
             (
                 &[(ok, 5)],

@@ -8,6 +8,7 @@ pub mod agents;
 mod bucket;
 pub mod catalogue;
 pub mod consistency;
+pub mod exposition;
 pub mod figures;
 pub mod fleet;
 pub mod histogram;

@@ -238,7 +238,7 @@ pub enum ReadError {
         found: u64,
     },
     /// Not what a run can have come to.
-    #[error("it contradicts itself, so it was changed or damaged after its run:{}", lines(.0))]
+    #[error("the result is inconsistent; it was edited or damaged after the run:{}", lines(.0))]
     Contradictory(Vec<Contradiction>),
 }
 
@@ -719,7 +719,7 @@ pub(crate) mod tests {
                 |r| r.populations[0].count = 7,
                 "a population is 1000 agents",
             ),
-            (|r| r.referees[0].owed = false, "a referee is 6 pace"),
+            (|r| r.referees[0].owed = false, "an invariant is 6 pace"),
             (
                 |r| r.populations[0].ranges[0].first = 499,
                 "population `nodes`: agents 499 to 499 are in both",

@@ -204,7 +204,7 @@ mod tests {
         };
         let rows = [
             (done(1, 1, &[]), "done"),
-            (done(1, 1_000, &[]), "done to all 1,000"),
+            (done(1, 1_000, &[]), "applied to all 1,000"),
             (done(1, 0, &[]), "done, but its share selected no agents"),
             (done(1, 1, &["why"]), "refused: why"),
             (struck(0), "done, never triggered"),

@@ -218,7 +218,7 @@ fn second(second: u64) -> Snapshot {
             None,
         ),
         judgement(
-            "the busiest second is at most 3 times the mean one",
+            "the peak rate is at most 3 times the mean rate",
             Verdict::Pass,
             Some(Quantity::Ratio(2.32)),
         ),
@@ -431,7 +431,7 @@ fn keys_choose_views_in_a_circle() {
     let mut screen = minute(COLORS);
     for name in [
         "2 Endpoints",
-        "3 Time line",
+        "3 Timeline",
         "4 Agents",
         "5 Generator",
         "6 Log",
@@ -479,7 +479,7 @@ fn arrivals_are_held_while_there_are_any() {
     screen.see(second(60));
     assert_eq!(screen.press(Key::Char('p')), None);
     let shown = picture(&screen, 80, 24);
-    assert!(shown.contains(" everybody has arrived: "), "{shown}");
+    assert!(shown.contains(" all agents have started; "), "{shown}");
     assert!(!shown.contains("HELD"), "{shown}");
 }
 
@@ -584,7 +584,7 @@ fn what_has_no_room_is_scrolled_to() {
     for (view, last) in [
         ("1", "no identity twice"),
         ("2", " manifest"),
-        ("3", "it knew"),
+        ("3", "keeps its"),
     ] {
         let mut screen = pressed(minute(COLORS), view);
         let first = picture(&screen, 40, 12);
@@ -631,7 +631,7 @@ fn a_time_line_says_what_is_done_and_what_is_to_come() {
         next.timeline = left_out.collect();
     });
     assert!(
-        foreign.contains("Time line: skipped, the target cannot perform it"),
+        foreign.contains("Timeline: skipped, the target cannot perform it"),
         "{foreign}"
     );
     let none = shown(&|next| next.timeline = Vec::new().into());
@@ -649,7 +649,7 @@ fn the_help_takes_the_keys_while_it_is_open() {
         assert_eq!(screen.press(Key::Down), None);
         seen += &picture(&screen, 40, 12);
     }
-    for key in ["1 to 6", "pause starts", "stop immediately", "any key"] {
+    for key in ["1 to 6", "pause or resume", "stop immediately", "any key"] {
         assert!(seen.contains(key), "{key}: {seen}");
     }
     assert_eq!(screen.press(Key::Home), None);

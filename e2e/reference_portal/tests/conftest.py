@@ -29,8 +29,8 @@ class Lab:
         self.servers.append(server)
         return json.loads(server.stdout.readline())
 
-    def reference(self, *options):
-        ready = self.start(sys.executable, SOURCES / "serve.py", ".", "--port=0", "--control-port=0", *options)
+    def reference(self, *options, sources=SOURCES):
+        ready = self.start(sys.executable, sources / "serve.py", ".", "--port=0", "--control-port=0", *options)
         target = ["--portal", ready["portal"], "--ca-file", "cert.pem"]
         controlled = [*target, "--release-key", "release.pub", "--control", ready["control"]]
         return SimpleNamespace(**ready, target=target, controlled=controlled)

@@ -4,6 +4,7 @@
 
 pub mod options;
 pub mod read;
+pub mod reports;
 pub mod run;
 pub mod told;
 pub mod worker;

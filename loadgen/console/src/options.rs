@@ -117,8 +117,8 @@ pub struct RunOptions {
         value_parser = yes_or_no()
     )]
     pub i_own_this_target: bool,
-    /// Number of worker processes [default: as many as the open-file limit requires]. Clusters are never split. Without
-    /// --portal, each worker gets its own mock portal.
+    /// Number of generator processes [default: as many as the open-file limit requires]. Clusters are never split. Without
+    /// --portal, each process gets its own mock portal.
     #[arg(
         long,
         value_name = "N",
@@ -176,7 +176,8 @@ pub struct ExternalArgs {
 }
 
 impl ExternalArgs {
-    pub(crate) fn into_options(self, default_user_agent: String) -> ExternalOptions {
+    /// Converts the arguments for the `fleet` crate.
+    pub fn into_options(self, default_user_agent: String) -> ExternalOptions {
         ExternalOptions {
             client: ClientOptions {
                 headers: self.header,

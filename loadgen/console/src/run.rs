@@ -33,6 +33,7 @@ use tokio::time::timeout;
 use crate::Usage;
 use crate::options::RunOptions;
 use crate::read::scenario;
+use crate::reports;
 use crate::told::{self, answer, one_line, tell};
 
 /// How long a portal may take to answer at all before the run starts.
@@ -213,14 +214,21 @@ fn start(
     Ok((prepared.start()?, out))
 }
 
-/// A result of a run before is not this one's, whatever becomes of it: also where it cannot be had.
+/// Renames an earlier run's files, so that they cannot be taken for this run's.
 pub fn set_result_aside(out: &Path) {
-    let before = out.join(RESULT);
-    if let Err(error) = set_aside(&before, &out.join(RESULT_BEFORE)) {
-        tell(&format!(
-            "{}: cannot move the previous result aside; it will be overwritten: {error}",
-            before.display()
-        ));
+    // The JUnit file loses its extension, because CI systems collect `*.xml`.
+    for (name, aside) in [
+        (RESULT, RESULT_BEFORE),
+        (reports::HTML, "report-before.html"),
+        (reports::JUNIT, "junit.xml.before"),
+    ] {
+        let before = out.join(name);
+        if let Err(error) = set_aside(&before, &out.join(aside)) {
+            tell(&format!(
+                "{}: cannot move the previous result aside; it will be overwritten: {error}",
+                before.display()
+            ));
+        }
     }
 }
 
@@ -468,6 +476,14 @@ impl Kept {
         set_result_aside(out);
         let text = result.to_text() + "\n";
         let written = replace(&file, 0o666, text.as_bytes(), Outlives::PowerLoss);
+        if written.is_ok()
+            && let Err(error) = reports::write(result, out)
+        {
+            tell(&format!(
+                "{}: cannot write {error}; create it with `loadgen report`",
+                out.display()
+            ));
+        }
         Self { file, written }
     }
 

@@ -5,6 +5,7 @@
 
 mod agent;
 mod backend;
+pub mod conformance;
 mod coordinator;
 mod external;
 pub mod node;

@@ -62,7 +62,7 @@ fn a_file_that_is_no_text() {
 
     let place = Place::new();
     place.write("input.toml", b"name = \"\xff\xfe\"");
-    refused(&place, "input.toml: it is not UTF-8 from byte 8 on");
+    refused(&place, "input.toml: invalid UTF-8 at byte 8");
 
     // 100 MB, and the first bytes of it are a scenario.
     let place = Place::new();
@@ -130,7 +130,7 @@ fn an_option_that_cannot_be_meant() {
             "--duration: `-5s` is not a duration: it is negative",
         ),
         (run(&["--agents", "0"]), "--agents: "),
-        (run(&["--log", "loud=="]), "--log \"loud==\" is no filter"),
+        (run(&["--log", "loud=="]), "invalid --log \"loud==\""),
         (
             run(&["--portal", "ftp://127.0.0.1", "--tokens", "t"]),
             "--portal: ",
@@ -173,11 +173,8 @@ fn arguments_that_are_none() {
     let place = Place::with(&expecting(ENROLLED));
     let rows: &[(&[&str], &str)] = &[
         (&[], "Usage: loadgen [OPTIONS] <COMMAND>"),
-        (&[], "Lists the scenarios that come with the program"),
-        (
-            &["--no-color"],
-            "Lists the scenarios that come with the program",
-        ),
+        (&[], "List the shipped scenarios"),
+        (&["--no-color"], "List the shipped scenarios"),
         (&["sail"], "unrecognized subcommand 'sail'"),
         (&["run"], "<FILE|NAME>"),
         (&["run", "s.toml", "--seed", "-1"], "-1"),

@@ -76,7 +76,7 @@ fn a_scenario_is_explained_and_nothing_is_run() {
         "  1 s         operation `snapshot.save` for 100 % of the clusters",
         "  all agents are enrolled",
         "  6  sync intervals and backoffs stay within their bounds",
-        "  3   1 % of the requests start more than 30 s late, or more than 100 % never",
+        "  3   1 % of the requests start more than 30 s late, or more than 100 % never start",
     ] {
         assert!(
             done.answered.lines().any(|told| told == line),
@@ -147,7 +147,7 @@ fn each_step_of_the_time_line_is_told_and_is_in_the_result() {
     let done = place.run(&[]);
     done.ended(0, "PASS");
     let save =
-        "time line, 500 ms: operation `snapshot.save` for 100 % of the clusters: done to all 5";
+        "timeline, 500 ms: operation `snapshot.save` for 100 % of the clusters: applied to all 5";
     assert_eq!(
         done.told.lines().filter(|line| *line == save).count(),
         1,
@@ -329,14 +329,14 @@ fn a_result_that_contradicts_itself_is_told_by_field() {
         place.write("other.json", result.to_string());
         place.call(&["view", "other.json"])
     };
-    let changed = "other.json: it contradicts itself, so it was changed or damaged after its run:";
+    let changed = "other.json: the result is inconsistent; it was edited or damaged after the run:";
     view("/exit_code", 1.into()).refused(&[
         changed,
         "  verdict: the verdict is `pass`, but exit code 1 means `fail`",
     ]);
     view("/account/sync/ended/ok", u64::MAX.into()).refused(&[
         changed,
-        "  account.sync.ended.ok: 18446744073709551615 is more than any run counts",
+        "  account.sync.ended.ok: 18446744073709551615 exceeds the limit",
     ]);
     view("/fleet/agents", "five".into())
         .refused(&["other.json: not a result file: fleet.agents: invalid type: string \"five\""]);
@@ -443,7 +443,7 @@ fn every_command_has_a_manual_page_with_its_examples() {
         );
         pages += 1;
     }
-    assert_eq!(pages, 12, "{done:#?}");
+    assert_eq!(pages, 15, "{done:#?}");
     let main = answered(&["man"]);
     assert_eq!(
         main,

@@ -287,7 +287,7 @@ fn a_portal_that_leaves_before_the_first_agent_comes_never_answered_4() {
     let done = place.run(&["--portal", &url, "--tokens", "tokens"]);
     let last = done.ended(4, "ABORTED");
     assert!(
-        last.starts_with("ABORTED the portal never answered: "),
+        last.starts_with("ABORTED the portal never responded: "),
         "{last}"
     );
     adds_up(&place.result());

@@ -156,7 +156,7 @@ fn without_tokens_or_keys_that_can_be_used_nothing_runs_4() {
         ),
         (
             &["--tokens", "enough", "--release-key", "keys"],
-            "--release-key: keys: line 1 is no key",
+            "--release-key: keys: line 1 is not a key",
         ),
         (
             &["--tokens", "enough", "--release-key", "nowhere"],

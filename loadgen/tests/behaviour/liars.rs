@@ -170,7 +170,7 @@ fn a_portal_that_falls_silent_under_load_hangs_no_run() {
     let result = place.result();
     adds_up(&result);
     assert_eq!(result.account.total().ended[Outcome::TimedOutAnswer], 5);
-    let told = "without an answer 10 s after the end: 5 agents; ";
+    let told = "no response 10 s after the end for 5 agents; ";
     let notes = |note: &String| note.starts_with(told);
     assert!(result.notes.iter().any(notes), "{:?}", result.notes);
 }

@@ -79,6 +79,10 @@ fn a_result_is_whole_and_the_one_from_before_is_set_aside() {
     assert_eq!(old.run.seed, 1);
     let left = [
         "out/".to_owned(),
+        "out/junit.xml".to_owned(),
+        "out/junit.xml.before".to_owned(),
+        "out/report-before.html".to_owned(),
+        "out/report.html".to_owned(),
         "out/result-before.json".to_owned(),
         "out/result.json".to_owned(),
         "s.toml".to_owned(),

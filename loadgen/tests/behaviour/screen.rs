@@ -441,10 +441,10 @@ fn a_time_line_is_seen_while_it_happens_and_again_0() {
     let mut pty = Pty::new(80, 24);
     let running = pty.start(&mut place.loadgen(&RUN));
     pty.press("3");
-    pty.shows("Time line: 0 of 1 done, the next in ");
-    pty.shows("Time line: 1 of 1 done");
+    pty.shows("Timeline: 0 of 1 done, the next in ");
+    pty.shows("Timeline: 1 of 1 done");
     pty.press("6");
-    pty.shows("time line, 4 s: 100 % of the agents are revoked: done to all 5");
+    pty.shows("timeline, 4 s: 100 % of the agents are revoked: applied to all 5");
     // Whoever is revoked is found by that word.
     pty.press("4/revoked\r");
     pty.shows("Agents: 5 with /revoked");
@@ -454,9 +454,9 @@ fn a_time_line_is_seen_while_it_happens_and_again_0() {
     let mut pty = Pty::new(80, 24);
     let running = pty.start(&mut place.loadgen(&["view", "out", "--screen", "on"]));
     pty.press("3");
-    pty.shows("Time line: 1 of 1 done");
+    pty.shows("Timeline: 1 of 1 done");
     pty.press("\u{1b}[H");
-    pty.shows("Time line: 0 of 1 done, the next in 3 s");
+    pty.shows("Timeline: 0 of 1 done, the next in 3 s");
     pty.press("q");
     running.end();
     pty.given_back();

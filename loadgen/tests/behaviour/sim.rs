@@ -170,7 +170,8 @@ fn a_run_of_lost_connections_is_called_suspect() {
     done.ended(0, "PASS");
     let viewed = place.call(&["view", "out"]);
     for told in [done.told, viewed.answered] {
-        let suspect = "note: this run is suspect: more than 1 % of its requests had no connection";
+        let suspect =
+            "note: this run may be unreliable: more than 1 % of its requests failed to connect";
         assert!(told.contains(suspect), "{told}");
     }
 }

@@ -5,20 +5,15 @@
 //! kind), so the number of series does not grow with the fleet.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::response::{IntoResponse as _, Response};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use portal_core::control::{AgentState, Census};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, prometheus_text};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::exemplar::Exemplar;
-use prometheus_client::registry::Registry;
 use protocol::endpoint::Endpoint;
-use record::catalogue::{Metric, Type};
+use record::catalogue::Metric;
+use record::exposition::Exposition;
 use record::fleet::Kind;
 use record::label::Label as _;
 use record::{ByLabel, Outcome};
@@ -35,11 +30,24 @@ pub const HEALTH_PATH: &str = "/healthz";
 
 /// All metrics as a response.
 pub(super) fn metrics(api: &ControlApi) -> Response {
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(Scrape(families(api))));
-    let mut text = String::new();
-    prometheus_text::encode(&mut text, &registry).expect("a String takes every text");
-    ([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response()
+    let mut exposition = Exposition::default();
+    for Family { metric, series } in families(api) {
+        for (labels, value) in series {
+            let series = exposition.series(metric, &labels);
+            match value {
+                Value::Number(count) => series.count = count,
+                Value::Distribution(it) => {
+                    (series.count, series.sum_seconds, series.buckets) =
+                        (it.count, it.sum_seconds, it.within);
+                }
+            }
+        }
+    }
+    (
+        [(CONTENT_TYPE, record::exposition::CONTENT_TYPE)],
+        exposition.into_text(),
+    )
+        .into_response()
 }
 
 /// Whether the portal is well: it answers, and what it promises is kept.
@@ -186,58 +194,4 @@ fn operations(census: &Census) -> Vec<(Vec<&'static str>, Value)> {
     series
         .map(|(labels, count)| (labels.to_vec(), Value::Number(count)))
         .collect()
-}
-
-#[derive(Debug)]
-struct Scrape(Vec<Family>);
-
-impl Collector for Scrape {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        for Family { metric, series } in &self.0 {
-            if series.is_empty() {
-                continue; // a name without a series is no metric for some readers
-            }
-            let (kind, name) = match metric.kind() {
-                // The encoder ends a counter's name itself.
-                Type::Counter => (
-                    MetricType::Counter,
-                    metric.name().trim_end_matches("_total"),
-                ),
-                Type::Gauge => (MetricType::Gauge, metric.name()),
-                Type::Histogram => (MetricType::Histogram, metric.name()),
-            };
-            let mut family = encoder.encode_descriptor(name, metric.help(), None, kind)?;
-            for (labels, value) in series {
-                let names = metric
-                    .dimensions()
-                    .iter()
-                    .map(|dimension| dimension.label());
-                let labels: Vec<_> = names.zip(labels.iter().copied()).collect();
-                if labels.is_empty() {
-                    value.encode(kind, &mut family)?;
-                } else {
-                    value.encode(kind, &mut family.encode_family(&labels)?)?;
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Value {
-    fn encode(&self, kind: MetricType, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
-        let no_exemplar: Option<&Exemplar<NoLabelSet, u64>> = None;
-        match (self, kind) {
-            (Self::Number(number), MetricType::Counter) => {
-                encoder.encode_counter(number, no_exemplar)
-            }
-            (Self::Number(number), _) => encoder.encode_gauge(number),
-            (Self::Distribution(buckets), _) => encoder.encode_histogram::<NoLabelSet>(
-                buckets.sum_seconds,
-                buckets.count,
-                &buckets.within,
-                None,
-            ),
-        }
-    }
 }

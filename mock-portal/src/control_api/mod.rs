@@ -6,6 +6,7 @@
 pub mod calls;
 mod guard;
 pub mod metrics;
+mod page;
 mod proxy;
 pub(crate) mod reading;
 mod refusal;
@@ -104,6 +105,10 @@ fn restricted_router(
     // Whoever watches over the process has no token, and learns nothing but that it answers.
     let health = async |State(api): State<Arc<ControlApi>>| metrics::health(&api);
     router = router.route(metrics::HEALTH_PATH, get(health));
+    router = router.route(
+        "/",
+        get(async |asked: Result<Asked, Refusal>| page::respond(asked.map(drop))),
+    );
     router = router.route(
         metrics::METRICS_PATH,
         get(

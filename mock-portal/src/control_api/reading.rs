@@ -47,7 +47,7 @@ pub(super) fn body<T: DeserializeOwned>(bytes: &[u8], members: &Members) -> Resu
         return Err(Refusal::invalid(
             format!(
                 "unknown {}: {}",
-                plural("member", unknown.len()),
+                plural("field", unknown.len()),
                 unknown.join("; ")
             ),
             "nothing was changed; correct the names or leave them out",
@@ -262,9 +262,9 @@ mod tests {
         let rows: &[(&[u8], &[&str])] = &[
             (b"", &["empty", "name, count"]),
             (b"  \n", &["empty"]),
-            (b"{", &["no JSON"]),
-            (b"name=n", &["no JSON"]),
-            (b"\xef\xbb\xbf{}", &["no JSON"]),
+            (b"{", &["not valid JSON"]),
+            (b"name=n", &["not valid JSON"]),
+            (b"\xef\xbb\xbf{}", &["not valid JSON"]),
             (br#"{"name": "a", "name": "b"}"#, &["name"]),
             (
                 br#"{"nam": "n", "colour": 1, "host": {"retentoin": 1}, "addons": [{}, {"x": 1}]}"#,
@@ -273,12 +273,12 @@ mod tests {
                     r#""colour""#,
                     r#""host.retentoin" (did you mean "retention"?)"#,
                     r#""addons[1].x""#,
-                    "members",
+                    "fields",
                 ],
             ),
             (br#"{"count": 1}"#, &["name"]),
             (br#"{"name": "n", "count": "1"}"#, &["count"]),
-            (br#"["n"]"#, &["shape"]),
+            (br#"["n"]"#, &["invalid body"]),
         ];
         for (bytes, says) in rows {
             let refusal = body::<Order>(bytes, &ORDER).unwrap_err();

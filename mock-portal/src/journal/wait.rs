@@ -277,7 +277,7 @@ mod tests {
         let waiting = second(&journal, None);
         journal.clear();
         let why = waiting.within(MINUTE).await.unwrap_err();
-        assert!(why.detail.contains("emptied"), "{why:?}");
+        assert!(why.detail.contains("cleared"), "{why:?}");
         assert_eq!(begun.elapsed(), MINUTE, "it is told at once");
 
         drop(second(&journal, None));

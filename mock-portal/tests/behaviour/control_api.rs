@@ -251,7 +251,14 @@ async fn a_mistake_is_told_with_its_place_and_the_way_out() {
             "invalid_request",
             &["empty", "cluster_id, node_name"],
         ),
-        ("POST", "/tokens", "{", 400, "invalid_request", &["no JSON"]),
+        (
+            "POST",
+            "/tokens",
+            "{",
+            400,
+            "invalid_request",
+            &["not valid JSON"],
+        ),
         (
             "PUT",
             "/hetzner/servers/x",

@@ -705,7 +705,7 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "one that is cut off in its first bytes",
             |file| std::fs::write(file, b"redb").unwrap(),
             2,
-            &["is damaged: it is cut off", "keep it as evidence"],
+            &["is damaged: it is truncated", "keep it as evidence"],
         ),
         (
             "one that is cut off",

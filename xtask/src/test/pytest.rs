@@ -1,4 +1,4 @@
-//! The tiers that are written in Python: the reference portal and the real cluster.
+//! The tiers that are written in Python: the reference portal, the dashboards and the real cluster.
 
 use std::process::Command;
 
@@ -12,21 +12,29 @@ use crate::tools;
 
 const DIRECTORY: &str = "e2e/reference_portal";
 
+const DASHBOARDS: &str = "e2e/dashboards";
 const CLUSTER: &str = "e2e/cluster";
 
 pub(super) fn lint(project: &Project) -> Result<Ending> {
     let packages = [
         (DIRECTORY, &tools::REFERENCE_PORTAL),
         (CLUSTER, &tools::CLUSTER),
+        (DASHBOARDS, &tools::DASHBOARDS),
     ];
     let checks: [&[&str]; 3] = [
         &["ruff", "check"],
         &["ruff", "format", "--check"],
         &["mypy", "--strict", "--exclude", "/tests/"],
     ];
+    let mut passed = 0;
     for (directory, environment) in packages {
         let python = tools::python(project, environment)?;
-        for check in checks {
+        // The dashboards have only tests, which need no types.
+        for check in checks
+            .into_iter()
+            .filter(|check| (check[0], directory) != ("mypy", DASHBOARDS))
+        {
+            passed += 1;
             let name = check.join(" ");
             project
                 .run(
@@ -37,36 +45,59 @@ pub(super) fn lint(project: &Project) -> Result<Ending> {
         }
     }
     Ok(Ending::Ran(Count {
-        passed: checks.len() * packages.len(),
+        passed,
         failed: 0,
         what: "checks".to_owned(),
     }))
 }
 
 pub(super) fn own_portal(project: &Project) -> Result<Ending> {
-    let find = "PATH=$PATH:/usr/sbin; command -v nginx && command -v openssl";
+    // The tests mostly wait, so more of them than there are cores can run at once.
+    with_loadgen(
+        project,
+        "own-portal",
+        &["nginx", "openssl"],
+        &tools::REFERENCE_PORTAL,
+        &["--numprocesses=5", "--dist=worksteal", DIRECTORY],
+    )
+}
+
+pub(super) fn dashboards(project: &Project) -> Result<Ending> {
+    with_loadgen(
+        project,
+        "dashboards",
+        &["chromium", "chromedriver", "prometheus", "promtool"],
+        &tools::DASHBOARDS,
+        &[DASHBOARDS],
+    )
+}
+
+fn with_loadgen(
+    project: &Project,
+    tier: &str,
+    programs: &[&str],
+    environment: &tools::PythonEnvironment,
+    arguments: &[&str],
+) -> Result<Ending> {
+    let find = "PATH=$PATH:/usr/sbin; for name; do command -v $name || exit; done";
     if !project
-        .run("find nginx", Command::new("sh").args(["-c", find]))?
+        .run(
+            "find programs",
+            Command::new("sh").args(["-c", find, "sh"]).args(programs),
+        )?
         .success
     {
-        return Ok(Ending::NotRun("install nginx and openssl".to_owned()));
+        return Ok(Ending::NotRun(format!("install {}", programs.join(", "))));
     }
-    let mut pytest = Command::new(tools::python(project, &tools::REFERENCE_PORTAL)?);
+    let mut pytest = Command::new(tools::python(project, environment)?);
     Build::Plain.program(project, "mock-portal")?;
     let loadgen = Build::Plain.program(project, "loadgen")?;
     let binaries = loadgen.parent().context("loadgen is in no directory")?;
-    // The tests mostly wait, so more of them than there are cores can run at once.
     pytest
-        .args([
-            "-m",
-            "pytest",
-            "--quiet",
-            "--numprocesses=5",
-            "--dist=worksteal",
-            DIRECTORY,
-        ])
+        .args(["-m", "pytest", "--quiet"])
+        .args(arguments)
         .arg(format!("--binaries={}", binaries.display()));
-    run(project, "own-portal", &mut pytest)
+    run(project, tier, &mut pytest)
 }
 
 pub(super) fn cluster(project: &Project) -> Result<Ending> {

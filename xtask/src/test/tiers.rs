@@ -48,7 +48,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "python-lint",
-        proves: "ruff and mypy accept the reference portal and the cluster tests",
+        proves: "ruff and mypy accept the Python under e2e, except the older client",
         at_least: 6,
         run: pytest::lint,
     },
@@ -60,7 +60,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "doc",
-        proves: "the documentation builds, its links hold",
+        proves: "the documentation builds, and its links resolve",
         at_least: 15,
         run: doc,
     },
@@ -91,8 +91,14 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "own-portal",
         proves: "loadgen passes an independent portal behind nginx and fails its wrong variants",
-        at_least: 38,
+        at_least: 113,
         run: pytest::own_portal,
+    },
+    Tier {
+        name: "dashboards",
+        proves: "reports, the portal page and metrics work in Chromium and Prometheus",
+        at_least: 14,
+        run: pytest::dashboards,
     },
     Tier {
         name: "fuzz",

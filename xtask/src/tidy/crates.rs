@@ -12,6 +12,7 @@ const FLOORS: &[(&str, u8)] = &[
     ("agent-drive", 3),
     ("command-line", 3),
     ("fleet-sim", 3),
+    ("report", 3),
     ("mock-portal", 3),
     ("agent-node", 4),
     ("pbx-agent", 5),

@@ -196,9 +196,11 @@ fn files(root: &Path) -> Result<Vec<File>> {
             continue; // deleted and not yet committed
         }
         let bytes = std::fs::read(&full).with_context(|| format!("read {path}"))?;
-        if let Ok(text) = String::from_utf8(bytes) {
-            files.push(File::new(path, text));
-        }
+        // A binary file has no text to check, but it can be a link target.
+        files.push(File::new(
+            path,
+            String::from_utf8(bytes).unwrap_or_default(),
+        ));
     }
     Ok(files)
 }

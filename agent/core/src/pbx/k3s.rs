@@ -170,7 +170,7 @@ mod tests {
             (Some(IngressMode::Bundled), Some("")),
             (
                 Some(IngressMode::Addon),
-                Some("disable:\n- traefik\n- servicelb\n"),
+                Some("disable+:\n- traefik\n- servicelb\n"),
             ),
             (Some(IngressMode::Unknown("other".to_owned())), None),
             (None, None),
@@ -191,13 +191,7 @@ mod tests {
             snapshot_retention: 1,
             ingress_mode: None,
         };
-        assert_eq!(
-            drop_ins.files()[0].content.lines().collect::<Vec<_>>(),
-            [
-                r#"etcd-snapshot-schedule-cron: "@daily\"\ndisable: [\"coredns""#,
-                "etcd-snapshot-retention: 1",
-            ]
-        );
+        assert!(drop_ins.files().is_empty());
     }
 
     // rule FILE-17
@@ -226,7 +220,7 @@ mod tests {
             hcloud.keys,
             [
                 ("token", Value::Sealed(&of.hcloud_token)),
-                ("network", Value::Clear("clu_1")),
+                ("network", Value::Clear("net-1")),
             ]
         );
         assert_eq!(

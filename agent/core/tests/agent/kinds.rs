@@ -393,7 +393,7 @@ fn op_12_a_node_is_drained() {
         let events = world.run_operation();
         let last = events.last().unwrap().result.clone().unwrap();
         let came_to: Value = serde_json::from_str(last.get()).unwrap();
-        let expected = json!({"evicted": ["a/shop", "a/queue"], "left": ["a/database"]});
+        let expected = json!({"evicted": ["a/shop", "a/queue", "a/database"], "left": []});
         assert_eq!(came_to, expected);
     }
 }

@@ -865,9 +865,6 @@ impl Node {
                     .into(),
             },
             Task::Uncordon(_) => Done::Plain,
-            Task::Drain(_, options) if options.timeout_seconds == Some(0) => Done::Evicted {
-                left: vec!["a/database".to_owned()],
-            },
             Task::Evict(_) | Task::Drain(..) => Done::Evicted { left: Vec::new() },
             Task::ConfirmGone { .. } => Done::Gone {
                 uid: self.gone_uid.clone(),

@@ -625,6 +625,9 @@ mod tests {
         );
         datastore.be_the_first().unwrap();
         let written = fs::read_to_string(datastore.0.path(JOIN)).unwrap();
-        assert_eq!(written, "token: \"a\\\"b\"\n");
+        assert_eq!(
+            written,
+            "server: \"\"\ncluster-init: true\ntoken: \"a\\\"b\"\n"
+        );
     }
 }

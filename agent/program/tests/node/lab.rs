@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, Running, Server};
@@ -347,9 +348,9 @@ impl Served {
     fn new(runtime: &Runtime, address: IpAddr) -> Self {
         let files: Arc<Mutex<BTreeMap<String, String>>> = Arc::default();
         let served = Arc::clone(&files);
-        let answer = move |uri: axum::http::Uri| {
+        let answer = move |uri: Uri| {
             let file = served.lock().unwrap().get(uri.path()).cloned();
-            async move { file.ok_or(axum::http::StatusCode::NOT_FOUND) }
+            async move { file.ok_or(StatusCode::NOT_FOUND) }
         };
         let from = runtime.block_on(serve(address, Router::new().fallback(answer)));
         Self { files, from }

@@ -223,7 +223,7 @@ fn state_written_by_63906f7_loads() {
     // This portal never enrolled that identity, so a signed sync is rejected.
     let _agent = lab.start();
     lab.until("a sync with the stored identity", |lab| {
-        lab.read("agent.log").contains("401")
+        lab.read("agent.log").contains("unknown_agent")
     });
     assert_eq!(lab.status()["agent_id"], before["agent_id"]);
 }

@@ -11,6 +11,7 @@ use agent_drive::SystemClock;
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
 use record::agents::AgentsShown;
+use record::exposition::Exposition;
 use record::result::{Generator, PopulationPart, Protocol, RunInfo};
 use record::snapshot::{Arrivals, GeneratorNow, LastSync, LastSyncs};
 use record::timeline::{Became, Done, Step, Unavailable};
@@ -20,7 +21,9 @@ use tokio::sync::watch;
 
 use super::options::{Interrupt, Options, Wanted};
 use super::pair::Pair;
-use super::shard::{Begin, End, Hold, Living, Look, Seen, SharedInstant, Show, Stop, Weigh};
+use super::shard::{
+    Begin, End, Hold, Living, Look, Scrape, Seen, SharedInstant, Show, Stop, Weigh,
+};
 use crate::metrics::GRACE;
 use crate::metrics::headroom::Headroom;
 use crate::metrics::report::{ENDED_EVERY_MS, Merged, run_info, timeline, unanswered};
@@ -66,6 +69,8 @@ pub(super) struct Coordinator {
     unavailable: Unavailable,
     /// When the processor time was last looked at, and what it was.
     cpu: (Micros, u64),
+    /// Updated every second while it has a subscriber.
+    pub(super) metrics: watch::Sender<Exposition>,
 }
 
 impl Coordinator {
@@ -84,6 +89,7 @@ impl Coordinator {
                 .any(|pair| matches!(pair.agents, Hand::There(_))),
             shards,
             lost: 0,
+            metrics: watch::Sender::default(),
             notes: Vec::new(),
             files: 0,
             headroom: headroom(&scenario),
@@ -304,6 +310,13 @@ impl Coordinator {
             .await
         {
             seen.add(&part);
+        }
+        if self.metrics.receiver_count() > 0 {
+            let mut total = Exposition::default();
+            for part in self.each(async |pair| pair.agents.ask(Scrape).await).await {
+                total.add(&part);
+            }
+            self.metrics.send_replace(total);
         }
         let is_judged = second.is_multiple_of(JUDGED_EVERY_SECONDS);
         let generator = self.generator_now(is_judged).await;

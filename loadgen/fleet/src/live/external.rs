@@ -34,7 +34,7 @@ pub(super) struct Checked {
     pub(super) client: Client,
     control: Option<(ControlSource, http::HeaderMap)>,
     /// Empty without `--tokens`.
-    tokens: Vec<TokenLine>,
+    pub(super) tokens: Vec<TokenLine>,
     identities: Option<Identities>,
     pub(super) folder: Option<PathBuf>,
     /// The lock on `folder`.
@@ -180,12 +180,12 @@ impl Checked {
 }
 
 impl Checked {
-    /// Reaches the target and its adapter, and gets the tokens and the release that the run starts with.
-    pub(super) async fn connect(
+    /// Reaches the target and its adapter.
+    pub(super) async fn probe(
         &mut self,
         scenario: &Scenario,
         within: Duration,
-    ) -> Result<Connected, NotStarted> {
+    ) -> Result<(Option<ControlClient>, Unavailable), NotStarted> {
         reach(
             &self
                 .way
@@ -200,6 +200,16 @@ impl Checked {
             None => None,
         };
         let unavailable = unavailable(&self.way, control.is_some(), declared.as_deref());
+        Ok((control, unavailable))
+    }
+
+    /// Reaches the target, and gets the tokens and the release that the run starts with.
+    pub(super) async fn connect(
+        &mut self,
+        scenario: &Scenario,
+        within: Duration,
+    ) -> Result<Connected, NotStarted> {
+        let (control, unavailable) = self.probe(scenario, within).await?;
         let issuer = control.as_ref().filter(|_| self.tokens.is_empty());
         let tokens = assign_tokens(
             scenario,
@@ -265,7 +275,7 @@ _ => declared.filter(|it| !it.contains(&capability)).map(|_| format!("needs the 
 }
 
 /// A short ID that differs between runs, whatever their seed.
-fn run_id() -> String {
+pub(super) fn run_id() -> String {
     let unique = format!(
         "{} {}",
         SystemClock::start().now().wall.unix_ms(),

@@ -13,6 +13,7 @@ use std::thread::JoinHandle;
 use agent_core::limits::Limits;
 use portal_core::control::TokenLine;
 use protocol::id::ClusterId;
+use record::exposition::Exposition;
 use record::result::{IndexRange, Protocol};
 use record::timeline::{Capability, Unavailable};
 use record::{Decision, RunResult, Snapshot};
@@ -358,12 +359,18 @@ fn within<T>(all: &[T], range: IndexRange) -> &[T] {
 #[derive(Debug)]
 pub struct Run {
     snapshots: watch::Receiver<Snapshot>,
+    metrics: watch::Sender<Exposition>,
     wanted: watch::Sender<Wanted>,
     interrupt: watch::Sender<Interrupt>,
     thread: JoinHandle<(RunResult, Decision)>,
 }
 
 impl Run {
+    /// The metrics for Prometheus, updated every second.
+    pub fn metrics(&self) -> watch::Receiver<Exposition> {
+        self.metrics.subscribe()
+    }
+
     /// The run at its last second.
     pub fn snapshots(&self) -> watch::Receiver<Snapshot> {
         self.snapshots.clone()
@@ -419,6 +426,7 @@ impl Prepared {
             held,
             ..
         } = self;
+        let metrics = coordinator.metrics.clone();
         let thread = std::thread::Builder::new()
             .name(Part::Agents.thread_name().to_owned())
             .spawn(move || {
@@ -427,6 +435,7 @@ impl Prepared {
             })
             .map_err(preflight_failed)?;
         Ok(Run {
+            metrics,
             snapshots,
             wanted,
             interrupt,

@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 
 pub use self::external::{UpdateRelay, UseExternal};
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
-pub use self::progress::{Look, Seen, Show, Weigh, Weighed};
+pub use self::progress::{Look, Scrape, Seen, Show, Weigh, Weighed};
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
@@ -164,11 +164,9 @@ impl Shard {
             let scope = scenario.metrics_scope(population);
             let first_tally = *first_tally_of.entry(scope).or_insert_with(|| {
                 let tally = |_| {
-                    Arc::new(Mutex::new(Tally::for_scenario(
-                        &scenario,
-                        scope,
-                        context.clone(),
-                    )))
+                    Arc::new(Mutex::new(
+                        Tally::for_scenario(&scenario, scope, context.clone()).exporting(),
+                    ))
                 };
                 shard.tallies.extend((0..workers).map(tally));
                 shard.tallies.len() - workers
@@ -299,6 +297,7 @@ orders! {
         ExpectRevocation,
         ActiveOperations,
         CountOperations,
+        Scrape,
     }
 }
 

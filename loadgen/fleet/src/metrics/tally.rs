@@ -7,6 +7,7 @@ mod agent;
 mod check_in;
 mod close;
 mod documents;
+mod exported;
 mod operations;
 mod pbx;
 mod place;
@@ -64,6 +65,7 @@ pub struct Tally {
     /// The population of all its agents, if an expectation needs separate metrics for it.
     pub(crate) scope: Option<String>,
     intent: Intent,
+    exported: Option<record::exposition::Exposition>,
     is_external: bool,
     /// Values to remove from the target's messages.
     secrets: Arc<[String]>,
@@ -104,6 +106,7 @@ impl Tally {
             complaints: Complaints::default(),
             scope: None,
             intent: Intent::default(),
+            exported: None,
             is_external: false,
             secrets: context.canaries.iter().cloned().collect(),
             referees: Referees::new(context),
@@ -165,6 +168,7 @@ impl Tally {
             followed: None,
             scope: self.scope.clone(),
             intent: self.intent.clone(),
+            exported: None,
             is_external: self.is_external,
             secrets: Arc::clone(&self.secrets),
         }

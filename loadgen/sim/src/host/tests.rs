@@ -2,10 +2,10 @@
 
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::task::DropIns;
-use agent_core::pbx::task::StopFor;
 use agent_core::pbx::task::{Account, AccountName, SubjectHash};
+use agent_core::pbx::task::{RestoreSource, StopFor};
 use protocol::hash::Sha256Hex;
-use protocol::pbx::operation::{RestoreSource, ServerRejoinParams};
+use protocol::pbx::operation::ServerRejoinParams;
 use protocol::pbx::operation::{Role, Step};
 use protocol::pbx::sync::ApiState;
 use protocol::seal::seal;
@@ -396,7 +396,7 @@ fn a_server_stops_for_a_rejoin_only_while_another_one_stands_and_then_waits_for_
         .run(Task::StopK3s(StopFor::Rejoin(params)))
         .unwrap_err();
     assert!(
-        why.contains("open") || why.contains("nothing answers"),
+        why.contains("open") || why.contains("cannot reach"),
         "{why}"
     );
     assert_eq!(alone.host.observe(alone.now).k3s.unit, UnitState::Active);
@@ -652,4 +652,15 @@ fn a_restart_of_k3s_takes_its_api_down_for_a_while_and_a_crash_inside_it_starts_
         let seen = lab.host.observe(ready);
         assert_eq!((seen.k3s.api, seen.restart_pending), (ApiState::Up, false));
     }
+}
+
+#[test]
+fn a_drain_evicts_the_other_pods_and_names_the_protected_one() {
+    let mut lab = Lab::enrolled();
+    let node = lab.host.server.node.clone();
+    let pods = lab.cluster.lock().unwrap().pods(&node);
+    assert!(pods.len() > 1, "{pods:?}");
+    lab.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
+    let left = vec![pods[0].clone()];
+    assert_eq!(lab.run(Task::Evict(node)), Ok(Done::Evicted { left }));
 }

@@ -252,7 +252,7 @@ fn referee_2_wants_a_look_at_the_node_before_something_destructive_begins_again(
     run.see(begins()).see(probed(true)).see(begins());
     run.fine(2);
     run.see(probed(false)).see(begins());
-    run.broken(2, "NotStarted");
+    run.broken(2, "without evidence");
 }
 
 #[test]
@@ -469,7 +469,7 @@ fn referee_6_lets_no_base_shrink_while_calls_fail() {
     run.at(140)
         .see(Event::Unanswered { call })
         .wait(150, WakeReason::Backoff { failures: 1 });
-    run.broken(6, "after 3 before");
+    run.broken(6, "previous count was 3");
 }
 
 #[test]

@@ -230,8 +230,11 @@ pub(crate) const CASES: &[Case] = &[
             let node = &bench.nodes[MEMBER];
             let drained: NodeDrainResult = result(view);
             let pod = |name: &str| format!("default/{name}-{node}");
-            assert_eq!(drained.evicted, [pod("shop"), pod("queue")]);
-            assert_eq!(drained.left, [pod("database")]);
+            assert_eq!(
+                drained.evicted,
+                [pod("shop"), pod("queue"), pod("database")]
+            );
+            assert!(drained.left.is_empty());
             let cluster = bench.cluster();
             let mut cluster = cluster.lock().unwrap();
             assert!(cluster.is_cordoned(node));

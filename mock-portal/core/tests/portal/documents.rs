@@ -279,7 +279,7 @@ fn wire_2_what_is_set_fits_into_an_answer() {
     let refused = lab.portal.control(lab.now).publish_release(&payload);
     let refused = refused.unwrap_err().to_string();
     assert!(
-        refused.contains("agents read no answer with more than 262144"),
+        refused.contains("agents accept at most 262144"),
         "{refused}"
     );
 }

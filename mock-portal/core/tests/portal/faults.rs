@@ -346,11 +346,11 @@ fn a_rule_with_a_mistake_is_refused_with_its_place() {
         ),
         (
             json!({"name": "x", "fault": "refuse", "when": {"node": "a"}}),
-            "`when.node` says nothing",
+            "`when.node` does not apply",
         ),
         (
             json!({"name": "x", "fault": {"crash": "inside"}}),
-            "`crash` happens to nodes, and a portal has none",
+            "`crash` is a node fault",
         ),
         (
             json!({"name": "x", "fault": "revoke", "when": {"label": {"site": "a"}}}),

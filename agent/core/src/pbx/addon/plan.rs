@@ -752,7 +752,8 @@ impl Round {
                 let Some((seen, kept)) = own.find(|(seen, _)| seen.id == object.id) else {
                     return false;
                 };
-                kept.form == Some(KeptForm::of(object, &seen.uid, seen.fingerprint))
+                seen.addon == name.as_str()
+                    && kept.form == Some(KeptForm::of(object, &seen.uid, seen.fingerprint))
             })
     }
 

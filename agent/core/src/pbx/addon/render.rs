@@ -544,7 +544,7 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
             (
                 "x",
                 object("v1", "Secret", "hcloud", ours),
-                "Secret hcloud is not an add-on's",
+                "Secret hcloud is not allowed",
             ),
             (
                 "x",
@@ -698,11 +698,17 @@ stringData:
                 in_secret("'{{ secret_options.token }}{{ secret_options.token }}'"),
                 "the entire value",
             ),
-            (in_secret("'{{ secret_options.token | first }}'"), "was cut"),
-            (in_secret("'{{ secret_options.token | last }}'"), "was cut"),
+            (
+                in_secret("'{{ secret_options.token | first }}'"),
+                "was altered",
+            ),
+            (
+                in_secret("'{{ secret_options.token | last }}'"),
+                "was altered",
+            ),
             (
                 in_secret("'{{ secret_options.token | replace(\"1\", \"7\") }}'"),
-                "was cut",
+                "was altered",
             ),
         ];
         for (template, refused) in rows {

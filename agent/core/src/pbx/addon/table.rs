@@ -392,7 +392,7 @@ mod tests {
                 "add_6: the template",
                 ON,
                 &|f| f.form = Form::Refused("template error".into()),
-                "failed: its template fails",
+                "failed: template error",
                 Nothing,
             ),
             (
@@ -410,7 +410,7 @@ mod tests {
                 "add_1: looked at",
                 ON,
                 &|f| f.form = Form::Unknown,
-                "pending: is looked at",
+                "pending: checking",
                 Compare,
             ),
             (

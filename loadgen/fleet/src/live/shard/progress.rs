@@ -1,6 +1,7 @@
 //! Queries for the progress line and the dashboard.
 
 use record::agents::{AgentsAsked, AgentsShown};
+use record::exposition::Exposition;
 use record::label::ByLabel;
 use record::series::Gauge;
 use record::snapshot::{LastSyncs, Recent};
@@ -160,4 +161,20 @@ pub struct Weighed {
     pub fleet: Fleet,
     /// How long ago they synced.
     pub last_syncs: LastSyncs,
+}
+
+/// The current metrics for Prometheus.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Scrape;
+
+impl Ask<Shard> for Scrape {
+    type Answer = Exposition;
+
+    async fn done_by(self, shard: &mut Shard) -> Exposition {
+        let mut total = Exposition::default();
+        for tally in &shard.tallies {
+            lock(tally).export(&mut total);
+        }
+        total
+    }
 }

@@ -139,6 +139,7 @@ impl Tally {
 
     pub(super) fn noted(&mut self, member: usize, note: &Note, at: Micros) {
         self.event(member, at, || note.to_string());
+        self.export_event(note);
         match note {
             Note::UpdateBegun { wanted } => {
                 self.fleet.update_attempts += 1;

@@ -55,6 +55,7 @@ impl Tally {
             Some((call.ended, took))
         };
         standing.offences.weigh(&self.fleet.unwanted, weigh);
+        self.export_request(call, is_injected);
         self.event(member, call.ended, || {
             format!(
                 "{}: {}, {} after it was due",

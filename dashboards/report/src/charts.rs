@@ -1,0 +1,218 @@
+//! Time series as SVG. The images contain only numbers; names go into HTML legends, where the template escapes them.
+
+use std::cmp::Reverse;
+use std::error::Error;
+
+use plotters::prelude::*;
+use record::latencies::Kept;
+use record::micros::Window;
+use record::series::Gauge;
+use record::{Label as _, Micros, RunResult};
+use serde_json::{Value, json};
+
+use crate::FaultBand;
+use crate::tables::is_error;
+
+/// Longer series keep the maximum of neighbouring points, so that peaks stay visible.
+const POINTS_MAX: usize = 480;
+/// Legible on light and dark backgrounds.
+const COLORS: [RGBColor; 8] = [
+    RGBColor(59, 130, 246),
+    RGBColor(217, 130, 0),
+    RGBColor(16, 163, 117),
+    RGBColor(168, 85, 247),
+    RGBColor(229, 72, 77),
+    RGBColor(6, 172, 202),
+    RGBColor(219, 98, 168),
+    RGBColor(135, 140, 150),
+];
+const GREY: RGBColor = RGBColor(128, 128, 128);
+
+/// A name, and values by second. NaN marks a gap.
+type Line = (&'static str, Vec<(f64, f64)>);
+
+pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
+    let series = &result.series;
+    let run = Window {
+        from: Micros::ZERO,
+        ..result.run.window
+    };
+    let over_time = |value: &dyn Fn(Window) -> f64| {
+        series
+            .steps(run)
+            .map(|step| (step.from.as_seconds(), value(step)))
+            .collect()
+    };
+    let per_second = |count: u64| count as f64 / series.width_seconds() as f64;
+    let percentiles = |kept| {
+        [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)]
+            .map(|(name, quantile)| {
+                let latencies = series.latencies();
+                (
+                    name,
+                    latencies
+                        .steps(run)
+                        .map(|step| {
+                            (
+                                step.from.as_seconds(),
+                                latencies
+                                    .quantile(kept, step, quantile)
+                                    .map_or(f64::NAN, |it| it.as_seconds() * 1e3),
+                            )
+                        })
+                        .collect(),
+                )
+            })
+            .into()
+    };
+    let bucket = |step: Window| (step.from.0 / 1_000_000 / series.width_seconds()) as usize;
+    let rates = record::Endpoint::ALL.iter().map(|it| {
+        (
+            it.label(),
+            over_time(&|step| per_second(series.started_in(bucket(step), *it))),
+        )
+    });
+    let states = Gauge::STATES.map(|state| {
+        (
+            if state == Gauge::ToldToWait {
+                "rate_limited"
+            } else {
+                state.label()
+            },
+            over_time(&|step| {
+                series
+                    .shares_during(step, state)
+                    .next()
+                    .map_or(f64::NAN, |share| share * result.fleet.agents as f64)
+            }),
+        )
+    });
+    let mut outcomes: Vec<_> = result
+        .account
+        .total()
+        .ended
+        .counted()
+        .filter(|(outcome, _)| is_error(*outcome))
+        .collect();
+    outcomes.sort_by_key(|(_, count)| Reverse(*count));
+    let (frequent, rare) = outcomes.split_at(outcomes.len().min(COLORS.len() - 1));
+    let errors = frequent
+        .chunks(1)
+        .map(|one| (one[0].0.label(), one))
+        .chain([("other", rare)])
+        .map(|(name, group)| {
+            let count = |step| {
+                group
+                    .iter()
+                    .flat_map(|(outcome, _)| {
+                        record::Endpoint::ALL
+                            .iter()
+                            .map(move |it| series.ended_in(bucket(step), *it, *outcome))
+                    })
+                    .sum()
+            };
+            (name, over_time(&|step| per_second(count(step))))
+        });
+    let charts: [(&str, Vec<Line>); 5] = [
+        (
+            "Response time of successful requests (ms)",
+            percentiles(Kept::Response(None)),
+        ),
+        ("Requests per second", rates.collect()),
+        ("Errors per second", errors.collect()),
+        ("Agents by state", states.into()),
+        ("Generator lateness (ms)", percentiles(Kept::Lateness)),
+    ];
+    charts
+        .into_iter()
+        .map(|(title, lines)| chart(title, lines, run.until, faults))
+        .collect()
+}
+
+fn chart(title: &str, lines: Vec<Line>, end: Micros, faults: &[FaultBand]) -> Value {
+    let lines: Vec<_> = lines
+        .into_iter()
+        .zip(COLORS)
+        .filter(|((_, points), _)| highest(points) > 0.0)
+        .collect();
+    let legend: Vec<_> = lines.iter().map(|((name, _), RGBColor(r, g, b))| json!({"name": name, "color": format!("rgb({r},{g},{b})")})).collect();
+    let mut svg = String::new();
+    if !lines.is_empty() {
+        draw(&mut svg, &lines, end.as_seconds(), faults)
+            .expect("drawing into a String cannot fail");
+    }
+    json!({"title": title, "legend": legend, "svg": svg})
+}
+
+fn highest(points: &[(f64, f64)]) -> f64 {
+    points.iter().map(|it| it.1).fold(f64::NAN, f64::max)
+}
+
+fn draw(
+    svg: &mut String,
+    lines: &[(Line, RGBColor)],
+    end: f64,
+    faults: &[FaultBand],
+) -> Result<(), Box<dyn Error>> {
+    let top = 1.12
+        * lines
+            .iter()
+            .map(|((_, points), _)| highest(points))
+            .fold(0.0, f64::max);
+    let (scale, unit) = match end {
+        ..=600.0 => (1.0, "s"),
+        ..=14_400.0 => (60.0, "min"),
+        _ => (3_600.0, "h"),
+    };
+    let number = |value: &f64| format!("{}", (value * 1e4).round() / 1e4);
+    let font = ("sans-serif", 16);
+    let area = SVGBackend::with_string(svg, (520, 210)).into_drawing_area();
+    let mut chart = ChartBuilder::on(&area)
+        .margin_top(8)
+        .margin_right(24)
+        .x_label_area_size(26)
+        .y_label_area_size(56)
+        .build_cartesian_2d(0.0..end / scale, 0.0..top)?;
+    chart
+        .configure_mesh()
+        .disable_x_mesh()
+        .max_light_lines(0)
+        .x_labels(7)
+        .y_labels(6)
+        .bold_line_style(GREY.mix(0.25))
+        .axis_style(GREY)
+        .label_style(font)
+        .x_label_formatter(&|x| format!("{} {unit}", number(x)))
+        .y_label_formatter(&number)
+        .draw()?;
+    let mut labelled_until = f64::MIN;
+    for (index, fault) in faults.iter().enumerate() {
+        let [from, until] =
+            [fault.window.from, fault.window.until].map(|it| it.as_seconds() / scale);
+        let opacity = 0.12 / (faults.len() as f64).sqrt();
+        chart.draw_series([Rectangle::new(
+            [(from, 0.0), (until.max(from + end / scale / 200.0), top)],
+            COLORS[4].mix(opacity).filled(),
+        )])?;
+        if from >= labelled_until {
+            chart.draw_series([Text::new((index + 1).to_string(), (from, top), font)])?;
+            labelled_until = from + end / scale / 25.0;
+        }
+    }
+    for ((_, points), color) in lines {
+        let points: Vec<_> = points
+            .chunks(points.len().div_ceil(POINTS_MAX))
+            .map(|chunk| (chunk[0].0 / scale, highest(chunk)))
+            .collect();
+        for segment in points
+            .split(|point| point.1.is_nan())
+            .filter(|it| !it.is_empty())
+        {
+            chart.draw_series(
+                LineSeries::new(segment.iter().copied(), color.stroke_width(2))
+                    .point_size(u32::from(segment.len() == 1)),
+            )?;
+        }
+    }
+    Ok(area.present()?)
+}

@@ -1,0 +1,275 @@
+//! Compares two results by endpoint.
+//!
+//! A difference is noise if the 95 % confidence intervals overlap. They cover sampling error within a run, not the variation of the
+//! machine between runs.
+
+use record::{Decision, Endpoint, Exit, Histogram, Micros, Quantity, RunResult, Verdict};
+use serde::Serialize;
+
+use crate::tables::is_virtual;
+
+const Z: f64 = 1.96;
+
+/// The differences between a baseline and a candidate.
+#[derive(Debug, Serialize)]
+pub struct Comparison {
+    /// Reasons why the runs are not comparable.
+    pub incomparable: Vec<String>,
+    /// Other differences in their setup.
+    pub warnings: Vec<String>,
+    /// One row per endpoint and statistic.
+    pub rows: Vec<Difference>,
+}
+
+impl Comparison {
+    /// The verdict for the thresholds of [`Difference::is_regression`].
+    pub fn decide(&self, percent: f64, error_points: f64) -> Decision {
+        let regressions: Vec<_> = self
+            .rows
+            .iter()
+            .filter(|it| it.is_regression(percent, error_points))
+            .map(|it| format!("{} {}", it.endpoint, it.statistic))
+            .collect();
+        let has_samples = self
+            .rows
+            .iter()
+            .any(|it| it.statistic == "p50" && it.assessment != "too few samples");
+        let (exit, reason) = match self.incomparable.first() {
+            Some(reason) => (
+                Exit::NothingToJudge,
+                format!("the runs are not comparable: {reason}"),
+            ),
+            None if !regressions.is_empty() => (
+                Exit::NotHeld,
+                format!("regression in {}", regressions.join(", ")),
+            ),
+            None if !has_samples => (
+                Exit::NothingToJudge,
+                "too few successful requests; run longer".to_owned(),
+            ),
+            None => (Exit::Held, format!("no regression beyond {percent} %")),
+        };
+        Decision { exit, reason }
+    }
+}
+
+/// One statistic in both runs.
+#[derive(Debug, Serialize)]
+pub struct Difference {
+    /// The endpoint.
+    pub endpoint: Endpoint,
+    /// `p50`, `p95`, `p99`, `throughput` or `errors`.
+    pub statistic: &'static str,
+    /// The value in the baseline.
+    pub baseline: Quantity,
+    /// The value in the candidate.
+    pub candidate: Quantity,
+    /// The change in percent; for `errors`, in percentage points. Infinite (null in JSON) after a baseline of zero.
+    pub change: f64,
+    /// `better`, `worse`, `within noise` or `too few samples`.
+    pub assessment: &'static str,
+}
+
+impl Difference {
+    /// Whether it is worse beyond noise, and by more than `percent`, or for errors by more than `error_points`.
+    pub fn is_regression(&self, percent: f64, error_points: f64) -> bool {
+        self.assessment == "worse"
+            && self.change.abs()
+                > if self.statistic == "errors" {
+                    error_points
+                } else {
+                    percent
+                }
+    }
+}
+
+/// A value with its confidence interval.
+struct Estimate {
+    quantity: Quantity,
+    value: f64,
+    low: f64,
+    high: f64,
+}
+
+/// Compares the measurement windows of two runs.
+pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
+    let differs = |what: &str, get: fn(&RunResult) -> String| {
+        let (a, b) = (get(baseline), get(candidate));
+        (a != b).then(|| format!("{what}: {a} in the baseline, {b} in the candidate"))
+    };
+    let unreliable = |name, it: &RunResult| {
+        matches!(it.verdict, Verdict::Overloaded | Verdict::Aborted)
+            .then(|| format!("the {name} ended as {}", it.verdict.capitals()))
+    };
+    let incomparable = [
+        differs("scenario", |it| {
+            format!(
+                "{} ({:.8})",
+                it.run.scenario,
+                it.run.scenario_sha256.to_string()
+            )
+        }),
+        differs("agents", |it| it.fleet.agents.to_string()),
+        differs("duration", |it| it.run.window.until.to_string()),
+        differs("time", |it| {
+            if is_virtual(it) { "virtual" } else { "real" }.to_owned()
+        }),
+        differs("skipped expectations", |it| {
+            it.expectations
+                .iter()
+                .filter(|it| it.verdict == Verdict::Skipped)
+                .count()
+                .to_string()
+        }),
+        unreliable("baseline", baseline),
+        unreliable("candidate", candidate),
+    ];
+    let warnings = [
+        differs("target", |it| {
+            it.run
+                .portal
+                .clone()
+                .unwrap_or_else(|| "the mock portal".to_owned())
+        }),
+        differs("generator CPUs", |it| {
+            it.run
+                .hosts
+                .iter()
+                .map(|host| u64::from(host.cpus))
+                .sum::<u64>()
+                .to_string()
+        }),
+        differs("generator version", |it| {
+            it.run.versions.values().cloned().collect()
+        }),
+    ];
+    let mut rows = Vec::new();
+    for &endpoint in Endpoint::ALL.iter().filter(|it| {
+        baseline.figures.endpoints[**it].ended + candidate.figures.endpoints[**it].ended > 0
+    }) {
+        let pairs = estimates(baseline, endpoint)
+            .into_iter()
+            .zip(estimates(candidate, endpoint));
+        rows.extend(pairs.filter_map(|((statistic, a), (_, b))| {
+            Some(difference(endpoint, statistic, &a?, &b?))
+        }));
+    }
+    Comparison {
+        incomparable: incomparable.into_iter().flatten().collect(),
+        warnings: warnings.into_iter().flatten().collect(),
+        rows,
+    }
+}
+
+fn difference(
+    endpoint: Endpoint,
+    statistic: &'static str,
+    a: &Estimate,
+    b: &Estimate,
+) -> Difference {
+    let assessment = match b.low > a.high || b.high < a.low {
+        true if (b.value > a.value) == (statistic == "throughput") => "better",
+        true => "worse",
+        false if a.high.is_infinite() || b.high.is_infinite() => "too few samples",
+        false => "within noise",
+    };
+    let base = if statistic == "errors" || a.value == b.value {
+        1.0
+    } else {
+        a.value
+    };
+    Difference {
+        endpoint,
+        statistic,
+        baseline: a.quantity,
+        candidate: b.quantity,
+        change: 100.0 * (b.value - a.value) / base,
+        assessment,
+    }
+}
+
+fn estimates(result: &RunResult, endpoint: Endpoint) -> [(&'static str, Option<Estimate>); 5] {
+    let mut times = Histogram::new();
+    for (_, _, cell) in result
+        .samples
+        .cells()
+        .filter(|(of, outcome, _)| *of == endpoint && outcome.is_success())
+    {
+        times.add(&cell.response);
+    }
+    let figures = &result.figures.endpoints[endpoint];
+    let window = result.run.window;
+    // The count is taken as Poisson distributed.
+    let margin = Z * (figures.successes.max(1) as f64).sqrt() / window.length().as_seconds();
+    let throughput = window.rate(figures.successes).map(|value| Estimate {
+        quantity: Quantity::PerSecond(value),
+        value,
+        low: value - margin,
+        high: value + margin,
+    });
+    [
+        ("p50", percentile(&times, 0.5)),
+        ("p95", percentile(&times, 0.95)),
+        ("p99", percentile(&times, 0.99)),
+        ("throughput", throughput),
+        (
+            "errors",
+            figures
+                .error_share
+                .map(|it| share(it, figures.ended as f64)),
+        ),
+    ]
+}
+
+/// The interval between two order statistics, which assumes no particular distribution.
+fn percentile(times: &Histogram, quantile: f64) -> Option<Estimate> {
+    let value = times.quantile(quantile)?;
+    let rank = times.count() as f64 * quantile;
+    let margin = Z * (rank * (1.0 - quantile)).sqrt();
+    let at = |rank: f64| times.at_rank(rank as u64).map(Micros::as_seconds);
+    Some(Estimate {
+        quantity: Quantity::Micros(value),
+        value: value.as_seconds(),
+        low: at(rank - margin).unwrap_or(0.0),
+        high: at((rank + margin).ceil() + 1.0).unwrap_or(f64::INFINITY),
+    })
+}
+
+/// The Wilson score interval.
+fn share(value: f64, count: f64) -> Estimate {
+    let centre = (value * count + Z * Z / 2.0) / (count + Z * Z);
+    let margin = Z * (value * (1.0 - value) * count + Z * Z / 4.0).sqrt() / (count + Z * Z);
+    Estimate {
+        quantity: Quantity::Share(value),
+        value,
+        low: centre - margin,
+        high: centre + margin,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_same_shift_is_noise_or_a_regression_depending_on_sample_size() {
+        let assess = |count: u64, quantile| {
+            let [a, b] = [10_000, 11_000].map(|range| {
+                let mut times = Histogram::new();
+                (1..=count).for_each(|n| times.record(Micros(n * range / count)));
+                percentile(&times, quantile).unwrap()
+            });
+            difference(Endpoint::Sync, "p50", &a, &b)
+        };
+        assert_eq!(assess(50, 0.5).assessment, "within noise");
+        assert_eq!(assess(50, 0.99).assessment, "too few samples");
+        assert!(assess(10_000, 0.5).is_regression(9.0, 100.0));
+        assert!(!assess(10_000, 0.5).is_regression(11.0, 0.0));
+    }
+
+    #[test]
+    fn wilson_interval_of_ten_in_a_hundred() {
+        let it = share(0.1, 100.0);
+        assert_eq!(format!("{:.4} {:.4}", it.low, it.high), "0.0552 0.1744");
+    }
+}

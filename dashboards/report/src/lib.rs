@@ -1,0 +1,71 @@
+//! Renders a [`RunResult`] as HTML, JUnit XML, Markdown or CSV, and [compares](compare) two results. This crate does no I/O.
+
+mod charts;
+pub mod compare;
+pub mod junit;
+mod spreadsheet;
+mod tables;
+mod text;
+
+use record::RunResult;
+use record::micros::Window;
+use serde_json::json;
+
+pub use spreadsheet::csv;
+
+/// A period during which a fault was active.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FaultBand {
+    /// The fault's name.
+    pub name: String,
+    /// The period.
+    pub window: Window,
+}
+
+/// A self-contained page without scripts.
+pub fn html(result: &RunResult, faults: &[FaultBand]) -> String {
+    let bands: Vec<_> = faults
+        .iter()
+        .map(|it| format!("{}, {} to {}", it.name, it.window.from, it.window.until))
+        .collect();
+    text::markup(
+        include_str!("report.html"),
+        &json!({
+            "scenario": result.run.scenario,
+            "source": result.run.scenario_toml,
+            "verdict": result.verdict,
+            "reason": result.reason,
+            "about": tables::about(result),
+            "problems": tables::problems(result),
+            "charts": charts::all(result, faults),
+            "bands": bands,
+            "tables": tables::details(result),
+        }),
+    )
+}
+
+/// The report's tables, for a pull request or a CI summary.
+pub fn markdown(result: &RunResult) -> String {
+    let [scenario, reason, about] =
+        [&result.run.scenario, &result.reason, &tables::about(result)].map(|it| text::markdown(it));
+    let mut page = format!(
+        "# {}: {scenario}\n\n**Reason:** {reason}\n\n{about}\n",
+        result.verdict.capitals()
+    );
+    for table in std::iter::once(tables::problems(result))
+        .chain(tables::details(result))
+        .filter(|it| !it.rows.is_empty())
+    {
+        page += &format!(
+            "\n## {}\n\n| {} |\n|{}\n",
+            table.title,
+            table.columns.join(" | "),
+            "---|".repeat(table.columns.len())
+        );
+        for row in table.rows {
+            let cells: Vec<_> = row.iter().map(|it| text::markdown(it)).collect();
+            page += &format!("| {} |\n", cells.join(" | "));
+        }
+    }
+    page
+}

@@ -1,0 +1,55 @@
+//! The CSV report: one value per row, with unformatted numbers.
+
+use record::RunResult;
+
+use crate::{tables, text};
+
+/// Columns: `section`, `name`, `field` and `value`.
+pub fn csv(result: &RunResult) -> String {
+    // Quotes also protect cells in spreadsheets that split at semicolons.
+    let mut writer = csv::WriterBuilder::new()
+        .quote_style(csv::QuoteStyle::NonNumeric)
+        .from_writer(Vec::new());
+    let mut row = |section: &str, name: &str, field: &str, value: &dyn ToString| {
+        writer
+            .write_record([section, name, field, &value.to_string()].map(text::cell))
+            .expect("rows have equal lengths");
+    };
+    row("section", "name", "field", &"value");
+    row("run", &result.run.scenario, "verdict", &result.verdict);
+    row("run", &result.run.scenario, "reason", &result.reason);
+    row("run", &result.run.scenario, "agents", &result.fleet.agents);
+    for check in tables::checks(result) {
+        row("check", &check.name, "verdict", &check.verdict);
+        row("check", &check.name, "measured", &check.detail);
+    }
+    for (endpoint, figures) in result
+        .figures
+        .endpoints
+        .iter()
+        .filter(|(_, it)| it.ended > 0)
+    {
+        let name = endpoint.label();
+        row("endpoint", name, "requests", &figures.ended);
+        row("endpoint", name, "successes", &figures.successes);
+        if let Some(rate) = figures.successes_per_second {
+            row("endpoint", name, "successes_per_second", &rate);
+        }
+        if let Some(it) = figures.response {
+            for (field, time) in [
+                ("p50_us", it.p50),
+                ("p95_us", it.p95),
+                ("p99_us", it.p99),
+                ("max_us", it.max),
+            ] {
+                row("endpoint", name, field, &time.0);
+            }
+        }
+    }
+    for (name, count, example) in tables::errors(result) {
+        row("error", &name, "count", &count);
+        row("error", &name, "example", &example);
+    }
+    String::from_utf8_lossy(&writer.into_inner().expect("writing to memory cannot fail"))
+        .into_owned()
+}

@@ -1,0 +1,100 @@
+"""The reports of a run, `loadgen report` and `loadgen compare`."""
+
+import csv
+import json
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+OLD_RESULT = Path(__file__).parents[3] / "loadgen/tests/fixtures/result-63906f7.json"
+HOSTILE = '=1+1 <img src=x onerror=alert(1)> </pre> ]]> "q", | [a](b) \x1b[2J\x00\uffff'
+
+
+def scenario(fault, duration="10m"):
+    Path("s.toml").write_text(f"""
+name = "test"
+duration = "{duration}"
+population = [{{ name = "nodes", count = 100 }}]
+timeline = [
+  {{ at = "1m", do.inject = {{ name = "f", fault = {fault}, lasts = "until_cleared" }} }},
+  {{ at = "8m", do = "clear_faults" }},
+]
+expect = [{{ enrolled = {{ exactly = "all" }} }}, {{ share = {{ endpoint = "sync", outcome = "ok", at_least = 1.0 }} }}]
+""")
+    return "s.toml"
+
+
+def test_report_of_a_storm(loadgen, browser):
+    loadgen("sim", "storm-426", "--out=out")
+    browser.get(Path("out/report.html").resolve().as_uri())
+    assert browser.one("h1").text == "PASS storm-426"
+    assert "protocol_too_old" in browser.all("figure")[2].text
+    assert [bool(it.find_elements("css selector", "rect")) for it in browser.all("svg")] == [True] * 4
+    assert browser.execute_script("return performance.getEntriesByType('resource').length") == 0
+    assert browser.get_log("browser") == []
+    browser.check_layouts()
+
+
+def test_failures_come_first_and_text_stays_text(loadgen, browser):
+    loadgen("sim", scenario('{ problem = { code = "internal" } }', "1h"), "--out=out", exits=1)
+    assert Path("out/report.html").stat().st_size < 2_000_000
+    assert Path("out/junit.xml").read_text() == loadgen("report", "out", "--format=junit").stdout
+    result = json.loads(Path("out/result.json").read_text())
+    result["fleet"]["responses"]["errors"][0]["example"] = result["run"]["portal"] = HOSTILE
+    result["expectations"][0]["text"] = result["timeline"][0]["what"] = HOSTILE
+    Path("result.json").write_text(json.dumps(result))
+    reports = {it: loadgen("report", ".", "--format", it).stdout for it in ("html", "junit", "markdown", "csv")}
+    warning = loadgen("compare", "out", ".").stderr
+    assert all("1+1" in text and "\x1b" not in text for text in [*reports.values(), warning])
+
+    Path("page.html").write_text(reports["html"])
+    browser.get(Path("page.html").resolve().as_uri())
+    assert browser.one("td").text == "fail"
+    assert "f, 60 s to 8 min" in browser.one("#faults").text
+    assert browser.all("img, script") == [] and HOSTILE[:50] in browser.one("main").text
+    browser.check_layouts()
+    suite = ElementTree.fromstring(reports["junit"])[0]
+    assert int(suite.get("failures")) == len(suite.findall("*/failure")) == 2
+    assert suite[2].get("name").startswith(HOSTILE[:50])
+    rows = list(csv.reader(reports["csv"].splitlines()))
+    assert {len(row) for row in rows} == {4}
+    assert {cell[:5] for row in rows for cell in row if "1+1" in cell} == {"'=1+1"}
+    assert r"\| \[a\](b)" in reports["markdown"] and " <img" not in reports["markdown"]
+
+    loadgen("run", "s.toml", "--out=out", "--portal=not a URL", exits=2)
+    assert not list(Path("out").glob("*.xml")), "a run that cannot start must not leave the old report"
+
+
+@pytest.mark.parametrize("kind", ["html", "junit", "markdown", "csv"])
+def test_result_of_63906f7(loadgen, kind):
+    report = loadgen("report", OLD_RESULT, "--format", kind).stdout
+    assert "muddled-portal" in report and "invariant pacing" in report
+    assert kind != "html" or "Shaded faults" in report
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [lambda _: "", lambda _: "[]", lambda text: text[:999], lambda text: text.replace('"pass"', '"fail"', 1)],
+)
+def test_damaged_result(loadgen, damage):
+    Path("bad.json").write_text(damage(OLD_RESULT.read_text()))
+    for command in [("report", "bad.json"), ("compare", "bad.json", OLD_RESULT), ("compare", OLD_RESULT, "bad.json")]:
+        done = loadgen(*command, exits=2)
+        assert done.stdout == "" and done.stderr.startswith(("bad.json: not a result", "bad.json: it contradicts"))
+
+
+def test_compare(loadgen):
+    for name, delay, seed in [("a", "100ms", "1"), ("b", "100ms", "2"), ("slow", "200ms", "1")]:
+        loadgen("sim", scenario(f'{{ delay = "{delay}" }}'), "--seed", seed, "--out", name)
+    assert "within noise" in loadgen("compare", "a", "b", "--threshold=10%").stdout
+    assert "not comparable: scenario" in loadgen("compare", "a", "slow").stderr
+    loadgen("compare", "a", "slow", "--threshold=10", exits=5)
+
+    # With the same scenario, the longer delay looks like a slower portal.
+    fast, slow = (json.loads(Path(name, "result.json").read_text()) for name in ("a", "slow"))
+    Path("slow.json").write_text(json.dumps(slow | {"run": fast["run"]}))
+    assert "FAIL regression in sync p50" in loadgen("compare", "a", "slow.json", "--threshold=10", exits=1).stdout
+    loadgen("compare", "a", "slow.json", "--threshold=100")
+    rows = json.loads(loadgen("compare", "slow.json", "a", "--threshold=10", "--json").stdout)["rows"]
+    assert [it["assessment"] for it in rows if it["endpoint"] == "sync"] == ["better"] * 3 + ["within noise"] * 2

@@ -1,0 +1,145 @@
+"""`loadgen conformance portal` against correct portals, and against one wrong portal per case."""
+
+import json
+import shlex
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+# For each case, an edit to the reference portal's source that it must detect.
+EDITS = {
+    "enroll": ("if token is None:", "if token:"),
+    "enroll-repeat": ("not in (None, used_with)", "is not None"),
+    "enroll-sealed": (', "agent_token"}', "}"),
+    "enroll-shape": ('"manifests": []', '"manifests": 0'),
+    "token-unknown": ('401, "invalid_token"', '500, "internal"'),
+    "token-reuse": ('("signing_key", "sealing_key", "server_id")', '("signing_key", "server_id")'),
+    "token-cluster": ('(request["cluster_id"],', '(token["cluster"],'),
+    "token-node": ('request["node_name"])', 'token["node"])'),
+    "token-image": ('if token["image"] not', 'if False and token["image"] not'),
+    "weak-signing-key": ("not crypto_core_ed25519_is_valid_point", "not bool"),
+    "weak-sealing-key": ('raise Problem(400, "invalid_key", "the sealing key is weak") from None', "pass"),
+    "key-conflict": ('409, "conflict"', '401, "invalid_token"'),
+    "sync": ("[method, path, at,", "[method, at,"),
+    "document-sealed": (', "secret_options"}', "}"),
+    "document-shape": ('"generation": row["generation"]', '"generation": str(row["generation"])'),
+    "document-generation": ("previous[0] + 1", "previous[0]"),
+    "manifest": ('f"DSSEv1 ', 'f"DSSEv2 '),
+    "manifest-signature": ("  sender()\n", "  pass\n"),
+    "manifest-unknown": ('404, "not_found", f"release', '500, "internal", f"release'),
+    "revoked": ('if agent["revoked"]', "if False"),
+    "revoked-order": ('message = "', 'self.check_revocation(agent); message = "'),
+    "revoked-token": ('if token["used_with"] not', 'if False and token["used_with"] not'),
+    "operation": ("IN ('queued', 'running')", "= 'running'"),
+    "operation-sealed": ('seal(json.loads(row["request"]), agent["sealing_key"])', 'json.loads(row["request"])'),
+    "operation-serial": ("ORDER BY rowid", "ORDER BY rowid DESC"),
+    "operation-repeat": ("IN ('queued', 'running')", "= 'queued'"),
+    "operation-target": ('row["target"] == agent["node"]', "True"),
+    "events-signature": ("self.events(sender()", "self.events(self.one('SELECT * FROM agents')"),
+    "events-other-agent": ("AND target = ?", "AND ? NOT NULL"),
+    "events-gap": ("== accepted + 1", "> accepted"),
+    "events-repeat": ("== accepted + 1", "<= accepted + 1"),
+    "rotate": ("uses_next_key = ", "uses_next_key = False and "),
+    "rotate-signature": ("self.rotate(sender()", "self.rotate(self.one('SELECT * FROM agents')"),
+    "rotate-sealed": (" sealing_key = next_sealing_key,", ""),
+    "rotate-overlap": ("SET next_signing_key = ?", "SET signing_key = ?"),
+    "rotate-retire": ("self.promote_key(agent) if", "agent if"),
+    "rotate-repeat": ('if new != agent["signing_key"]', "if True"),
+    "rotate-proof": ("if not verifies(new,", "if False and verifies(new,"),
+    "rotate-bad-key": ('signing_key = ?", new)', 'id = ?", new)'),
+    "size-allowed": ("client_max_body_size 256k", "client_max_body_size 100k"),
+    "size-limit": ("client_max_body_size 256k", "client_max_body_size 1m"),
+    "size-error": ("error_page 413 @too_large;", ""),
+    "error-shape": ('else "application/problem+json"', 'else "text/html"'),
+    "unknown-path": ('404, "not_found", "no such endpoint"', '401, "revoked", ""'),
+    "method": ('405, "method_not_allowed"', '404, "not_found"'),
+    "content-type": ("headers.get_content_type()", 'headers["Content-Type"]'),
+    "query": ('if "?" in path', "if False"),
+    "unknown-field": ("or depth(request)", "or len(request) > 17 or depth(request)"),
+    "duplicate-field": (", object_pairs_hook=unique_fields", ""),
+    "json-depth": ("> 32", "> 33"),
+    "report-shape": ('report["leader"]', 'report.get("leader")'),
+    "old-protocol": (', release=BOOTSTRAP["release"]', ""),
+    "signature-missing": ("self.sync(sender()", "self.sync(self.one('SELECT * FROM agents')"),
+    "signature-key": ("if not uses_next_key and", "if False and"),
+    "signature-body": ("sha256(body)", "sha256(body.strip())"),
+    "signature-route": ("if not uses_next_key and", "if False and"),
+    "signature-time": ("if not uses_next_key and", "if False and"),
+    "signature-strict": (
+        "b64decode(signature, validate=True)",
+        "(s := b64decode(signature))[:32] + __import__('nacl').bindings.crypto_core_ed25519_scalar_reduce(s[32:] + bytes(32))",
+    ),
+    "signature-headers": ("len(value) != 1", "not value"),
+    "signature-order": ('message = "', 'self.check_clock(int(at)); message = "'),
+    "unknown-agent": ('401, "unknown_agent"', '404, "not_found"'),
+    "skew-allowed": ("> 60:", "> 30:"),
+    "skew-past": ("abs(at - ", "(at - "),
+    "skew-future": ("abs(at - ", "-(at - "),
+    "skew-time": (", portal_time=timestamp()", ""),
+    "skew-epoch": ("any(len(value) != 1", "any(len(value) != 1 or len(value[0]) < 10"),
+    "replay": ("if signature in self.seen", "if False"),
+    "replay-late": ("- 122", "- 60"),
+    "replay-spelling": ("b64decode(signature).hex()", "signature"),
+}
+
+
+def check(lab, *options, exits):
+    done = lab.call("loadgen", "conformance", "portal", *options)
+    assert done.returncode == exits
+    return done
+
+
+def edited_portal(lab, old, new):
+    sources = {path.name: path.read_text() for path in Path(__file__).parent.parent.glob("*.py")}
+    assert sum(text.count(old) for text in sources.values()) == 1
+    for name, text in sources.items():
+        lab.write(name, text.replace(old, new))
+    return lab.reference(sources=lab.directory)
+
+
+def test_the_reference_portal_passes(lab):
+    cases = json.loads(check(lab, *lab.reference().controlled, "--json", exits=0).stdout)["cases"]
+    assert {case["id"]: case["status"] for case in cases} == dict.fromkeys(EDITS, "pass")
+
+
+def test_the_mock_passes_with_a_dialect(lab):
+    lab.write("dialect.toml", 'base_path = "/v9"\nheader_signature = "X-Sig"\nmember_code = "error"')
+    mock = lab.mock("serve", "--dialect=dialect.toml")
+    target = ["--portal", mock.agents_url, "--control", mock.lab_url, "--release-key=ready.json", "--dialect=dialect.toml"]
+    assert f"PASS {len(EDITS)} passed" in check(lab, *target, exits=0).stdout
+
+
+@pytest.mark.parametrize("case", EDITS)
+def test_a_wrong_portal_fails_its_case(lab, case):
+    done = check(lab, *edited_portal(lab, *EDITS[case]).controlled, "--case", case, exits=1)
+    assert "0 passed, 1 failed, 0 untested" in done.stdout
+    assert "made-up" not in done.stdout and "canary" not in done.stdout
+
+
+def test_a_failure_can_be_repeated_and_shows_no_credentials(lab):
+    target = edited_portal(lab, *EDITS["replay"]).controlled
+    output = check(lab, *target, "--case=sync,replay", "--junit=junit.xml", exits=1).stdout
+    assert "expected: HTTP 400 replayed for POST /agent/v1/sync" in output and "received: HTTP 200" in output
+    assert len(ElementTree.fromstring(lab.read("junit.xml")).findall(".//failure")) == 1
+    repeat = shlex.split(output.split("repeat:")[1].splitlines()[0])
+    assert "0 passed, 1 failed" in lab.call(*repeat).stdout
+    assert "hunter22" not in check(lab, *target, "--case=replay", "--header=X-Key: hunter22", exits=1).stdout
+
+
+def test_a_portal_that_rejects_everything_passes_no_rejection_case(lab):
+    target = edited_portal(lab, *EDITS["sync"]).controlled
+    assert "0 passed, 0 failed, 3 untested" in check(lab, *target, "--case=signature-key,size-limit,revoked", exits=5).stdout
+
+
+def test_missing_capabilities_and_used_tokens_leave_cases_untested(lab):
+    mock = lab.mock("serve")
+    lab.write("tokens", lab.call("mock-portal", "token", "--lab-url", mock.lab_url, "--cluster=c", "--node=n").stdout)
+    target = ["--portal", mock.agents_url, "--tokens=tokens", "--case=replay,revoked,manifest"]
+    output = check(lab, *target, exits=5).stdout
+    assert "needs --control" in output and "needs --release-key" in output and "1 passed" in output
+    assert "fresh tokens" in check(lab, *target, exits=5).stdout
+
+
+def test_a_remote_target_needs_confirmation(lab):
+    assert "--i-own-this-target" in check(lab, "--portal=https://portal.invalid", "--tokens=missing", exits=2).stderr

@@ -1,0 +1,146 @@
+//! Requests that a case can alter freely, and assertions on responses.
+
+use agent_drive::Raw;
+use http::Method;
+use protocol::dialect::Dialect;
+use protocol::endpoint::Endpoint;
+use protocol::hash::Sha256Hex;
+use protocol::pbx::call::{Reply, read_reply};
+use protocol::seal::{Sealed, SealingSecretKey};
+use protocol::sign::SigningKey;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::{Check, ensure, failed};
+
+/// The seed of a signing key and a sealing key.
+#[derive(Clone, Copy)]
+pub(super) struct Keys(pub(super) [u8; 32]);
+
+impl Keys {
+    pub(super) fn signing(self) -> SigningKey {
+        SigningKey::from_seed(self.0)
+    }
+
+    pub(super) fn sealing(self) -> SealingSecretKey {
+        SealingSecretKey::from_seed(self.other().0)
+    }
+
+    /// An unrelated pair.
+    pub(super) fn other(self) -> Self {
+        Self(*Sha256Hex::of(&self.0).as_bytes())
+    }
+
+    /// Checks that the secrets at these JSON pointers open with this pair.
+    pub(super) fn open(self, body: &Value, pointers: &[&str]) -> Check {
+        for pointer in pointers {
+            let error = |received| failed(format!("{pointer} sealed to the agent's key"), received);
+            let value = body
+                .pointer(pointer)
+                .ok_or_else(|| error("no such field"))?;
+            let sealed = <Sealed>::deserialize(value)
+                .map_err(|_| error("a value that is not a sealed box"))?;
+            self.sealing()
+                .open(&sealed)
+                .map_err(|_| error("a box that does not open"))?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) const SECRETS: [&str; 3] = [
+    "/secrets/hcloud_token",
+    "/secrets/s3/access_key",
+    "/secrets/s3/secret_key",
+];
+
+#[derive(Clone)]
+pub(super) struct Request {
+    pub(super) method: Method,
+    /// Relative to the dialect's base path.
+    pub(super) path: String,
+    pub(super) body: String,
+    pub(super) content_type: &'static str,
+    pub(super) agent_id: Option<String>,
+    pub(super) timestamp: Option<String>,
+    pub(super) signatures: Vec<String>,
+}
+
+impl Request {
+    pub(super) fn post(path: &str, body: impl ToString) -> Self {
+        Self {
+            method: Method::POST,
+            path: path.to_owned(),
+            body: body.to_string(),
+            content_type: "application/json",
+            agent_id: None,
+            timestamp: None,
+            signatures: Vec::new(),
+        }
+    }
+
+    pub(super) fn get(path: &str) -> Self {
+        Self {
+            method: Method::GET,
+            ..Self::post(path, "")
+        }
+    }
+}
+
+pub(super) struct Response {
+    pub(super) raw: Raw,
+    /// Null unless the body is JSON.
+    pub(super) json: Value,
+    pub(super) code: String,
+    /// The request's method and path.
+    pub(super) request: String,
+}
+
+impl Response {
+    fn expect(&self, holds: bool, expected: &str) -> Check {
+        let detail = self.json["detail"]
+            .as_str()
+            .map(|it| format!(": {it}"))
+            .unwrap_or_default();
+        ensure(
+            holds,
+            format!("{expected} for {}", self.request),
+            format!("HTTP {} {}{detail}", self.raw.status, self.code).trim_end(),
+        )
+    }
+
+    pub(super) fn accepted(&self) -> Check {
+        self.expect(self.raw.status == 200, "HTTP 200")
+    }
+
+    /// For requirements that name no particular error.
+    pub(super) fn rejected(&self) -> Check {
+        self.expect((400..500).contains(&self.raw.status), "HTTP 4xx")
+    }
+
+    pub(super) fn error(&self, status: u16, code: &str) -> Check {
+        self.expect(
+            self.raw.status == status && self.code == code,
+            &format!("HTTP {status} {code}"),
+        )
+    }
+
+    /// Checks that the real agent's parser accepts the response.
+    pub(super) fn readable(&self, endpoint: Endpoint) -> Check {
+        self.accepted()?;
+        match read_reply(&Dialect::default(), endpoint, 200, &[], &self.raw.body) {
+            Reply::Broken { why, .. } => Err(failed("a response that agents can parse", why)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn field(&self, pointer: &str, expected: &Value) -> Check {
+        self.accepted()?;
+        let received = self.json.pointer(pointer).unwrap_or(&Value::Null);
+        ensure(
+            received == expected,
+            format!("{pointer} = {expected}"),
+            received,
+        )
+    }
+}

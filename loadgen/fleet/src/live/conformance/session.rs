@@ -1,0 +1,386 @@
+//! The connection to the portal under test, and the steps that cases share.
+
+use std::collections::BTreeSet;
+
+use agent_core::port::Clock as _;
+use agent_drive::{Exchange, Patience, SystemClock, Transport};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use portal_core::control::TokenLine;
+use protocol::dialect::Dialect;
+use protocol::hash::Sha256Hex;
+use protocol::id::AgentId;
+use protocol::sign::canonical;
+use protocol::time::{Timestamp, UnixSeconds};
+use protocol::verified::ReleaseKeys;
+use record::timeline::{Capability, Unavailable};
+use scenario::Scenario;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use tokio::runtime::{Builder, Runtime};
+
+use super::message::{Keys, Request, Response};
+use super::{Case, Check, Finding, failed, precondition, untested};
+use crate::live::external::{Checked, run_id};
+use crate::live::options::{ExternalOptions, Options};
+use crate::plan::population::{Lineage, artifact_hash, first_release};
+use crate::plan::secrets::redact;
+use crate::plan::{NotStarted, preflight_failed};
+use crate::target::control::Applied;
+use crate::target::external::calls::ControlClient;
+
+/// A portal under test.
+pub struct Session {
+    pub(super) dialect: Dialect,
+    pub(super) release_keys: ReleaseKeys,
+    pub(super) scenario: Scenario,
+    transport: Transport,
+    control: Option<ControlClient>,
+    unavailable: Unavailable,
+    /// From `--tokens`; otherwise the adapter creates them.
+    tokens: Option<std::vec::IntoIter<TokenLine>>,
+    run_id: String,
+    clusters: u64,
+    reports: u64,
+    signatures: BTreeSet<String>,
+    secrets: Vec<String>,
+    shared: Option<Check<Agent>>,
+    clock: SystemClock,
+    /// The portal's clock minus ours.
+    offset_ms: i64,
+    runtime: Runtime,
+}
+
+/// A node with a token and keys.
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) token: TokenLine,
+    pub(super) keys: Keys,
+}
+
+#[derive(Clone)]
+pub(super) struct Agent {
+    pub(super) node: Node,
+    pub(super) id: AgentId,
+    pub(super) enrollment: Value,
+}
+
+impl Node {
+    pub(super) fn enrollment(&self) -> Value {
+        let token = &self.token;
+        json!({
+            "protocol": 1, "agent_version": "1.4.0", "arch": "amd64",
+            "token": token.token.expose(), "cluster_id": token.cluster_id, "node_name": token.node_name,
+            "server_id": token.server_id.unwrap_or_else(|| Lineage::of_token(0, &token.token).server_id()),
+            "signing_key": self.keys.signing().public(), "sealing_key": self.keys.sealing().public(),
+            "boot_image_sha256": self.image(),
+        })
+    }
+
+    fn image(&self) -> Sha256Hex {
+        self.token
+            .boot_image_sha256
+            .unwrap_or_else(|| artifact_hash("image", &first_release()))
+    }
+}
+
+impl Agent {
+    pub(super) fn with_other_keys(&self) -> Self {
+        let mut other = self.clone();
+        other.node.keys = self.node.keys.other();
+        other
+    }
+}
+
+impl Session {
+    /// Runs the preflight checks of a load test against `options.portal`.
+    ///
+    /// # Errors
+    /// If the options are invalid, or the portal or its adapter cannot be reached.
+    pub fn open(options: &Options, external: &ExternalOptions) -> Result<Self, NotStarted> {
+        let scenario = Scenario::parse("conformance", include_str!("scenario.toml"))
+            .map_err(preflight_failed)?;
+        let portal = options
+            .portal
+            .as_ref()
+            .filter(|it| it.tokens.is_some() || external.control.is_some())
+            .ok_or_else(|| {
+                NotStarted::Usage(vec![
+                    "the check enrolls its own agents: pass --control or --tokens".to_owned(),
+                ])
+            })?;
+        let mut checked = Checked::of(portal, options, external, &scenario)?;
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(preflight_failed)?;
+        let (control, unavailable) =
+            runtime.block_on(checked.probe(&scenario, options.reach_within))?;
+        Ok(Self {
+            dialect: checked.client.dialect().clone(),
+            release_keys: checked.way.release_keys().map_err(preflight_failed)?,
+            transport: checked
+                .way
+                .transport_with(&checked.client)
+                .map_err(preflight_failed)?,
+            secrets: checked.client.secrets().map(str::to_owned).collect(),
+            tokens: portal.tokens.is_some().then(|| checked.tokens.into_iter()),
+            scenario,
+            control,
+            unavailable,
+            run_id: run_id(),
+            clusters: 0,
+            reports: 0,
+            signatures: BTreeSet::new(),
+            shared: None,
+            clock: SystemClock::start(),
+            offset_ms: 0,
+            runtime,
+        })
+    }
+
+    /// Runs a case.
+    ///
+    /// # Errors
+    /// If it fails or cannot be tested.
+    pub fn run(&mut self, case: &Case) -> Check {
+        (case.check)(self).map_err(|mut finding| {
+            let (Finding::Failed { received: text, .. } | Finding::Untested { reason: text }) =
+                &mut finding;
+            *text = redact(
+                &text[..text.floor_char_boundary(4_096)],
+                self.secrets.iter().map(String::as_str),
+            )
+            .chars()
+            .take(300)
+            .collect();
+            finding
+        })
+    }
+
+    pub(super) fn needs(&self, capability: Capability) -> Check {
+        self.unavailable
+            .get(&capability)
+            .map_or(Ok(()), |remedy| Err(untested(remedy)))
+    }
+
+    /// Makes one call to the control adapter.
+    pub(super) fn control<T>(
+        &self,
+        call: impl AsyncFnOnce(&ControlClient) -> Applied<T>,
+    ) -> Check<T> {
+        let control = self
+            .control
+            .as_ref()
+            .ok_or_else(|| untested("needs --control"))?;
+        self.runtime.block_on(call(control)).map_err(untested)
+    }
+
+    /// A node with an unused token. The adapter puts it into a new cluster.
+    pub(super) fn node(&mut self) -> Check<Node> {
+        self.clusters += 1;
+        self.node_at(0)
+    }
+
+    /// The second node of the latest cluster. With `--tokens` it may be in any cluster.
+    pub(super) fn sibling(&mut self) -> Check<Node> {
+        self.node_at(1)
+    }
+
+    fn node_at(&mut self, position: u64) -> Check<Node> {
+        let token = match &mut self.tokens {
+            Some(tokens) => tokens.next(),
+            None => self
+                .control(async |it| {
+                    it.make_tokens(
+                        &[(&self.scenario.populations[0], 2 * self.clusters + position)],
+                        &self.run_id,
+                    )
+                    .await
+                })?
+                .pop(),
+        };
+        let token = token.ok_or_else(|| {
+            untested("no token is left; provide more with --tokens, or use --control")
+        })?;
+        self.secrets.push(token.token.expose().to_owned());
+        Ok(Node {
+            keys: Keys(
+                *Sha256Hex::of(format!("{} {}", self.run_id, token.token.expose()).as_bytes())
+                    .as_bytes(),
+            ),
+            token,
+        })
+    }
+
+    /// The first enrollment request with a token.
+    pub(super) fn use_token(&self, body: &Value) -> Check<Response> {
+        let response = self.send(&Request::post("/enroll", body))?;
+        match response.code.as_str() {
+            "token_used" | "token_expired" => Err(untested(format!(
+                "{}: each check needs fresh tokens",
+                response.code
+            ))),
+            _ => Ok(response),
+        }
+    }
+
+    pub(super) fn enroll(&mut self, node: Node) -> Check<Agent> {
+        let response = self.use_token(&node.enrollment())?;
+        response.accepted()?;
+        let id = AgentId::deserialize(&response.json["agent_id"])
+            .map_err(|error| failed("a valid agent_id", error))?;
+        if let Ok(time) = Timestamp::deserialize(&response.json["portal_time"]) {
+            self.offset_ms = time.unix_ms() - self.clock.now().wall.unix_ms();
+        }
+        Ok(Agent {
+            node,
+            id,
+            enrollment: response.json,
+        })
+    }
+
+    pub(super) fn enrolled(&mut self) -> Check<Agent> {
+        let node = self.node()?;
+        precondition("enrollment", self.enroll(node))
+    }
+
+    /// A new agent, for a case that changes its state.
+    pub(super) fn new_agent(&mut self) -> Check<Agent> {
+        let agent = self.enrolled()?;
+        self.proven(agent)
+    }
+
+    /// The agent that other cases share.
+    pub(super) fn agent(&mut self) -> Check<Agent> {
+        let agent = self.shared.take().unwrap_or_else(|| self.enrolled());
+        self.shared = Some(agent.clone());
+        self.proven(agent?)
+    }
+
+    /// A rejection proves something only if the valid request is accepted.
+    fn proven(&mut self, agent: Agent) -> Check<Agent> {
+        precondition("a valid sync", self.sync(&agent)?.accepted()).map(|()| agent)
+    }
+
+    pub(super) fn report(&mut self, agent: &Agent) -> Value {
+        self.reports += 1;
+        json!({
+            "protocol": 1, "sequence": self.reports, "agent_version": "1.4.0", "arch": "amd64",
+            "node_name": agent.node.token.node_name, "leader": true,
+            "boot": {"image_sha256": agent.node.image(), "entry": "pbx-2026.11.1-amd64.efi"},
+            "k3s": {"version": "v1.34.1+k3s1", "unit": "active", "api": "up"},
+            "document": {"applied_generation": 0, "seen_generation": 0, "result": "applied", "message": null},
+            "update": {"running": "1.4.0", "rolled_back_from": null},
+            "addons": [], "operation": null, "restart_pending": false, "last_error": null, "problems": [],
+            "clock_offset_ms": 0, "keys_created_at": self.now(),
+        })
+    }
+
+    /// The portal's time.
+    pub(super) fn now(&self) -> Timestamp {
+        Timestamp::from_unix_ms(self.clock.now().wall.unix_ms() + self.offset_ms)
+    }
+
+    pub(super) fn wait(&self, seconds: u64) {
+        self.runtime.block_on(async {
+            self.clock
+                .sleep_until(self.clock.now().monotonic.plus_ms(seconds * 1_000))
+                .await;
+        });
+    }
+
+    /// Signs with a clock that is `skew` seconds ahead. A repeated request gets the next second, so that it is no replay.
+    pub(super) fn sign(&mut self, agent: &Agent, request: Request, skew: i64) -> Request {
+        let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
+        let bytes = canonical(
+            &self.dialect,
+            request.method.as_str(),
+            &self.path(&request),
+            at,
+            &Sha256Hex::of(request.body.as_bytes()),
+        );
+        let signature = agent.node.keys.signing().sign(&bytes).to_string();
+        if !self.signatures.insert(signature.clone()) {
+            return self.sign(agent, request, skew + 1);
+        }
+        Request {
+            agent_id: Some(agent.id.to_string()),
+            timestamp: Some(at.0.to_string()),
+            signatures: vec![signature],
+            ..request
+        }
+    }
+
+    pub(super) fn signed_sync(&mut self, agent: &Agent, skew: i64) -> Request {
+        let report = self.report(agent);
+        self.sign(agent, Request::post("/sync", report), skew)
+    }
+
+    pub(super) fn sync(&mut self, agent: &Agent) -> Check<Response> {
+        let request = self.signed_sync(agent, 0);
+        self.send(&request)
+    }
+
+    pub(super) fn call(&mut self, agent: &Agent, request: Request) -> Check<Response> {
+        let request = self.sign(agent, request, 0);
+        self.send(&request)
+    }
+
+    fn path(&self, request: &Request) -> String {
+        format!("{}{}", self.dialect.base_path(), request.path)
+    }
+
+    pub(super) fn send(&self, request: &Request) -> Check<Response> {
+        let mut headers = HeaderMap::new();
+        if request.method != Method::GET {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(request.content_type));
+        }
+        for (name, values) in [
+            (self.dialect.header_agent_id(), request.agent_id.as_slice()),
+            (
+                self.dialect.header_timestamp(),
+                request.timestamp.as_slice(),
+            ),
+            (self.dialect.header_signature(), &request.signatures),
+        ] {
+            for value in values {
+                headers.append(
+                    HeaderName::try_from(name).map_err(untested)?,
+                    HeaderValue::try_from(value).map_err(untested)?,
+                );
+            }
+        }
+        let path = self.path(request);
+        let exchange = Exchange {
+            method: request.method.clone(),
+            path: &path,
+            headers,
+            body: request.body.clone().into(),
+            patience: Patience::Whole,
+        };
+        let request = format!("{} {path}", request.method);
+        let raw = self
+            .runtime
+            .block_on(async {
+                self.transport
+                    .connection()
+                    .exchange(exchange, &mut ())
+                    .await
+            })
+            .map_err(|error| untested(format!("{request}: {error}")))?;
+        if raw.status == 429 {
+            return Err(untested("HTTP 429; lift the rate limit for this check"));
+        }
+        let json: Value = serde_json::from_slice(&raw.body).unwrap_or_default();
+        Ok(Response {
+            code: json[self.dialect.member_code()]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+            raw,
+            json,
+            request,
+        })
+    }
+}

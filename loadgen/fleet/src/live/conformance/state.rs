@@ -1,0 +1,229 @@
+//! Cases for syncs, documents, manifests and revocation.
+
+use protocol::endpoint::Endpoint;
+use protocol::id::ReleaseVersion;
+use protocol::pbx::sync::DesiredState;
+use protocol::verified::SignedManifest;
+use record::timeline::Capability;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::Basis::{Project, Public};
+use super::message::{Request, SECRETS};
+use super::session::Agent;
+use super::{Case, Check, Session, ensure, failed, precondition, untested};
+use crate::target::control::SetDocuments;
+
+pub(super) const CASES: &[Case] = &[
+    Case {
+        id: "sync",
+        basis: Public,
+        rule: "SIGN-1",
+        summary: "a signed sync is accepted",
+        check: |portal| {
+            let agent = portal.enrolled()?;
+            portal.sync(&agent)?.accepted()
+        },
+    },
+    Case {
+        id: "document-sealed",
+        basis: Public,
+        rule: "SEAL-1",
+        summary: "document secrets are sealed to the agent's key",
+        check: |portal| {
+            let agent = portal.new_agent()?;
+            let document = document(portal, &agent)?;
+            agent.node.keys.open(&document, &SECRETS)?;
+            for addon in document["addons"].as_array().into_iter().flatten() {
+                for name in addon["secret_options"]
+                    .as_object()
+                    .into_iter()
+                    .flat_map(|it| it.keys())
+                {
+                    agent.node.keys.open(
+                        addon,
+                        &[&format!(
+                            "/secret_options/{}",
+                            name.replace('~', "~0").replace('/', "~1")
+                        )],
+                    )?;
+                }
+            }
+            Ok(())
+        },
+    },
+    Case {
+        id: "manifest",
+        basis: Public,
+        rule: "UPD-4",
+        summary: "a release key signs the manifest of the requested release",
+        check: |portal| {
+            portal.needs(Capability::ReleaseKey)?;
+            let agent = portal.agent()?;
+            let (release, request) = manifest_request(portal, &agent)?;
+            let response = portal.call(&agent, request)?;
+            response.accepted()?;
+            let signed: SignedManifest = protocol::json::parse(&response.raw.body)
+                .map_err(|error| failed("a DSSE envelope", error))?;
+            portal
+                .release_keys
+                .verify(&signed, &release)
+                .map(drop)
+                .map_err(|error| failed("a manifest that verifies with --release-key", error))
+        },
+    },
+    Case {
+        id: "manifest-signature",
+        basis: Public,
+        rule: "SIGN-1",
+        summary: "manifest requests need the agent's signature",
+        check: |portal| {
+            let agent = portal.agent()?;
+            let (_, request) = manifest_request(portal, &agent)?;
+            precondition(
+                "a valid request",
+                portal.call(&agent, request.clone())?.accepted(),
+            )?;
+            portal.send(&request)?.rejected()?;
+            portal.call(&agent.with_other_keys(), request)?.rejected()
+        },
+    },
+    Case {
+        id: "revoked",
+        basis: Public,
+        rule: "ANS-4",
+        summary: "a revoked agent gets 401",
+        check: |portal| {
+            let agent = revoked(portal)?;
+            let status = portal.sync(&agent)?.raw.status;
+            ensure(status == 401, "HTTP 401", format!("HTTP {status}"))
+        },
+    },
+    Case {
+        id: "revoked-order",
+        basis: Project,
+        rule: "SIGN-6",
+        summary: "only a valid signature reveals a revocation",
+        check: |portal| {
+            let agent = revoked(portal)?;
+            portal
+                .sync(&agent.with_other_keys())?
+                .error(401, "bad_signature")?;
+            portal.sync(&agent)?.error(401, "revoked")
+        },
+    },
+    Case {
+        id: "revoked-token",
+        basis: Project,
+        rule: "SIGN-6",
+        summary: "a revoked agent cannot enroll again",
+        check: |portal| {
+            let agent = revoked(portal)?;
+            portal
+                .send(&Request::post(
+                    "/enroll",
+                    agent.with_other_keys().node.enrollment(),
+                ))?
+                .error(401, "token_used")
+        },
+    },
+    Case {
+        id: "document-shape",
+        basis: Project,
+        rule: "WIRE-6",
+        summary: "agents can parse the sync response and its document",
+        check: |portal| {
+            let agent = portal.new_agent()?;
+            let raw =
+                serde_json::value::to_raw_value(&document(portal, &agent)?).map_err(untested)?;
+            portal.sync(&agent)?.readable(Endpoint::Sync)?;
+            DesiredState::read(&raw)
+                .map(drop)
+                .map_err(|error| failed("a document that agents can parse", error))
+        },
+    },
+    Case {
+        id: "document-generation",
+        basis: Project,
+        rule: "SYNC-7",
+        summary: "a changed document has a higher generation",
+        check: |portal| {
+            portal.needs(Capability::Document)?;
+            let agent = portal.new_agent()?;
+            let before =
+                precondition("the first document", document(portal, &agent))?["generation"].take();
+            let after = set_document(portal, &agent, 8)?["generation"].take();
+            ensure(
+                after.as_u64() > before.as_u64(),
+                format!("a generation above {before}"),
+                after,
+            )
+        },
+    },
+    Case {
+        id: "manifest-unknown",
+        basis: Project,
+        rule: "SIGN-6",
+        summary: "an unknown release gets 404",
+        check: |portal| {
+            let agent = portal.agent()?;
+            portal
+                .call(&agent, Request::get("/releases/1999.1.1/manifest"))?
+                .error(404, "not_found")
+        },
+    },
+];
+
+/// The agent's document: a new one if the adapter can set it, otherwise the one that its cluster has.
+pub(super) fn document(portal: &mut Session, agent: &Agent) -> Check<Value> {
+    if portal.needs(Capability::Document).is_ok() {
+        return set_document(portal, agent, 7);
+    }
+    Some(portal.sync(agent)?.json["desired"].clone())
+        .filter(Value::is_object)
+        .ok_or_else(|| untested("needs --control, or tokens for clusters that have a document"))
+}
+
+fn set_document(portal: &mut Session, agent: &Agent, retention: u64) -> Check<Value> {
+    let (release, _) = manifest_request(portal, agent)?;
+    let mut document = json!(portal.scenario.portal.document);
+    document["release"] = json!(release);
+    document["host"]["snapshot_retention"] = json!(retention);
+    let request = SetDocuments {
+        clusters: vec![agent.node.token.cluster_id.clone()],
+        document,
+    };
+    portal.control(async |it| it.set_documents(request).await.remove(0))?;
+    let response = portal.sync(agent)?;
+    response.accepted()?;
+    Some(response.json["desired"].clone())
+        .filter(Value::is_object)
+        .ok_or_else(|| failed("the document in `desired`", "no document"))
+}
+
+/// A request for the sample release if the adapter can publish it, otherwise for the release of the enrollment.
+fn manifest_request(portal: &Session, agent: &Agent) -> Check<(ReleaseVersion, Request)> {
+    let release = match portal.needs(Capability::Release) {
+        Ok(()) => {
+            let sample = portal_core::first_release();
+            portal.control(async |it| it.publish(&sample).await)?;
+            sample.version
+        }
+        Err(_) => ReleaseVersion::deserialize(&agent.enrollment["release"])
+            .map_err(|_| untested("the enrollment names no valid release"))?,
+    };
+    let request = Request::get(&format!("/releases/{release}/manifest"));
+    Ok((release, request))
+}
+
+fn revoked(portal: &mut Session) -> Check<Agent> {
+    portal.needs(Capability::Revoke)?;
+    let agent = portal.new_agent()?;
+    portal.control(async |it| {
+        it.revoke(vec![agent.id.clone()])
+            .await
+            .pop()
+            .map_or(Ok(()), Err)
+    })?;
+    Ok(agent)
+}

@@ -1,0 +1,224 @@
+//! `loadgen conformance portal`: options and output of the conformance check.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+use console::Usage;
+use console::options::{ExternalArgs, yes_or_no};
+use console::run::{in_json, not_started, unwritten, verdict};
+use console::told::{answer, tell};
+use fleet::foreign::{TokenCommand, TokenSource};
+use fleet::live::conformance::{Basis, Case, Check, Finding, NOT_COVERED, Session, cases, decide};
+use fleet::run::{ForeignPortal, NotStarted};
+use record::{Exit, Verdict};
+use serde_json::json;
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  loadgen conformance portal --list
+  loadgen conformance portal --portal http://127.0.0.1:8470 \\
+    --control http://127.0.0.1:8471/_lab/v1 --release-key ready.json
+
+Exit codes:
+  0    all cases passed
+  1    a case failed
+  2    usage error
+  4    a preflight check failed
+  5    a case could not be tested";
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// The side of the protocol to check.
+    #[arg(value_parser = ["portal"])]
+    subject: String,
+    /// Base URL of the portal.
+    #[arg(
+        long,
+        value_name = "URL",
+        group = "target",
+        required_unless_present = "list",
+        env = "LOADGEN_PORTAL"
+    )]
+    portal: Option<String>,
+    /// About 50 unused enrollment tokens, in the formats of `run` [default: create them with --control].
+    #[arg(long, value_name = "FILE|cmd:…|http:…", env = "LOADGEN_TOKENS")]
+    tokens: Option<TokenSource>,
+    /// Public keys that sign the portal's releases: one or two base64 lines, or a mock portal's ready line.
+    #[arg(long, value_name = "FILE", env = "LOADGEN_RELEASE_KEY")]
+    release_key: Option<PathBuf>,
+    /// Confirm that you may test a portal that is not on this machine.
+    #[arg(long, env = "LOADGEN_I_OWN_THIS_TARGET", value_parser = yes_or_no())]
+    i_own_this_target: bool,
+    /// Run only these cases, separated by commas.
+    #[arg(long, value_name = "ID", value_delimiter = ',', hide_possible_values = true, env = "LOADGEN_CASE", value_parser = PossibleValuesParser::new(cases().iter().map(|it| it.id)))]
+    case: Vec<String>,
+    /// Run only the cases that the public protocol description requires.
+    #[arg(long, env = "LOADGEN_PUBLIC_ONLY", value_parser = yes_or_no())]
+    public_only: bool,
+    /// List the cases without running them.
+    #[arg(long, env = "LOADGEN_LIST", value_parser = yes_or_no())]
+    list: bool,
+    /// Also write the results to FILE as JUnit XML.
+    #[arg(long, value_name = "FILE", env = "LOADGEN_JUNIT")]
+    junit: Option<PathBuf>,
+    /// Print JSON.
+    #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
+    json: bool,
+    #[command(flatten)]
+    external: Box<ExternalArgs>,
+}
+
+pub(crate) fn check(mut options: Options) -> Result<Exit, Usage> {
+    let mut cases = cases();
+    cases.retain(|case| {
+        (options.case.is_empty() || options.case.iter().any(|id| id == case.id))
+            && (!options.public_only || case.basis == Basis::Public)
+    });
+    if options.list {
+        match options.json {
+            true => answer(&json!(cases).to_string()),
+            false => (0..cases.len()).for_each(|index| print_case(&cases, index, "")),
+        }
+        return Ok(Exit::Held);
+    }
+    let mut session = match open(&mut options) {
+        Ok(session) => session,
+        Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
+        Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, options.json)),
+    };
+    let mut outcomes = Vec::new();
+    for (index, case) in cases.iter().enumerate() {
+        if case.id == "replay-late" {
+            tell("the next case waits for about a minute");
+        }
+        let outcome = session.run(case);
+        if !options.json {
+            print_case(&cases, index, &format!("{:<9}", status(&outcome).0));
+            details(case, &outcome)
+                .iter()
+                .for_each(|line| answer(&format!("           {line}")));
+        }
+        outcomes.push(outcome);
+    }
+    let mut decision = decide(&outcomes);
+    let results = || cases.iter().zip(&outcomes);
+    if let Some(path) = &options.junit {
+        let tests = results().map(|(case, outcome)| {
+            (
+                format!("{}: {}", case.id, case.summary),
+                status(outcome).1,
+                details(case, outcome).join("\n"),
+            )
+        });
+        if let Err(error) = std::fs::write(path, report::junit::suite("conformance", tests)) {
+            decision = unwritten("JUnit report", path, &error, decision);
+        }
+    }
+    if options.json {
+        let mut output = in_json(&decision, None);
+        output["not_covered"] = json!(NOT_COVERED);
+        output["cases"] = results()
+            .map(|(case, outcome)| {
+                let mut row = json!(case);
+                row["status"] = json!(status(outcome).0);
+                row["finding"] = json!(outcome.as_ref().err());
+                row["repeat"] = json!(repeat_command(case));
+                row
+            })
+            .collect();
+        answer(&output.to_string());
+    } else {
+        answer(&format!("Not covered: {NOT_COVERED}."));
+        verdict(&decision);
+    }
+    Ok(decision.exit)
+}
+
+fn open(options: &mut Options) -> Result<Session, NotStarted> {
+    let portal = options.portal.take().map(|url| ForeignPortal {
+        url,
+        is_manager: false,
+        api_key: None,
+        tokens: options.tokens.take(),
+        token_command: TokenCommand::default(),
+        identities: None,
+        release_key: options.release_key.take(),
+    });
+    let target = fleet::run::Options {
+        portal,
+        owns_target: options.i_own_this_target,
+        reach_within: Duration::from_secs(10),
+        versions: [].into(),
+        commit: None,
+        shards: None,
+    };
+    let (name, version) = crate::run::VERSION;
+    Session::open(
+        &target,
+        &std::mem::take(&mut options.external).into_options(format!("{name}/{version}")),
+    )
+}
+
+fn print_case(cases: &[&Case], index: usize, status: &str) {
+    let case = cases[index];
+    if index == 0 || cases[index - 1].basis != case.basis {
+        answer(match case.basis {
+            Basis::Public => "Required by the public protocol description:",
+            Basis::Project => "Choices of pbx-lab (omit with --public-only):",
+        });
+    }
+    answer(&format!(
+        "  {status}{:<20}{} ({})",
+        case.id, case.summary, case.rule
+    ));
+}
+
+fn status(outcome: &Check) -> (&'static str, Verdict) {
+    match outcome {
+        Ok(()) => ("pass", Verdict::Pass),
+        Err(Finding::Failed { .. }) => ("fail", Verdict::Fail),
+        Err(Finding::Untested { .. }) => ("untested", Verdict::NoData),
+    }
+}
+
+fn details(case: &Case, outcome: &Check) -> Vec<String> {
+    match outcome {
+        Ok(()) => Vec::new(),
+        Err(Finding::Untested { reason }) => vec![reason.clone()],
+        Err(Finding::Failed { expected, received }) => vec![
+            format!("expected: {expected}"),
+            format!("received: {received}"),
+            format!("repeat:   {}", repeat_command(case)),
+        ],
+    }
+}
+
+/// This command line for a single case, with credentials replaced by `…`.
+fn repeat_command(case: &Case) -> String {
+    let mut words = std::env::args_os()
+        .map(|word| word.to_string_lossy().into_owned())
+        .flat_map(|word| match word.split_once('=') {
+            Some((option, value)) if option.starts_with("--") && option != "--no-color" => {
+                vec![option.to_owned(), value.to_owned()]
+            }
+            _ => vec![word],
+        });
+    let mut command = Vec::<String>::new();
+    while let Some(word) = words.next() {
+        let word = match (command.last().map(String::as_str), word.as_str()) {
+            (_, "--case" | "--junit") => {
+                words.next();
+                continue;
+            }
+            (Some("--header" | "--control-header"), header) if !header.starts_with('@') => {
+                format!("{}: …", header.split(':').next().unwrap_or_default())
+            }
+            (_, url) if url.starts_with("http") && url.contains(['@', '?']) => "…".to_owned(),
+            _ => word,
+        };
+        command.push(crate::sim::quoted(&word));
+    }
+    format!("{} --case {}", command.join(" "), case.id)
+}

@@ -1,0 +1,45 @@
+//! `loadgen report`: prints a stored result in another format.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use console::Usage;
+use record::Exit;
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  loadgen report out > report.html
+  loadgen report out/result.json --format markdown
+
+The exit code is 0 for any verdict, and 2 for an unreadable result.";
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// A result.json, or the directory that contains it.
+    #[arg(value_name = "FILE|DIR")]
+    result: PathBuf,
+    /// Output format.
+    #[arg(long, value_enum, default_value = "html", env = "LOADGEN_FORMAT")]
+    format: Format,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Format {
+    Html,
+    Junit,
+    #[value(alias = "md")]
+    Markdown,
+    Csv,
+}
+
+pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
+    let result = crate::view::read(&options.result)?;
+    let text = match options.format {
+        Format::Html => console::reports::html(&result),
+        Format::Junit => report::junit::of_run(&result),
+        Format::Markdown => report::markdown(&result),
+        Format::Csv => report::csv(&result),
+    };
+    console::told::answer_all(text.as_bytes());
+    Ok(Exit::Held)
+}

@@ -1,0 +1,70 @@
+//! `loadgen run --metrics`: the endpoint that Prometheus scrapes.
+
+use std::io;
+use std::net::SocketAddr;
+
+use http::header::CONTENT_TYPE;
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use record::exposition::{self, Exposition};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// Scrapers must not use up the file descriptors that agents need.
+const CONNECTIONS_MAX: usize = 16;
+
+/// Binds before the run starts, so that a busy port fails the preflight. The server stops when the runtime is dropped.
+pub(crate) fn bind(address: SocketAddr) -> io::Result<(Runtime, TcpListener)> {
+    fleet::usage::room_for_threads(1)?;
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()?;
+    let listener = runtime.block_on(TcpListener::bind(address))?;
+    console::told::tell(&format!(
+        "metrics: http://{}/metrics",
+        listener.local_addr()?
+    ));
+    Ok((runtime, listener))
+}
+
+pub(crate) async fn serve(listener: TcpListener, mut metrics: watch::Receiver<Exposition>) {
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // Out of descriptors: try again with the next sample.
+            if metrics.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
+        let metrics = metrics.clone();
+        let service = service_fn(move |request: Request<Incoming>| {
+            std::future::ready(match request.uri().path() {
+                "/metrics" => {
+                    let current = metrics.borrow().clone();
+                    Response::builder()
+                        .header(CONTENT_TYPE, exposition::CONTENT_TYPE)
+                        .body(current.into_text())
+                }
+                _ => Response::builder()
+                    .status(StatusCode::NOT_FOUND)
+                    .body("the metrics are at /metrics\n".to_owned()),
+            })
+        });
+        connections.spawn(
+            http1::Builder::new()
+                .timer(TokioTimer::new())
+                .keep_alive(false)
+                .serve_connection(TokioIo::new(stream), service),
+        );
+        if connections.len() >= CONNECTIONS_MAX {
+            connections.join_next().await;
+        }
+    }
+}
