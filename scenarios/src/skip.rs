@@ -86,11 +86,13 @@ impl<'a> Skips<'a> {
     /// Why a timeline action is skipped, if it is.
     pub fn step(self, action: &Action) -> Option<Skip<'a>> {
         self.lacks(action.capability()?).or_else(|| {
-let needed = action.needed_release()?;
-let mut steps = self.scenario.timeline.iter();
-let is_new = steps.any(|step| matches!(&step.action, Action::Release(release) if release.version.as_str() == needed));
-self.lacks(Capability::Release).filter(|_| is_new).or_else(|| self.lacks(Capability::ReleaseKey))
-})
+            let needed = action.needed_release()?;
+            let mut steps = self.scenario.timeline.iter();
+            let is_new = steps.any(|step| publishes(&step.action, needed));
+            self.lacks(Capability::Release)
+                .filter(|_| is_new)
+                .or_else(|| self.lacks(Capability::ReleaseKey))
+        })
     }
 
     /// Why an expectation is skipped, if it is. `has_documents` is false if no agent received a document.
@@ -204,4 +206,9 @@ impl Skip<'_> {
         (judgement.figure, judgement.of, judgement.broke) = (None, None, None);
         self.reason.clone_into(&mut judgement.place);
     }
+}
+
+/// Whether `action` publishes the release `version`.
+fn publishes(action: &Action, version: &str) -> bool {
+    matches!(action, Action::Release(release) if release.version.as_str() == version)
 }

@@ -5,7 +5,12 @@ use minijinja::{AutoEscape, Environment, Value};
 
 /// Replaces characters that XML forbids, that control a terminal or that reverse the text direction.
 fn printable(text: &str) -> String {
-    text.replace("\r\n", "\n").replace(|c: char| (c.is_control() && !matches!(c, '\n' | '\t')) || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}'), "\u{fffd}")
+    let is_unsafe = |c: char| match c {
+        '\n' | '\t' => false,
+        '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}' => true,
+        _ => c.is_control(),
+    };
+    text.replace("\r\n", "\n").replace(is_unsafe, "\u{fffd}")
 }
 
 /// Renders an HTML or XML template with every value escaped.

@@ -453,7 +453,7 @@ fn every_command_has_a_manual_page_with_its_examples() {
     for page in [&main, &run] {
         assert!(
             page.contains(
-                "\n.SH \"EXIT STATUS\"\n.nf\n  0    what was expected held\n  1    it did not\n"
+                "\n.SH \"EXIT STATUS\"\n.nf\n  0    all expectations passed\n  1    an expectation failed\n"
             ),
             "{page}"
         );

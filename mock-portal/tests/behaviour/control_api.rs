@@ -281,9 +281,16 @@ async fn a_mistake_is_told_with_its_place_and_the_way_out() {
             &format!(r#"{{"name": "{}"}}"#, "n".repeat(256)),
             400,
             "invalid_request",
-            &["name", "at most 255"],
+            &["name", "the limit is 255"],
         ),
-        ("POST", "/tokens", "[]", 400, "invalid_request", &["shape"]),
+        (
+            "POST",
+            "/tokens",
+            "[]",
+            400,
+            "invalid_request",
+            &["invalid body"],
+        ),
         (
             "POST",
             "/tokens",

@@ -660,7 +660,7 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "a text",
             |file| std::fs::write(file, "# my notes").unwrap(),
             2,
-            &["is not a mock-portal data file", "name another file"],
+            &["is not a mock-portal data file", "choose another file"],
         ),
         (
             "another database",
@@ -672,7 +672,7 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "another program's",
             |file| database(file, ABOUT, &json!({"program": "x", "schema": 1})),
             2,
-            &["it is of \"x\""],
+            &["it belongs to \"x\""],
         ),
         (
             "a later version's",
@@ -693,7 +693,7 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "a folder",
             |file| std::fs::create_dir(file).unwrap(),
             2,
-            &["it is not a regular file", "name another file"],
+            &["it is not a regular file", "choose another file"],
         ),
         (
             "a pipe",

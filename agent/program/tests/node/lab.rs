@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
+#[cfg(feature = "lab")]
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use mock_portal::tls::Certificate;

@@ -198,13 +198,14 @@ mod tests {
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect();
+        let spreadsheet = "sep=;\r\nNode Name;Note;Token;Cluster ID;server_id\r\nn1;\"a;b\";t-1 ;c1;7\r\n;;;;\r\nn2;;t-2;c2";
         let files: [Vec<u8>; 5] = [
-format!("\u{feff}{one}\r\n\r\n{two}").into(),
-format!("[\n{one},\n{two}\n]").into(),
-csv.into(),
-utf16,
-"sep=;\r\nNode Name;Note;Token;Cluster ID;server_id\r\nn1;\"a;b\";t-1 ;c1;7\r\n;;;;\r\nn2;;t-2;c2".into(),
-];
+            format!("\u{feff}{one}\r\n\r\n{two}").into(),
+            format!("[\n{one},\n{two}\n]").into(),
+            csv.into(),
+            utf16,
+            spreadsheet.into(),
+        ];
         for file in files {
             let tokens = parse_tokens(&decode(&file).unwrap()).unwrap();
             let read: Vec<_> = tokens

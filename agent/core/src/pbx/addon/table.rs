@@ -417,7 +417,7 @@ mod tests {
                 "add_1: other than it should be",
                 ON,
                 &|f| f.form = Form::Differs,
-                "pending: is applied",
+                "pending: applying",
                 Apply,
             ),
             // rule ADD-12

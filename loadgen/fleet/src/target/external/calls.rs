@@ -60,10 +60,15 @@ impl ControlClient {
         run_id: &str,
     ) -> Applied<Vec<TokenLine>> {
         let calls = agents.iter().map(|(population, index)| {
-let (cluster, node) = scenario_names(population, *index);
-let image = artifact_hash("image", &first_release());
-call("POST", "/tokens", json!({ "cluster_id": format!("{cluster}-{run_id}"), "node_name": node, "boot_image_sha256": image }))
-});
+            let (cluster, node) = scenario_names(population, *index);
+            let image = artifact_hash("image", &first_release());
+            let body = json!({
+                "cluster_id": format!("{cluster}-{run_id}"),
+                "node_name": node,
+                "boot_image_sha256": image,
+            });
+            call("POST", "/tokens", body)
+        });
         let made = self
             .send_all(calls, |response| {
                 let [token]: [Value; 1] = field(&response.success()?, "tokens")?;
@@ -105,9 +110,18 @@ call("POST", "/tokens", json!({ "cluster_id": format!("{cluster}-{run_id}"), "no
         operations: Vec<NewOperation>,
     ) -> Vec<Applied<OperationId>> {
         let calls = operations.iter().map(|new| {
-let body = json!({ "kind": new.kind, "target": new.target, "params": new.params, "consent": new.consent });
-call("POST", format!("/clusters/{}/operations", new.cluster), body)
-});
+            let body = json!({
+                "kind": new.kind,
+                "target": new.target,
+                "params": new.params,
+                "consent": new.consent,
+            });
+            call(
+                "POST",
+                format!("/clusters/{}/operations", new.cluster),
+                body,
+            )
+        });
         self.send_all(calls, |response| field(&response.success()?, "id"))
             .await
     }
