@@ -218,7 +218,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "restarts-k3s-at-any-time",
         whose: Agent,
-        scenario: "steady",
+        scenario: "api-down",
         judge: Referee(8),
         also: &[],
         elsewhere: &[CONVERGENCE],
