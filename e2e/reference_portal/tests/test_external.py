@@ -95,7 +95,7 @@ def test_state_changes_go_through_the_adapter(lab, adapter):
     [
         ("ClearSecret", ALL_OK, [], 6, "secret in clear text: sync.desired.secrets.hcloud_token"),
         ("ClearSecret", ALL_OK, [fault('{ document = "clear_secret" }', at="0s")], 6, "secret in clear text"),
-        ("WrongSealingKey", ALL_OK, [], 6, "the agent's key cannot be decrypted"),
+        ("WrongSealingKey", ALL_OK, [], 6, "the agent cannot decrypt"),
         ("UnreadableDocument", ALL_OK, [], 6, "unreadable document: host.snapshot_retention"),
         ("WrongReleaseKey", ALL_OK, [], 6, "release 2026.11.1: no signature matches --release-key"),
         ("MisnamedDocument", CONVERGED, [], 1, "unknown response fields: sync.desired_state"),
