@@ -81,7 +81,7 @@ def test_damaged_result(loadgen, damage):
     Path("bad.json").write_text(damage(OLD_RESULT.read_text()))
     for command in [("report", "bad.json"), ("compare", "bad.json", OLD_RESULT), ("compare", OLD_RESULT, "bad.json")]:
         done = loadgen(*command, exits=2)
-        assert done.stdout == "" and done.stderr.startswith(("bad.json: not a result", "bad.json: it contradicts"))
+        assert done.stdout == "" and done.stderr.startswith(("bad.json: not a result", "bad.json: the result is inconsistent"))
 
 
 def test_compare(loadgen):

@@ -148,7 +148,7 @@ async fn whoever_waits_is_told_that_the_portal_ends() {
     let ((), told) = tokio::join!(running.shutdown(), read_answer(&mut waits));
     let told = told.unwrap().json();
     assert!(
-        told["detail"].as_str().unwrap().contains("emptied"),
+        told["detail"].as_str().unwrap().contains("cleared"),
         "{told}"
     );
 }

@@ -166,7 +166,7 @@ fn profiles_say_what_they_refuse_and_what_their_manager_does() {
         "accepts the HTTP variations that `strict` rejects",
         "X-Forwarded-For",
         "byte for byte",
-        "a whole address",
+        "even with a valid key",
     ] {
         assert_eq!(told.matches(line).count(), 1, "{line}: {told}");
     }
@@ -253,7 +253,7 @@ fn keys_are_made_once_and_served_with() {
     let before = std::fs::read(path("release_key_file")).unwrap();
     let (code, told) = failing(&["keys", "make", folder]);
     assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("release.key is there already"), "{told}");
+    assert!(told.contains("release.key already exists"), "{told}");
     assert_eq!(std::fs::read(path("release_key_file")).unwrap(), before);
 }
 
@@ -494,12 +494,12 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
         (
             serve(&["--release-key", &empty]),
             2,
-            vec![&empty, "contains no key"],
+            vec![&empty, "no key found"],
         ),
         (
             serve(&["--release-key", &not_text]),
             2,
-            vec![&not_text, "no text"],
+            vec![&not_text, "not a text file"],
         ),
         (
             serve(&["--tls", "/nonexistent/c.pem,/nonexistent/k.pem"]),
@@ -514,7 +514,7 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
         (
             vec!["keys", "show", &empty],
             2,
-            vec![&empty, "contains no key"],
+            vec![&empty, "no key found"],
         ),
         (
             vec![
@@ -540,7 +540,7 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
                 "n",
             ],
             1,
-            vec!["refused"],
+            vec!["rejected"],
         ),
     ];
     for (arguments, code, says) in rows {
