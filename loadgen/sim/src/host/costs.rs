@@ -107,5 +107,5 @@ impl Costs {
     }
 }
 
-/// How many tasks that are no steps of operations lie at most between an agent's first start and a document in force.
+/// The maximum number of tasks, excluding operation steps, between an agent's first start and an applied document.
 const TASKS_TO_A_DOCUMENT: u64 = 24;
