@@ -62,13 +62,13 @@ impl Fuzzer {
         let done = project
             .run(&format!("fuzz-{target}"), &mut fuzz)?
             .ok(&format!(
-                "{target} does not bear the input that is named above"
+                "fuzz target {target} failed on the input named above"
             ))?;
         let runs = done
             .text
             .lines()
             .find_map(|line| line.strip_prefix("stat::number_of_executed_units:"));
         let runs = runs.and_then(|runs| runs.trim().parse().ok());
-        runs.with_context(|| format!("{target} does not say how often it ran"))
+        runs.with_context(|| format!("fuzz target {target} did not report its number of runs"))
     }
 }

@@ -22,7 +22,7 @@ use clap::{Parser, Subcommand};
 
 use project::Project;
 
-/// The project's own chores.
+/// Test, benchmark and release commands for this workspace.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 struct Cli {
@@ -34,17 +34,17 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Chore {
-    /// Run every tier of tests and say for each how many there were.
+    /// Run the test tiers and print the number of tests in each.
     Test(test::Options),
-    /// Measure what the product costs and write docs/benchmarks.md.
+    /// Run the benchmarks and write docs/benchmarks.md.
     Bench(bench::Options),
-    /// Run what takes longer than the tests may, part by part, and write docs/proofs.md.
+    /// Run the extended tests in resumable parts and write docs/proofs.md.
     Prove(prove::Options),
     /// Build the release files: Debian packages and tarballs of both agents, and an archive of loadgen and mock-portal.
     Dist(dist::Options),
-    /// Draw the pictures in the README anew.
+    /// Regenerate the dashboard pictures in docs/pictures.
     Pictures,
-    /// Check the invariants of ARCHITECTURE.md and the promises of the documents.
+    /// Check the invariants of ARCHITECTURE.md, and the links, paths and rule IDs in the documentation.
     Tidy,
 }
 

@@ -43,7 +43,7 @@ impl Origin {
         let changed = said("git", &status)?;
         ensure!(
             changed.is_empty(),
-            "commit first: what is there differs from what is committed\n{changed}"
+            "there are uncommitted changes; commit them first\n{changed}"
         );
         Ok(Self {
             commit: {

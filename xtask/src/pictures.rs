@@ -16,7 +16,9 @@ pub(crate) fn run(project: &Project, out: &mut dyn Write) -> Result<()> {
     let mut draw = Command::new("cargo");
     draw.args(["test", "--quiet", "-p", "top", "--test", "pictures"])
         .env("DRAW_PICTURES", "1");
-    project.run("pictures", &mut draw)?.ok("drawing")?;
-    writeln!(out, "drawn: docs/pictures")?;
+    project
+        .run("pictures", &mut draw)?
+        .ok("cannot generate the pictures")?;
+    writeln!(out, "updated docs/pictures")?;
     Ok(())
 }

@@ -83,10 +83,10 @@ impl Build {
 /// # Errors
 /// When it does not build.
 pub(crate) fn built(done: Finished, name: &str) -> Result<PathBuf> {
-    let done = compiled(done, &format!("{name} does not build"))?;
+    let done = compiled(done, &format!("cannot build {name}"))?;
     let mut programs = count::executables(&done.text).into_iter();
     let found = programs.find(|(built, _)| built == name);
-    let (_, path) = found.with_context(|| format!("cargo built no {name}"))?;
+    let (_, path) = found.with_context(|| format!("cargo produced no executable named {name}"))?;
     Ok(path.into())
 }
 

@@ -25,7 +25,7 @@ pub(crate) const KILLED: &str = "xtask: killed:";
 /// What every chore may be told.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Folder of the tools that chores install for themselves [default: TARGET/xtask/tools].
+    /// Directory for the tools that xtask installs [default: TARGET/xtask/tools].
     #[arg(long, env = "XTASK_TOOLS", value_name = "DIR", global = true)]
     tools: Option<PathBuf>,
 }
@@ -78,10 +78,12 @@ impl Project {
     pub(crate) fn find(options: Options) -> Result<Self> {
         #[expect(clippy::disallowed_methods, reason = "cargo says it there only")]
         let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
-        let manifest = PathBuf::from(manifest.context("call it as `cargo xtask`")?);
+        let manifest = PathBuf::from(
+            manifest.context("CARGO_MANIFEST_DIR is not set; run this as `cargo xtask`")?,
+        );
         let root = manifest
             .parent()
-            .context("xtask lies in the project's root")?
+            .context("the xtask directory has no parent")?
             .to_owned();
         let metadata = MetadataCommand::new()
             .current_dir(&root)
@@ -150,7 +152,7 @@ impl Finished {
             return Ok(self);
         }
         self.show_tail();
-        bail!("{what}; the whole log is {}", self.log.display());
+        bail!("{what}; full log: {}", self.log.display());
     }
 
     /// Shows the end of the log on stderr.
@@ -203,12 +205,14 @@ fn attend(mut child: Child, mut log: File, silent_max: Duration) -> Result<ExitS
     loop {
         match end.recv_timeout(silent_max) {
             Ok(status) => return status.context("wait for a command"),
-            Err(RecvTimeoutError::Disconnected) => bail!("the thread that waits has ended"),
+            Err(RecvTimeoutError::Disconnected) => {
+                bail!("the thread waiting for the command exited unexpectedly")
+            }
             Err(RecvTimeoutError::Timeout) => {}
         }
         let says = log.metadata().map_or(0, |log| log.len());
         if std::mem::replace(&mut said, says) == says {
-            writeln!(log, "{KILLED} it said nothing for {silent_max:?}")?;
+            writeln!(log, "{KILLED} no output for {silent_max:?}")?;
             children(parent).for_each(|child| {
                 let _ = kill_process(child, Signal::KILL);
             });

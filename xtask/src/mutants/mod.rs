@@ -92,9 +92,9 @@ impl Judge {
 impl fmt::Display for Judge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Referee(number) => write!(f, "referee {number}"),
-            Self::Account => write!(f, "the account"),
-            Self::Identities => write!(f, "the count of identities"),
+            Self::Referee(number) => write!(f, "invariant {number}"),
+            Self::Account => write!(f, "the request counter check"),
+            Self::Identities => write!(f, "the duplicate identity check"),
             Self::Expectation(words) => write!(f, "the expectation `… {words} …`"),
         }
     }
@@ -103,9 +103,9 @@ impl fmt::Display for Judge {
 impl fmt::Display for Complaint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Referee(number) => write!(f, "referee {number}"),
-            Self::Account => write!(f, "the account"),
-            Self::Identities => write!(f, "the count of identities"),
+            Self::Referee(number) => write!(f, "invariant {number}"),
+            Self::Account => write!(f, "the request counter check"),
+            Self::Identities => write!(f, "the duplicate identity check"),
             Self::Expectation(text) => write!(f, "`{text}`"),
             Self::Other(why) => write!(f, "{why}"),
         }
@@ -119,7 +119,7 @@ impl Mutant {
         if scenario == self.scenario && !said.iter().any(|complaint| judge.says(complaint)) {
             let said = listed(said);
             return Some(format!(
-                "{name} in {scenario}: {judge} does not notice it; {said}"
+                "{name} in {scenario}: {judge} did not detect it; {said}"
             ));
         }
         let elsewhere = match scenario == self.scenario {
@@ -133,7 +133,7 @@ impl Mutant {
         let (_, others): (Vec<_>, Vec<_>) = said.iter().partition(is_meant);
         (!others.is_empty()).then(|| {
             let others = listed(others);
-            format!("{name} in {scenario}: it should pass but for {judge}; {others}")
+            format!("{name} in {scenario}: checks other than {judge} failed unexpectedly; {others}")
         })
     }
 }
@@ -141,8 +141,8 @@ impl Mutant {
 fn listed<'a>(said: impl IntoIterator<Item = &'a Complaint>) -> String {
     let said: Vec<String> = said.into_iter().map(ToString::to_string).collect();
     match said.is_empty() {
-        true => "nobody says anything".to_owned(),
-        false => format!("no is said by {}", said.join(", ")),
+        true => "no check failed".to_owned(),
+        false => format!("failed checks: {}", said.join(", ")),
     }
 }
 
@@ -220,7 +220,7 @@ impl<'a> Mutated<'a> {
         let program = Build::Mutants.program(project, "loadgen")?;
         let mut list = Command::new(&program);
         let done = project.run("mutants-list", list.args(["list", "--json"]))?;
-        let done = done.ok("loadgen does not list its scenarios")?;
+        let done = done.ok("cannot list loadgen's scenarios")?;
         let listed: Value = serde_json::from_str(&done.text).context("loadgen list --json")?;
         let names = listed.as_array().into_iter().flatten();
         let names = names.filter(|it| it["virtual_time"] == true);
@@ -269,7 +269,7 @@ impl<'a> Mutated<'a> {
         let said = match fs::read_to_string(out.join("result.json")) {
             Ok(text) => said(&serde_json::from_str(&text).context("read a result")?),
             Err(_) => {
-                let last = done.text.lines().last().unwrap_or("it did not end");
+                let last = done.text.lines().last().unwrap_or("the run did not finish");
                 vec![Complaint::Other(last.to_owned())]
             }
         };
@@ -303,7 +303,7 @@ impl<'a> Mutated<'a> {
             .collect();
         if held.len() + against.len() != usize::try_from(count)? {
             against.push(format!(
-                "{scenario}: not all of the seeds {seeds} came to an end"
+                "{scenario}: not all runs of the seeds {seeds} finished"
             ));
         }
         Ok(against)

@@ -34,13 +34,13 @@ const PART_SECONDS_MAX: &str = "540";
 /// How `cargo xtask prove` runs.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Run these proofs only, and leave what the page says of others.
+    /// Run only these extended tests, and keep the other sections of docs/proofs.md.
     #[arg(value_name = "PROOF", value_parser = names())]
     proofs: Vec<String>,
-    /// Run parts again that have held at this commit.
+    /// Rerun parts that already passed at this commit.
     #[arg(long)]
     again: bool,
-    /// Name the proofs, their parts and what each shows, run nothing.
+    /// List the extended tests with their number of parts and what each checks, without running them.
     #[arg(long)]
     list: bool,
 }
@@ -95,7 +95,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         let section = page::section(ready.proof, &ready.origin, &sums);
         fs::write(&path, page::with(&before, ready.proof, &section))
             .with_context(|| format!("write {}", path.display()))?;
-        eprintln!("xtask: {PAGE} says so");
+        eprintln!("xtask: updated {PAGE}");
     }
     Ok(())
 }
@@ -175,15 +175,12 @@ fn once(
 ) -> Result<Counts> {
     let path = ready.kept.join(format!("{}.json", part.name()));
     if let (false, Ok(text)) = (again, fs::read_to_string(&path)) {
-        eprintln!("xtask: {of} has held already");
+        eprintln!("xtask: {of} already passed");
         return serde_json::from_str::<Value>(&text)
             .ok()
             .and_then(|value| counts(&value))
             .with_context(|| {
-                format!(
-                    "{} is not what was written there: remove it",
-                    path.display()
-                )
+                format!("the cached result {} is damaged; remove it", path.display())
             });
     }
     eprintln!("xtask: {of} …");
@@ -197,7 +194,7 @@ fn once(
     };
     let text = json!({ "counts": counts }).to_string();
     fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
-    eprintln!("xtask: {of} held, {} s", clock.passed().as_secs());
+    eprintln!("xtask: {of} passed in {} s", clock.passed().as_secs());
     Ok(counts)
 }
 
@@ -216,10 +213,10 @@ fn tested(project: &Project, part: &Part, test: &Test, program: &Path) -> Result
     let done = project
         .run(&format!("prove-{}", part.name()), &mut command)?
         .ok(&format!(
-            "{} does not hold, or not within {PART_SECONDS_MAX} s",
+            "{} failed, or did not finish within {PART_SECONDS_MAX} s",
             part.name()
         ))?;
-    said(&done.text).with_context(|| format!("{} does not say what it went through", test.name))
+    said(&done.text).with_context(|| format!("{} did not report its counts", test.name))
 }
 
 /// Some mutants meet every scenario.
@@ -280,7 +277,7 @@ fn lived(project: &Project, loadgen: &Path, part: &Part) -> Result<Counts> {
         .arg(project.target.join("xtask/live").join(herd));
     project
         .run(&format!("prove-{}", part.name()), &mut run)?
-        .ok(&format!("{herd} does not hold live"))?;
+        .ok(&format!("the live run of {herd} failed"))?;
     Ok(Counts::from([
         ("agents".to_owned(), LIVE_AGENTS),
         ("herds".to_owned(), 1),
@@ -291,15 +288,16 @@ fn lived(project: &Project, loadgen: &Path, part: &Part) -> Result<Counts> {
 fn said(text: &str) -> Result<Counts> {
     let mut sums = Counts::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("proved ")) {
-        let value: Value = serde_json::from_str(line).context("a line `proved` is no JSON")?;
-        let counts = counts(&value).context("a line `proved` has no counts")?;
+        let value: Value =
+            serde_json::from_str(line).context("a `proved` line is not valid JSON")?;
+        let counts = counts(&value).context("a `proved` line has no counts")?;
         for (name, count) in counts {
             *sums.entry(name).or_default() += count;
         }
     }
     ensure!(
         sums.values().any(|count| *count > 0),
-        "there is no line `proved` that counts anything"
+        "no `proved` line has a count above zero"
     );
     Ok(sums)
 }

@@ -39,17 +39,17 @@ const FORBIDDEN: &[(&str, &str, &str)] = &[
     (
         "agent-core",
         "scenario",
-        "an agent cannot tell that it is being tested",
+        "an agent must not know that it is being tested",
     ),
     (
         "portal-core",
         "agent-core",
-        "the two agree only through protocol, or the mock would agree with our agent",
+        "they may share only the protocol crate, or the mock could share the agent's bugs",
     ),
     (
         "agent-core",
         "portal-core",
-        "the two agree only through protocol, or the mock would agree with our agent",
+        "they may share only the protocol crate, or the mock could share the agent's bugs",
     ),
 ];
 
@@ -89,7 +89,7 @@ pub(super) fn floors(tree: &Tree) -> Findings {
                 &manifest,
                 0,
                 format!(
-                    "{} has no floor; give it one in xtask/src/tidy/crates.rs",
+                    "{} has no layer; assign one in xtask/src/tidy/crates.rs",
                     krate.name
                 ),
             );
@@ -113,7 +113,7 @@ pub(super) fn floors(tree: &Tree) -> Findings {
                     &manifest,
                     0,
                     format!(
-                        "{} (floor {own}) uses {} (floor {theirs}): only downward",
+                        "{} (layer {own}) uses {} (layer {theirs}): a crate may use only lower layers",
                         pair.0, pair.1
                     ),
                 );
@@ -121,7 +121,10 @@ pub(super) fn floors(tree: &Tree) -> Findings {
                 findings.broken(
                     &manifest,
                     0,
-                    format!("{} uses {}: a dashboard knows record only", pair.0, pair.1),
+                    format!(
+                        "{} uses {}: a dashboard may depend only on record",
+                        pair.0, pair.1
+                    ),
                 );
             }
         }
@@ -143,7 +146,7 @@ pub(super) fn runtimes(tree: &Tree) -> Findings {
                 &format!("{}/Cargo.toml", krate.folder),
                 0,
                 format!(
-                    "{} reaches {runtime}; cargo tree -p {} -i {runtime} shows how",
+                    "{} depends on {runtime}; see `cargo tree -p {} -i {runtime}`",
                     krate.name, krate.name
                 ),
             );
@@ -170,27 +173,27 @@ mod tests {
                 "portal-core",
                 "mock-portal/core",
                 &["fleet"],
-                "only downward",
+                "only lower layers",
             ),
             (
                 "fleet-sim",
                 "loadgen/sim",
                 &["mock-portal"],
-                "only downward",
+                "only lower layers",
             ),
             (
                 "agent-core",
                 "agent/core",
                 &["portal-core"],
-                "agree only through protocol",
+                "share only the protocol crate",
             ),
             (
                 "agent-core",
                 "agent/core",
                 &["scenario"],
-                "cannot tell that it is being tested",
+                "must not know that it is being tested",
             ),
-            ("newcomer", "newcomer", &["protocol"], "has no floor"),
+            ("newcomer", "newcomer", &["protocol"], "has no layer"),
         ];
         for (name, folder, uses, expected) in rows {
             let mut crates: Vec<(&str, &str, &[&str])> = vec![(name, folder, uses)];

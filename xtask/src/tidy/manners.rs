@@ -12,7 +12,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
             findings.broken(
                 &file.path,
                 1,
-                "begins without `//!`: say in a few lines what this decides and what it does not",
+                "has no module comment: begin with `//!` and describe the module's responsibility",
             );
         }
         tokens(file, code, &mut findings);
@@ -30,7 +30,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
             findings.broken(
                 &file.path,
                 1,
-                "begins without a comment that says what the scenario shows",
+                "does not begin with a comment that describes the scenario",
             );
         }
     }
@@ -54,7 +54,7 @@ fn tokens(file: &File, code: &Code, findings: &mut Findings) {
                 findings.broken(
                     &file.path,
                     token.line,
-                    "an ignored test proves nothing: give it a tier in xtask/src/test/tiers.rs",
+                    "ignored tests are not allowed: assign it to a tier in xtask/src/test/tiers.rs",
                 );
             }
             _ => {}

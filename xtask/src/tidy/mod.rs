@@ -28,22 +28,22 @@ use tree::Tree;
 const CHECKS: &[Check] = &[
     Check {
         name: "floors",
-        why: "dependencies point downward only",
+        why: "crates depend only on lower layers",
         run: crates::floors,
     },
     Check {
         name: "runtimes",
-        why: "floors 0 to 2 reach no runtime, not even through others",
+        why: "layers 0 to 2 depend on no runtime, even transitively",
         run: crates::runtimes,
     },
     Check {
         name: "purity",
-        why: "the machines have no clock, chance or IO of their own",
+        why: "the state machines use no clock, random source or I/O",
         run: purity::check,
     },
     Check {
         name: "rooms",
-        why: "processes, sockets and system paths each have one room",
+        why: "only the owning crates use processes, sockets and system paths",
         run: rooms::check,
     },
     Check {
@@ -53,22 +53,22 @@ const CHECKS: &[Check] = &[
     },
     Check {
         name: "places",
-        why: "no machine's paths and no registry's hosts",
+        why: "no machine-specific paths or package registry hosts",
         run: places::check,
     },
     Check {
         name: "rules",
-        why: "every rule ID means something, every built rule has a test",
+        why: "every rule ID is defined, and every implemented rule has a test",
         run: rules::check,
     },
     Check {
         name: "mutants",
-        why: "the code and the matrix name the same mutants",
+        why: "the code and the mutant table list the same mutants",
         run: mutants::check,
     },
     Check {
         name: "documents",
-        why: "the code map is whole, and what documents point at exists",
+        why: "the code map lists every crate, and documented links and paths exist",
         run: documents::check,
     },
 ];
@@ -127,11 +127,11 @@ pub(crate) fn run(root: &Path, out: &mut dyn std::io::Write) -> Result<usize> {
         let word = if findings.violations.is_empty() && findings.looked_at > 0 {
             "ok"
         } else {
-            "BROKEN"
+            "FAILED"
         };
         writeln!(
             out,
-            "{:<13} {word:<6} {:>5} looked at: {}",
+            "{:<13} {word:<6} {:>5} checked: {}",
             check.name, findings.looked_at, check.why
         )?;
         for violation in &findings.violations {
@@ -142,7 +142,7 @@ pub(crate) fn run(root: &Path, out: &mut dyn std::io::Write) -> Result<usize> {
         }
     }
     if !broken.is_empty() {
-        bail!("not tidy: {}", broken.join(", "));
+        bail!("tidy checks failed: {}", broken.join(", "));
     }
     Ok(CHECKS.len())
 }

@@ -36,7 +36,7 @@ fn compare(tree: &Tree, rows: &[(&str, &str)]) -> Findings {
                     format!("{name} has no row in {TABLE}"),
                 ),
                 Some((_, decides)) if *decides != krate.name => {
-                    let what = format!("{TABLE} says that {name} is wrong in {decides}");
+                    let what = format!("{TABLE} expects {name} in the crate {decides}");
                     findings.broken(&file.path, word.line, what);
                 }
                 Some(_) => {}
@@ -48,7 +48,7 @@ fn compare(tree: &Tree, rows: &[(&str, &str)]) -> Findings {
             Some(1) => {}
             times => {
                 let what = format!(
-                    "{name} stands in the code {} times, not once",
+                    "{name} appears {} times in the code, expected once",
                     times.unwrap_or(&0)
                 );
                 findings.broken(TABLE, 0, what);

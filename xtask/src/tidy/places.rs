@@ -5,23 +5,23 @@ use super::{Findings, Tree};
 
 /// Fragments that name a place. They are put together here so that this file does not name one either.
 const PLACES: &[(&str, &str)] = &[
-    (concat!("/wo", "rk/"), "a machine's path"),
-    (concat!("/ro", "ot/"), "a machine's path"),
-    (concat!("/ho", "me/"), "a machine's path"),
-    (concat!("/Use", "rs/"), "a machine's path"),
-    (concat!("/tmp/", "tgt"), "a machine's path"),
+    (concat!("/wo", "rk/"), "a machine-specific path"),
+    (concat!("/ro", "ot/"), "a machine-specific path"),
+    (concat!("/ho", "me/"), "a machine-specific path"),
+    (concat!("/Use", "rs/"), "a machine-specific path"),
+    (concat!("/tmp/", "tgt"), "a machine-specific path"),
     (concat!("../", "shared"), OUTSIDE),
-    (concat!("index.", "crates.io"), "a registry's host"),
-    (concat!("static.", "crates.io"), "a registry's host"),
-    (concat!("py", "pi.org"), "a registry's host"),
-    (concat!("python", "hosted.org"), "a registry's host"),
-    (concat!("registry.", "npmjs.org"), "a registry's host"),
-    (concat!("proxy.", "golang.org"), "a registry's host"),
-    (concat!("deb.", "debian.org"), "a registry's host"),
-    (concat!("arti", "factory"), "a registry's host"),
+    (concat!("index.", "crates.io"), "a package registry host"),
+    (concat!("static.", "crates.io"), "a package registry host"),
+    (concat!("py", "pi.org"), "a package registry host"),
+    (concat!("python", "hosted.org"), "a package registry host"),
+    (concat!("registry.", "npmjs.org"), "a package registry host"),
+    (concat!("proxy.", "golang.org"), "a package registry host"),
+    (concat!("deb.", "debian.org"), "a package registry host"),
+    (concat!("arti", "factory"), "a package registry host"),
 ];
 
-const OUTSIDE: &str = "a folder outside the project";
+const OUTSIDE: &str = "a directory outside the project";
 /// It may hand a test such a folder, and nothing else may know of it.
 const HANDS_ON: &str = ".ci/run";
 

@@ -26,16 +26,16 @@ const IMPURE: &[(&str, &str, Scope)] = &[
     ("SystemTime::now", "a clock", Scope::Everywhere),
     ("Timestamp::now", "a clock", Scope::Everywhere),
     ("Zoned::now", "a clock", Scope::Everywhere),
-    ("rand::rng", "chance", Scope::Everywhere),
-    ("rand::random", "chance", Scope::Everywhere),
-    ("thread_rng", "chance", Scope::Everywhere),
-    ("OsRng", "chance", Scope::Everywhere),
-    ("SysRng", "chance", Scope::Everywhere),
-    ("getrandom", "chance", Scope::Everywhere),
-    ("from_os_rng", "chance", Scope::Everywhere),
+    ("rand::rng", "a random source", Scope::Everywhere),
+    ("rand::random", "a random source", Scope::Everywhere),
+    ("thread_rng", "a random source", Scope::Everywhere),
+    ("OsRng", "a random source", Scope::Everywhere),
+    ("SysRng", "a random source", Scope::Everywhere),
+    ("getrandom", "a random source", Scope::Everywhere),
+    ("from_os_rng", "a random source", Scope::Everywhere),
     (
         "RandomState",
-        "chance (a hash map's order)",
+        "a random source (hash map order)",
         Scope::Everywhere,
     ),
 ];
@@ -65,7 +65,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
                 findings.broken(
                     &file.path,
                     path.line,
-                    format!("{} is pure: `{part}` is {what}", krate.name),
+                    format!("{} must be pure, but uses `{part}`: {what}", krate.name),
                 );
             }
         }

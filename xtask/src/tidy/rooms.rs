@@ -19,7 +19,7 @@ const ROOMS: &[Room] = &[
     Room {
         doors: &["process::Command", "tokio::process"],
         dwellers: &["fleet", "agent-node"],
-        what: "starts processes",
+        what: "may start processes",
     },
     Room {
         doors: &[
@@ -32,12 +32,12 @@ const ROOMS: &[Room] = &[
             "hyper_util::client",
         ],
         dwellers: &["agent-drive"],
-        what: "opens connections as a client of the portal",
+        what: "may open client connections to the portal",
     },
     Room {
         doors: &["fs::rename"],
         dwellers: &["agent-drive"],
-        what: "replaces files",
+        what: "may replace files",
     },
 ];
 
@@ -89,7 +89,10 @@ pub(super) fn check(tree: &Tree) -> Findings {
                     findings.broken(
                         &file.path,
                         token.line,
-                        format!("{} is a node's path", token.text),
+                        format!(
+                            "{} is a system path, which belongs in agent-node",
+                            token.text
+                        ),
                     );
                 }
             }

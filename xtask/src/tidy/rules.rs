@@ -35,11 +35,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
         for (line, text) in file.lines() {
             for id in ids(text, &families) {
                 if !rules.contains_key(id.as_str()) {
-                    findings.broken(
-                        &file.path,
-                        line,
-                        format!("{id} stands in no table of {TABLE}"),
-                    );
+                    findings.broken(&file.path, line, format!("{id} is not defined in {TABLE}"));
                 } else if file.is_test_line(line) {
                     tested.insert(id);
                 }
@@ -63,14 +59,14 @@ pub(super) fn check(tree: &Tree) -> Findings {
             findings.broken(
                 TABLE,
                 rule.line,
-                format!("{id} lives in {module}, which does not exist"),
+                format!("{id} refers to {module}, which does not exist"),
             );
         }
         if !id.starts_with("referee") && !tested.contains(*id) {
             findings.broken(
                 TABLE,
                 rule.line,
-                format!("{id} is built, and no test names it"),
+                format!("{id} is implemented, but no test names it"),
             );
         }
     }
@@ -83,7 +79,7 @@ fn read<'a>(table: &'a File, findings: &mut Findings) -> BTreeMap<&'a str, Rule<
     for (line, text) in table.lines() {
         let Some(cells) = row(text) else { continue };
         let [id, rule, home] = cells[..] else {
-            findings.broken(TABLE, line, "a row has three cells: ID, rule, where");
+            findings.broken(TABLE, line, "a row must have three cells: ID, rule, where");
             continue;
         };
         let is_id = id.split_once('-').is_some_and(|(family, number)| {
@@ -91,10 +87,10 @@ fn read<'a>(table: &'a File, findings: &mut Findings) -> BTreeMap<&'a str, Rule<
         });
         if is_id {
             if rule.is_empty() {
-                findings.broken(TABLE, line, format!("{id} says nothing"));
+                findings.broken(TABLE, line, format!("{id} has no text"));
             }
             if rules.insert(id, Rule { line, home }).is_some() {
-                findings.broken(TABLE, line, format!("{id} stands here twice"));
+                findings.broken(TABLE, line, format!("{id} is defined twice"));
             }
         }
     }
@@ -226,7 +222,7 @@ mod tests {
             ),
             (
                 &[(TABLE, ROWS), ("protocol/src/sign.rs", unknown)],
-                "SIGN-99 stands in no table",
+                "SIGN-99 is not defined",
             ),
             (
                 &[(TABLE, ROWS), ("protocol/src/other.rs", TEST)],
@@ -234,7 +230,7 @@ mod tests {
             ),
             (
                 &[(TABLE, &twice), ("protocol/src/sign.rs", TEST)],
-                "stands here twice",
+                "is defined twice",
             ),
         ];
         for (files, expected) in rows {
