@@ -65,10 +65,10 @@ pub struct TooManyKeys(pub usize);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestRejected {
     /// No release key is built in.
-    #[error("no release key is built into this agent, so it refuses every manifest")]
+    #[error("no release key is built into this agent, so it rejects every manifest")]
     NoReleaseKeys,
     /// The envelope says that it holds something else.
-    #[error("the envelope holds {0:?}, not {PAYLOAD_TYPE}")]
+    #[error("the envelope's payload type is {0:?}, not {PAYLOAD_TYPE}")]
     PayloadType(String),
     /// More signatures than are looked at.
     #[error("the envelope has {0} signatures; the limit is {MANIFEST_SIGNATURES_MAX}")]

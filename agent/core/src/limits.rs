@@ -131,7 +131,7 @@ impl Limits {
     pub fn scaled(self, tempo: f64) -> Self {
         assert!(
             tempo.is_finite() && tempo > 0.0,
-            "a tempo is a number above zero, not {tempo}"
+            "the tempo must be above zero, not {tempo}"
         );
         #[expect(
             clippy::cast_possible_truncation,

@@ -303,7 +303,7 @@ impl fmt::Display for Note {
                     (None, Some(operation)) => {
                         format!("starting, {identity}, resuming operation {operation}")
                     }
-                    (None, None) => format!("starts, {identity}"),
+                    (None, None) => format!("starting, {identity}"),
                 }
             }
             Self::BackedOff {
@@ -454,7 +454,7 @@ impl fmt::Display for Note {
             ),
             Self::StoreRecovered => "the state can be saved again".into(),
             Self::UpdateBegun { wanted } => format!("updating the agent to {wanted}"),
-            Self::Updated { version } => format!("agent {version} stays"),
+            Self::Updated { version } => format!("update to {version} committed"),
             Self::UpdateFailed { version, reason } => {
                 format!("update to {version} failed: {reason}")
             }

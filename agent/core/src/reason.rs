@@ -72,7 +72,9 @@ impl fmt::Display for BanReason {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::RolledBack => "it was rolled back, and will not be retried for six hours",
-            Self::DoesNotRun => "it does not run here, and will not be retried for six hours",
+            Self::DoesNotRun => {
+                "it does not run on this node, and will not be retried for six hours"
+            }
             Self::TooOld => {
                 "the portal rejects its protocol version; it will not be retried for six hours"
             }

@@ -23,7 +23,7 @@ async fn main() -> anyhow::Result<()> {
     let mut words = std::env::args().skip(1);
     let (Some(node), Some(address)) = (words.next(), words.next()) else {
         anyhow::bail!(
-            "call it with the node's name and an address that the node reaches: n1 10.0.0.1:6443"
+            "expected the node's name and an address that the node can reach, such as: n1 10.0.0.1:6443"
         );
     };
     let listener = TcpListener::bind(&address).await.context(address)?;

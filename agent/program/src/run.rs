@@ -118,7 +118,7 @@ async fn drive<'a>(
         }
     };
     let mut stop = pin!(stop);
-    tracing::info!("pbx-agent {} runs", build::version());
+    tracing::info!("pbx-agent {} started", build::version());
     let retry_interval = Duration::from_millis(facts.limits.backoff_ms_min);
     let mut is_verified = true;
     let mut binding = Binding::read(root);

@@ -155,7 +155,7 @@ impl<'a> Scanner<'a> {
         loop {
             let name_at = self.at;
             if self.peek() != Some(b'"') {
-                return Err(self.expected("a member's name"));
+                return Err(self.expected("a field name"));
             }
             let name = self.string()?;
             self.names.push((name, name_at));

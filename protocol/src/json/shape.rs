@@ -402,7 +402,7 @@ impl<'de, S: DeserializeSeed<'de>, N: Notes> Visitor<'de> for NameSeed<'_, S, N>
     type Value = S::Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a member's name")
+        formatter.write_str("a field name")
     }
 
     fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<S::Value, E> {

@@ -732,7 +732,7 @@ struct EventsAsWritten {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EventsRefused {
     /// More events than a call takes.
-    #[error("{0} events; a call takes at most {EVENTS_PER_CALL_MAX}")]
+    #[error("{0} events; a request may have at most {EVENTS_PER_CALL_MAX}")]
     TooMany(usize),
     /// An event numbered 0.
     #[error("an event numbered 0; numbers count from 1")]
@@ -741,13 +741,13 @@ pub enum EventsRefused {
     #[error("event {0}: started needs a step; unsupported and refused must have none")]
     StateAndStep(u64),
     /// A log with too many lines.
-    #[error("event {0} has more than {LOG_TAIL_LINES_MAX} lines of log")]
+    #[error("event {0} has more than {LOG_TAIL_LINES_MAX} log lines")]
     TooManyLines(u64),
     /// A line that is too long.
-    #[error("event {0} has a line of log of more than {LOG_LINE_BYTES_MAX} bytes")]
+    #[error("event {0} has a log line of more than {LOG_LINE_BYTES_MAX} bytes")]
     LineTooLong(u64),
     /// More log than a call takes.
-    #[error("{0} bytes of log; a call takes at most {LOG_CALL_BYTES_MAX}")]
+    #[error("{0} bytes of log; a request may have at most {LOG_CALL_BYTES_MAX}")]
     TooMuchLog(usize),
 }
 

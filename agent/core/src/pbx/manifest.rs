@@ -31,7 +31,7 @@ pub(super) fn believe(
     let (floor, seen) = (manifest.floor, shared.journal.floor);
     if floor < seen {
         return Err(format!(
-            "its floor {floor} is below {seen}, which was seen before"
+            "its rollback floor {floor} is below {seen}, the highest seen so far"
         ));
     }
     Ok(manifest)

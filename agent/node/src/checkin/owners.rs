@@ -17,7 +17,7 @@ pub(super) struct Owners {
 
 /// A name that nobody has here.
 #[derive(Debug, thiserror::Error)]
-#[error("there is no {kind} {name} on this host; the package that makes it is missing")]
+#[error("there is no {kind} {name} on this host; the package that creates it is missing")]
 pub(super) struct Nobody {
     kind: &'static str,
     name: String,

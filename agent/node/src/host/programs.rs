@@ -164,7 +164,7 @@ impl Programs {
         match said == version.as_str() {
             true => Ok(()),
             false => Err(says(format!(
-                "says {}",
+                "printed {}",
                 said.chars().take(80).collect::<String>()
             ))),
         }

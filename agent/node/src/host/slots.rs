@@ -81,7 +81,7 @@ pub enum SlotRefused {
     #[error("the default entry is {0}, which names no image")]
     NoDefault(String),
     /// What was copied is not what was fetched.
-    #[error("{}: it does not hold the image that was written to it", .0.display())]
+    #[error("{}: its content differs from the image that was written", .0.display())]
     BadCopy(PathBuf),
     /// Nothing was fetched.
     #[error("the image {0} is not on this node")]
@@ -321,7 +321,7 @@ impl Slots {
         match self.variables.text(Variable::OneShot) {
             Ok(Some(set)) if set == entry.as_str() => Evidence::NotStarted,
             _ => Evidence::Unclear(
-                "a reboot was about to begin in this boot, and no entry is set for the next one"
+                "the node has not rebooted, and the one-shot boot entry is not set to the new image"
                     .to_owned(),
             ),
         }

@@ -57,7 +57,7 @@ pub enum UnitRefused {
         error: io::Error,
     },
     /// Of the folder, where there is no systemd.
-    #[error("noting {unit}: {error}")]
+    #[error("cannot record the state of {unit}: {error}")]
     Noted {
         /// The unit.
         unit: String,

@@ -277,7 +277,10 @@ fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> 
         }
     };
     if let Some(other) = members.keys().next() {
-        return Err(shape(&id, format!("a member {}", one_line(other))));
+        return Err(shape(
+            &id,
+            format!("an unexpected field {}", one_line(other)),
+        ));
     }
     if let Content::Spec(spec) = &content
         && spec
@@ -581,7 +584,11 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
                 ),
                 "metadata.finalizers",
             ),
-            ("x", format!("{CHART}status: {{}}\n"), "a member status"),
+            (
+                "x",
+                format!("{CHART}status: {{}}\n"),
+                "an unexpected field status",
+            ),
             ("x", format!("{CHART}---\n{CHART}"), "the same name"),
             ("x", "- a\n".to_owned(), "not a mapping"),
             ("x", "kind: HelmChart\n".to_owned(), "no apiVersion"),
