@@ -199,7 +199,7 @@ impl AgentApi {
             endpoint,
         };
         let read = read(&mut body).await.inspect_err(|aborted| {
-            tracing::debug!(%target, reason = %aborted, "a request was never answered");
+            tracing::debug!(%target, reason = %aborted, "request aborted while reading its body");
         })?;
 
         let headers: Vec<(&str, &[u8])> = head

@@ -94,7 +94,7 @@ pub fn against(request: &Parts, content_length_line: bool) -> Option<Explanation
             .get(CONTENT_LENGTH)
             .is_some_and(|length| length != "0");
     if request.method == Method::GET && announces_body {
-        return said(EMPTY_GET, "a body is announced".to_owned());
+        return said(EMPTY_GET, "headers that announce a body".to_owned());
     }
     if let Some(coding) =
         values(headers, &CONTENT_ENCODING).find(|coding| !coding.eq_ignore_ascii_case("identity"))

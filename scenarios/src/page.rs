@@ -60,7 +60,7 @@ pub fn scenario() -> String {
             rows_of(
                 &mut page,
                 &format!("Values of `{key}`"),
-                "Word",
+                "Value",
                 rows.collect(),
             );
             page.push_str("\nOr a portal error code, with any status: ");

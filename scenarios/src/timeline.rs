@@ -385,10 +385,10 @@ impl Action {
             Action::Clear(None) => "all faults are cleared".to_owned(),
             Action::Crash { share, lasts } => {
                 let lasts = match lasts.is_zero() {
-                    true => "for a moment".to_owned(),
+                    true => "briefly".to_owned(),
                     false => format!("for {}", duration_text(*lasts)),
                 };
-                format!("{share} of the nodes lose their power {lasts}")
+                format!("{share} of the nodes lose power {lasts}")
             }
         }
     }

@@ -43,7 +43,7 @@ impl Client {
             .redirect(reqwest::redirect::Policy::none())
             .timeout(CALL)
             .build()
-            .context("no HTTP client")?;
+            .context("cannot create the HTTP client")?;
         Ok(Self { runtime, http, lab })
     }
 

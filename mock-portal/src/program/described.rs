@@ -16,7 +16,7 @@ pub(super) fn man(options: &ManPages) -> Result<(), Failure> {
         return Ok(answer_all(&command_line::page(Cli::command()))?);
     };
     let files = command_line::write_pages(Cli::command(), folder)
-        .with_context(|| format!("{}: pages cannot be written", folder.display()))?;
+        .with_context(|| format!("{}: cannot write the manual pages", folder.display()))?;
     let lines: String = files
         .iter()
         .map(|file| format!("{}\n", file.display()))

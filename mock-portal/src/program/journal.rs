@@ -186,7 +186,7 @@ fn told(entry: &Value, more: &str) -> String {
     let flags: Vec<String> = list(entry, "flags").iter().map(word).collect();
     let mut odd = match flags.is_empty() {
         true => String::new(),
-        false => format!("  odd: {}", flags.join(", ")),
+        false => format!("  anomalies: {}", flags.join(", ")),
     };
     let unknown: Vec<String> = list(entry, "unknown_members").iter().map(word).collect();
     if !unknown.is_empty() {
@@ -231,7 +231,7 @@ mod tests {
         let odd = json!({"flags": ["too_often", "unknown_members"], "unknown_members": ["mood", "k3s.\u{7}x"]});
         let line = told(&odd, "");
         assert!(
-            line.ends_with("  odd: too_often, unknown_members (mood, k3s. x)\n"),
+            line.ends_with("  anomalies: too_often, unknown_members (mood, k3s. x)\n"),
             "{line:?}"
         );
     }

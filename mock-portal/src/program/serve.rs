@@ -103,8 +103,8 @@ async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failur
     tracing::info!(agents = %running.agents_url, lab = %running.lab_url, "ready");
 
     let failed = tokio::select! {
-        _ = terminate.recv() => { tracing::info!("SIGTERM: ending"); None }
-        _ = interrupt.recv() => { tracing::info!("SIGINT: ending"); None }
+        _ = terminate.recv() => { tracing::info!("SIGTERM: shutting down"); None }
+        _ = interrupt.recv() => { tracing::info!("SIGINT: shutting down"); None }
         why = running.failed() => Some(why),
     };
     running.shutdown().await;

@@ -30,13 +30,13 @@ impl BindError {
     fn new(address: SocketAddr, source: io::Error) -> Self {
         let why = match source.kind() {
             io::ErrorKind::AddrInUse => {
-                "the address is in use; stop what listens there, or choose another port (0 picks a free one)".to_owned()
+                "the address is in use; stop the process that uses it, or choose another port (0 picks a free one)".to_owned()
             }
             io::ErrorKind::AddrNotAvailable => "this machine does not have that address".to_owned(),
             io::ErrorKind::PermissionDenied => {
                 "not allowed; ports below 1024 need privileges, choose a higher one".to_owned()
             }
-            _ => "the system refuses it".to_owned(),
+            _ => "the operating system returned an error".to_owned(),
         };
         Self {
             address,
@@ -119,7 +119,7 @@ impl Listener {
                 }
                 self.open = None;
                 self.held = bind(self.address).ok();
-                tracing::info!(address = %self.address, "closed by a fault");
+                tracing::info!(address = %self.address, "port closed by a fault rule");
                 return Ok(None);
             }
             until(&mut self.closed, false).await;
@@ -127,7 +127,7 @@ impl Listener {
             match held.and_then(open) {
                 Ok(listener) => self.open = Some(listener),
                 Err(error) => {
-                    tracing::warn!(%error, address = %self.address, "cannot be opened again yet");
+                    tracing::warn!(%error, address = %self.address, "cannot reopen the port yet; retrying");
                     sleep_until(Instant::now() + TAKEN).await;
                 }
             }

@@ -63,7 +63,7 @@ pub enum DataError {
     },
     /// A later version made it.
     #[error(
-        "{} was written by a later mock-portal: its schema is {schema}, this program knows up to {SCHEMA}; use that version, or name another file",
+        "{} was written by a newer mock-portal: its schema is {schema}, but this version reads up to {SCHEMA}; use that version, or name another file",
         path.display()
     )]
     Newer {
@@ -86,7 +86,7 @@ pub enum DataError {
         named: KeyId,
     },
     /// It holds something that was not written there by this program.
-    #[error("{} is damaged: {why}; keep it as evidence and begin with another file", path.display())]
+    #[error("{} is damaged: {why}; keep it for inspection and choose another file", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

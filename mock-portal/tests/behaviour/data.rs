@@ -685,7 +685,7 @@ fn a_file_that_is_not_ours_is_left_alone() {
             },
             2,
             &[
-                "written by a later mock-portal",
+                "written by a newer mock-portal",
                 &format!("schema is {newer}"),
             ],
         ),
@@ -705,7 +705,7 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "one that is cut off in its first bytes",
             |file| std::fs::write(file, b"redb").unwrap(),
             2,
-            &["is damaged: it is truncated", "keep it as evidence"],
+            &["is damaged: it is truncated", "keep it for inspection"],
         ),
         (
             "one that is cut off",

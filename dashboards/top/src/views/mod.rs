@@ -298,7 +298,7 @@ pub(crate) static KEYS_OF_REPLAY: Keys = Keys {
     help: &[
         "1 to 6       select a view",
         "Tab          next view; Shift-Tab: previous view",
-        "Up, Down     a line, Page a page",
+        "Up, Down     scroll; also PgUp, PgDn",
         "Space        play and pause; at the end, play again",
         "Left, Right  step back or forward",
         "Home, End    jump to the start or end",
