@@ -20,7 +20,7 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                 let expected = counted(scenario.expect.len() as u64, "expectation");
                 answer(&format!("{file}: valid: {agents}, {expected}"));
                 for without_data in scenario.without_data(Host::Embedded) {
-                    answer(&format!("{file}: NO_DATA ahead: {without_data}"));
+                    answer(&format!("{file}: will end in NO_DATA: {without_data}"));
                 }
             }
             Ok(Exit::Held)

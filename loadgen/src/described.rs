@@ -56,7 +56,7 @@ pub(crate) fn man(options: &ManOptions) -> Result<Exit, Usage> {
         Some(folder) => {
             let written = command_line::write_pages(program, folder).map_err(|error| {
                 Usage(format!(
-                    "{}: pages cannot be written: {error}",
+                    "{}: cannot write the manual pages: {error}",
                     folder.display()
                 ))
             })?;

@@ -105,7 +105,7 @@ fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Vec<String> 
         });
         part("Optional invariants", not_owed.collect());
     }
-    part("NO_DATA ahead", scenario.without_data(Host::Embedded));
+    part("will end in NO_DATA", scenario.without_data(Host::Embedded));
     let ends = ends(scenario).map(|(exit, why)| format!("{:<3} {why}", exit.code()));
     part("Exit code", ends.collect());
     lines

@@ -278,7 +278,7 @@ fn debian(project: &Project, packages: DebianPackages) -> Result<(PathBuf, Optio
 
 /// The program that is made of goose; cargo sees whether it is there.
 fn goose(project: &Project) -> Result<PathBuf> {
-    eprintln!("xtask: building the peer of goose …");
+    eprintln!("xtask: building the goose client …");
     let build = project.tools.join("goose");
     let mut cargo = Command::new("cargo");
     cargo
@@ -288,7 +288,7 @@ fn goose(project: &Project) -> Result<PathBuf> {
         .arg(&build);
     project
         .run("build goose", &mut cargo)?
-        .ok("the peer of goose does not build")?;
+        .ok("cannot build the goose client")?;
     Ok(build.join("release/peer-goose"))
 }
 

@@ -38,7 +38,7 @@ labels! {
         AgentPortalWaits = "agent_portal_waits_total",
         /// Corrections of the clock offset.
         AgentClockCorrections = "agent_clock_corrections_total",
-        /// Requests signed once more with the next second.
+        /// Requests signed again with the next timestamp.
         AgentResigns = "agent_resigns_total",
         /// Times that an agent took itself as revoked.
         AgentRevocations = "agent_revocations_total",
@@ -238,7 +238,7 @@ impl Metric {
             Metric::AgentBackoffs => "Backoffs after a failure.",
             Metric::AgentPortalWaits => "Waits that the portal asked for.",
             Metric::AgentClockCorrections => "Corrections of the clock offset.",
-            Metric::AgentResigns => "Requests signed once more with the next second.",
+            Metric::AgentResigns => "Requests signed again with the next timestamp.",
             Metric::AgentRevocations => "Revocations that agents detected.",
             Metric::AgentEnrollmentsGivenUp => "Abandoned enrollments.",
             Metric::AgentEnrollments => "Enrollments completed.",

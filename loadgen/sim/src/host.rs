@@ -502,7 +502,7 @@ impl SimHost {
                 self.tell(record, "done");
                 Ok(done)
             }
-            Err(Undone::Crashed) => unreachable!("so many effects no task has"),
+            Err(Undone::Crashed) => unreachable!("no task has this many effects"),
             Err(Undone::WentDown) => return Ended::WentDown,
             Err(Undone::Failed(message)) => {
                 self.tell(record, &message);

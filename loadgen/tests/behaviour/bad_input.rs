@@ -141,7 +141,7 @@ fn an_option_that_cannot_be_meant() {
         ),
         (
             run(&["--portal", "http://127.0.0.1:1"]),
-            "--portal: a portal of your own needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
+            "--portal: an external portal needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
              (--identities)",
         ),
         // Plain HTTP leaves this machine for nobody.

@@ -471,5 +471,5 @@ fn every_command_has_a_manual_page_with_its_examples() {
     place.write("file", "");
     place
         .call(&["man", "file/pages"])
-        .refused(&["file/pages: pages cannot be written: "]);
+        .refused(&["file/pages: cannot write the manual pages: "]);
 }

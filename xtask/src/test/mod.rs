@@ -26,10 +26,10 @@ pub(crate) struct Options {
     /// Run these tiers only.
     #[arg(value_name = "TIER", value_parser = tier_names())]
     tiers: Vec<String>,
-    /// A tier that could not run is a failure.
+    /// Fail if a tier cannot run.
     #[arg(long, env = "CI", value_parser = FalseyValueParser::new())]
     ci: bool,
-    /// Name the tiers and what each proves, run nothing.
+    /// List the tiers without running them.
     #[arg(long)]
     list: bool,
 }

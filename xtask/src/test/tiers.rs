@@ -193,7 +193,7 @@ fn lint(project: &Project) -> Result<Ending> {
         "-D",
         "warnings",
     ]);
-    let done = compiled(project.run("lint", &mut clippy)?, "clippy is not content")?;
+    let done = compiled(project.run("lint", &mut clippy)?, "clippy reports warnings")?;
     Ok(artifacts(project, &done, "", "targets"))
 }
 
@@ -209,7 +209,7 @@ fn doc(project: &Project) -> Result<Ending> {
     .env("RUSTDOCFLAGS", "-D warnings");
     let done = compiled(
         project.run("doc", &mut doc)?,
-        "the documentation does not build",
+        "cannot build the documentation",
     )?;
     Ok(artifacts(project, &done, ".html", "crates"))
 }
@@ -233,7 +233,7 @@ fn deny(project: &Project) -> Result<Ending> {
     deny.args(["check", "bans", "licenses", "sources"]);
     let done = project
         .run("deny", &mut deny)?
-        .ok("cargo deny refuses the tree")?;
+        .ok("cargo deny rejects the dependencies")?;
     let verdict = done.text.lines().last().unwrap_or_default();
     let passed = verdict.split(", ").filter(|v| v.ends_with(" ok")).count();
 
@@ -315,7 +315,7 @@ fn vectors(project: &Project) -> Result<Ending> {
     make.args(["protocol/vectors/make.py", "--check"]);
     project
         .run("vectors made", &mut make)?
-        .ok("make.py would write other vectors than those that are there")?;
+        .ok("the vectors differ from the output of make.py")?;
     let mut check = Command::new(python);
     check.arg("protocol/vectors/check.py");
     checked(project.run("vectors", &mut check)?)
@@ -404,7 +404,7 @@ fn mutants(project: &Project) -> Result<Ending> {
     Ok(Ending::Ran(Count {
         passed: (MUTANTS.len() + seeds).saturating_sub(against.len()),
         failed: against.len(),
-        what: format!("{} mutants, {seeds} runs of the true ones", MUTANTS.len()),
+        what: format!("{} mutants, {seeds} runs without a mutant", MUTANTS.len()),
     }))
 }
 

@@ -98,7 +98,7 @@ impl Checked {
         ] {
             if let Some(url) = url.filter(|url| !url.is_loopback() && !options.owns_target) {
                 return Err(usage(format!(
-                    "{option}: {url} is not on this machine; if you may load it, add --i-own-this-target"
+                    "{option}: {url} is not on this machine; if you are authorized to load-test it, add --i-own-this-target"
                 )));
             }
         }
@@ -108,7 +108,7 @@ impl Checked {
             && portal.identities.is_none()
         {
             return Err(usage(
-                "--portal: a portal of your own needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
+                "--portal: an external portal needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
                  (--identities)"
                     .to_owned(),
             ));

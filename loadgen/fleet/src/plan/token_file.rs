@@ -35,7 +35,7 @@ pub(crate) fn parse_tokens(text: &str) -> Result<Vec<TokenLine>, String> {
         |(position, fields): &Record| token(fields).map_err(|why| format!("{position}: {why}"));
     let tokens: Vec<TokenLine> = records.iter().map(parse).collect::<Result<_, _>>()?;
     if tokens.is_empty() {
-        return Err("it holds no token".to_owned());
+        return Err("it contains no tokens".to_owned());
     }
     reject_duplicates(&tokens, |at| records[at].0.clone())?;
     Ok(tokens)

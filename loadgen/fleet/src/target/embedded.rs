@@ -139,7 +139,7 @@ impl Embedded {
         work: impl Future<Output = Result<(), PortalRefused>> + Send + 'static,
     ) -> Result<(), PortalRefused> {
         let Some(runtime) = &self.runtime else {
-            return Err(PortalRefused::of("it has ended"));
+            return Err(PortalRefused::of("it has stopped"));
         };
         match runtime.spawn(work).await {
             Ok(done) => done,

@@ -94,6 +94,6 @@ impl Leaders {
         let another = held
             .iter()
             .find(|(other, since)| **other != agent && lasts(since));
-        another.map(|_| "changes the cluster while the Lease of another agent lasts".to_owned())
+        another.map(|_| "changes the cluster while another agent holds the Lease".to_owned())
     }
 }

@@ -693,7 +693,7 @@ fn referee_13_lets_nobody_change_the_cluster_while_another_may_lead() {
         if fits {
             run.fine(13);
         } else {
-            run.broken(13, "while the Lease of another agent lasts");
+            run.broken(13, "while another agent holds the Lease");
         }
     }
     // A leader that was frozen in the middle of a change, and the one after it.
