@@ -55,7 +55,6 @@ use self::mishaps::Mishap;
 use self::programs::Programs;
 use self::slots::{Reboot, Slots};
 use crate::addons::{self};
-use crate::boxes;
 use crate::cluster::{ApiDown, Data, SimCluster};
 use crate::faults::NodeFaults;
 use crate::signing::NodeKey;
@@ -193,13 +192,6 @@ struct Keys {
     sealing: SealingSecretKey,
     /// The portal knows later ones. These open what the node keeps, and nothing that comes (SEAL-3).
     is_retired: bool,
-}
-
-impl Keys {
-    fn open(&self, sealed: &Sealed) -> Option<Secret> {
-        let shown = boxes::open(&self.handle.sealing, sealed);
-        shown.or_else(|| self.sealing.open(sealed).ok())
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

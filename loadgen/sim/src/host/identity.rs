@@ -12,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::effects::{Effects, Undone};
 use super::{Bootstrap, Keys, SimHost};
+use crate::boxes;
 use crate::signing::NodeKey;
 
 impl SimHost {
@@ -60,10 +61,12 @@ impl SimHost {
         }
         effects.next()?;
         let answer = self.bootstrap.iter().flat_map(Bootstrap::sealed);
-        let kept: Vec<&Sealed> = answer.chain(taken).collect();
-        self.keys.retain(|keys| {
-            keys.handle == *new || kept.iter().any(|sealed| keys.open(sealed).is_some())
-        });
+        let needed = answer
+            .chain(taken)
+            .filter_map(|sealed| unseal(self.keys.iter(), sealed));
+        let needed: Vec<KeyHandle> = needed.map(|(handle, _)| handle).collect();
+        self.keys
+            .retain(|keys| keys.handle == *new || needed.contains(&keys.handle));
         for keys in &mut self.keys {
             keys.is_retired = keys.handle != *new;
         }
@@ -120,13 +123,24 @@ impl SimHost {
     pub(super) fn open_by(
         &self,
         sealed: &Sealed,
-        with: impl Fn(&&Keys) -> bool,
+        with: impl Fn(&&Keys) -> bool + Clone,
     ) -> Option<Arc<Secret>> {
         if let Some((_, secret)) = self.opened.iter().find(|(known, _)| known == sealed) {
             return Some(Arc::clone(secret));
         }
-        let mut keys = self.keys.iter().filter(with);
-        let opened = keys.find_map(|keys| keys.open(sealed));
-        opened.map(Arc::new)
+        let newest_first = self.keys.iter().rev().filter(with);
+        unseal(newest_first, sealed).map(|(_, secret)| Arc::new(secret))
     }
+}
+
+/// Opens a box, and returns the key that did. Every key is tried on a [stand-in box](boxes) first, because a real attempt costs
+/// an X25519 multiplication even when it fails.
+fn unseal<'a>(
+    mut keys: impl Iterator<Item = &'a Keys> + Clone,
+    sealed: &Sealed,
+) -> Option<(KeyHandle, Secret)> {
+    let stand_in = keys
+        .clone()
+        .find_map(|it| Some((it.handle, boxes::open(&it.handle.sealing, sealed)?)));
+    stand_in.or_else(|| keys.find_map(|it| Some((it.handle, it.sealing.open(sealed).ok()?))))
 }
