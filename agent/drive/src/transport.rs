@@ -300,7 +300,8 @@ impl Connection {
         loop {
             let (stream, kept) = match self.take_kept().await {
                 Some(stream) => (stream, true),
-                None => (self.connect(begun, observer).await?, false),
+                // Boxed, because the handshake's state would otherwise be allocated and moved for every request.
+                None => (Box::pin(self.connect(begun, observer)).await?, false),
             };
             observer.connected(kept);
             let mut open = Open::new(stream, &shared.http).await?;
