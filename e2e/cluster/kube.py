@@ -37,6 +37,24 @@ class Kube:
         self.session.verify = str(pki / "ca.crt")
         self.session.cert = (str(pki / "test.crt"), str(pki / "test.key"))
 
+    def server_flags(self, etcd: str, port: int) -> dict[str, Any]:
+        """The flags of a kube-apiserver on loopback that trusts this client."""
+        return {
+            "etcd-servers": etcd,
+            "bind-address": "127.0.0.1",
+            "secure-port": port,
+            "advertise-address": "127.0.0.1",
+            "endpoint-reconciler-type": "none",
+            "service-cluster-ip-range": "10.43.0.0/16",
+            "authorization-mode": "RBAC",
+            "tls-cert-file": self.pki / "server.crt",
+            "tls-private-key-file": self.pki / "server.key",
+            "client-ca-file": self.pki / "ca.crt",
+            "service-account-issuer": "https://kubernetes.default.svc",
+            "service-account-key-file": self.pki / "server.crt",
+            "service-account-signing-key-file": self.pki / "server.key",
+        }
+
     def request(self, method: str, path: str, body: Any = None, kind: str = "json") -> requests.Response:
         return self.session.request(
             method, self.url + path, json=body, headers={"Content-Type": f"application/{kind}"}, timeout=20

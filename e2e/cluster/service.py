@@ -71,7 +71,7 @@ class Service:
 
     def start(self, processes: ExitStack) -> None:
         k3s, config = self.k3s, self.k3s.config()
-        root, pki = k3s.root, k3s.kube.pki
+        root = k3s.root
         processes.enter_context(k3s.etcd(*([] if (k3s.db / "etcd").exists() else self.join(config))))
         self.starts.append(config)
         k3s.kube.write_kubeconfig(root / "etc/rancher/k3s/k3s.yaml", "agent")
@@ -81,21 +81,8 @@ class Service:
             "omitStages": ["RequestReceived"],
             "rules": [{"level": "Metadata", "users": ["agent"]}],
         }
-        flags = {
-            "etcd-servers": k3s.client,
-            "bind-address": "127.0.0.1",
-            "secure-port": k3s.layout["api"],
-            "advertise-address": "127.0.0.1",
-            "endpoint-reconciler-type": "none",
-            "service-cluster-ip-range": "10.43.0.0/16",
-            "authorization-mode": "RBAC",
+        flags = k3s.kube.server_flags(k3s.client, k3s.layout["api"]) | {
             "disable-admission-plugins": "ServiceAccount",
-            "tls-cert-file": pki / "server.crt",
-            "tls-private-key-file": pki / "server.key",
-            "client-ca-file": pki / "ca.crt",
-            "service-account-issuer": "https://kubernetes.default.svc",
-            "service-account-key-file": pki / "server.crt",
-            "service-account-signing-key-file": pki / "server.key",
             "audit-policy-file": write(root / "audit.json", json.dumps(audit)),
             "audit-log-path": root / "audit.log",
         }

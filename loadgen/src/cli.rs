@@ -77,6 +77,7 @@ Examples:
   loadgen run steady --agents 100 --seed 7  100 agents with another seed
   loadgen run my.toml --portal https://portal.example --tokens tokens.jsonl \\
     --i-own-this-target                     test your own portal
+  loadgen capacity large-fleet              find the largest fleet that passes
   loadgen sim steady                        run in virtual time
   loadgen list                              list the shipped scenarios
   loadgen explain steady                    preview a scenario
@@ -176,6 +177,15 @@ pub(crate) enum Command {
     /// Run a scenario and print its verdict.
     #[command(after_help = format!("{RUN_EXAMPLES}\n\n{EXIT_CODES}"))]
     Run(ShownRunOptions),
+    /// Find the largest fleet that a portal serves within a scenario's expectations.
+    #[command(after_help = crate::capacity::EXAMPLES)]
+    Capacity(crate::capacity::Options),
+    /// Run a scenario from the pods of a Kubernetes cluster.
+    #[command(after_help = crate::kubernetes::EXAMPLES)]
+    Kubernetes(crate::kubernetes::Options),
+    /// Merge the results of shards into one verdict and one report.
+    #[command(after_help = format!("{}\n\n{EXIT_CODES}", crate::merge::EXAMPLES))]
+    Merge(crate::merge::Options),
     /// Run a scenario in virtual time: fast, without a network, and repeatable by seed.
     #[command(after_help = format!("{SIM_EXAMPLES}\n\nUnlike in a live run, {OTHERWISE}.\n\n{EXIT_CODES}"))]
     Sim(SimOptions),
@@ -225,6 +235,9 @@ pub(crate) enum Called {
     /// Internal: run one shard, controlled through stdin and stdout.
     #[command(hide = true)]
     Worker(WorkerOptions),
+    /// Internal: run one shard of `loadgen kubernetes run` in its pod.
+    #[command(hide = true)]
+    Pod(crate::kubernetes::PodOptions),
 }
 
 /// Options of `loadgen view`.
@@ -242,6 +255,26 @@ pub(crate) struct ViewOptions {
 pub(crate) struct ShownRunOptions {
     #[command(flatten)]
     pub run: console::options::RunOptions,
+    /// Stop as soon as the run can no longer pass.
+    #[arg(long, env = "LOADGEN_ABORT_ON_FAILURE", value_parser = yes_or_no())]
+    pub abort_on_failure: bool,
+    /// Run only this part of the fleet, such as 0/4, for `loadgen merge`. Ends with exit code 5.
+    #[arg(
+        long,
+        value_name = "INDEX/COUNT",
+        requires = "start_at",
+        conflicts_with = "abort_on_failure",
+        env = "LOADGEN_SHARD"
+    )]
+    pub shard: Option<record::shard::ShardId>,
+    /// Start time of all shards, such as 2027-01-15T10:00:00Z.
+    #[arg(
+        long,
+        value_name = "TIME",
+        requires = "shard",
+        env = "LOADGEN_START_AT"
+    )]
+    pub start_at: Option<protocol::time::Timestamp>,
     /// Serve Prometheus metrics at this address during the run, such as 127.0.0.1:9464.
     #[arg(long, value_name = "IP:PORT", env = "LOADGEN_METRICS")]
     pub metrics: Option<std::net::SocketAddr>,

@@ -40,7 +40,7 @@ pub(crate) struct Options {
     json: bool,
 }
 
-fn percent(text: &str) -> Result<f64, &'static str> {
+pub(crate) fn percent(text: &str) -> Result<f64, &'static str> {
     text.trim_end_matches(['%', ' '])
         .parse()
         .ok()

@@ -1,6 +1,7 @@
 //! The `loadgen` binary: arguments, wiring and output. Fleets run in the `fleet` crate, and verdicts come from `scenario` and
 //! `record`.
 
+mod capacity;
 mod check;
 mod cli;
 mod compare;
@@ -8,7 +9,9 @@ mod conformance;
 mod described;
 mod explain;
 mod export;
+mod kubernetes;
 mod list;
+mod merge;
 mod metrics;
 mod run;
 mod screen;
@@ -41,6 +44,7 @@ fn main() -> ExitCode {
             let program = run::part(&cli.log, cli.log_format);
             done(*command, &cli.terminal, program)
         }
+        Called::Pod(options) => kubernetes::pod(&options, run::part(&cli.log, cli.log_format)),
         Called::Worker(options) => worker::work(options),
     });
     console::ended(done)
@@ -49,6 +53,9 @@ fn main() -> ExitCode {
 fn done(command: Command, terminal: &TerminalOptions, part: Program) -> Result<Exit, Usage> {
     match command {
         Command::Run(options) => run::run(options, terminal, part),
+        Command::Capacity(options) => capacity::search(options, part),
+        Command::Kubernetes(options) => kubernetes::command(options, part),
+        Command::Merge(options) => merge::merge(options),
         Command::Sim(options) => sim::sim(options),
         Command::Check(options) => check::check(options),
         Command::Explain(options) => explain::explain(&options),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use command_line::LogFormat;
 use console::Usage;
+use console::mode::Mode;
 use console::run::Face;
 use fleet::worker::Program;
 use record::Exit;
@@ -53,5 +54,11 @@ pub(crate) fn run(
             screen::show(show, run, out, breaks_at)
         },
     };
-    console::run::run(options.run, face)
+    let mode = match options.shard.zip(options.start_at) {
+        Some((id, at)) => Mode::Shard(id, at),
+        None => Mode::Whole {
+            abort_on_failure: options.abort_on_failure,
+        },
+    };
+    console::run::run_as(mode, options.run, face)
 }

@@ -3,6 +3,7 @@
 //! - this file: what can be expected, how it is read, and how a person says it.
 //! - `stretch`: a part of the run, where an expectation names one.
 //! - `evaluate`: the verdict on one expectation, during and after a run.
+//! - `budget`: whether a running test can still meet it.
 //! - `dependency`: which timeline steps an expectation relies on.
 //! - `figure`: what came of it, and where it broke.
 //! - `chance`: whether that says anything in a small fleet.
@@ -12,6 +13,7 @@
 //! run unless it says `allow_empty`. Shares, rates and durations are of the window, warm-up excluded; counts and the
 //! fleet's figures are of the whole run, since they answer "how many" and must agree with the account.
 
+mod budget;
 mod chance;
 mod dependency;
 mod evaluate;
@@ -493,7 +495,7 @@ impl Expected {
     }
 
     /// The part of the run that it names, if it can name one.
-    fn during(&self) -> Stretch {
+    pub(crate) fn during(&self) -> Stretch {
         match self {
             Expected::Latency { during, .. }
             | Expected::Count { during, .. }

@@ -25,7 +25,9 @@ impl Scenario {
         let skips = self.skips(&unavailable);
         let mut judgements: Vec<_> = {
             let evidence = Evidence::from(&*result);
-            let judge = match evidence.window.until < self.window().until {
+            let is_cut_short =
+                evidence.window.until < self.window().until || result.stopped.is_some();
+            let judge = match is_cut_short {
                 true => Expectation::judge_cut_short,
                 false => Expectation::judge,
             };
@@ -37,6 +39,11 @@ impl Scenario {
             .filter(|(_, skip)| !skip.is_optional);
         let mut came_to_nothing: Vec<String> = required_steps.map(|(text, _)| text).collect();
         came_to_nothing.extend(self.came_to_nothing(result));
+        let stopped = result
+            .stopped
+            .as_ref()
+            .map(|why| format!("stopped early: {why}"));
+        came_to_nothing.splice(..0, stopped);
         let mut owed = self.owed(host_of(result));
         owed.retain(|referee| skips.referee(*referee).is_none());
         let mut findings = Findings {
@@ -141,7 +148,8 @@ impl Scenario {
             // A control adapter that rejects some of its calls leaves part of the fleet untested.
             let is_partial = result.run.portal.is_some()
                 && matches!(&step.became, Became::Done(done) if done.refused > 0);
-            (step.became.came_to_nothing() || is_partial) && !result.interrupted && !is_of_chance
+            let ended_early = result.interrupted || result.stopped.is_some();
+            (step.became.came_to_nothing() || is_partial) && !ended_early && !is_of_chance
         });
         let told = nothing.map(|(_, step)| match &step.became {
             Became::Done(done) if done.refused > 0 => {
@@ -214,7 +222,7 @@ impl Scenario {
     }
 
     /// Invariants that hold in every run.
-    fn broken(&self, result: &RunResult) -> Vec<String> {
+    pub(crate) fn broken(&self, result: &RunResult) -> Vec<String> {
         let account = result.account_errors();
         let mut told: Vec<String> = account
             .iter()
@@ -286,7 +294,7 @@ fn host_of(result: &RunResult) -> Host {
     }
 }
 
-fn interrupted(result: &RunResult) -> Vec<String> {
+pub(crate) fn interrupted(result: &RunResult) -> Vec<String> {
     match result.interrupted {
         true => vec!["interrupted; the report is partial".to_owned()],
         false => Vec::new(),
@@ -294,7 +302,7 @@ fn interrupted(result: &RunResult) -> Vec<String> {
 }
 
 /// A portal that did not answer a single request is not there, whatever was expected of it.
-fn never_answered(total: &Line) -> Vec<String> {
+pub(crate) fn never_answered(total: &Line) -> Vec<String> {
     if total.started == 0 || total.of(Class::Answered) > 0 {
         return Vec::new();
     }

@@ -4,6 +4,7 @@
 //! once, with their positions. The same declarations generate the JSON Schema and the reference pages. The shipped scenarios
 //! are embedded.
 
+pub mod capacity;
 pub mod expect;
 pub mod fault;
 mod form;
@@ -23,6 +24,7 @@ mod written;
 
 pub use expect::{Evidence, Expectation};
 pub use fault::{Fault, FaultRule, Profile};
+pub use form::leaf::read_duration;
 pub use mistake::{Mistake, Mistakes};
 pub use node::{Cost, NodeModel, Spread};
 pub use population::{Arrival, Population, Stage};

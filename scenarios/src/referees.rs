@@ -140,7 +140,7 @@ impl RefereeNumber {
 
     /// Whether it judges how long an agent took for something. A live generator that is late makes that longer itself.
     pub const fn judges_durations(self) -> bool {
-        self.0 == 13
+        record::invariant::checks_durations(self.0)
     }
 
     /// The number.

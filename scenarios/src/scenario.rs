@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use record::micros::{Micros, Window};
-use record::result::Protocol;
+use record::result::{Protocol, RunInfo};
 use record::timeline::Capability;
 use record::unwanted::Unwanted;
 
@@ -100,6 +100,22 @@ impl Overrides {
             .flatten()
             .map(|(option, value)| (option.to_owned(), value))
             .collect()
+    }
+}
+
+impl Scenario {
+    /// The scenario that produced a result, with its secrets redacted.
+    ///
+    /// # Errors
+    /// If this version cannot parse the result's copy of it.
+    pub fn of_run(run: &RunInfo) -> Result<Self, Mistakes> {
+        let number = |option| run.overrides.get(option).and_then(|it| it.parse().ok());
+        let overrides = Overrides {
+            agents: number(AGENTS),
+            duration: run.overrides.get(DURATION).cloned(),
+            seed: number(SEED),
+        };
+        Self::parse_with(&run.scenario, &run.scenario_toml, overrides)
     }
 }
 

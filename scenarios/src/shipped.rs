@@ -125,6 +125,10 @@ pub const SHIPPED: &[Shipped] = &[
         name: "refused-tokens",
         text: include_str!("../refused-tokens.toml"),
     },
+    Shipped {
+        name: "large-fleet",
+        text: include_str!("../large-fleet.toml"),
+    },
 ];
 
 /// All of them.
@@ -199,7 +203,7 @@ mod tests {
                  operations-mix, two-servers, portal-outage, lost-answers, slow-portal, clock-skew, \
                  wave-429, storm-426, revocation-wave, hostile-portal, operations-under-faults, \
                  restore-and-upgrade, release-rollout, api-down, replay-after-restart, soak, \
-                 muddled-portal, refused-tokens",
+                 muddled-portal, refused-tokens, large-fleet",
             ),
         ];
         for (name, error) in rows {

@@ -77,20 +77,27 @@ table! {
 }
 
 impl Condition {
-    /// Whether it is so, of so many agents.
+    /// Whether a fleet of `agents` with these gauges and counters meets it.
     pub fn is_met(&self, agents: u64, gauges: &ByLabel<Gauge, u64>, account: &Account) -> bool {
+        self.is_reached(agents, self.progress(gauges, account))
+    }
+
+    /// The number of agents or requests that count towards it. The numbers of several shards add up.
+    pub fn progress(&self, gauges: &ByLabel<Gauge, u64>, account: &Account) -> u64 {
         match self {
-            Self::Agents(AgentsAre { state, share }) => {
-                gauges[*state] as f64 >= share.get() * agents as f64
-            }
-            Self::Requests(RequestsEnded {
-                endpoint,
-                outcome,
-                count,
-            }) => {
-                let line = endpoint.map_or_else(|| account.total(), |of| account.line(of).clone());
-                line.ended[*outcome] >= *count
-            }
+            Self::Agents(it) => gauges[it.state],
+            Self::Requests(it) => match it.endpoint {
+                Some(endpoint) => account.line(endpoint).ended[it.outcome],
+                None => account.total().ended[it.outcome],
+            },
+        }
+    }
+
+    /// Whether this [`progress`](Self::progress) of a whole fleet of `agents` meets it.
+    pub fn is_reached(&self, agents: u64, progress: u64) -> bool {
+        match self {
+            Self::Agents(it) => progress as f64 >= it.share.get() * agents as f64,
+            Self::Requests(it) => progress >= it.count,
         }
     }
 

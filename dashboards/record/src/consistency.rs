@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::account::Line;
 use crate::figures::Figures;
+use crate::invariant;
 use crate::judgement::Judgement;
 use crate::label::Label as _;
 use crate::outcome::{Class, Outcome};
@@ -309,7 +310,14 @@ fn facts(result: &RunResult) -> Vec<(Exit, String)> {
         is_unrefereed(result),
         "a required invariant was never checked",
     );
-    let broken = why_broken(result).map(|why| (Exit::Broken, why));
+    fact(
+        Exit::NothingToJudge,
+        result.stopped.is_some(),
+        "it was stopped early",
+    );
+    // A late generator can itself violate an invariant about durations, and the run is then overloaded.
+    let is_excused = result.verdict == Verdict::Overloaded;
+    let broken = why_broken(result, is_excused).map(|why| (Exit::Broken, why));
     facts.extend(broken);
     facts
 }
@@ -318,10 +326,14 @@ fn facts(result: &RunResult) -> Vec<(Exit, String)> {
 fn missing(exit: Exit, result: &RunResult) -> Option<&'static str> {
     let (holds, missing) = match exit {
         Exit::Interrupted => (result.interrupted, "it was not interrupted"),
-        Exit::Broken => (why_broken(result).is_some(), "no invariant was violated"),
+        Exit::Broken => (
+            why_broken(result, false).is_some(),
+            "no invariant was violated",
+        ),
         Exit::NotHeld => (has_judged(result, Verdict::Fail), "no expectation failed"),
         Exit::NothingToJudge => (
             is_unrefereed(result)
+                || result.stopped.is_some()
                 || has_judged(result, Verdict::NoData)
                 || has_judged(result, Verdict::Skipped)
                 || result.timeline.iter().any(|step| match &step.became {
@@ -355,12 +367,13 @@ fn is_unrefereed(result: &RunResult) -> bool {
 }
 
 /// An invariant that broke.
-fn why_broken(result: &RunResult) -> Option<String> {
+fn why_broken(result: &RunResult, excuse_durations: bool) -> Option<String> {
+    let is_excused = |number| excuse_durations && invariant::checks_durations(number);
     if let Some(error) = result.account_errors().first() {
         return Some(format!("its request counters are inconsistent ({error})"));
     }
     let mut referees = result.referees.iter();
-    if let Some(referee) = referees.find(|referee| referee.breaches > 0) {
+    if let Some(referee) = referees.find(|it| it.breaches > 0 && !is_excused(it.number)) {
         return Some(format!("invariant {} was violated", referee.number));
     }
     if !result.fleet.responses.violations.is_empty() {

@@ -23,3 +23,8 @@ pub fn name(number: u8) -> &'static str {
         .get(usize::from(number).wrapping_sub(1))
         .unwrap_or(&"unknown")
 }
+
+/// Whether the invariant compares durations, so that a late generator can violate it.
+pub const fn checks_durations(number: u8) -> bool {
+    number == 13
+}

@@ -6,6 +6,7 @@
 pub mod account;
 pub mod agents;
 mod bucket;
+pub mod capacity;
 pub mod catalogue;
 pub mod consistency;
 pub mod exposition;
@@ -24,6 +25,7 @@ pub mod responses;
 pub mod result;
 pub mod samples;
 pub mod series;
+pub mod shard;
 pub mod snapshot;
 pub mod summary;
 pub mod timeline;

@@ -57,6 +57,17 @@ impl Recorder {
         self
     }
 
+    /// Discards the samples, and records those of requests that are due in `window` from now on.
+    pub fn restart_window(&mut self, window: Window) {
+        self.window = window;
+        self.recorded.samples = Samples::default();
+    }
+
+    /// Moves the end of the measurement window.
+    pub fn end_window(&mut self, until: Micros) {
+        self.window.until = until;
+    }
+
     /// A request is due at `intended`. Told when it becomes due, before it is started or dropped.
     pub fn planned(&mut self, endpoint: Endpoint, intended: Micros) {
         if self.bucket.holds(intended) {

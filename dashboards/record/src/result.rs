@@ -18,6 +18,7 @@ use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
 
 use crate::account::{Account, AccountError, PortalCounters};
+use crate::capacity::Capacity;
 use crate::consistency::{Contradiction, contradictions};
 use crate::figures::Figures;
 use crate::fleet::Fleet;
@@ -27,6 +28,7 @@ use crate::micros::Window;
 use crate::recorder::Recorded;
 use crate::samples::{Excerpt, Samples};
 use crate::series::Series;
+use crate::shard::ShardInfo;
 use crate::timeline::{self, Step, Unavailable};
 use crate::verdict::{Decision, Exit, Verdict};
 
@@ -80,6 +82,15 @@ pub struct RunResult {
     /// Capabilities that the external target lacked, each with the remedy.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub unavailable: Unavailable,
+    /// Why the run ended before its duration, if that was not an interruption. Such a run cannot pass.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<String>,
+    /// Present in the result of one shard, which `loadgen merge` evaluates together with the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<ShardInfo>,
+    /// Present in the result of `loadgen capacity`. The measurement window is then that of its last step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<Capacity>,
     /// Warnings and remarks.
     pub notes: BTreeSet<String>,
 }
@@ -282,6 +293,9 @@ impl RunResult {
             series: Series::default(),
             timeline: Vec::new(),
             unavailable: Unavailable::new(),
+            stopped: None,
+            shard: None,
+            capacity: None,
             notes: BTreeSet::new(),
         }
     }
@@ -328,6 +342,8 @@ impl RunResult {
         self.referees = referees;
         self.run.add(other.run);
         self.interrupted |= other.interrupted;
+        self.stopped = self.stopped.take().into_iter().chain(other.stopped).min();
+        self.shard = None;
         self.fleet.add(&other.fleet);
         self.account.add(&other.account);
         self.generator.add(&other.generator);
@@ -529,9 +545,12 @@ fn merged_referees(
                 if (&before.name, before.owed) != (&report.name, report.owed) {
                     return Err(MergeError::Differs {
                         what: "an invariant",
-                        mine: format!("{} {} (owed: {})", before.number, before.name, before.owed),
+                        mine: format!(
+                            "{} {} (required: {})",
+                            before.number, before.name, before.owed
+                        ),
                         theirs: format!(
-                            "{} {} (owed: {})",
+                            "{} {} (required: {})",
                             report.number, report.name, report.owed
                         ),
                     });

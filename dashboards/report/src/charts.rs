@@ -1,9 +1,11 @@
-//! Time series as SVG. The images contain only numbers; names go into HTML legends, where the template escapes them.
+//! Charts as SVG. The images contain only numbers; names go into HTML legends, where the template escapes them.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::error::Error;
 
 use plotters::prelude::*;
+use record::capacity::{Capacity, Measurement};
 use record::latencies::Kept;
 use record::micros::Window;
 use record::series::Gauge;
@@ -28,7 +30,7 @@ const COLORS: [RGBColor; 8] = [
 ];
 const GREY: RGBColor = RGBColor(128, 128, 128);
 
-/// A name, and values by second. NaN marks a gap.
+/// A name, and values by second or by fleet size. NaN marks a gap.
 type Line = (&'static str, Vec<(f64, f64)>);
 
 pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
@@ -125,11 +127,48 @@ pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
     ];
     charts
         .into_iter()
-        .map(|(title, lines)| chart(title, lines, run.until, faults))
+        .map(|(title, lines)| chart(title, lines, Axis::Time(run.until, faults)))
         .collect()
 }
 
-fn chart(title: &str, lines: Vec<Line>, end: Micros, faults: &[FaultBand]) -> Value {
+/// The latest measurement of each fleet size in a capacity search.
+pub(crate) fn by_agents(capacity: &Capacity) -> Vec<Value> {
+    let sizes: BTreeMap<u64, _> = capacity.steps.iter().map(|it| (it.agents, it)).collect();
+    let line = |name, value: &dyn Fn(&Measurement) -> Option<f64>| -> Line {
+        let points = sizes
+            .iter()
+            .map(|(agents, it)| (*agents as f64, value(it).unwrap_or(f64::NAN)));
+        (name, points.collect())
+    };
+    let ms = |time: Micros| time.as_seconds() * 1e3;
+    let latency = vec![
+        line("p50", &|it| Some(ms(it.response?.p50))),
+        line("p95", &|it| Some(ms(it.response?.p95))),
+        line("p99", &|it| Some(ms(it.response?.p99))),
+        line("generator lateness, p99", &|it| it.lateness_p99.map(ms)),
+    ];
+    let errors = vec![line("errors", &|it| Some(it.error_share? * 100.0))];
+    let axis = Axis::Agents {
+        largest: sizes.keys().last().copied().unwrap_or(1),
+        upper_bound: capacity.upper_bound,
+    };
+    vec![
+        chart("Response time against agents (ms)", latency, axis),
+        chart("Failed requests against agents (%)", errors, axis),
+    ]
+}
+
+/// The horizontal axis, with the ranges to shade.
+#[derive(Clone, Copy)]
+enum Axis<'a> {
+    Time(Micros, &'a [FaultBand]),
+    Agents {
+        largest: u64,
+        upper_bound: Option<u64>,
+    },
+}
+
+fn chart(title: &str, lines: Vec<Line>, axis: Axis<'_>) -> Value {
     let lines: Vec<_> = lines
         .into_iter()
         .zip(COLORS)
@@ -138,8 +177,7 @@ fn chart(title: &str, lines: Vec<Line>, end: Micros, faults: &[FaultBand]) -> Va
     let legend: Vec<_> = lines.iter().map(|((name, _), RGBColor(r, g, b))| json!({"name": name, "color": format!("rgb({r},{g},{b})")})).collect();
     let mut svg = String::new();
     if !lines.is_empty() {
-        draw(&mut svg, &lines, end.as_seconds(), faults)
-            .expect("drawing into a String cannot fail");
+        draw(&mut svg, &lines, axis).expect("drawing into a String cannot fail");
     }
     json!({"title": title, "legend": legend, "svg": svg})
 }
@@ -151,15 +189,32 @@ fn highest(points: &[(f64, f64)]) -> f64 {
 fn draw(
     svg: &mut String,
     lines: &[(Line, RGBColor)],
-    end: f64,
-    faults: &[FaultBand],
+    axis: Axis<'_>,
 ) -> Result<(), Box<dyn Error>> {
+    let (end, bands): (f64, Vec<[f64; 2]>) = match axis {
+        Axis::Time(end, faults) => {
+            let band = |it: &FaultBand| [it.window.from, it.window.until].map(Micros::as_seconds);
+            (end.as_seconds(), faults.iter().map(band).collect())
+        }
+        Axis::Agents {
+            largest,
+            upper_bound,
+        } => {
+            let end = 1.05 * largest as f64;
+            (
+                end,
+                upper_bound.map(|it| [it as f64, end]).into_iter().collect(),
+            )
+        }
+    };
+    let is_time = matches!(axis, Axis::Time(..));
     let top = 1.12
         * lines
             .iter()
             .map(|((_, points), _)| highest(points))
             .fold(0.0, f64::max);
     let (scale, unit) = match end {
+        _ if !is_time => (1.0, ""),
         ..=600.0 => (1.0, "s"),
         ..=14_400.0 => (60.0, "min"),
         _ => (3_600.0, "h"),
@@ -186,15 +241,14 @@ fn draw(
         .y_label_formatter(&number)
         .draw()?;
     let mut labelled_until = f64::MIN;
-    for (index, fault) in faults.iter().enumerate() {
-        let [from, until] =
-            [fault.window.from, fault.window.until].map(|it| it.as_seconds() / scale);
-        let opacity = 0.12 / (faults.len() as f64).sqrt();
+    for (index, band) in bands.iter().enumerate() {
+        let [from, until] = band.map(|it| it / scale);
+        let opacity = 0.12 / (bands.len() as f64).sqrt();
         chart.draw_series([Rectangle::new(
             [(from, 0.0), (until.max(from + end / scale / 200.0), top)],
             COLORS[4].mix(opacity).filled(),
         )])?;
-        if from >= labelled_until {
+        if is_time && from >= labelled_until {
             chart.draw_series([Text::new((index + 1).to_string(), (from, top), font)])?;
             labelled_until = from + end / scale / 25.0;
         }
@@ -209,8 +263,13 @@ fn draw(
             .filter(|it| !it.is_empty())
         {
             chart.draw_series(
-                LineSeries::new(segment.iter().copied(), color.stroke_width(2))
-                    .point_size(u32::from(segment.len() == 1)),
+                LineSeries::new(segment.iter().copied(), color.stroke_width(2)).point_size(
+                    if is_time {
+                        u32::from(segment.len() == 1)
+                    } else {
+                        2
+                    },
+                ),
             )?;
         }
     }

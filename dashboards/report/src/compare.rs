@@ -102,6 +102,15 @@ pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
             .then(|| format!("the {name} ended as {}", it.verdict.capitals()))
     };
     let incomparable = [
+        differs("capacity", |it| match &it.capacity {
+            None => "not searched".to_owned(),
+            Some(capacity) => format!("{} agents", capacity.agents.unwrap_or(0)),
+        }),
+        differs("shard", |it| {
+            it.shard
+                .as_ref()
+                .map_or("all".to_owned(), |it| it.id.to_string())
+        }),
         differs("scenario", |it| {
             format!(
                 "{} ({:.8})",

@@ -38,6 +38,8 @@ pub fn html(result: &RunResult, faults: &[FaultBand]) -> String {
             "about": tables::about(result),
             "problems": tables::problems(result),
             "charts": charts::all(result, faults),
+            "capacity": result.capacity.as_ref().map(charts::by_agents),
+            "steps": tables::capacity(result),
             "bands": bands,
             "tables": tables::details(result),
         }),
@@ -52,7 +54,8 @@ pub fn markdown(result: &RunResult) -> String {
         "# {}: {scenario}\n\n**Reason:** {reason}\n\n{about}\n",
         result.verdict.capitals()
     );
-    for table in std::iter::once(tables::problems(result))
+    for table in [tables::problems(result), tables::capacity(result)]
+        .into_iter()
         .chain(tables::details(result))
         .filter(|it| !it.rows.is_empty())
     {

@@ -19,6 +19,24 @@ pub fn csv(result: &RunResult) -> String {
     row("run", &result.run.scenario, "verdict", &result.verdict);
     row("run", &result.run.scenario, "reason", &result.reason);
     row("run", &result.run.scenario, "agents", &result.fleet.agents);
+    if let Some(agents) = result.capacity.as_ref().and_then(|it| it.agents) {
+        row("run", &result.run.scenario, "capacity", &agents);
+    }
+    for (number, step) in (1..).zip(result.capacity.iter().flat_map(|it| &it.steps)) {
+        let name = format!("step {number}");
+        row("capacity", &name, "agents", &step.agents);
+        row("capacity", &name, "verdict", &step.verdict);
+        row(
+            "capacity",
+            &name,
+            "requests_per_second",
+            &step.requests_per_second,
+        );
+        if let Some(it) = step.response {
+            row("capacity", &name, "p50_us", &it.p50.0);
+            row("capacity", &name, "p99_us", &it.p99.0);
+        }
+    }
     for check in tables::checks(result) {
         row("check", &check.name, "verdict", &check.verdict);
         row("check", &check.name, "measured", &check.detail);

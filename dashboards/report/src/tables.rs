@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use record::capacity::Measurement;
 use record::judgement::grouped;
 use record::responses::ErrorKind;
 use record::series::Gauge;
@@ -98,6 +99,25 @@ pub(crate) fn problems(result: &RunResult) -> Table {
     check_table("Checks that did not pass", result, false)
 }
 
+/// The steps of a capacity search; empty for any other run.
+pub(crate) fn capacity(result: &RunResult) -> Table {
+    let steps = result.capacity.iter().flat_map(|it| &it.steps);
+    Table::new(
+        "Fleet sizes, in the order of measurement",
+        [
+            "Agents",
+            "Purpose",
+            "Requests",
+            "Errors",
+            "p50",
+            "p99",
+            "Lateness p99",
+            "Result",
+        ],
+        steps.map(Measurement::cells),
+    )
+}
+
 /// Only in virtual time do requests succeed without any connection.
 pub(crate) fn is_virtual(result: &RunResult) -> bool {
     let is_pbx = result.account.line(record::Endpoint::Sync).successes() > 0;
@@ -115,7 +135,12 @@ pub(crate) fn about(result: &RunResult) -> String {
         format!("started {}", run.started_at)
     };
     format!(
-        "{} agents against {} for {}, {when}, seed {}.",
+        "{}{} agents against {} for {}, {when}, seed {}.",
+        if result.capacity.is_some() {
+            "Capacity search with up to "
+        } else {
+            ""
+        },
         grouped(result.fleet.agents),
         run.portal.as_deref().unwrap_or("the mock portal"),
         run.window.until,
@@ -178,7 +203,10 @@ fn endpoints(result: &RunResult) -> Table {
             ]
         });
     Table::new(
-        "Requests after the warm-up",
+        match result.capacity {
+            Some(_) => "Requests in the last measurement",
+            None => "Requests after the warm-up",
+        },
         [
             "Endpoint",
             "Requests",

@@ -12,6 +12,7 @@ from processes import daemon, free_port, until, write
 def pytest_addoption(parser):
     parser.addoption("--agent", help="pbx-agent, built with the lab feature")
     parser.addoption("--portal", help="mock-portal")
+    parser.addoption("--loadgen", help="loadgen")
     parser.addoption("--assets", help="directories with the Kubernetes, etcd and SeaweedFS binaries, separated by colons")
 
 

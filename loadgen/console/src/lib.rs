@@ -2,6 +2,8 @@
 //!
 //! `pbx-agent simulate` uses it directly, and `loadgen run` adds the dashboard.
 
+mod interrupts;
+pub mod mode;
 pub mod options;
 pub mod read;
 pub mod reports;

@@ -2,12 +2,14 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use agent_drive::client::ClientOptions;
 use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
-use fleet::foreign::TokenSource;
-use fleet::run::{ControlSource, ExternalOptions};
+use fleet::foreign::{TokenCommand, TokenSource};
+use fleet::run::{ControlSource, ExternalOptions, ForeignPortal, Options, Sharding};
+use fleet::worker::Program;
 
 /// The argument that names a scenario.
 pub const SCENARIO: &str = "scenario";
@@ -135,6 +137,58 @@ pub struct RunOptions {
     /// How to reach and control an external target.
     #[command(flatten)]
     pub external: Box<ExternalArgs>,
+}
+
+/// How long a portal may take to respond at all before the run starts.
+const REACH_WITHIN: Duration = Duration::from_secs(10);
+
+/// The options of a run that starts `program` as its workers, and records this version and commit.
+pub fn fleet_options(
+    (name, version): (&str, &str),
+    commit: Option<&str>,
+    program: Program,
+) -> Options {
+    Options {
+        portal: None,
+        owns_target: false,
+        reach_within: REACH_WITHIN,
+        versions: [(name.to_owned(), version.to_owned())].into(),
+        commit: commit.map(str::to_owned),
+        shards: Some(Sharding {
+            count: None,
+            program,
+        }),
+    }
+}
+
+impl RunOptions {
+    /// Adds the target and the number of processes to the result of [`fleet_options`].
+    pub fn into_options(
+        self,
+        mut options: Options,
+        token_command: TokenCommand,
+    ) -> (Options, ExternalOptions) {
+        let is_manager = self.manager.is_some();
+        options.portal = self.portal.or(self.manager).map(|url| ForeignPortal {
+            url,
+            is_manager,
+            api_key: self.api_key_file,
+            tokens: self.tokens,
+            token_command,
+            identities: self.identities,
+            release_key: self.release_key,
+        });
+        options.owns_target = self.i_own_this_target;
+        if let Some(shards) = &mut options.shards {
+            shards.count = self.shards;
+        }
+        let user_agent = options
+            .versions
+            .iter()
+            .map(|(name, version)| format!("{name}/{version}"))
+            .collect();
+        (options, self.external.into_options(user_agent))
+    }
 }
 
 const EXTERNAL: &str = "External target";

@@ -62,13 +62,22 @@ pub enum NoScenario {
 /// # Errors
 /// It cannot be read, or has mistakes: all of them.
 pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, NoScenario> {
+    scenario_with_source(options).map(|(scenario, _)| scenario)
+}
+
+/// Like [`scenario()`], and also returns the scenario's text with its secrets.
+///
+/// # Errors
+/// If it cannot be read or is invalid.
+pub fn scenario_with_source(options: &ScenarioOptions) -> Result<(Scenario, String), NoScenario> {
     let overrides = Overrides {
         agents: options.agents,
         duration: options.duration.clone(),
         seed: options.seed,
     };
     let text = text(&options.scenario).map_err(NoScenario::Unreadable)?;
-    Scenario::parse_with(&options.scenario, &text, overrides).map_err(NoScenario::Mistakes)
+    let scenario = Scenario::parse_with(&options.scenario, &text, overrides);
+    Ok((scenario.map_err(NoScenario::Mistakes)?, text))
 }
 
 /// What looks like a file is one; anything else may be a shipped scenario's name, also where a folder is called so, as one with

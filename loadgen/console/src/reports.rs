@@ -8,7 +8,7 @@ use record::micros::Window;
 use record::{Micros, RunResult};
 use report::FaultBand;
 use scenario::fault::Lasting;
-use scenario::{Action, Overrides, Scenario};
+use scenario::{Action, Scenario};
 
 /// The HTML report's file name.
 pub const HTML: &str = "report.html";
@@ -36,12 +36,7 @@ pub(crate) fn write(result: &RunResult, directory: &Path) -> io::Result<()> {
 /// The result has the time of each step, and its copy of the scenario has the faults' durations.
 fn fault_bands(result: &RunResult) -> Vec<FaultBand> {
     let run = &result.run;
-    let overrides = Overrides {
-        agents: run.overrides.get("--agents").and_then(|it| it.parse().ok()),
-        duration: run.overrides.get("--duration").cloned(),
-        seed: None,
-    };
-    let Ok(scenario) = Scenario::parse_with(&run.scenario, &run.scenario_toml, overrides) else {
+    let Ok(scenario) = Scenario::of_run(run) else {
         return Vec::new();
     };
     let end = run.window.until;

@@ -13,37 +13,32 @@ use std::time::Duration;
 
 use agent_drive::files::{Outlives, replace, set_aside};
 use fleet::foreign::TokenCommand;
-use fleet::run::{
-    ExternalOptions, ForeignPortal, Interrupt, NotStarted, Options, Run, Sharding, prepare_with,
-};
+use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::room_for_threads;
 use fleet::worker::Program;
+use record::capacity::Capacity;
 use record::figures::Peak;
 use record::judgement::Quantity;
 use record::micros::Window;
 use record::timeline::{Became, Step};
-use record::{Decision, Exit, Findings, Micros, RunResult, decide, progress_line, summary};
+use record::{Decision, Exit, Findings, Micros, RunResult, decide, summary};
 use scenario::Scenario;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::Usage;
-use crate::options::RunOptions;
+pub use crate::interrupts::{Interrupts, Wanted, end};
+use crate::mode::Mode;
+use crate::options::{RunOptions, fleet_options};
 use crate::read::scenario;
 use crate::reports;
 use crate::told::{self, answer, one_line, tell};
 
-/// How long a portal may take to answer at all before the run starts.
-const REACH_WITHIN: Duration = Duration::from_secs(10);
 /// How long it gets ready without a word.
 const SILENT_FOR: Duration = Duration::from_secs(2);
 /// How wide the load of a run is drawn.
 const LOAD_COLUMNS: usize = 60;
-/// How often the progress is told.
-const LINE_EVERY: Micros = Micros::from_seconds(5);
 /// Where results go if nobody says where.
 pub const RESULTS: &str = "loadgen-results";
 /// The file that everything else is made from.
@@ -74,44 +69,39 @@ pub fn run<S>(options: RunOptions, face: Face<S>) -> Result<Exit, Usage>
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
+    run_as(
+        Mode::Whole {
+            abort_on_failure: false,
+        },
+        options,
+        face,
+    )
+}
+
+/// Like [`run()`], for any kind of live run.
+///
+/// # Errors
+/// If the options or the scenario are invalid.
+pub fn run_as<S>(mode: Mode, mut options: RunOptions, face: Face<S>) -> Result<Exit, Usage>
+where
+    S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
+{
     let scenario = scenario(&options.scenario)?;
     let token_command = TokenCommand::default();
-    let (name, version) = face.version;
-    let fleet_options = Options {
-        portal: options
-            .portal
-            .or(options.manager.clone())
-            .map(|url| ForeignPortal {
-                url,
-                is_manager: options.manager.is_some(),
-                api_key: options.api_key_file,
-                tokens: options.tokens,
-                token_command: token_command.clone(),
-                identities: options.identities,
-                release_key: options.release_key,
-            }),
-        owns_target: options.i_own_this_target,
-        reach_within: REACH_WITHIN,
-        versions: [(name.to_owned(), version.to_owned())].into(),
-        commit: face.commit.map(str::to_owned),
-        shards: Some(Sharding {
-            count: options.shards,
-            program: face.program,
-        }),
-    };
-    let external = options.external.into_options(format!("{name}/{version}"));
-    let json = options.json;
+    let (json, out) = (options.json, options.out.take());
+    let base = fleet_options(face.version, face.commit, face.program);
+    let (fleet_options, external) = options.into_options(base, token_command.clone());
     let (mut interrupts, runtime) = match onlooker() {
         Ok(onlooker) => onlooker,
         Err(missing) => return Ok(not_started(vec![missing], json)),
     };
-    let results = match (options.out, face.keeps_results) {
+    let results = match (out, face.keeps_results) {
         (Some(out), _) => Results::In(out),
         (None, true) => Results::Beside,
         (None, false) => Results::Nowhere,
     };
     let mut starting =
-        runtime.spawn_blocking(move || start(scenario, fleet_options, &external, results));
+        runtime.spawn_blocking(move || start(mode, scenario, fleet_options, &external, results));
     let starting = async {
         if let Ok(started) = timeout(SILENT_FOR, &mut starting).await {
             return started;
@@ -134,13 +124,7 @@ where
             // Whatever was being waited for ends with the program, but for another program.
             token_command.end();
             runtime.shutdown_background();
-            return Ok(over(
-                Findings {
-                    interrupted: vec!["interrupted before the run started".to_owned()],
-                    ..Findings::default()
-                },
-                json,
-            ));
+            return Ok(interrupted("interrupted before the run started", json));
         }
         Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),
         Some(Ok(Ok(started))) => started,
@@ -148,7 +132,7 @@ where
         Some(Ok(Err(NotStarted::Preflight(missing)))) => return Ok(not_started(missing, json)),
     };
     let screen = out.as_deref().and_then(|out| (face.show)(&run, out));
-    runtime.block_on(look_on(&run, &mut interrupts));
+    runtime.block_on(look_on(mode, &run, &mut interrupts));
     let (result, decision) = run.wait();
     // Before the screen leaves: a terminal that takes nothing any more may hold it up for good.
     let kept = out.as_deref().map(|out| Kept::of(&result, out));
@@ -156,13 +140,22 @@ where
         // A panic of it was told when it came, and the run is none the worse for it.
         let _ = screen.join();
     }
+    Ok(conclude(&result, kept, decision, json))
+}
+
+/// Prints a run's summary and verdict, or with `json` one object.
+pub fn conclude(result: &RunResult, kept: Option<Kept>, decision: Decision, json: bool) -> Exit {
     if !json {
-        return Ok(report(&result, kept, decision));
+        return report(result, kept, decision);
     }
     let file = kept.as_ref().and_then(Kept::path).map(Path::to_owned);
-    let decision = told_beside(&result, kept, decision);
-    answer(&in_json(&decision, file.as_deref()).to_string());
-    Ok(decision.exit)
+    let decision = told_beside(result, kept, decision);
+    let mut output = in_json(&decision, file.as_deref());
+    if let Some(capacity) = &result.capacity {
+        output["capacity"] = json!(capacity);
+    }
+    answer(&output.to_string());
+    decision.exit
 }
 
 /// Where the result of a run goes.
@@ -187,6 +180,7 @@ pub fn onlooker() -> Result<(Interrupts, Runtime), String> {
 
 /// Starts the run once it can be had and there is a place for its result.
 fn start(
+    mode: Mode,
     scenario: Scenario,
     options: Options,
     external: &ExternalOptions,
@@ -202,10 +196,7 @@ fn start(
         Results::Beside => can_be_made(Path::new(RESULTS)).map_err(missing)?,
         Results::Nowhere => {}
     }
-    let prepared = prepare_with(scenario, options, external)?;
-    for line in prepared.told() {
-        tell(line);
-    }
+    let prepared = mode.prepare(scenario, options, external)?;
     let out = match results {
         Results::In(out) => Some(place(Some(out), &name).map_err(missing)?),
         Results::Beside => Some(place(None, &name).map_err(missing)?),
@@ -311,6 +302,15 @@ pub fn not_started(missing: Vec<String>, json: bool) -> Exit {
     over(findings, json)
 }
 
+/// Prints the verdict of a run that was interrupted before it had a result.
+pub fn interrupted(reason: &str, json: bool) -> Exit {
+    let findings = Findings {
+        interrupted: vec![reason.to_owned()],
+        ..Findings::default()
+    };
+    over(findings, json)
+}
+
 /// The end of what did not run.
 fn over(findings: Findings, json: bool) -> Exit {
     let decision = decide(&findings);
@@ -331,79 +331,16 @@ pub fn in_json(decision: &Decision, result: Option<&Path>) -> Value {
     })
 }
 
-/// Ctrl-C, what service managers send in its place, and the end of the terminal.
-pub struct Interrupts {
-    interrupt: Signal,
-    terminate: Signal,
-    /// None where whoever started the program wants it to outlive the terminal (`nohup`).
-    hangup: Option<Signal>,
-}
-
-/// How much an interrupt wants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
-    /// The next harder way to end.
-    Harder,
-    /// The gentle one, however often it is asked for: shell and kernel both tell that a terminal is gone, and whoever ends
-    /// a program after a time (`timeout`) tells it and then its group.
-    Gently,
-}
-
-impl Interrupts {
-    /// Listens from now on.
-    ///
-    /// # Errors
-    /// When the system does not let it.
-    pub fn listen(runtime: &Runtime) -> io::Result<Self> {
-        let _inside = runtime.enter();
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hangup: match ignores_hangup(&status) {
-                true => None,
-                false => Some(signal(SignalKind::hangup())?),
-            },
-        })
-    }
-
-    /// Waits for the next one.
-    pub async fn next(&mut self) -> Wanted {
-        let hangup = async {
-            match &mut self.hangup {
-                Some(hangup) => hangup.recv().await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            _ = self.interrupt.recv() => Wanted::Harder,
-            _ = self.terminate.recv() => Wanted::Gently,
-            _ = hangup => Wanted::Gently,
-        }
-    }
-}
-
-/// Whether a process with this `/proc` status lets hang-ups pass: the lowest bit of the signals that it ignores.
-fn ignores_hangup(status: &str) -> bool {
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored
-        .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
-        .is_some_and(|ignored| ignored & 1 == 1)
-}
-
 /// Tells the progress where no screen shows it, and listens to Ctrl-C, until the run ends.
-async fn look_on(run: &Run, interrupts: &mut Interrupts) {
+async fn look_on(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
     let mut snapshots = run.snapshots();
     let interrupt = run.interrupt();
-    let mut next_line = LINE_EVERY;
+    let mut next_line = mode.line_interval();
     let mut steps_told = BTreeSet::new();
     loop {
         tokio::select! {
             biased;
-            wanted = interrupts.next() => match wanted {
-                Wanted::Harder => harder(&interrupt),
-                Wanted::Gently => end(&interrupt, Interrupt::Gently),
-            },
+            () = interrupts.forward(&interrupt) => {}
             changed = snapshots.changed() => {
                 if changed.is_err() {
                     return;
@@ -411,8 +348,8 @@ async fn look_on(run: &Run, interrupts: &mut Interrupts) {
                 let snapshot = snapshots.borrow_and_update();
                 tell_steps(&snapshot.timeline, &mut steps_told);
                 if snapshot.at >= next_line {
-                    told::progress(&progress_line(&snapshot));
-                    next_line = next_line + LINE_EVERY;
+                    told::progress(&mode.progress_line(&snapshot));
+                    next_line = next_line + mode.line_interval();
                 }
             }
         }
@@ -438,27 +375,6 @@ pub fn tell_steps(timeline: &[Step], told: &mut BTreeSet<usize>) {
     for (at, what) in new {
         tell(&format!("timeline, {}: {what}", at.as_moment()));
     }
-}
-
-/// The next harder way to end.
-fn harder(interrupt: &watch::Sender<Interrupt>) {
-    let next = match *interrupt.borrow() {
-        Interrupt::No => Interrupt::Gently,
-        Interrupt::Gently | Interrupt::AtOnce => Interrupt::AtOnce,
-    };
-    end(interrupt, next);
-}
-
-/// Ends the run in this way, unless a harder one is under way.
-pub fn end(interrupt: &watch::Sender<Interrupt>, how: Interrupt) {
-    if how <= *interrupt.borrow() {
-        return;
-    }
-    tell(match how {
-        Interrupt::AtOnce => "interrupted: reporting immediately",
-        _ => "interrupted: waiting for requests in flight; interrupt again to report immediately",
-    });
-    interrupt.send_replace(how);
 }
 
 /// The file that everything else is made from, once it was to be written.
@@ -506,7 +422,11 @@ impl Kept {
 
 /// Says what came of a run.
 pub fn report(result: &RunResult, kept: Option<Kept>, decision: Decision) -> Exit {
-    for line in summary::requests(result).iter().chain(&judged(result)) {
+    let requests = match result.capacity {
+        None => summary::requests(result),
+        Some(_) => summary::errors(result),
+    };
+    for line in requests.iter().chain(&judged(result)) {
         answer(line);
     }
     let decision = told_beside(result, kept, decision);
@@ -548,10 +468,14 @@ pub fn told_beside(result: &RunResult, kept: Option<Kept>, decision: Decision) -
     }
 }
 
-/// What was judged, a line for each expectation, then the invariants.
+/// The steps of a capacity search, a line for each expectation, and the invariants.
 pub fn judged(result: &RunResult) -> Vec<String> {
     let expectations = result.expectations.iter().map(ToString::to_string);
-    expectations.chain(summary::invariants(result)).collect()
+    let steps = result.capacity.iter().flat_map(Capacity::table);
+    steps
+        .chain(expectations)
+        .chain(summary::invariants(result))
+        .collect()
 }
 
 /// A pass that nobody can look into is none. What is worse than that stays what it is.
@@ -571,23 +495,5 @@ pub fn unwritten(what: &str, file: &Path, error: &io::Error, decision: Decision)
 pub fn verdict(decision: &Decision) {
     if let Some(line) = decision.line() {
         answer(&line);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn who_lets_hang_ups_pass_goes_on_doing_so() {
-        let rows = [
-            ("Name:\tx\nSigIgn:\t0000000000000001\nSigCgt:\t0\n", true),
-            ("SigIgn:\t0000000000001003\n", true),
-            ("SigIgn:\t0000000000001000\n", false),
-            ("", false),
-        ];
-        for (status, ignores) in rows {
-            assert_eq!(ignores_hangup(status), ignores, "{status:?}");
-        }
     }
 }

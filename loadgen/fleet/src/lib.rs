@@ -22,7 +22,7 @@ pub mod usage;
 pub mod virtual_time;
 pub mod worker;
 
-pub use live::{node, run, shard, shelf};
+pub use live::{capacity, distributed, node, run, shard, shelf};
 pub use metrics::{complaint, tally};
 pub use plan::{credentials as foreign, forecast, identities, population, preflight};
 pub use target::embedded;

@@ -4,9 +4,12 @@
 //! agent runs on a simulated [`node`].
 
 mod agent;
+mod assembly;
 mod backend;
+pub mod capacity;
 pub mod conformance;
 mod coordinator;
+pub mod distributed;
 mod external;
 pub mod node;
 mod options;

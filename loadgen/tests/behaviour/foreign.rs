@@ -122,7 +122,10 @@ fn without_tokens_or_keys_that_can_be_used_nothing_runs_4() {
     let gone = page(404, "");
     let rows: &[(&[&str], &str)] = &[
         (&["--tokens", "nowhere"], "--tokens: nowhere: No such file"),
-        (&["--tokens", "empty"], "--tokens: empty: it contains no tokens"),
+        (
+            &["--tokens", "empty"],
+            "--tokens: empty: it contains no tokens",
+        ),
         (
             &["--tokens", "broken"],
             "--tokens: broken: line 1: `cluster_id` is invalid",

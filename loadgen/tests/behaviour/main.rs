@@ -18,6 +18,9 @@
 //! | [`sim`] | a scenario in virtual time, for one seed and for many |
 //! | [`both_ways`] | the same scenario live and in virtual time: do the two come to the same |
 //! | [`shards`] | a fleet in several processes: the same fleet, and one that loses a part |
+//! | [`merge`] | shards on several machines, and their merged result |
+//! | [`capacity`] | the search for the largest fleet |
+//! | [`abort`] | `--abort-on-failure` |
 //! | [`program`], [`portal`] | the program in a folder of its own; a portal and what stands before it |
 
 #![expect(
@@ -25,14 +28,17 @@
     reason = "a test that unwraps fails with the line that was wrong"
 )]
 
+mod abort;
 mod bad_input;
 mod both_ways;
+mod capacity;
 mod commands;
 mod ends;
 mod exits;
 mod foreign;
 mod liars;
 mod load;
+mod merge;
 mod output;
 mod portal;
 mod program;

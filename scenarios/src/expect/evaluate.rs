@@ -20,13 +20,22 @@ impl Expectation {
     /// Returns `pass`, `fail` or `no_data`, regardless of `allow_empty`. A failure is `no_data` if chance explains it in a
     /// reduced fleet, or if operations cut off by the end of the run could have prevented it.
     pub fn judge(&self, evidence: &Evidence<'_>) -> Judgement {
+        self.within_population(evidence, |evidence| self.evaluate(evidence))
+    }
+
+    /// Calls `read` with the evidence of the expectation's population, or of the whole fleet if it names none.
+    pub(super) fn within_population<T>(
+        &self,
+        evidence: &Evidence<'_>,
+        read: impl FnOnce(&Evidence<'_>) -> T,
+    ) -> T {
         let Some(name) = &self.population else {
-            return self.evaluate(evidence);
+            return read(evidence);
         };
         let empty = PopulationMetrics::default();
         let PopulationMetrics { requests, fleet } =
             evidence.fleet.populations.get(name).unwrap_or(&empty);
-        self.evaluate(&Evidence {
+        read(&Evidence {
             window: evidence.window,
             agents: fleet.agents,
             updatable: fleet.agents,
@@ -71,7 +80,9 @@ impl Expectation {
     /// Judges it over a run that has ended before its time: what the rest of it could have fulfilled has not failed.
     pub fn judge_cut_short(&self, evidence: &Evidence<'_>) -> Judgement {
         let judgement = self.judge(evidence);
-        let is_open = self.expected.is_open(evidence.window.until);
+        let now = evidence.window.until;
+        let is_open =
+            self.expected.is_open(now) && !self.expected.is_failure_final(&judgement, now);
         match judgement.verdict {
             Verdict::Fail if is_open => Judgement {
                 verdict: Verdict::NoData,

@@ -481,7 +481,7 @@ impl Expected {
     }
 
     /// The syncs that it is about; none where its part of the run is no time at all, or was not kept.
-    fn syncs<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Syncs> {
+    pub(super) fn syncs<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Syncs> {
         match self.during().is_all() {
             true => Some(&evidence.fleet.syncs),
             false => Some(&self.kept(evidence)?.syncs),

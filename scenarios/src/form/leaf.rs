@@ -656,7 +656,10 @@ fn duration(node: &Node<'_>, reader: &mut Reader) -> Option<Duration> {
 }
 
 /// Reads `90s`, `1.5h`, `1h30m`: digits and a unit, as often as one likes, each unit shorter than the one before.
-pub(crate) fn read_duration(text: &str) -> Result<Duration, &'static str> {
+///
+/// # Errors
+/// If the text is not a duration.
+pub fn read_duration(text: &str) -> Result<Duration, &'static str> {
     if text.is_empty() {
         return Err("it is empty");
     }

@@ -114,6 +114,10 @@ pub(super) fn cluster(project: &Project) -> Result<Ending> {
             Build::Lab.program(project, "pbx-agent")?.display()
         ))
         .arg(format!(
+            "--loadgen={}",
+            Build::Plain.program(project, "loadgen")?.display()
+        ))
+        .arg(format!(
             "--portal={}",
             Build::Plain.program(project, "mock-portal")?.display()
         ));

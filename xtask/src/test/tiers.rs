@@ -114,8 +114,8 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "cluster",
-        proves: "pbx-agent works against real kube-apiserver, etcd and S3",
-        at_least: 30,
+        proves: "pbx-agent and `loadgen kubernetes` work against real Kubernetes, etcd and S3",
+        at_least: 39,
         run: pytest::cluster,
     },
     Tier {

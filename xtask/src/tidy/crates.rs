@@ -19,6 +19,7 @@ const FLOORS: &[(&str, u8)] = &[
     ("opensource-agent", 5),
     ("fleet", 4),
     ("console", 4),
+    ("fleet-kubernetes", 4),
     ("top", 4),
     ("loadgen", 5),
     ("xtask", 5),
@@ -32,6 +33,7 @@ const NEIGHBOURS: &[(&str, &str)] = &[
     ("mock-portal", "command-line"),
     ("mock-portal", "agent-drive"),
     ("console", "fleet"),
+    ("fleet-kubernetes", "fleet"),
 ];
 
 /// Arrows that point downward and are forbidden all the same, as (who, whom, why).

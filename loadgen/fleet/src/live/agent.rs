@@ -4,6 +4,7 @@
 //! The agent is the engine that runs on nodes, the way to the portal the one transport. Only the node is a model.
 
 mod host;
+mod presence;
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -25,9 +26,11 @@ use record::series::Gauge;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
+use self::presence::Presence;
+pub(super) use self::presence::Size;
 use crate::live::node::Node;
 use crate::live::shelf::{Shelf, Shelved};
-use crate::metrics::tally::Place;
+use crate::metrics::tally::{Place, Tally};
 use crate::plan::population::{Kind, Member, Purpose, crash_leaves};
 use crate::target::external::interceptor::{AgentInterceptor, Interception};
 
@@ -206,15 +209,6 @@ impl Home {
         at(self.clock, moment).await;
     }
 
-    /// Waits for a moment; tells whether the run has not ended before.
-    async fn lives_until(&self, moment: Duration) -> bool {
-        tokio::select! {
-            biased;
-            () = self.ending() => false,
-            () = self.at(moment) => true,
-        }
-    }
-
     /// Waits for a member's arrival; tells when it was due, and nothing if the run has ended before.
     async fn arrives(&self, planned: Duration) -> Option<Duration> {
         tokio::select! {
@@ -236,7 +230,7 @@ pub fn live_on_host(
     site: SiteId,
     place: Place,
 ) -> impl Future<Output = ()> {
-    run_agent(home, member, Role::Host(site), place, None)
+    run_agent(home, member, Role::Host(site), place, None, None)
 }
 
 /// Runs a pbx agent from its arrival to the end of the run.
@@ -246,7 +240,7 @@ pub fn live(
     cluster: Arc<Mutex<SimCluster>>,
     place: Place,
 ) -> impl Future<Output = ()> {
-    run_agent(home, member, Role::Server(cluster), place, None)
+    run_agent(home, member, Role::Server(cluster), place, None, None)
 }
 
 /// The machine that an agent runs on.
@@ -255,7 +249,7 @@ pub(super) enum Role {
     Host(SiteId),
 }
 
-/// Runs an agent. It takes little memory until it arrives.
+/// Runs an agent. It takes little memory until it arrives. In a capacity search, `size` starts and pauses it.
 #[expect(
     clippy::manual_async_fn,
     reason = "an `async fn` stores its arguments twice for as long as it runs"
@@ -266,47 +260,54 @@ pub(super) fn run_agent(
     role: Role,
     place: Place,
     external: Option<Arc<Interception>>,
+    size: Option<watch::Receiver<Size>>,
 ) -> impl Future<Output = ()> {
     async move {
-        let planned = home.kind.population.start_of(member.index);
-        let Some(at) = home.arrives(planned).await else {
-            return;
-        };
-        place.began();
-        match role {
-            Role::Server(cluster) => {
-                Box::pin(life(&home, &member, cluster, &place, at, external.as_ref())).await;
+        let presence = Presence::new(&home, member.index, size.as_ref());
+        let mut server = None;
+        // Each phase is boxed, so that an agent needs memory only for its current one.
+        while let Some(at) = Box::pin(presence.start()).await {
+            place.began();
+            let external = external.as_ref();
+            match &role {
+                Role::Server(cluster) => {
+                    let (node, boots) =
+                        server.get_or_insert_with(|| (home.node(&member, Arc::clone(cluster)), 0));
+                    Box::pin(life(&presence, &member, node, boots, &place, at, external)).await;
+                }
+                Role::Host(site) => {
+                    Box::pin(host::life(&presence, &member, *site, &place, at, external)).await;
+                }
             }
-            Role::Host(site) => {
-                Box::pin(host::life(
-                    &home,
-                    &member,
-                    site,
-                    &place,
-                    at,
-                    external.as_ref(),
-                ))
-                .await;
+            if presence.has_run_ended() {
+                return;
             }
+            if let Some((node, _)) = &server {
+                node.stop_agent();
+            }
+            place.record(Tally::pause);
         }
     }
 }
 
-/// A member's life from its arrival on: one boot after the other.
+/// Boots an agent again and again, until it is paused or the run ends. `boots` counts the boots across pauses.
 async fn life(
-    home: &Home,
+    presence: &Presence<'_>,
     member: &Arc<Member>,
-    cluster: Arc<Mutex<SimCluster>>,
+    node: &Node,
+    boots: &mut u32,
     place: &Place,
     arrived_at: Duration,
     external: Option<&Arc<Interception>>,
 ) {
+    let home = presence.home;
     let mut down_at = arrived_at;
-    let node = home.node(member, cluster);
-    let mut crash = home.kind.crash_moment(member);
+    let mut crash = home.kind.crash_moment(member).filter(|_| *boots == 0);
     // Whether the agent alone has ended, and not its node.
-    let mut is_restart = false;
-    for boot in 0.. {
+    let mut is_restart = *boots > 0;
+    loop {
+        let boot = *boots;
+        *boots += 1;
         let mut outages = home.outages.clone();
         outages.mark_unchanged();
         let boot_time = home.kind.boot_time(&member.lineage, boot);
@@ -317,7 +318,7 @@ async fn life(
         loop {
             tokio::select! {
                 biased;
-                is_alive = home.lives_until(up_at) => match is_alive {
+                is_alive = presence.lasts_until(up_at) => match is_alive {
                     true => break,
                     false => return,
                 },
@@ -335,7 +336,7 @@ async fn life(
             // It is started again and again, until the timer puts back the one before.
             tokio::select! {
                 biased;
-                () = home.ending() => return,
+                () = presence.end() => return,
                 () = node.rolls_back() => {}
             }
             down_at = home.since_start();
@@ -355,7 +356,7 @@ async fn life(
                 .intercepted_by(home.interceptor(
                     external,
                     member,
-                    Some(&node),
+                    Some(node),
                     &place,
                 )),
                 node: node.clone(),
@@ -369,13 +370,13 @@ async fn life(
         let seed = Seed(member.lineage.derive(Purpose::Boot(boot)).number());
         let driver = Driver::<Agent, _, _, _, _, _>::boot(
             node.durable(),
-            home.facts(member, &node),
+            home.facts(member, node),
             seed,
             world,
         );
         // What it notes is seen with its name, where it is logged at all.
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %member.node);
-        let running = Box::pin(driver.run(home.ending()).instrument(span));
+        let running = Box::pin(driver.run(presence.end()).instrument(span));
         let crashes = async {
             match crash {
                 Some(moment) => home.at(moment).await,

@@ -13,9 +13,10 @@ use agent_drive::{BaseUrl, Exchange, Failure, Patience, SystemClock, Transport};
 use portal_core::control::TokenLine;
 use protocol::hash::Sha256Hex;
 use record::label::Label as _;
-use record::result::Protocol;
+use record::result::{IndexRange, Protocol};
 use record::timeline::{Capability, Unavailable};
 use scenario::{Action, Scenario};
+use serde::{Deserialize, Serialize};
 
 use super::options::{ExternalOptions, ForeignPortal, Options};
 use crate::plan::credentials::read_release_keys;
@@ -49,7 +50,72 @@ pub(super) struct Connected {
     pub(super) tokens: Vec<Vec<Option<TokenLine>>>,
 }
 
+/// The part of a [`Checked`] target that a shard on another machine needs. It contains credentials.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Portable {
+    pub(super) way: Way,
+    pub(super) is_loopback: bool,
+    client: Client,
+    /// The value of `--control`, and its header lines.
+    control: Option<(String, Vec<String>)>,
+    tokens: Vec<TokenLine>,
+}
+
+impl Portable {
+    pub(super) fn unpack(self) -> Result<Checked, String> {
+        let control = match self.control {
+            None => None,
+            Some((source, lines)) => {
+                Some((source.parse()?, read_headers("--control-header", &lines)?))
+            }
+        };
+        Ok(Checked {
+            way: self.way,
+            is_loopback: self.is_loopback,
+            client: self.client,
+            control,
+            tokens: self.tokens,
+            identities: None,
+            folder: None,
+            held: None,
+        })
+    }
+}
+
 impl Checked {
+    /// Validates the external target, if the options name one.
+    pub(super) fn if_any(
+        options: &Options,
+        external: &ExternalOptions,
+        scenario: &Scenario,
+    ) -> Result<Option<Self>, NotStarted> {
+        let portal = options.portal.as_ref();
+        portal
+            .map(|it| Self::of(it, options, external, scenario))
+            .transpose()
+    }
+
+    /// A copy for a shard that enrolls with `tokens`.
+    pub(super) fn pack(&self, tokens: Vec<TokenLine>) -> Portable {
+        let control = self.control.as_ref().map(|(source, headers)| {
+            let source = match source {
+                ControlSource::Url(url) => url.to_string(),
+                ControlSource::Command(command) => format!("cmd:{command}"),
+            };
+            let lines = headers.iter().map(|(name, value)| {
+                format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()))
+            });
+            (source, lines.collect())
+        });
+        Portable {
+            way: self.way.clone(),
+            is_loopback: self.is_loopback,
+            client: self.client.clone(),
+            control,
+            tokens,
+        }
+    }
+
     pub(super) fn of(
         portal: &ForeignPortal,
         options: &Options,
@@ -203,16 +269,18 @@ impl Checked {
         Ok((control, unavailable))
     }
 
-    /// Reaches the target, and gets the tokens and the release that the run starts with.
+    /// Reaches the target, and gets the release that the run starts with and the tokens of the agents in `ranges`.
     pub(super) async fn connect(
         &mut self,
         scenario: &Scenario,
+        ranges: &[IndexRange],
         within: Duration,
     ) -> Result<Connected, NotStarted> {
         let (control, unavailable) = self.probe(scenario, within).await?;
         let issuer = control.as_ref().filter(|_| self.tokens.is_empty());
         let tokens = assign_tokens(
             scenario,
+            ranges,
             std::mem::take(&mut self.tokens),
             self.identities.as_ref(),
             issuer,
@@ -275,7 +343,7 @@ _ => declared.filter(|it| !it.contains(&capability)).map(|_| format!("needs the 
 }
 
 /// A short ID that differs between runs, whatever their seed.
-pub(super) fn run_id() -> String {
+pub fn run_id() -> String {
     let unique = format!(
         "{} {}",
         SystemClock::start().now().wall.unix_ms(),
@@ -333,15 +401,16 @@ async fn reach(transport: &Transport, within: Duration) -> Result<(), NotStarted
     }
 }
 
-/// The tokens of every population's agents: none for those whose identities are kept, one each for the others.
+/// The tokens by population and index: one for each agent in `ranges` that has no stored identity.
 async fn assign_tokens(
     scenario: &Scenario,
+    ranges: &[IndexRange],
     mut tokens: Vec<TokenLine>,
     identities: Option<&Identities>,
     issuer: Option<&ControlClient>,
 ) -> Result<Vec<Vec<Option<TokenLine>>>, NotStarted> {
     let mut known = Vec::new();
-    for population in &scenario.populations {
+    for (population, range) in scenario.populations.iter().zip(ranges) {
         let member = |index| match identities {
             Some(identities) if population.protocol == Protocol::Pbx => {
                 let member = identities.member(scenario.seed, population, index);
@@ -349,19 +418,20 @@ async fn assign_tokens(
             }
             _ => Ok(None),
         };
-        let members = (0..population.count).map(member);
+        let members = (range.first..range.end()).map(member);
         known.push(members.collect::<Result<Vec<_>, _>>()?);
     }
     if let Some(issuer) = issuer {
         let mut new = Vec::new();
-        for (population, known) in scenario
+        for ((population, range), known) in scenario
             .populations
             .iter()
+            .zip(ranges)
             .zip(&known)
-            .filter(|(it, _)| it.protocol == Protocol::Pbx)
+            .filter(|((it, _), _)| it.protocol == Protocol::Pbx)
         {
             new.extend(
-                (0..)
+                (range.first..)
                     .zip(known)
                     .filter(|(_, kept)| kept.is_none())
                     .map(|(index, _)| (population, index)),
@@ -385,8 +455,8 @@ async fn assign_tokens(
     let have = tokens.len();
     let (mut tokens, mut without) = (tokens.into_iter(), 0);
     let mut populations = Vec::new();
-    for (population, known) in scenario.populations.iter().zip(&known) {
-        let mut of_agents = Vec::new();
+    for ((population, range), known) in scenario.populations.iter().zip(ranges).zip(&known) {
+        let mut of_agents = vec![None; range.first as usize];
         for member in known {
             if member.is_some() || population.protocol == Protocol::CheckIn {
                 of_agents.push(None);
@@ -401,13 +471,13 @@ async fn assign_tokens(
     if without == 0 {
         return Ok(populations);
     }
+    let agents: u64 = ranges.iter().map(|it| it.count).sum();
     let most = scenario.agents() - without;
     Err(preflight_failed(format!(
-        "{have} tokens{} for {} agents: make more, or run fewer (--agents {most})",
+        "{have} tokens{} for {agents} agents: make more, or run fewer (--agents {most})",
         match identities {
             None => String::new(),
             Some(_) => format!(" and {} identities", kept.len()),
         },
-        scenario.agents(),
     )))
 }

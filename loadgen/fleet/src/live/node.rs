@@ -20,7 +20,7 @@ use agent_core::port::{Clock, Host, Store};
 use agent_core::time::{Monotonic, Now, Wall};
 use agent_drive::{Signer, SystemClock};
 use fleet_sim::disk::{InFlight, SimDisk};
-use fleet_sim::host::{Defect, Ended, Fall, SimHost};
+use fleet_sim::host::{Defect, Ended, Fall, Leftover, SimHost};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::seal::Sealed;
@@ -142,6 +142,21 @@ impl Node {
             }
             None => self.host().fall(leaves.task.fall, now),
         }
+    }
+
+    /// The agent's process has stopped, and the node keeps running.
+    pub(super) fn stop_agent(&self) {
+        let task = Leftover {
+            effects: 0,
+            fall: Fall::Program,
+        };
+        self.crash(
+            CrashLeaves {
+                task,
+                write: InFlight::Lost,
+            },
+            Duration::ZERO,
+        );
     }
 
     /// Waits until the node goes down by itself: as a task of it is to do, or on its way back from an upgrade that nobody

@@ -3,6 +3,7 @@
 //! A small fleet is one shard in the run's own process. A larger one has several worker processes, because a process can
 //! hold only so many connections. A shard knows neither the other shards nor the timeline; it executes commands.
 
+mod capacity;
 mod external;
 mod lifecycle;
 mod progress;
@@ -26,14 +27,15 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests};
 pub use self::external::{UpdateRelay, UseExternal};
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
-pub use self::progress::{Look, Scrape, Seen, Show, Weigh, Weighed};
+pub use self::progress::{Look, Scrape, Seen, Show, Violations, Weigh, Weighed};
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
 };
-use crate::live::agent::{Arrivals, Home, Outage, Stage};
+use crate::live::agent::{Arrivals, Home, Outage, Size, Stage};
 use crate::live::shelf::Shelf;
 pub use crate::metrics::sum::{Report, Reported};
 use crate::metrics::tally::{Tally, lock};
@@ -82,6 +84,8 @@ pub struct Shard {
     arrivals: watch::Sender<Arrivals>,
     /// The last cut of power, by population.
     outages: Vec<watch::Sender<Outage>>,
+    /// The running part of each population; empty except in a capacity search.
+    sizes: Vec<watch::Sender<Size>>,
     /// What goes wrong at its nodes.
     faults: NodeFaults,
     clock: SystemClock,
@@ -149,6 +153,7 @@ impl Shard {
             outages: (setup.scenario.populations.iter())
                 .map(|_| watch::channel(Outage::default()).0)
                 .collect(),
+            sizes: Vec::new(),
             faults: NodeFaults::new(setup.scenario.seed),
             clock: SystemClock::start(),
             files_peak: 0,
@@ -298,6 +303,12 @@ orders! {
         ActiveOperations,
         CountOperations,
         Scrape,
+        Violations,
+        StartPaused,
+        Resize,
+        OpenWindow,
+        CloseWindow,
+        UnfinishedRequests,
     }
 }
 

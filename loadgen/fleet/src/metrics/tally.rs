@@ -17,6 +17,7 @@ mod syncs;
 #[cfg(test)]
 mod tests;
 mod view;
+mod windows;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -195,6 +196,7 @@ impl Tally {
             idle: None,
             connected: false,
             in_flight: false,
+            request_started: Micros::ZERO,
             operating: false,
             set_up: false,
             identity: None,

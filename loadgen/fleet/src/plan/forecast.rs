@@ -70,7 +70,7 @@ impl Forecast {
     pub fn of(scenario: &Scenario) -> Self {
         let mut begins: BTreeMap<u64, Second> = BTreeMap::new();
         for population in &scenario.populations {
-            let syncs = syncs_per_second(population, 1);
+            let syncs = rate(population, 1);
             for index in 0..population.count {
                 let second = begins
                     .entry(population.start_of(index).as_secs())
@@ -130,12 +130,17 @@ fn of_population(population: &Population) -> PopulationForecast {
 }
 
 /// The jitter goes to either side, so it is not in the mean.
-fn sync_interval(population: &Population) -> Duration {
+pub(crate) fn sync_interval(population: &Population) -> Duration {
     let limits = Limits::REAL.scaled(population.tempo);
     Duration::from_millis(limits.sync_interval_ms)
 }
 
-fn syncs_per_second(population: &Population, agents: u64) -> f64 {
+/// Syncs per second of these populations, once all agents have started.
+pub(crate) fn syncs_per_second(populations: &[Population]) -> f64 {
+    populations.iter().map(|it| rate(it, it.count)).sum()
+}
+
+pub(crate) fn rate(population: &Population, agents: u64) -> f64 {
     let interval = sync_interval(population).max(Duration::from_millis(1));
     agents as f64 / interval.as_secs_f64()
 }

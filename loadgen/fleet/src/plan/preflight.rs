@@ -4,6 +4,10 @@
 //! one process may not hold all connections, the fleet is split into shards: processes of their own, each with a portal
 //! process of its own where the portal is the run's.
 
+use record::result::IndexRange;
+use scenario::Population;
+
+use crate::plan::forecast::rate;
 use crate::usage;
 
 /// Open files for everything that is no agent's connection.
@@ -21,7 +25,7 @@ const PORTAL_SYNC_US: u64 = 70;
 /// Connections from one address to one port above which the kernel's search for a free source port gets dear.
 const PORTS_A_SOURCE: u64 = 14_000;
 /// The most agents that one process is given where there are several.
-const AGENTS_A_SHARD: u64 = 15_000;
+pub(crate) const AGENTS_A_SHARD: u64 = 15_000;
 /// The most shards.
 pub const SHARDS_MAX: u64 = 64;
 
@@ -102,6 +106,28 @@ pub fn fit(need: Need, offer: Offer) -> Fit {
 }
 
 impl Need {
+    /// The needs of the agents in `ranges`, in one process and against a portal on another machine.
+    pub(crate) fn of(populations: &[Population], ranges: &[IndexRange]) -> Self {
+        let parts = || populations.iter().zip(ranges.iter().map(|it| it.count));
+        Self {
+            agents: parts().map(|(_, count)| count).sum(),
+            clusters: parts()
+                .map(|(it, count)| count.div_ceil(it.servers_per_cluster))
+                .sum(),
+            syncs_a_second: parts().map(|(it, count)| rate(it, count)).sum(),
+            embedded: false,
+            loopback: false,
+            split: Split::Never,
+        }
+    }
+
+    /// The memory of a run with this number of worker processes.
+    pub(crate) fn memory_bytes(self, shards: u64) -> u64 {
+        let per_agent = AGENT_BYTES + if self.embedded { PORTAL_BYTES } else { 0 };
+        let own = if self.embedded { 2 } else { 1 };
+        PROCESS_BYTES * (1 + shards * own) + self.agents * per_agent
+    }
+
     /// Open files of a process that holds so many agents: at the portal, too, if that is in it.
     fn files(self, agents: u64, portal: bool) -> u64 {
         agents * if portal { 2 } else { 1 } + FILES_SPARE
@@ -185,9 +211,7 @@ impl Fit {
     }
 
     fn memory(&mut self, need: Need, offer: Offer) {
-        let per_agent = AGENT_BYTES + if need.embedded { PORTAL_BYTES } else { 0 };
-        let own = if need.embedded { 2 } else { 1 };
-        let bytes = PROCESS_BYTES * (1 + self.shards * own) + need.agents * per_agent;
+        let bytes = need.memory_bytes(self.shards);
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let Some(free) = offer.memory_bytes else {
             self.told

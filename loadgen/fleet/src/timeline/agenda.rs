@@ -2,6 +2,7 @@
 //!
 //! It knows no world. Whoever goes through a run asks it for the next moment, and tells it each second how things stand.
 
+use std::collections::BTreeSet;
 use std::iter::{Enumerate, Peekable};
 use std::slice;
 use std::time::Duration;
@@ -64,6 +65,14 @@ impl<'a> Agenda<'a> {
             (entry.once).is_none_or(|condition| condition.is_met(self.agents, gauges, account))
         };
         let met = self.waiting.extract_if(.., is_met);
+        met.map(|(number, entry)| (number, &entry.action)).collect()
+    }
+
+    /// The waiting steps among `met`, whose conditions were evaluated elsewhere.
+    pub(crate) fn among(&mut self, met: &BTreeSet<usize>) -> Vec<Due<'a>> {
+        let met = self
+            .waiting
+            .extract_if(.., |(number, _)| met.contains(number));
         met.map(|(number, entry)| (number, &entry.action)).collect()
     }
 }

@@ -24,7 +24,7 @@ use protocol::seal::Sealed;
 use record::series::Gauge;
 use tracing::Instrument as _;
 
-use super::{Home, Interception, Outage};
+use super::{Interception, Outage, Presence};
 use crate::metrics::tally::Place;
 use crate::plan::population::{Member, Purpose};
 
@@ -53,13 +53,14 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 /// A member's life from its arrival on.
 pub(super) async fn life(
-    home: &Home,
+    presence: &Presence<'_>,
     member: &Arc<Member>,
     site: SiteId,
     place: &Place,
     arrived_at: Duration,
     external: Option<&Arc<Interception>>,
 ) {
+    let home = presence.home;
     let tempo = home.kind.population.tempo;
     let host = Host(Arc::new(Parts {
         site: Mutex::new(SimSite::new(member.node.to_string())),
@@ -82,7 +83,7 @@ pub(super) async fn life(
         let began = loop {
             tokio::select! {
                 biased;
-                is_alive = home.lives_until(due) => match is_alive {
+                is_alive = presence.lasts_until(due) => match is_alive {
                     true => break home.since_start(),
                     false => return,
                 },
@@ -112,7 +113,7 @@ pub(super) async fn life(
         let durable = Arc::clone(&lock(&host.0.disk));
         let driver = Driver::<Agent, _, _, _, _, _>::boot(durable, facts.clone(), seed, world);
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %member.node);
-        let running = Box::pin(driver.run(home.ending()).instrument(span));
+        let running = Box::pin(driver.run(presence.end()).instrument(span));
         let leeway = member.lineage.derive(Purpose::Timer(run)).fraction();
         // Dropping what runs is the loss of power.
         tokio::select! {

@@ -6,7 +6,9 @@ use agent_drive::Spoken;
 use agent_drive::client::Client;
 use portal_core::fault::relay::Relay;
 use portal_core::{Control, Portal, Settings};
+use protocol::dialect::Dialect;
 use record::result::Protocol;
+use scenario::Scenario;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
@@ -38,14 +40,7 @@ impl Ask<Shard> for UseExternal {
         let relay = rules
             .iter()
             .any(|it| !it.rule.fault.site().is_at_node())
-            .then(|| {
-                Relay::new(Arc::new(Portal::new(Settings {
-                    dialect: client.dialect().clone(),
-                    faults: scenario.portal.profile.rules(scenario.portal.chance),
-                    fault_seed: Some(scenario.seed),
-                    ..Settings::of_seed(scenario.seed)
-                })))
-            });
+            .then(|| relay(scenario, client.dialect()));
         for waiting in &mut shard.waiting {
             let member = Arc::make_mut(&mut waiting.member);
             member.bind_keys_to_token();
@@ -67,6 +62,16 @@ impl Ask<Shard> for UseExternal {
         }));
         Ok(())
     }
+}
+
+/// The fault rules in front of an external target, starting with those of the scenario's profile.
+fn relay(scenario: &Scenario, dialect: &Dialect) -> Relay {
+    Relay::new(Arc::new(Portal::new(Settings {
+        dialect: dialect.clone(),
+        faults: scenario.portal.profile.rules(scenario.portal.chance),
+        fault_seed: Some(scenario.seed),
+        ..Settings::of_seed(scenario.seed)
+    })))
 }
 
 /// Changes the faults between a shard's agents and the external target.
@@ -97,6 +102,16 @@ impl Ask<Shard> for UpdateRelay {
 }
 
 impl Shard {
+    /// Prepares for fault rules that the scenario does not contain. Has no effect once the agents have begun.
+    pub(super) fn allow_faults(&mut self) {
+        if let Some(external) = self.external.as_mut().and_then(Arc::get_mut) {
+            let dialect = external.spoken.dialect();
+            external
+                .relay
+                .get_or_insert_with(|| relay(&self.scenario, dialect));
+        }
+    }
+
     pub(super) fn relay_rules(&self) -> Option<Control<'_>> {
         let relay = self.external.as_ref()?.relay.as_ref()?;
         Some(relay.rules().control(relay_time(self.clock)))

@@ -8,6 +8,7 @@ use record::Micros;
 use record::result::Protocol;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Shard, Waiting};
@@ -42,9 +43,15 @@ impl Ask<Shard> for Begin {
                 Protocol::Pbx => Role::Server(simulated.of(&member.cluster)),
                 Protocol::CheckIn => Role::Host(site),
             };
-            shard
-                .agents
-                .spawn(run_agent(home, member, role, place, shard.external.clone()));
+            let size = shard.sizes.get(population).map(watch::Sender::subscribe);
+            shard.agents.spawn(run_agent(
+                home,
+                member,
+                role,
+                place,
+                shard.external.clone(),
+                size,
+            ));
         }
     }
 }

@@ -178,3 +178,22 @@ impl Ask<Shard> for Scrape {
         total
     }
 }
+
+/// The numbers of the invariants that have been violated so far.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Violations;
+
+impl Ask<Shard> for Violations {
+    type Answer = Vec<u8>;
+
+    async fn done_by(self, shard: &mut Shard) -> Vec<u8> {
+        let reports = shard
+            .tallies
+            .iter()
+            .flat_map(|it| lock(it).referees.reports(&[].into()));
+        reports
+            .filter(|it| it.breaches > 0)
+            .map(|it| it.number)
+            .collect()
+    }
+}

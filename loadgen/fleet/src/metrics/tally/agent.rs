@@ -47,6 +47,8 @@ pub(super) struct Standing {
     pub(super) idle: Option<IdleWhy>,
     pub(super) connected: bool,
     pub(super) in_flight: bool,
+    /// When its latest request started.
+    pub(super) request_started: Micros,
     pub(super) operating: bool,
     /// Whether its node was set up after the enrollment: from then on it syncs.
     pub(super) set_up: bool,

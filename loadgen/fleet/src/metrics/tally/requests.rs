@@ -18,6 +18,7 @@ impl Tally {
     pub fn started(&mut self, member: usize, endpoint: Endpoint, at: Micros) {
         self.list_error(member, None, None, None);
         self.standings[member].interference = Interference::default();
+        self.standings[member].request_started = at;
         self.recorder.started(endpoint, at);
         self.set_in_flight(member, true);
     }

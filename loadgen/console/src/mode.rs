@@ -1,0 +1,122 @@
+//! The kinds of live run, and the differences in how they start and report their progress.
+
+use fleet::capacity::{Event, Plan, Settings};
+use fleet::distributed::{PreparedShard, Start, prepare_shard};
+use fleet::run::{ExternalOptions, NotStarted, Options, Prepared, Run, prepare_with};
+use protocol::time::Timestamp;
+use record::judgement::grouped;
+use record::series::Gauge;
+use record::shard::ShardId;
+use record::{Micros, Snapshot, progress_line};
+use scenario::Scenario;
+
+use crate::told::{one_line, tell};
+
+/// The kind of a live run.
+#[derive(Debug, Clone, Copy)]
+pub enum Mode {
+    /// The whole scenario.
+    Whole {
+        /// Whether to stop once the run can no longer pass.
+        abort_on_failure: bool,
+    },
+    /// One shard of the scenario, from an agreed start time.
+    Shard(ShardId, Timestamp),
+    /// A capacity search.
+    Capacity(Settings),
+}
+
+/// A run that is ready to start.
+pub(crate) enum Ready {
+    Whole(Prepared),
+    Shard(PreparedShard, Timestamp),
+}
+
+impl Mode {
+    /// Prepares the run, and prints its preflight lines.
+    pub(crate) fn prepare(
+        self,
+        scenario: Scenario,
+        options: Options,
+        external: &ExternalOptions,
+    ) -> Result<Ready, NotStarted> {
+        let (ready, more) = match self {
+            Self::Whole { abort_on_failure } => {
+                let prepared = prepare_with(scenario, options, external)?;
+                let prepared = if abort_on_failure {
+                    prepared.abort_on_failure()
+                } else {
+                    prepared
+                };
+                (Ready::Whole(prepared), Vec::new())
+            }
+            Self::Shard(id, at) => {
+                let prepared = prepare_shard(scenario, options, external, id)?;
+                (
+                    Ready::Shard(prepared, at),
+                    vec![format!("shard {id} starts at {at}")],
+                )
+            }
+            Self::Capacity(settings) => {
+                let (plan, scenario, lines) =
+                    Plan::new(scenario, settings).map_err(|it| NotStarted::Usage(vec![it]))?;
+                (
+                    Ready::Whole(
+                        prepare_with(scenario, options, external)?.search(plan, print_event),
+                    ),
+                    lines,
+                )
+            }
+        };
+        let preflight = match &ready {
+            Ready::Whole(prepared) => prepared.told(),
+            Ready::Shard(prepared, _) => prepared.preflight(),
+        };
+        preflight.iter().chain(&more).for_each(|line| tell(line));
+        Ok(ready)
+    }
+
+    /// The time between two progress lines.
+    pub(crate) fn line_interval(self) -> Micros {
+        Micros::from_seconds(if matches!(self, Self::Capacity(_)) {
+            30
+        } else {
+            5
+        })
+    }
+
+    pub(crate) fn progress_line(self, snapshot: &Snapshot) -> String {
+        if !matches!(self, Self::Capacity(_)) {
+            return progress_line(snapshot);
+        }
+        let count = |states: &[Gauge]| grouped(states.iter().map(|it| snapshot.gauges[*it]).sum());
+        format!(
+            "  {:.0}s: {} healthy, {} enrolling, {} failing",
+            snapshot.at.as_seconds().floor(),
+            count(&[Gauge::Healthy]),
+            count(&[Gauge::Enrolling]),
+            count(&[Gauge::BackingOff, Gauge::ToldToWait, Gauge::Idle]),
+        )
+    }
+}
+
+impl Ready {
+    pub(crate) fn start(self) -> Result<Run, NotStarted> {
+        match self {
+            Self::Whole(prepared) => prepared.start(),
+            Self::Shard(prepared, at) => prepared.start(Start { at, peers: None }),
+        }
+    }
+}
+
+fn print_event(event: Event<'_>) {
+    tell(&one_line(&match event {
+        Event::Started(agents, purpose) => {
+            format!("measuring {} agents ({purpose})", grouped(agents))
+        }
+        Event::Measured(step) => {
+            let [_, _, rate, errors, _, p99, _, result] = step.cells();
+            format!("  {rate}, p99 {p99}, errors {errors}: {result}")
+        }
+    }));
+}

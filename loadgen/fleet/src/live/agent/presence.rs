@@ -1,0 +1,90 @@
+//! When an agent runs: from its arrival to the end of the run, or in a capacity search while the fleet size includes it.
+
+use std::future::pending;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::{Home, Stage};
+
+/// The running part of a population in a capacity search: the agents with an index below `agents`.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Size {
+    pub(crate) agents: u64,
+    /// The previous size. The additional agents start evenly over `ramp`, from `at`.
+    pub(crate) previous: u64,
+    pub(crate) at: Duration,
+    pub(crate) ramp: Duration,
+}
+
+impl Size {
+    fn start_of(self, index: u64) -> Option<Duration> {
+        let added = self.agents.saturating_sub(self.previous).max(1);
+        let position = index.saturating_sub(self.previous) as f64 / added as f64;
+        (index < self.agents).then(|| self.at + self.ramp.mul_f64(position))
+    }
+}
+
+/// Starts and stops one agent.
+pub(super) struct Presence<'a> {
+    pub(super) home: &'a Home,
+    index: u64,
+    size: Option<&'a watch::Receiver<Size>>,
+}
+
+impl<'a> Presence<'a> {
+    pub(super) fn new(home: &'a Home, index: u64, size: Option<&'a watch::Receiver<Size>>) -> Self {
+        Self { home, index, size }
+    }
+
+    /// Waits until the agent is to start, and returns the time at which that was due; none if the run has ended.
+    pub(super) async fn start(&self) -> Option<Duration> {
+        let Some(size) = self.size else {
+            let planned = self.home.kind.population.start_of(self.index);
+            return self.home.arrives(planned).await;
+        };
+        let mut size = size.clone();
+        loop {
+            let due = size.borrow_and_update().start_of(self.index);
+            tokio::select! {
+                biased;
+                () = self.home.ending() => return None,
+                Ok(()) = size.changed() => {}
+                () = self.home.at(due.unwrap_or_default()), if due.is_some() => return due,
+            }
+        }
+    }
+
+    /// Waits until the agent is paused or the run ends.
+    pub(super) async fn end(&self) {
+        let paused = async {
+            match self.size.cloned() {
+                None => pending().await,
+                Some(mut size) => {
+                    let _closed = Box::pin(size.wait_for(|it| self.index >= it.agents))
+                        .await
+                        .is_err();
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.home.ending() => {}
+            () = paused => {}
+        }
+    }
+
+    /// Waits until `time`, and returns whether the agent is still to run.
+    pub(super) async fn lasts_until(&self, time: Duration) -> bool {
+        tokio::select! {
+            biased;
+            () = self.end() => false,
+            () = self.home.at(time) => true,
+        }
+    }
+
+    pub(super) fn has_run_ended(&self) -> bool {
+        *self.home.stage.borrow() == Stage::Ending || self.home.stage.has_changed().is_err()
+    }
+}

@@ -1,0 +1,245 @@
+//! Builds the local shards of a run: their agents, their portals or the connection to an external one, and their interpreters.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use portal_core::control::TokenLine;
+use record::result::{IndexRange, Protocol};
+use record::shard::ShardId;
+use scenario::Scenario;
+
+use super::backend::External;
+use super::external::{Checked, Connected};
+use super::pair::{Pair, Target};
+use super::shard::{Roster, ShardSetup, UseExternal, Way};
+use crate::plan::population::split;
+use crate::plan::preflight::{Fit, SHARDS_MAX};
+use crate::plan::{NotStarted, preflight_failed};
+use crate::target::embedded::{Embedded, MakeTokens, PortalSetup};
+use crate::timeline::interpreter::Interpreter;
+use crate::timeline::selection::Selection;
+use crate::worker::{Hand, Program, Worker};
+
+/// The inputs from which a run's local shards are built.
+pub(super) struct Assembly<'a> {
+    /// The part of the fleet that runs on this machine.
+    pub(super) part: ShardId,
+    pub(super) scenario: &'a Arc<Scenario>,
+    pub(super) program: Option<&'a Program>,
+    pub(super) canaries: Vec<String>,
+    pub(super) fit: Fit,
+}
+
+impl Assembly<'_> {
+    /// Shards that each have a portal of their own.
+    pub(super) async fn with_portals(
+        self,
+        told: &mut Vec<String>,
+    ) -> Result<Vec<Pair>, NotStarted> {
+        let mut shards = Vec::new();
+        for number in 0..self.fit.parts() {
+            let tempos = self.scenario.populations.iter().map(|it| it.tempo);
+            let setup = PortalSetup {
+                tempo: tempos.fold(1.0, f64::min),
+                ..PortalSetup::of(
+                    &self.scenario.portal,
+                    self.scenario.seed,
+                    self.global(number),
+                )
+            };
+            let (mut portal, ready) = self.hand::<Embedded>(number, setup).await?;
+            told.push(format!("portal: embedded, {}", ready.base_url));
+            told.push(format!(
+                "to clear its faults: mock-portal fault clear --lab-url {}",
+                ready.lab_url
+            ));
+            let mut rosters = Vec::new();
+            for (population, agents) in self.scenario.populations.iter().zip(self.ranges(number)) {
+                let tokens = match (agents.count, population.protocol) {
+                    (0, _) => Vec::new(),
+                    (count, Protocol::CheckIn) => vec![None; count as usize],
+                    (_, Protocol::Pbx) => portal
+                        .ask(MakeTokens::of(population, agents))
+                        .await
+                        .map_err(preflight_failed)?
+                        .map_err(preflight_failed)?
+                        .into_iter()
+                        .map(Some)
+                        .collect(),
+                };
+                rosters.push(Roster {
+                    first: agents.first,
+                    tokens,
+                });
+            }
+            let way = Way {
+                url: ready.base_url,
+                is_manager: false,
+                ca_pem: Some(ready.ca_pem),
+                release_keys: ready.release_keys,
+                api_key: Some(ready.api_key),
+            };
+            shards.push(
+                self.pair(
+                    number,
+                    way,
+                    rosters,
+                    None,
+                    Target::Embedded(Box::new(portal)),
+                )
+                .await?,
+            );
+        }
+        Ok(shards)
+    }
+
+    /// Shards that share an external target.
+    pub(super) async fn at_external(
+        self,
+        checked: &Checked,
+        connected: &Connected,
+    ) -> Result<Vec<Pair>, NotStarted> {
+        keep_clusters_whole((0..self.fit.parts()).map(|number| {
+            let here = self.ranges(number).into_iter().zip(&connected.tokens);
+            here.flat_map(|(agents, tokens)| within(tokens, agents).iter().flatten())
+        }))?;
+        self.check_images(&connected.tokens)?;
+        let mut shards = Vec::new();
+        for number in 0..self.fit.parts() {
+            let rosters = self.ranges(number).into_iter().zip(&connected.tokens);
+            let rosters = rosters.map(|(agents, tokens)| Roster {
+                first: agents.first,
+                tokens: within(tokens, agents).to_vec(),
+            });
+            let target = Target::External(External::new(
+                connected.control.clone(),
+                self.global(number),
+            ));
+            let mut pair = self
+                .pair(
+                    number,
+                    checked.way.clone(),
+                    rosters.collect(),
+                    checked.folder.clone(),
+                    target,
+                )
+                .await?;
+            let prepared = pair
+                .agents
+                .ask(UseExternal(Box::new(checked.client.clone())))
+                .await;
+            prepared
+                .map_err(preflight_failed)?
+                .map_err(preflight_failed)?;
+            shards.push(pair);
+        }
+        Ok(shards)
+    }
+
+    /// Rejects `wrong_images` with tokens that name no image, for which no image is wrong.
+    fn check_images(&self, tokens: &[Vec<Option<TokenLine>>]) -> Result<(), NotStarted> {
+        for (population, tokens) in self.scenario.populations.iter().zip(tokens) {
+            let mut tokens = (0..).zip(tokens);
+            let is_for_any = |(index, token): (u64, &Option<TokenLine>)| {
+                let token = token
+                    .as_ref()
+                    .filter(|_| population.wrong_images.takes(index));
+                token.is_some_and(|token| token.boot_image_sha256.is_none())
+            };
+            if tokens.any(is_for_any) {
+                return Err(preflight_failed(format!(
+                    "--tokens: `wrong_images` of population {} needs tokens that are bound to an image; create them with \
+                     `boot_image_sha256`, or remove `wrong_images`",
+                    population.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The agents of a local shard, by population. However many there are, they add up to the machine's part.
+    fn ranges(&self, number: usize) -> Vec<IndexRange> {
+        let parts = self.fit.parts() as u64;
+        split(
+            &self.scenario.populations,
+            self.part.index * parts + number as u64,
+            self.part.count * parts,
+        )
+    }
+
+    /// A local shard's number among those of all machines. Shard 0 performs the steps that must happen once.
+    fn global(&self, number: usize) -> usize {
+        (self.part.index * SHARDS_MAX) as usize + number
+    }
+
+    async fn pair(
+        &self,
+        number: usize,
+        portal: Way,
+        rosters: Vec<Roster>,
+        identities: Option<PathBuf>,
+        target: Target,
+    ) -> Result<Pair, NotStarted> {
+        let ranges = rosters.iter().map(Roster::range).collect();
+        let setup = ShardSetup {
+            scenario: Arc::clone(self.scenario),
+            canaries: self.canaries.clone(),
+            portal,
+            rosters,
+            identities,
+        };
+        let (agents, clusters) = self.hand(number, setup).await?;
+        // Hosts that check in have no cluster.
+        let known = self.scenario.populations.iter().zip(clusters);
+        let known = known.map(|(population, clusters)| match population.protocol {
+            Protocol::Pbx => clusters,
+            Protocol::CheckIn => Vec::new(),
+        });
+        Ok(Pair {
+            agents,
+            target,
+            interpreter: Interpreter::new(
+                Selection::new(ranges, known.collect()),
+                self.global(number),
+            ),
+        })
+    }
+
+    /// Starts a worker, in a process of its own if the run is split.
+    async fn hand<W: Worker>(
+        &self,
+        number: usize,
+        setup: W::Setup,
+    ) -> Result<(Hand<W>, W::Ready), NotStarted> {
+        let hand = match (self.fit.shards, self.program) {
+            (1.., Some(program)) => Hand::there(program, number, &setup).await,
+            (0, _) | (_, None) => Hand::here(setup).await,
+        };
+        hand.map_err(preflight_failed)
+    }
+}
+
+/// The items of a population that are in a range.
+fn within<T>(all: &[T], range: IndexRange) -> &[T] {
+    let at = |index: u64| usize::try_from(index).unwrap_or(usize::MAX).min(all.len());
+    &all[at(range.first)..at(range.end())]
+}
+
+/// Rejects a cluster whose tokens are in several shards. Its servers would not see each other, and each would lead.
+pub(super) fn keep_clusters_whole<'a>(
+    shards: impl Iterator<Item = impl IntoIterator<Item = &'a TokenLine>>,
+) -> Result<(), NotStarted> {
+    let mut shard_of = BTreeMap::new();
+    for (number, tokens) in shards.enumerate() {
+        for TokenLine { cluster_id, .. } in tokens {
+            if *shard_of.entry(cluster_id).or_insert(number) != number {
+                return Err(preflight_failed(format!(
+                    "--tokens: the servers of cluster {cluster_id} would be in several shards: give its tokens one after the \
+                     other and `servers_per_cluster` in the scenario, or --shards 1"
+                )));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,121 @@
+//! Builds the result of a live run from its shards' final metrics.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use protocol::time::Timestamp;
+use record::RunResult;
+use record::result::{Generator, PopulationPart, RunInfo};
+use record::shard::ShardInfo;
+use record::timeline::Became;
+use scenario::Action;
+
+use super::{Coordinator, wall};
+use crate::live::options::Interrupt;
+use crate::live::pair::Pair;
+use crate::metrics::report::{Merged, run_info};
+use crate::usage::{self, Part};
+
+impl Coordinator {
+    /// Marks the last operation step as failed, so that operations whose state is unknown neither pass nor fail.
+    fn note_failed_lookups(&mut self, errors: &[String]) {
+        let steps = self
+            .scenario
+            .timeline
+            .iter()
+            .zip(Arc::make_mut(&mut self.timeline));
+        let last = steps
+            .rev()
+            .find_map(|(entry, step)| match (&entry.action, &mut step.became) {
+                (Action::Operation(_), Became::Done(done)) => Some(done),
+                _ => None,
+            });
+        if let (Some(done), Some(error)) = (last, errors.first()) {
+            done.refused = (done.refused + errors.len() as u64).min(done.meant.max(1));
+            done.why.insert(error.clone());
+        }
+    }
+
+    /// Collects and merges the shards' metrics, without evaluating them.
+    pub(super) async fn result(mut self, started_at: Timestamp) -> RunResult {
+        let (ended, ended_at) = (self.now(), wall(self.clock));
+        self.note_held(ended);
+        let clock = self.clock;
+        // No sync is expected during the final wait for responses.
+        let until = ended.min(self.window.until);
+        let scenario = Arc::clone(&self.scenario);
+        let reports = self
+            .each(async |pair| pair.report(&scenario, until, clock).await)
+            .await;
+        let (parts, errors): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
+        self.note_failed_lookups(&errors.concat());
+        let mut result = RunResult::new(
+            self.run_info(started_at, ended_at),
+            self.empty_populations(),
+        );
+        result.interrupted = *self.interrupted.borrow() != Interrupt::No;
+        result.stopped = self.stopped.take();
+        result.timeline = self.timeline.to_vec();
+        result.unavailable.clone_from(&self.unavailable);
+        if self.is_split {
+            result.generator = Generator {
+                processes: 1,
+                cpu_us: usage::cpu_us(Part::Agents),
+                rss_bytes_peak: usage::rss_bytes_peak(),
+                files_peak: usage::open_files(),
+            };
+        }
+        let portal_us = parts.iter().filter_map(|part| part.portal_cpu_us);
+        if let Some(cpu_us) = portal_us.reduce(|sum, cpu_us| sum + cpu_us) {
+            let seconds = cpu_us as f64 / 1e6;
+            self.notes.push(format!(
+                "the embedded portal used {seconds:.1} s of CPU time"
+            ));
+        }
+        if cfg!(debug_assertions) {
+            let told = "this is a debug build; --release uses less CPU time";
+            self.notes.push(told.to_owned());
+        }
+        join_all(self.shards.drain(..).map(Pair::end)).await;
+        let shard = self.membership.as_ref().map(|membership| ShardInfo {
+            id: membership.id,
+            identities: parts
+                .iter()
+                .flat_map(|it| it.shard.identities.clone())
+                .collect(),
+        });
+        let mut merged = Merged::into(result);
+        parts.into_iter().for_each(|part| merged.add(part));
+        let mut result = merged.whole();
+        if let Some(late) = result.samples.lateness.quantile(0.99) {
+            self.headroom.lateness.see(Some(late));
+        }
+        self.notes.push(self.headroom.to_string());
+        result.notes.extend(self.notes);
+        result.shard = shard;
+        result
+    }
+
+    fn run_info(&self, started_at: Timestamp, ended_at: Timestamp) -> RunInfo {
+        let portal = self.options.portal.as_ref();
+        RunInfo {
+            portal: portal.map(|portal| portal.url.clone()),
+            versions: self.options.versions.clone(),
+            commit: self.options.commit.clone(),
+            ..run_info(&self.scenario, self.window, started_at, ended_at)
+        }
+    }
+
+    /// The populations, without any agents yet.
+    fn empty_populations(&self) -> Vec<PopulationPart> {
+        let populations = self.scenario.populations.iter();
+        populations
+            .map(|population| PopulationPart {
+                name: population.name.clone(),
+                protocol: population.protocol,
+                count: population.count,
+                ranges: Vec::new(),
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,279 @@
+//! Runs a fleet as shards on several machines, and [merges](merge) their results.
+//!
+//! Each shard runs whole clusters and performs the timeline for them; only shard 0 publishes releases. Shards start at an agreed
+//! wall-clock time. They need no contact with each other unless a step waits for a condition: then a transport such as the
+//! Kubernetes API must exchange their [`Progress`] and deliver [`Peers`].
+
+mod merge;
+mod peers;
+
+use std::time::Duration;
+
+use agent_core::port::Clock as _;
+use agent_drive::SystemClock;
+use portal_core::control::TokenLine;
+use protocol::time::Timestamp;
+use record::result::{IndexRange, Protocol};
+use record::shard::ShardId;
+use record::{Decision, Findings, Micros, RunResult, decide};
+use scenario::{Action, Overrides, Population, Scenario};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+pub use self::merge::merge;
+pub use self::peers::{Peers, Progress};
+use super::assembly::keep_clusters_whole;
+pub use super::external::run_id;
+use super::external::{Checked, Portable};
+use super::run::{
+    ExternalOptions, ForeignPortal, NotStarted, Options, Prepared, Run, prepare_part,
+};
+use crate::plan::population::split;
+use crate::plan::preflight::{AGENTS_A_SHARD, Need};
+use crate::plan::preflight_failed;
+
+/// Everything that a shard needs to run on another machine. It contains tokens and other credentials.
+#[derive(Serialize, Deserialize)]
+pub struct Assignment {
+    /// The shard.
+    pub id: ShardId,
+    /// The memory that it needs.
+    pub memory_bytes: u64,
+    name: String,
+    /// The scenario's text, including its secrets.
+    source: String,
+    overrides: Overrides,
+    target: Option<Portable>,
+}
+
+/// A shard that is ready to start.
+#[derive(Debug)]
+pub struct PreparedShard {
+    prepared: Prepared,
+    id: ShardId,
+    agents: u64,
+}
+
+/// When a shard starts, and its news from the other shards.
+#[derive(Debug)]
+pub struct Start {
+    /// The start time of all shards.
+    pub at: Timestamp,
+    /// None if the shards have no contact.
+    pub peers: Option<watch::Receiver<Peers>>,
+}
+
+/// Validates the target options, and divides the fleet and its tokens into `count` assignments. It makes no request to the
+/// target, which may be reachable only from the shards. `source` is the text from which `scenario` was parsed.
+///
+/// # Errors
+/// See [`NotStarted`].
+pub fn assign(
+    scenario: &Scenario,
+    source: &str,
+    options: &Options,
+    external: &ExternalOptions,
+    count: u64,
+) -> Result<Vec<Assignment>, NotStarted> {
+    let target = Checked::if_any(options, external, scenario)?;
+    let tokens = divide(scenario, target.as_ref(), count)?;
+    let assignments = (0..).zip(tokens).map(|(index, tokens)| {
+        let need = Need {
+            embedded: target.is_none(),
+            ..Need::of(
+                &scenario.populations,
+                &split(&scenario.populations, index, count),
+            )
+        };
+        Assignment {
+            id: ShardId { index, count },
+            memory_bytes: need.memory_bytes(need.agents.div_ceil(AGENTS_A_SHARD)),
+            name: scenario.name.clone(),
+            source: source.to_owned(),
+            overrides: scenario.overrides.clone(),
+            target: target.as_ref().map(|it| it.pack(tokens)),
+        }
+    });
+    Ok(assignments.collect())
+}
+
+impl Assignment {
+    /// Whether its target is a loopback address, which each shard would look for on its own machine.
+    pub fn targets_loopback(&self) -> bool {
+        self.target.as_ref().is_some_and(|it| it.is_loopback)
+    }
+
+    /// The scenario.
+    ///
+    /// # Errors
+    /// If this version cannot parse it.
+    pub fn scenario(&self) -> Result<Scenario, String> {
+        Scenario::parse_with(&self.name, &self.source, self.overrides.clone())
+            .map_err(|it| it.to_string())
+    }
+
+    /// Prepares the shard on this machine. The assignment's target replaces that of `options`.
+    ///
+    /// # Errors
+    /// See [`NotStarted`].
+    pub fn prepare(self, mut options: Options) -> Result<PreparedShard, NotStarted> {
+        let scenario = self.scenario().map_err(preflight_failed)?;
+        options.portal = self.target.as_ref().map(|it| ForeignPortal {
+            url: it.way.url.clone(),
+            is_manager: it.way.is_manager,
+            api_key: None,
+            tokens: None,
+            token_command: Default::default(),
+            identities: None,
+            release_key: None,
+        });
+        let target = self.target.map(Portable::unpack).transpose();
+        PreparedShard::new(
+            scenario,
+            options,
+            target.map_err(preflight_failed)?,
+            self.id,
+        )
+    }
+}
+
+/// Prepares a shard that has no contact with the others. All shards get the same options and tokens.
+///
+/// # Errors
+/// See [`NotStarted`].
+pub fn prepare_shard(
+    scenario: Scenario,
+    options: Options,
+    external: &ExternalOptions,
+    id: ShardId,
+) -> Result<PreparedShard, NotStarted> {
+    if let Some(step) = scenario.timeline.iter().find(|it| it.once.is_some()) {
+        return Err(NotStarted::Usage(vec![format!(
+            "--shard: one shard cannot evaluate the condition of this step: {}; use `at` alone, or `loadgen kubernetes run`",
+            step.text()
+        )]));
+    }
+    let mut target = Checked::if_any(&options, external, &scenario)?;
+    let mut tokens = divide(&scenario, target.as_ref(), id.count)?;
+    if let Some(target) = &mut target {
+        target.tokens = tokens.swap_remove(id.index as usize);
+    }
+    PreparedShard::new(scenario, options, target, id)
+}
+
+/// The target's tokens, by shard.
+fn divide(
+    scenario: &Scenario,
+    target: Option<&Checked>,
+    count: u64,
+) -> Result<Vec<Vec<TokenLine>>, NotStarted> {
+    let populations = &scenario.populations;
+    let clusters: u64 = populations.iter().map(Population::clusters).sum();
+    if count > clusters {
+        return Err(NotStarted::Usage(vec![format!(
+            "{count} shards for {clusters} clusters: a cluster is never split; use at most {clusters} shards"
+        )]));
+    }
+    let enrolling = |ranges: Vec<IndexRange>| -> usize {
+        let parts = populations
+            .iter()
+            .zip(ranges)
+            .filter(|(it, _)| it.protocol == Protocol::Pbx);
+        parts.map(|(_, range)| range.count as usize).sum()
+    };
+    let tokens = target.map_or(&[][..], |it| &it.tokens);
+    let needed = enrolling(split(populations, 0, 1));
+    // A shard without tokens would take them from the control adapter.
+    if (1..needed).contains(&tokens.len()) {
+        return Err(preflight_failed(format!(
+            "{0} tokens for {needed} agents: make more, or run fewer (--agents {0})",
+            tokens.len()
+        )));
+    }
+    let mut tokens = tokens.iter().cloned();
+    let shards: Vec<Vec<_>> = (0..count)
+        .map(|index| {
+            tokens
+                .by_ref()
+                .take(enrolling(split(populations, index, count)))
+                .collect()
+        })
+        .collect();
+    keep_clusters_whole(shards.iter())?;
+    Ok(shards)
+}
+
+impl PreparedShard {
+    fn new(
+        scenario: Scenario,
+        options: Options,
+        target: Option<Checked>,
+        id: ShardId,
+    ) -> Result<Self, NotStarted> {
+        let ranges = split(&scenario.populations, id.index, id.count);
+        Ok(Self {
+            prepared: prepare_part(scenario, options, target, id)?,
+            id,
+            agents: ranges.iter().map(|it| it.count).sum(),
+        })
+    }
+
+    /// The lines to print before it starts.
+    pub fn preflight(&self) -> &[String] {
+        self.prepared.told()
+    }
+
+    /// Runs it from the start time on. Its result is not evaluated.
+    ///
+    /// # Errors
+    /// If the start time has passed.
+    pub fn start(self, start: Start) -> Result<Run, NotStarted> {
+        self.prepared.start_as(self.id, self.agents, start)
+    }
+}
+
+/// A coordinator's part in a distributed run.
+pub(super) struct Membership {
+    pub(super) id: ShardId,
+    pub(super) agents: u64,
+    pub(super) start: Start,
+}
+
+impl Membership {
+    pub(super) fn time_to_start(&self) -> Result<Duration, String> {
+        let ms = self.start.at.unix_ms() - SystemClock::start().now().wall.unix_ms();
+        u64::try_from(ms).map(Duration::from_millis).map_err(|_| {
+            format!(
+                "shard {} was ready {} after the start time, {}; allow more time, and check this machine's clock",
+                self.id,
+                Micros::from_ms(ms.unsigned_abs()),
+                self.start.at
+            )
+        })
+    }
+
+    pub(super) fn peers(&self) -> Option<Peers> {
+        self.start.peers.as_ref().map(|it| it.borrow().clone())
+    }
+
+    /// Whether a step must wait for shard 0. Later steps may name the release that it publishes.
+    pub(super) fn must_wait(&self, step: usize, action: &Action) -> bool {
+        self.id.index > 0
+            && matches!(action, Action::Release(_))
+            && self.peers().is_some_and(|it| !it.performed.contains(&step))
+    }
+}
+
+/// How a shard's own run ends. It never passes, because only the merged result can.
+pub(super) fn unevaluated(result: &RunResult) -> Decision {
+    let mut findings = Findings::default();
+    match result.interrupted {
+        true => findings
+            .interrupted
+            .push("interrupted; the shard's result is partial".to_owned()),
+        false => findings
+            .no_data
+            .push("this is one shard; evaluate all of them with `loadgen merge`".to_owned()),
+    }
+    decide(&findings)
+}

@@ -1,0 +1,94 @@
+//! Commands for a shard in a capacity search.
+
+use record::Micros;
+use record::micros::Window;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::Shard;
+use crate::live::agent::Size;
+use crate::metrics::tally::lock;
+use crate::worker::Ask;
+
+/// Makes agents wait for [`Resize`] instead of their arrival. Must precede [`Begin`](super::Begin).
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct StartPaused {
+    /// Whether the search will inject outages.
+    pub with_outages: bool,
+}
+
+impl Ask<Shard> for StartPaused {
+    type Answer = ();
+
+    async fn done_by(self, shard: &mut Shard) {
+        shard
+            .sizes
+            .resize_with(shard.rosters.len(), watch::Sender::default);
+        if self.with_outages {
+            shard.allow_faults();
+        }
+    }
+}
+
+/// Sets the running part of each population.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Resize(pub(crate) Vec<Size>);
+
+impl Ask<Shard> for Resize {
+    type Answer = ();
+
+    async fn done_by(self, shard: &mut Shard) {
+        for (sender, size) in shard.sizes.iter().zip(self.0) {
+            sender.send_replace(size);
+        }
+    }
+}
+
+/// Replaces the measurement window, and discards the statistics of the previous one.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct OpenWindow {
+    /// The new window.
+    pub window: Window,
+    /// Whether to measure the recovery from its start.
+    pub after_outage: bool,
+}
+
+impl Ask<Shard> for OpenWindow {
+    type Answer = ();
+
+    async fn done_by(self, shard: &mut Shard) {
+        for tally in &shard.tallies {
+            lock(tally).restart_window(self.window, self.after_outage);
+        }
+    }
+}
+
+/// Moves the end of the measurement window to this time.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct CloseWindow(pub Micros);
+
+impl Ask<Shard> for CloseWindow {
+    type Answer = ();
+
+    async fn done_by(self, shard: &mut Shard) {
+        for tally in &shard.tallies {
+            lock(tally).end_window(self.0);
+        }
+    }
+}
+
+/// Counts the requests of the measurement window that are still in flight.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct UnfinishedRequests;
+
+impl Ask<Shard> for UnfinishedRequests {
+    type Answer = usize;
+
+    async fn done_by(self, shard: &mut Shard) -> usize {
+        shard
+            .tallies
+            .iter()
+            .map(|it| lock(it).unfinished_requests())
+            .sum()
+    }
+}

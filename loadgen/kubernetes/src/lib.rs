@@ -1,0 +1,21 @@
+//! Runs the shards of a load test as an Indexed Job on an existing Kubernetes cluster.
+//!
+//! Pods talk only to the API server, so a run needs no Service and survives the loss of the command that started it:
+//!
+//! 1. [`manifests`] puts each shard's assignment into Secrets, and [`Cluster::start_job`] creates them with the Job.
+//! 2. Each pod runs [`run_shard`]. It reports its status in the run's ConfigMap, where shard 0 sets the start time once all shards
+//!    are ready. At the end it stores its result in further ConfigMaps.
+//! 3. [`Cluster::follow`] watches statuses and pods, and returns the results.
+
+mod cluster;
+mod follow;
+mod manifest;
+mod monitor;
+mod parts;
+mod pod;
+mod state;
+
+pub use cluster::Cluster;
+pub use follow::Outcome;
+pub use manifest::{JobOptions, manifests, run_name, yaml};
+pub use pod::run_shard;

@@ -1,0 +1,229 @@
+//! The Kubernetes objects of a run.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use fleet::distributed::Assignment;
+use protocol::hash::Sha256Hex;
+use scenario::Scenario;
+use serde_json::{Value, json};
+
+use crate::parts;
+use crate::state::{RUN, RunSpec};
+
+/// The label that carries the run's name on all its objects.
+pub(crate) const LABEL: &str = "app.kubernetes.io/instance";
+/// The time after the run's duration for the last responses and the results.
+const FINISH_SECONDS: u64 = 900;
+/// How long a finished Job stays, if nothing deletes it.
+const KEEP_SECONDS: u64 = 3_600;
+/// Any user but root. The image needs no entry for it.
+const USER: u32 = 65_532;
+
+/// The options of a run's Job.
+#[derive(Debug, Clone)]
+pub struct JobOptions {
+    /// The name of the Job, and the prefix of all other objects.
+    pub name: String,
+    /// The version of `loadgen`, which the image must match.
+    pub version: String,
+    /// An image with `loadgen` in its `PATH`.
+    pub image: String,
+    /// Secrets for pulling the image.
+    pub pull_secrets: Vec<String>,
+    /// The CPU request of each pod.
+    pub cpu: String,
+    /// The memory request of each pod; estimated if absent.
+    pub memory: Option<String>,
+    /// Labels that a pod's node must have.
+    pub node_selector: BTreeMap<String, String>,
+    /// How long all shards may take to become ready.
+    pub start_timeout: Duration,
+}
+
+/// A valid Job name for a scenario, which differs for each `unique` value.
+pub fn run_name(scenario: &str, unique: &str) -> String {
+    let words = scenario
+        .split(|c: char| !c.is_ascii_alphanumeric())
+        .filter(|it| !it.is_empty());
+    let mut stem = Vec::from_iter(["loadgen"].into_iter().chain(words))
+        .join("-")
+        .to_lowercase();
+    stem.truncate(40);
+    format!(
+        "{}-{:.6}",
+        stem.trim_end_matches('-'),
+        Sha256Hex::of(unique.as_bytes()).to_string()
+    )
+}
+
+pub(crate) fn secret_name(run: &str, shard: usize, part: usize) -> String {
+    format!("{run}-input-{shard}-{part}")
+}
+
+pub(crate) fn result_name(run: &str, shard: usize, part: usize) -> String {
+    format!("{run}-result-{shard}-{part}")
+}
+
+fn labels(run: &str) -> Value {
+    json!({"app.kubernetes.io/name": "loadgen", LABEL: run})
+}
+
+fn object(version: &str, kind: &str, run: &str, name: &str, mut fields: Value) -> Value {
+    fields["apiVersion"] = version.into();
+    fields["kind"] = kind.into();
+    fields["metadata"] = json!({"name": name, "labels": labels(run)});
+    fields
+}
+
+/// Makes Kubernetes delete `object` together with its owner.
+pub(crate) fn set_owner(object: &mut Value, version: &str, kind: &str, name: &str, uid: &str) {
+    object["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": version, "kind": kind, "name": name, "uid": uid}]);
+}
+
+/// One part of a shard's result, owned by the run's ConfigMap.
+pub(crate) fn result_part(run: &str, uid: &str, shard: usize, part: usize, content: &str) -> Value {
+    let fields = json!({"immutable": true, "binaryData": {parts::KEY: content}});
+    let mut object = object(
+        "v1",
+        "ConfigMap",
+        run,
+        &result_name(run, shard, part),
+        fields,
+    );
+    set_owner(&mut object, "v1", "ConfigMap", run, uid);
+    object
+}
+
+/// All objects of a run, with the Job last. The Secrets contain tokens and the target's credentials.
+pub fn manifests(
+    options: &JobOptions,
+    scenario: &Scenario,
+    assignments: &[Assignment],
+) -> Vec<Value> {
+    const RBAC: &str = "rbac.authorization.k8s.io/v1";
+    let run = options.name.as_str();
+    let (mut secrets, mut counts) = (Vec::new(), Vec::new());
+    for (shard, assignment) in assignments.iter().enumerate() {
+        let parts =
+            parts::split(&serde_json::to_vec(assignment).expect("an assignment has a JSON form"));
+        counts.push(parts.len());
+        secrets.extend(parts.into_iter().enumerate().map(|(part, content)| {
+            let fields = json!({"immutable": true, "data": {parts::KEY: content}});
+            object("v1", "Secret", run, &secret_name(run, shard, part), fields)
+        }));
+    }
+    let spec = RunSpec {
+        version: options.version.clone(),
+        agents: scenario.agents(),
+        duration_seconds: scenario.duration.as_secs(),
+        start_timeout_seconds: options.start_timeout.as_secs(),
+        secrets: counts,
+    };
+    let secret_names: Vec<&Value> = secrets.iter().map(|it| &it["metadata"]["name"]).collect();
+    let rules = json!({"rules": [
+        {"apiGroups": [""], "resources": ["secrets"], "resourceNames": secret_names, "verbs": ["get"]},
+        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [run], "verbs": ["get", "patch"]},
+        // For the results. RBAC cannot restrict `create` by name.
+        {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]},
+    ]});
+    let binding = json!({
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": run},
+        "subjects": [{"kind": "ServiceAccount", "name": run}],
+    });
+    let mut objects = vec![
+        object("v1", "ServiceAccount", run, run, json!({})),
+        object(RBAC, "Role", run, run, rules),
+        object(RBAC, "RoleBinding", run, run, binding),
+        object(
+            "v1",
+            "ConfigMap",
+            run,
+            run,
+            json!({"data": {RUN: json!(spec).to_string()}}),
+        ),
+    ];
+    objects.extend(secrets);
+    let memory_bytes = assignments
+        .iter()
+        .map(|it| it.memory_bytes)
+        .max()
+        .unwrap_or(0);
+    objects.push(job(options, &spec, memory_bytes));
+    objects
+}
+
+fn job(options: &JobOptions, spec: &RunSpec, memory_bytes: u64) -> Value {
+    let run = options.name.as_str();
+    let memory = options
+        .memory
+        .clone()
+        .unwrap_or_else(|| format!("{}Mi", memory_bytes.div_ceil(1 << 20)));
+    let container = json!({
+        "name": "loadgen",
+        "image": options.image,
+        "command": ["loadgen", "pod", run],
+        "env": [{"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
+        // No CPU limit: throttling would make requests late.
+        "resources": {"requests": {"cpu": options.cpu, "memory": memory}},
+        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+    });
+    let pod = json!({
+        "containers": [container],
+        "restartPolicy": "Never",
+        "serviceAccountName": run,
+        // A Service named `loadgen` would otherwise set LOADGEN_ variables.
+        "enableServiceLinks": false,
+        "terminationGracePeriodSeconds": 60,
+        "imagePullSecrets": Vec::from_iter(options.pull_secrets.iter().map(|name| json!({"name": name}))),
+        "nodeSelector": options.node_selector,
+        "securityContext": {"runAsNonRoot": true, "runAsUser": USER, "seccompProfile": {"type": "RuntimeDefault"}},
+        "topologySpreadConstraints": [{
+            "maxSkew": 1,
+            "topologyKey": "kubernetes.io/hostname",
+            "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": {"matchLabels": {LABEL: run}},
+        }],
+    });
+    let spec = json!({"spec": {
+        "completionMode": "Indexed",
+        "completions": spec.secrets.len(),
+        "parallelism": spec.secrets.len(),
+        // A shard cannot be repeated: its tokens are used, and the others have moved on.
+        "backoffLimit": 0,
+        "activeDeadlineSeconds": spec.start_timeout_seconds + spec.duration_seconds + FINISH_SECONDS,
+        "ttlSecondsAfterFinished": KEEP_SECONDS,
+        "template": {"metadata": {"labels": labels(run)}, "spec": pod},
+    }});
+    object("batch/v1", "Job", run, run, spec)
+}
+
+/// The objects as one YAML stream.
+///
+/// # Errors
+/// If a value has no YAML form.
+pub fn yaml(objects: &[Value]) -> Result<String, String> {
+    serde_saphyr::to_string_multiple(objects).map_err(|it| it.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_scenario_gives_a_valid_name() {
+        for (scenario, stem) in [
+            ("steady", "loadgen-steady"),
+            ("_My fleet.v2_", "loadgen-my-fleet-v2"),
+            ("é", "loadgen"),
+            (
+                "a234567890-234567890-234567890x-234567890",
+                "loadgen-a234567890-234567890-234567890x",
+            ),
+        ] {
+            assert_eq!(run_name(scenario, "abc"), format!("{stem}-ba7816"));
+        }
+    }
+}

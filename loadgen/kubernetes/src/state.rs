@@ -1,0 +1,93 @@
+//! The contents of a run's ConfigMap. Each value is JSON, and each shard writes only its own status, `start` and `stop`.
+
+use fleet::distributed::Progress;
+use protocol::time::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub(crate) const RUN: &str = "run";
+pub(crate) const START: &str = "start";
+pub(crate) const STOP: &str = "stop";
+
+/// The constants of a run.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct RunSpec {
+    /// The version of `loadgen` that wrote it. The format is not stable between versions.
+    pub(crate) version: String,
+    pub(crate) agents: u64,
+    pub(crate) duration_seconds: u64,
+    pub(crate) start_timeout_seconds: u64,
+    /// For each shard, the number of Secrets that hold its assignment.
+    pub(crate) secrets: Vec<usize>,
+}
+
+/// The status of a shard.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Status {
+    /// The pod that runs it. A second pod with the same index must not repeat its work.
+    pub(crate) pod: String,
+    /// Increases while the shard is alive.
+    pub(crate) heartbeat: u64,
+    pub(crate) phase: Phase,
+    pub(crate) progress: Progress,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Phase {
+    Preparing,
+    Ready,
+    Running,
+    /// Its result is stored in this number of ConfigMaps.
+    Finished(usize),
+    Failed(String),
+}
+
+/// A run's ConfigMap.
+#[derive(Debug, Clone)]
+pub(crate) struct State {
+    pub(crate) uid: String,
+    pub(crate) spec: RunSpec,
+    pub(crate) start: Option<Timestamp>,
+    /// Why all shards must stop.
+    pub(crate) stop: Option<String>,
+    /// By index; none for a shard that has not reported yet.
+    pub(crate) shards: Vec<Option<Status>>,
+}
+
+pub(crate) fn status_key(index: usize) -> String {
+    format!("shard-{index}")
+}
+
+impl State {
+    pub(crate) fn parse(object: &Value) -> Result<Self, String> {
+        fn field<T: DeserializeOwned>(object: &Value, key: &str) -> Result<Option<T>, String> {
+            let text = object["data"][key].as_str();
+            text.map(serde_json::from_str).transpose().map_err(|error| {
+                format!("cannot read `{key}` in the run's ConfigMap: {error}; use the same loadgen version here and in the image")
+            })
+        }
+        let spec: RunSpec =
+            field(object, RUN)?.ok_or("this ConfigMap does not belong to a loadgen run")?;
+        let shards = (0..spec.secrets.len()).map(|index| field(object, &status_key(index)));
+        Ok(Self {
+            uid: object["metadata"]["uid"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+            start: field(object, START)?,
+            stop: field(object, STOP)?,
+            shards: shards.collect::<Result<_, _>>()?,
+            spec,
+        })
+    }
+
+    pub(crate) fn ready_shards(&self) -> usize {
+        self.shards
+            .iter()
+            .flatten()
+            .filter(|it| it.phase == Phase::Ready)
+            .count()
+    }
+}

@@ -1,0 +1,172 @@
+//! The options of `loadgen kubernetes`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use console::options::{EXIT_CODES, yes_or_no};
+use fleet_kubernetes::JobOptions;
+use record::shard::SHARDS_MAX;
+
+use crate::run::VERSION;
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  loadgen kubernetes run large-fleet --shards 8 --image IMAGE \\
+    --portal https://portal.example --tokens tokens.jsonl --i-own-this-target
+  loadgen kubernetes run steady --shards 2 --image IMAGE --name test --print \\
+    | kubectl create -f -
+  loadgen kubernetes collect test";
+
+const KUBERNETES: &str = "Kubernetes";
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Create an Indexed Job, print the verdict of all its shards, and delete it.
+    #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+    Run(Box<RunOptions>),
+    /// Wait for an existing run and print its verdict, without deleting it.
+    #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+    Collect(CollectOptions),
+}
+
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(
+    mut_arg("shards", |it| it
+        .required(true)
+        .value_parser(clap::value_parser!(u64).range(1..=SHARDS_MAX))
+        .help("Number of pods. Clusters are never split. Without --portal, each pod gets its own mock portal")),
+    mut_arg("identities", |it| it.hide(true)),
+    mut_arg("source_address", |it| it.hide(true))
+)]
+pub(super) struct RunOptions {
+    #[command(flatten)]
+    pub(super) run: console::options::RunOptions,
+    #[command(flatten)]
+    pub(super) job: JobArgs,
+    /// Print the objects as YAML for `kubectl create` instead of creating them. They contain tokens and credentials.
+    #[arg(long, help_heading = KUBERNETES)]
+    pub(super) print: bool,
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct JobArgs {
+    /// Container image with this version of loadgen; see the project's Containerfile.
+    #[arg(long, value_name = "IMAGE", env = "LOADGEN_IMAGE", help_heading = KUBERNETES)]
+    image: String,
+    /// Secret for pulling the image. Repeatable.
+    #[arg(long, value_name = "NAME", env = "LOADGEN_IMAGE_PULL_SECRET", help_heading = KUBERNETES)]
+    image_pull_secret: Vec<String>,
+    /// Name of the Job [default: the scenario's, with a random suffix].
+    #[arg(long, value_name = "NAME", value_parser = name, env = "LOADGEN_NAME", help_heading = KUBERNETES)]
+    name: Option<String>,
+    /// CPU request of each pod.
+    #[arg(long, value_name = "QUANTITY", default_value = "1", env = "LOADGEN_CPU", help_heading = KUBERNETES)]
+    cpu: String,
+    /// Memory request of each pod [default: estimated from its agents].
+    #[arg(long, value_name = "QUANTITY", env = "LOADGEN_MEMORY", help_heading = KUBERNETES)]
+    memory: Option<String>,
+    /// Labels that a pod's node must have, separated by commas.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = label, value_delimiter = ',', env = "LOADGEN_NODE_SELECTOR", help_heading = KUBERNETES)]
+    node_selector: Vec<(String, String)>,
+    /// How long the pods may take to be scheduled and ready.
+    #[arg(long, value_name = "D", default_value = "5m", value_parser = timeout, env = "LOADGEN_START_TIMEOUT", help_heading = KUBERNETES)]
+    start_timeout: Duration,
+}
+
+impl JobArgs {
+    pub(super) fn into_options(self, default_name: impl FnOnce() -> String) -> JobOptions {
+        JobOptions {
+            name: self.name.unwrap_or_else(default_name),
+            version: VERSION.1.to_owned(),
+            image: self.image,
+            pull_secrets: self.image_pull_secret,
+            cpu: self.cpu,
+            memory: self.memory,
+            node_selector: self.node_selector.into_iter().collect(),
+            start_timeout: self.start_timeout,
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ClusterArgs {
+    /// Context in the kubeconfig, which KUBECONFIG names as for kubectl [default: the current one].
+    #[arg(long, value_name = "NAME", env = "LOADGEN_CONTEXT", help_heading = KUBERNETES)]
+    pub(super) context: Option<String>,
+    /// Namespace [default: the context's].
+    #[arg(long, short, value_name = "NAME", value_parser = namespace, env = "LOADGEN_NAMESPACE", help_heading = KUBERNETES)]
+    pub(super) namespace: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CollectOptions {
+    /// Name of the run's Job.
+    #[arg(value_parser = name)]
+    pub(super) name: String,
+    /// Directory for the results [default: a new one under loadgen-results].
+    #[arg(long, value_name = "DIR", env = "LOADGEN_OUT")]
+    pub(super) out: Option<PathBuf>,
+    /// Print a JSON object with verdict, exit_code, reason and result.
+    #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
+    pub(super) json: bool,
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PodOptions {
+    /// Name of the run's Job.
+    pub(super) run: String,
+    /// Index of the shard.
+    #[arg(long, env = "JOB_COMPLETION_INDEX")]
+    pub(super) index: usize,
+    /// Name of this pod.
+    #[arg(long, env = "POD_NAME")]
+    pub(super) pod: String,
+}
+
+fn dns_label(text: &str, length_max: usize) -> Result<String, String> {
+    let has_valid_characters = text
+        .bytes()
+        .all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-');
+    match has_valid_characters
+        && (1..=length_max).contains(&text.len())
+        && text.trim_matches('-') == text
+    {
+        true => Ok(text.to_owned()),
+        false => Err(format!(
+            "expected at most {length_max} lowercase letters, digits and inner hyphens"
+        )),
+    }
+}
+
+/// Leaves room for the index and the suffix in a pod's name.
+fn name(text: &str) -> Result<String, String> {
+    dns_label(text, 52)
+}
+
+fn namespace(text: &str) -> Result<String, String> {
+    dns_label(text, 63)
+}
+
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
+fn timeout(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(1)..=Duration::from_hours(24);
+    Some(scenario::read_duration(text)?)
+        .filter(|it| allowed.contains(it))
+        .ok_or("expected 1s to 24h")
+}

@@ -1,0 +1,68 @@
+//! `loadgen merge`: evaluates the results of several shards as one run.
+
+use std::fs;
+use std::path::PathBuf;
+
+use clap::Args;
+use console::Usage;
+use console::options::yes_or_no;
+use console::run::{Kept, conclude, not_started, place};
+use record::Exit;
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  loadgen run steady --shard 0/2 --start-at 2027-01-15T10:00:00Z --out a
+  loadgen run steady --shard 1/2 --start-at 2027-01-15T10:00:00Z --out b
+  loadgen merge a b --out both
+
+If a shard is missing, the verdict is OVERLOADED.";
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// Each shard's result.json, or the directory that contains it.
+    #[arg(value_name = "FILE|DIR", required = true)]
+    results: Vec<PathBuf>,
+    /// Directory for the merged results [default: a new one under loadgen-results].
+    #[arg(long, value_name = "DIR", env = "LOADGEN_OUT")]
+    out: Option<PathBuf>,
+    /// Print a JSON object with verdict, exit_code, reason and result.
+    #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
+    json: bool,
+}
+
+pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
+    let out = options
+        .out
+        .as_ref()
+        .and_then(|it| fs::canonicalize(it.join(console::run::RESULT)).ok());
+    let read = |path: &PathBuf| {
+        let result = crate::view::read(path)?;
+        let is_out = [path.clone(), path.join(console::run::RESULT)]
+            .iter()
+            .any(|it| out.is_some() && fs::canonicalize(it).ok() == out);
+        let problem = match result.shard {
+            None => "it is not the result of a shard; see `loadgen run --shard`",
+            Some(_) if is_out => "--out would replace it; choose another directory",
+            Some(_) => return Ok(result),
+        };
+        Err(Usage(format!("{}: {problem}", path.display())))
+    };
+    let shards = options.results.iter().map(read).collect::<Result<_, _>>()?;
+    let (result, decision) = fleet::distributed::merge(shards).map_err(Usage)?;
+    Ok(
+        match place(options.out, &directory_name(&result.run.scenario)) {
+            Ok(out) => conclude(
+                &result,
+                Some(Kept::of(&result, &out)),
+                decision,
+                options.json,
+            ),
+            Err(why) => not_started(vec![why], options.json),
+        },
+    )
+}
+
+/// A result can come from anywhere, so its name must not choose a path.
+pub(crate) fn directory_name(scenario: &str) -> String {
+    scenario.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-")
+}

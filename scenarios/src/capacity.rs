@@ -1,0 +1,271 @@
+//! The decisions of a capacity search: which expectations apply, whether a fleet size passed, and the final verdict.
+//!
+//! [`Search`] chooses the sizes, and [`Settling`] decides when a resized fleet is ready to be measured.
+
+mod search;
+mod settling;
+
+use std::time::Duration;
+
+use protocol::endpoint::Endpoint;
+use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
+use record::figures::Distribution;
+use record::judgement::{Judgement, grouped};
+use record::outcome::Outcome;
+use record::verdict::{Decision, Exit, Findings, Verdict, decide};
+use record::{Histogram, Micros, RunResult, invariant};
+
+pub use self::search::Search;
+pub use self::settling::Settling;
+use crate::expect::{Evidence, Expectation, Expected, Headcount, Limit, Time};
+use crate::judge::{interrupted, never_answered};
+use crate::referees::Referees;
+use crate::scenario::Scenario;
+use crate::share::Share;
+
+/// An outage before each measurement, and the recovery that is expected after it.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Outage {
+    /// How long the portal refuses connections.
+    pub lasts: Duration,
+    /// The share of the agents that must recover.
+    pub share: Share,
+    /// The time in which they must recover.
+    pub within: Duration,
+}
+
+impl Scenario {
+    /// The outage of a search. The scenario's first `recovery` expectation sets its limits; by default all agents must recover
+    /// within `within`.
+    pub fn outage(&self, lasts: Duration, within: Duration) -> Outage {
+        let written = self.expect.iter().find_map(|it| match it.expected {
+            Expected::Recovery { share, within, .. } => Some((share, within)),
+            _ => None,
+        });
+        let (share, within) = written.unwrap_or((Share::ALL, within));
+        Outage {
+            lasts,
+            share,
+            within,
+        }
+    }
+
+    /// Reduces the scenario to what a capacity search uses, and describes what it left out.
+    ///
+    /// # Errors
+    /// If no expectation can be evaluated at each fleet size.
+    pub fn for_capacity(mut self, has_outage: bool) -> Result<(Self, Vec<String>), String> {
+        let mut ignored = Vec::new();
+        if !std::mem::take(&mut self.timeline).is_empty() {
+            ignored.push("ignored in a capacity search: the timeline".to_owned());
+        }
+        self.expect.retain(|it| {
+            let is_built_in = match it.expected {
+                Expected::Enrolled { .. } | Expected::DuplicateIdentities { .. } => true,
+                Expected::Recovery { .. } => has_outage,
+                _ => false,
+            };
+            let applies = applies_to_any_size(&it.expected, has_outage);
+            if !applies && !is_built_in {
+                ignored.push(format!("ignored in a capacity search: {}", it.text()));
+            }
+            applies
+        });
+        if self.expect.is_empty() && !has_outage {
+            return Err(format!(
+                "{}: no expectation applies to every fleet size; add `latency`, `share`, `retries`, `sync_deficit` or \
+                 `staleness` for syncs, without `from` and `to`",
+                self.name
+            ));
+        }
+        self.referees = Referees::Named([].into());
+        Ok((self, ignored))
+    }
+
+    /// Evaluates one fleet size. `evidence.agents` is the number of running agents.
+    pub fn measure(
+        &self,
+        evidence: &Evidence<'_>,
+        purpose: Purpose,
+        outage: Option<Outage>,
+    ) -> (Measurement, Vec<Judgement>) {
+        let enrolled = Expected::Enrolled {
+            limit: Limit::Exactly(Headcount::All),
+        };
+        let recovery = outage.map(|it| Expected::Recovery {
+            after: evidence.window.from.into(),
+            share: it.share,
+            within: it.within,
+        });
+        let built_in = [enrolled]
+            .into_iter()
+            .chain(recovery)
+            .map(|expected| Expectation {
+                expected,
+                allow_empty: false,
+                agents: 0,
+                population: None,
+            });
+        let (mut judgements, mut problems) = (Vec::new(), Vec::new());
+        for expectation in self.expect.iter().cloned().chain(built_in) {
+            // A limit applies as written at every size, and the agents that `broke` names may be from an earlier step.
+            let expectation = Expectation {
+                agents: 0,
+                ..expectation
+            };
+            let judgement = Judgement {
+                broke: None,
+                ..expectation.judge(evidence)
+            };
+            let may_be_empty = expectation.allow_empty && judgement.figure.is_none();
+            if judgement.verdict != Verdict::Pass && !may_be_empty {
+                let measured = judgement.came().unwrap_or_else(|| "no data".to_owned());
+                problems.push((judgement.verdict, format!("{}: {measured}", judgement.text)));
+            }
+            judgements.push(judgement);
+        }
+        let worst = problems
+            .into_iter()
+            .min_by_key(|(verdict, _)| *verdict != Verdict::Fail);
+        let overload = self
+            .overload(evidence)
+            .map(|why| (Verdict::Overloaded, why));
+        let (verdict, reason) = overload.or(worst).unwrap_or((Verdict::Pass, String::new()));
+
+        let (mut successes, mut ended) = (Histogram::new(), 0);
+        for (_, outcome, cell) in evidence.samples.cells() {
+            ended += cell.count * u64::from(outcome != Outcome::Aborted);
+            if outcome.is_success() {
+                successes.add(&cell.response);
+            }
+        }
+        let measurement = Measurement {
+            agents: evidence.agents,
+            purpose,
+            window: evidence.window,
+            verdict,
+            reason,
+            requests_per_second: evidence.window.rate(ended).unwrap_or_default(),
+            error_share: (ended > 0).then(|| (ended - successes.count()) as f64 / ended as f64),
+            response: Distribution::of(&successes),
+            lateness_p99: evidence.samples.lateness.quantile(0.99),
+        };
+        (measurement, judgements)
+    }
+
+    /// Why the generator was the limit in this window, if it was.
+    fn overload(&self, evidence: &Evidence<'_>) -> Option<String> {
+        let limit = Micros::from(self.generator.lateness_p99_at_most);
+        let late = evidence
+            .samples
+            .lateness
+            .quantile(0.99)
+            .filter(|it| *it > limit);
+        let exhausted = evidence
+            .samples
+            .cells()
+            .find_map(|(_, outcome, _)| match outcome {
+                Outcome::ClientPorts => Some("it ran out of source ports".to_owned()),
+                Outcome::ClientFiles => Some("it ran out of file descriptors".to_owned()),
+                _ => None,
+            });
+        exhausted.or(late.map(|late| format!("its p99 lateness is {late}, and {limit} is allowed")))
+    }
+
+    /// Writes the search, the last step's `judgements` and the verdict into `result`.
+    pub fn judge_capacity(
+        &self,
+        result: &mut RunResult,
+        capacity: Capacity,
+        judgements: Vec<Judgement>,
+    ) -> Decision {
+        // Probes overload the machine on purpose, which says nothing about the agents' timing.
+        result
+            .referees
+            .retain(|it| !invariant::checks_durations(it.number));
+        let mut findings = Findings {
+            interrupted: interrupted(result),
+            preflight: never_answered(&result.account.total()),
+            broken: self.broken(result),
+            ..Findings::default()
+        };
+        let summary = summary(&capacity);
+        let last = capacity.steps.last().map(|it| it.verdict);
+        match (capacity.agents, capacity.limited_by, last) {
+            (Some(_), ..) => {}
+            // Only an interruption or a lost shard leaves a search unfinished.
+            (_, None, _) | (.., Some(Verdict::Overloaded)) => {
+                findings.overloaded.push(summary.clone());
+            }
+            (.., Some(Verdict::Fail)) => findings.not_held.push(summary.clone()),
+            _ => findings.no_data.push(summary.clone()),
+        }
+        let mut decision = decide(&findings);
+        match decision.exit {
+            Exit::Held | Exit::Interrupted => decision.reason = summary,
+            Exit::Broken => decision.reason.push_str(&format!("; {summary}")),
+            _ => {}
+        }
+        (result.capacity, result.expectations) = (Some(capacity), judgements);
+        result.decided(&decision);
+        decision
+    }
+}
+
+/// Whether an expectation describes the steady state of a fleet of any size. Syncs are necessarily missing during an outage.
+fn applies_to_any_size(expected: &Expected, has_outage: bool) -> bool {
+    let is_periodic =
+        |endpoint| matches!(endpoint, None | Some(Endpoint::Sync | Endpoint::CheckIn));
+    expected.during().is_all()
+        && match *expected {
+            Expected::Latency {
+                of: Time::Connect, ..
+            } => has_outage,
+            Expected::Latency {
+                of: Time::Lateness, ..
+            } => false,
+            Expected::Latency { endpoint, .. } | Expected::Retries { endpoint, .. } => {
+                is_periodic(endpoint)
+            }
+            Expected::Share { endpoint, .. } => is_periodic(Some(endpoint)),
+            Expected::SyncDeficit { .. } | Expected::Staleness { .. } => !has_outage,
+            _ => false,
+        }
+}
+
+/// The result of a search in one line.
+fn summary(capacity: &Capacity) -> String {
+    let steps = &capacity.steps;
+    let bound = steps
+        .iter()
+        .rfind(|it| Some(it.agents) == capacity.upper_bound);
+    let (above, why) = bound.map_or((String::new(), ""), |it| (grouped(it.agents), &it.reason));
+    let outage = capacity
+        .outage
+        .map(|it| format!(" after an outage of {it}"))
+        .unwrap_or_default();
+    match (capacity.agents.map(grouped), capacity.limited_by) {
+        (Some(agents), Some(LimitedBy::Portal)) => {
+            format!("capacity{outage} is {agents} agents; {above} do not pass ({why})")
+        }
+        (Some(agents), Some(LimitedBy::Generator)) => format!(
+            "capacity{outage} is at least {agents} agents; the generator cannot run {above} ({why})"
+        ),
+        (Some(agents), _) => {
+            format!(
+                "capacity{outage} is at least {agents} agents; raise --agents to search further"
+            )
+        }
+        (None, Some(LimitedBy::Generator)) => {
+            format!("the generator cannot run a single agent ({why})")
+        }
+        (None, Some(_)) => format!("not even a single agent passes ({why})"),
+        (None, None) => match search::bracket(steps).0 {
+            Some(agents) => format!(
+                "the search did not finish; {} agents passed, unconfirmed",
+                grouped(agents)
+            ),
+            None => "the search did not finish; no fleet size has passed".to_owned(),
+        },
+    }
+}

@@ -1,0 +1,69 @@
+//! Decides how long to wait for a resized fleet to become healthy. An overloaded portal may never let it.
+
+use record::label::ByLabel;
+use record::series::Gauge;
+
+/// Sync intervals without another healthy agent after which a fleet with failing agents is measured as it is.
+const STALLED_INTERVALS: u64 = 3;
+/// Sync intervals after which any fleet is measured.
+const INTERVALS_MAX: u64 = 12;
+
+/// Watches a fleet once a second, from the end of its ramp.
+#[derive(Debug, Clone)]
+pub struct Settling {
+    agents: u64,
+    interval_seconds: u64,
+    seconds: u64,
+    /// The most healthy agents so far, and the second in which they were counted.
+    best: (u64, u64),
+}
+
+impl Settling {
+    /// Starts watching a fleet of `agents` that sync at this interval.
+    pub fn new(agents: u64, interval_seconds: u64) -> Self {
+        Self {
+            agents,
+            interval_seconds,
+            seconds: 0,
+            best: (0, 0),
+        }
+    }
+
+    /// Takes one second's gauges, and returns whether the wait is over.
+    pub fn is_over(&mut self, gauges: &ByLabel<Gauge, u64>) -> bool {
+        self.seconds += 1;
+        let healthy = gauges[Gauge::Healthy];
+        if healthy > self.best.0 {
+            self.best = (healthy, self.seconds);
+        }
+        let failing = gauges[Gauge::BackingOff] + gauges[Gauge::ToldToWait] + gauges[Gauge::Idle];
+        let is_stalled = self.seconds - self.best.1 >= STALLED_INTERVALS * self.interval_seconds;
+        healthy >= self.agents
+            || (failing > 0 && is_stalled)
+            || self.seconds >= INTERVALS_MAX * self.interval_seconds
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_ends_when_the_fleet_is_healthy_or_makes_no_progress() {
+        let seconds = |healthy: fn(u64) -> u64, rest| {
+            let mut settling = Settling::new(100, 10);
+            (1..).find(|second| {
+                let mut gauges = ByLabel::default();
+                gauges[Gauge::Healthy] = healthy(*second);
+                gauges[rest] = 100 - healthy(*second);
+                settling.is_over(&gauges)
+            })
+        };
+        assert_eq!(seconds(|second| 2 * second, Gauge::BackingOff), Some(50));
+        assert_eq!(
+            seconds(|second| second.min(20), Gauge::BackingOff),
+            Some(50)
+        );
+        assert_eq!(seconds(|_| 0, Gauge::Enrolling), Some(120));
+    }
+}
