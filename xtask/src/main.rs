@@ -36,7 +36,7 @@ struct Cli {
 enum Chore {
     /// Run the test tiers and print the number of tests in each.
     Test(test::Options),
-    /// Run the benchmarks and write docs/benchmarks.md.
+    /// Run the benchmarks and write the benchmark pages.
     Bench(bench::Options),
     /// Run the extended tests in resumable parts and write docs/proofs.md.
     Prove(prove::Options),

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 
 use crate::dist::TARGET;
 use crate::programs::built;
@@ -40,8 +40,16 @@ pub(crate) const LOADGEN: Release = Release {
         &["sim", "steady", "--duration", "4h"],
         &["sim", "steady", "--agents", "20000", "--duration", "3m"],
         &["sim", "hostile-portal"],
+        &["sim", "steady", "--wire", "signed"],
         &["run", "steady", "--screen", "off"],
     ],
+};
+
+/// The load generator as `cargo install` builds it.
+pub(crate) const LOADGEN_RELEASE: Release = Release {
+    cargo: &["build", "--release", "--bin", "loadgen"],
+    work: &[],
+    ..LOADGEN
 };
 
 /// The mock portal.
@@ -78,11 +86,12 @@ impl Release {
                 .env("RUSTFLAGS", format!("-C{flag}={}", path.display()));
             self.compile(project, &mut cargo)
         };
-        eprintln!("xtask: building a {} that counts what runs …", self.name);
+        let profdata = llvm_profdata(project)?;
+        eprintln!("xtask: building an instrumented {} …", self.name);
         let counting = build("counting", "profile-generate", &counted)?;
         // Another profile of the same program would have all of it compiled again.
         if !is_newer(&profile, &counting) {
-            self.count(project, &counting, &counted, &profile)?;
+            self.count(project, &profdata, &counting, &counted, &profile)?;
         }
         eprintln!("xtask: building {} with its profile …", self.name);
         build("used", "profile-use", &profile)
@@ -92,6 +101,7 @@ impl Release {
     fn count(
         &self,
         project: &Project,
+        profdata: &Path,
         counting: &Path,
         counted: &Path,
         profile: &Path,
@@ -106,13 +116,13 @@ impl Release {
                     &format!("profile-{}", self.name),
                     Command::new(counting).args(*arguments),
                 )?
-                .ok(&format!("{} fails at its work", self.name))?;
+                .ok(&format!("{} failed in a training run", self.name))?;
         }
-        let mut merge = Command::new(llvm_profdata(project)?);
+        let mut merge = Command::new(profdata);
         merge.args(["merge", "--output"]).args([profile, counted]);
         project
             .run("llvm-profdata", &mut merge)?
-            .ok("llvm-profdata cannot read what was counted")?;
+            .ok("llvm-profdata cannot read the profile")?;
         Ok(())
     }
 
@@ -135,17 +145,33 @@ fn is_newer(file: &Path, than: &Path) -> bool {
     written(file) > written(than)
 }
 
-/// The tool of this very compiler: others cannot read what it counts.
+/// Finds an `llvm-profdata` of the compiler's LLVM version, in rustup's component or in `PATH`. Others cannot read the profile.
 fn llvm_profdata(project: &Project) -> Result<PathBuf> {
-    let mut rustc = Command::new("rustc");
-    let asked = project.run("sysroot", rustc.args(["--print", "sysroot"]))?;
-    let sysroot = asked.ok("rustc does not say where it is")?.text;
-    let program = Path::new(sysroot.trim()).join(format!("lib/rustlib/{TARGET}/bin/llvm-profdata"));
-    if !program.is_file() {
-        bail!(
-            "there is no {}: `rustup component add llvm-tools` installs it",
-            program.display()
-        );
-    }
-    Ok(program)
+    let output = |program: &Path, arguments: &[&str]| {
+        let done = project.run("llvm version", Command::new(program).args(arguments));
+        done.ok().filter(|it| it.success).map(|it| it.text)
+    };
+    let llvm_major = |program: &Path, flag| {
+        let text = output(program, &[flag])?;
+        let (_, version) = text.split_once("LLVM version")?;
+        Some(
+            version
+                .trim_start_matches([':', ' '])
+                .split('.')
+                .next()?
+                .to_owned(),
+        )
+    };
+    let rustc = Path::new("rustc");
+    let sysroot = output(rustc, &["--print", "sysroot"]).context("cannot run rustc")?;
+    let major = llvm_major(rustc, "-vV").context("rustc reports no LLVM version")?;
+    let candidates = [
+        Path::new(sysroot.trim()).join(format!("lib/rustlib/{TARGET}/bin/llvm-profdata")),
+        format!("llvm-profdata-{major}").into(),
+        "llvm-profdata".into(),
+    ];
+    let found = candidates
+        .into_iter()
+        .find(|it| llvm_major(it, "--version").as_ref() == Some(&major));
+    found.with_context(|| format!("no llvm-profdata of LLVM {major}: run `rustup component add llvm-tools`, or put one into PATH"))
 }

@@ -439,69 +439,18 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         ],
     },
     Measurement {
-        name: "day",
-        runs: 3,
-        seconds: 15,
-        program: None,
-        how: "24 hours of 1,000 agents at 30 s in virtual time on one thread, without serialization or signatures. Includes \
-              metrics, invariants and the verdict.",
-        figures: &[
-            Figure {
-                name: "cpu_s",
-                what: "1,000 agents for 24 h in virtual time, typed",
-                unit: "s",
-                is: Is::Beside,
-            },
-            Figure {
-                name: "sync_us",
-                what: "a sync in virtual time, typed, both sides",
-                unit: "µs",
-                is: Is::Beside,
-            },
-        ],
-    },
-    Measurement {
-        name: "day-json",
-        runs: 1,
-        seconds: 30,
-        program: None,
-        how: "The same with JSON messages.",
-        figures: &[
-            Figure {
-                name: "cpu_s",
-                what: "1,000 agents for 24 h in virtual time, as JSON",
-                unit: "s",
-                is: Is::Beside,
-            },
-            Figure {
-                name: "sync_us",
-                what: "a sync in virtual time, as JSON, both sides",
-                unit: "µs",
-                is: Is::Beside,
-            },
-        ],
-    },
-    Measurement {
         name: "day-signed",
         runs: 1,
         seconds: 50,
         program: None,
-        how: "6 hours of the same with signatures, compared with signing and verifying alone, measured before and after in the \
+        how: "6 hours of 1,000 agents at 30 s in virtual time with signatures, compared with signing and verifying alone in the \
               same process.",
-        figures: &[
-            Figure {
-                name: "times_signatures",
-                what: "a signed sync in virtual time, both sides, against its two signatures alone",
-                unit: "times",
-                is: Is::AtMost(1.3),
-            },
-            Figure {
-                name: "sync_us",
-                what: "a sync in virtual time, signed, both sides",
-                unit: "µs",
-                is: Is::Beside,
-            },
-        ],
+        figures: &[Figure {
+            name: "times_signatures",
+            what: "a signed sync in virtual time, both sides, against its two signatures alone",
+            unit: "times",
+            is: Is::AtMost(1.3),
+        }],
     },
     Measurement {
         name: "hour",
@@ -509,20 +458,12 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         seconds: 60,
         program: None,
         how: "One hour of 100,000 agents at 30 s, typed, on one thread. Memory is the process's peak.",
-        figures: &[
-            Figure {
-                name: "cpu_s",
-                what: "100,000 agents for an hour in virtual time, typed",
-                unit: "s",
-                is: Is::Beside,
-            },
-            Figure {
-                name: "resident_mib",
-                what: "memory of 100,000 agents in virtual time, their nodes and portals included",
-                unit: "MiB",
-                is: Is::AtMost(300.0),
-            },
-        ],
+        figures: &[Figure {
+            name: "resident_mib",
+            what: "memory of 100,000 agents in virtual time, their nodes and portals included",
+            unit: "MiB",
+            is: Is::AtMost(300.0),
+        }],
     },
     Measurement {
         name: "seeds",

@@ -1,4 +1,5 @@
-//! `cargo xtask bench`: measures the product and writes `docs/benchmarks.md`, which nothing else writes.
+//! `cargo xtask bench`: measures the product and writes `docs/component-benchmarks.md`, or with
+//! `--commands` `docs/benchmarks.md`.
 //!
 //! Each measurement is made several times, each time in a process of its own, and the median counts. Where others take
 //! much of the machine meanwhile, a measurement is made again, as long as the time for the whole allows it, and the
@@ -7,6 +8,7 @@
 //!
 //! What was measured at a commit on this machine is kept beside what was built: a whole that was interrupted goes on where it was.
 
+mod commands;
 mod figures;
 mod kept;
 mod page;
@@ -39,7 +41,7 @@ const TIME_MAX: Duration = Duration::from_mins(47);
 const TRIES_A_RUN: usize = 3;
 /// A run in which others took a larger share of the processors is made again if there is time.
 const OTHERS_PERCENT_MAX: f64 = 5.0;
-const PAGE: &str = "docs/benchmarks.md";
+const PAGE: &str = "docs/component-benchmarks.md";
 /// What measures. The code of `loadgen` is in it, and is compiled as in the `loadgen` that is given away.
 const FIGURES: Release = Release {
     name: "figures",
@@ -52,21 +54,24 @@ const FIGURES: Release = Release {
         "--bench",
         "figures",
     ],
-    work: &[&["day"], &["hour"], &["faults"], &["sync"]],
+    work: &[&["hour"], &["faults"], &["sync"]],
 };
 
 /// How `cargo xtask bench` runs.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Make these measurements only, anew, print their figures, and leave the page as it is.
+    /// Run only these measurements, and print their results without changing the page.
     #[arg(value_name = "MEASUREMENT", value_parser = names())]
     measurements: Vec<String>,
-    /// Make those again as well that were made at this commit.
+    /// Also repeat measurements that were already made at this commit.
     #[arg(long)]
     again: bool,
-    /// Write these measurements on the page as well, in front of those of the last whole run.
+    /// Also add these measurements to the page, above those of the last complete run.
     #[arg(long, requires = "measurements")]
     renew: bool,
+    /// Measure this build of loadgen through its command line, and write docs/benchmarks.md.
+    #[arg(long, value_name = "BUILD", exclusive = true)]
+    commands: Option<commands::Build>,
 }
 
 fn names() -> Vec<&'static str> {
@@ -78,6 +83,9 @@ fn names() -> Vec<&'static str> {
 /// # Errors
 /// When something could not be measured, or a figure misses its bound.
 pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> Result<()> {
+    if let Some(build) = options.commands {
+        return commands::run(project, build, out);
+    }
     let all = options.measurements.is_empty();
     let origin = Origin::of(project, MEASURED);
     // What is tried out while the sources change is printed, and not kept.
@@ -155,6 +163,10 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         fs::write(&path, page).with_context(|| format!("write {}", path.display()))?;
         eprintln!("xtask: {PAGE} is written");
     }
+    check_limits(&measured)
+}
+
+fn check_limits(measured: &[Measured<'_>]) -> Result<()> {
     let missed: Vec<&str> = measured
         .iter()
         .flat_map(Measured::misses)
@@ -187,12 +199,7 @@ fn command(
                 Program::Node => ("node", &PBX_AGENT),
                 _ => ("site", &OPENSOURCE_AGENT),
             };
-            // Whoever measures it is not measured: the tests' build is good enough.
-            let mut bench = Build::Plain.cargo(project, "test");
-            bench.args(["--quiet", "--no-run", "--message-format=json"]);
-            let done = project.run(&format!("build-{name}"), bench.args(["--bench", name]))?;
-            let program = built(done, name)?;
-            command = Command::new(program);
+            command = Command::new(harness(project, name)?);
             command.arg(static_program(project, agent)?);
         }
         Some(Program::Peer(peer)) => match peer.installed(project) {
@@ -206,6 +213,19 @@ fn command(
         },
     }
     Ok(Ok(command))
+}
+
+/// Builds a benchmark that measures another program. It is not measured itself, so the tests' profile is enough.
+fn harness(project: &Project, name: &str) -> Result<PathBuf> {
+    let mut bench = Build::Plain.cargo(project, "test");
+    bench.args([
+        "--quiet",
+        "--no-run",
+        "--message-format=json",
+        "--bench",
+        name,
+    ]);
+    built(project.run(&format!("build-{name}"), &mut bench)?, name)
 }
 
 /// One run's figures by name.

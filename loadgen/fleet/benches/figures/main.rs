@@ -1,4 +1,4 @@
-//! The measurements behind `docs/benchmarks.md`: each call makes one of them once, in a process of its own, and prints its
+//! The measurements behind `docs/benchmarks.md` and `docs/component-benchmarks.md`: each call makes one of them once, in a process of its own, and prints its
 //! figures as one line of JSON. `cargo xtask bench` calls this, knows the bounds, takes medians and writes the page.
 //!
 //! What costs processor time is told by the kernel's clocks of threads, which other programs disturb little. A
@@ -6,6 +6,7 @@
 //!
 //! | Measurement | What it is |
 //! |---|---|
+//! | [`commands`] | a `loadgen` binary with shipped scenarios |
 //! | [`signatures`] | peer: Ed25519 alone |
 //! | [`peers`] | what others take to post to a route that does nothing, and what our transport takes |
 //! | [`sync`] | what a signed sync over TLS costs either side, in a closed loop |
@@ -17,10 +18,11 @@
 //! | [`hosts`] | the same with ten thousand hosts that check in |
 //! | [`memory`] | what a connected agent takes of memory, and its connection at the portal |
 //! | [`engine`] | what the engine alone takes |
-//! | [`virtual_time`] | fleets in virtual time: a day, an hour of many, two seeds at once; what referees and faults take of it |
+//! | [`virtual_time`] | fleets in virtual time: an hour of many, two seeds at once; what referees and faults take of it |
 //! | [`storm`] | how late a fleet calls that is told to update itself |
 //! | [`manager`] | what a Manager takes for a 304, and a host for the largest file |
 
+mod commands;
 mod connect;
 mod engine;
 mod example;
@@ -48,7 +50,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
 
-use fleet::virtual_time::Wire;
 use machine::Others;
 use peers::Peer;
 
@@ -86,6 +87,11 @@ fn run() -> Result<()> {
             let peer = Peer::named(peer, program)?;
             beside_others(|| peers::measure(peer))?
         }
+        ["shipped", loadgen] => beside_others(|| commands::shipped(loadgen))?,
+        ["wires", loadgen] => beside_others(|| commands::wires(loadgen))?,
+        ["day", loadgen] => beside_others(|| commands::day(loadgen))?,
+        ["live", loadgen, oha] => beside_others(|| commands::live(loadgen, oha))?,
+        ["large-fleet", loadgen] => beside_others(|| commands::large_fleet(loadgen))?,
         ["sync"] => beside_others(sync::measure)?,
         ["connect"] => beside_others(connect::measure)?,
         ["recording"] => beside_others(recording::measure)?,
@@ -97,8 +103,6 @@ fn run() -> Result<()> {
         ["memory-portal", folder] => return memory::portal(folder.as_ref()),
         ["memory-fleet", folder] => memory::fleet(folder.as_ref())?,
         ["engine"] => engine::measure()?,
-        ["day"] => beside_others(|| virtual_time::day(Wire::Typed))?,
-        ["day-json"] => beside_others(|| virtual_time::day(Wire::Json))?,
         ["day-signed"] => beside_others(virtual_time::signed)?,
         ["hour"] => beside_others(virtual_time::hour)?,
         ["seeds", loadgen] => beside_others(|| virtual_time::seeds(loadgen))?,

@@ -43,17 +43,7 @@ const RULES: usize = 20;
 const TURNS: usize = 16;
 const TURN: Duration = Duration::from_mins(15);
 
-/// A day of a thousand agents whose requests and answers change hands as values, or as JSON.
-pub(crate) fn day(wire: Wire) -> Result<Figures> {
-    let day = run(AGENTS, 24 * HOUR, wire)?;
-    Ok([
-        ("cpu_s", day.cpu_seconds),
-        ("sync_us", day.cpu_seconds * 1e6 / day.syncs()),
-    ]
-    .into())
-}
-
-/// The same with all that HTTP carries, held against the signatures alone; six hours say the same as a day.
+/// Six hours of a thousand agents on the signed wire, compared with the signatures alone.
 pub(crate) fn signed() -> Result<Figures> {
     let before = signatures::measure();
     let run = run(AGENTS, 6 * HOUR, Wire::Signed)?;
@@ -61,18 +51,14 @@ pub(crate) fn signed() -> Result<Figures> {
     let signature_us = |name| (before[name] + after[name]) / 2.0;
     let both_us = signature_us("fleet_sign_us") + signature_us("verify_strict_us");
     let sync_us = run.cpu_seconds * 1e6 / run.syncs();
-    Ok([
-        ("times_signatures", sync_us / both_us),
-        ("sync_us", sync_us),
-    ]
-    .into())
+    Ok([("times_signatures", sync_us / both_us)].into())
 }
 
 /// An hour of a hundred thousand agents.
 pub(crate) fn hour() -> Result<Figures> {
-    let hour = run(100 * AGENTS, HOUR, Wire::Typed)?;
+    run(100 * AGENTS, HOUR, Wire::Typed)?;
     let resident_mib = rss_bytes_peak() as f64 / f64::from(1 << 20);
-    Ok([("cpu_s", hour.cpu_seconds), ("resident_mib", resident_mib)].into())
+    Ok([("resident_mib", resident_mib)].into())
 }
 
 /// A run that is over.

@@ -1,0 +1,190 @@
+//! Measures a `loadgen` binary through its command line, with shipped scenarios.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use fleet::usage::Part;
+use protocol::endpoint::Endpoint;
+use record::{Outcome, RunResult};
+use toml::{Table, Value};
+
+use crate::machine::{Tree, pass, resident_kib, threads_of, uptime_seconds};
+use crate::peers::{self, Peer};
+use crate::ten_thousand::failed;
+use crate::{Figures, example};
+
+fn start(loadgen: &str, arguments: &[&str], out: &Path) -> Result<Child> {
+    let log = fs::File::create(out.join("log"))?;
+    let mut command = Command::new(loadgen);
+    command.args(arguments).arg("--out").arg(out);
+    let started = command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .spawn();
+    started.with_context(|| format!("start {loadgen}"))
+}
+
+/// The result of a command, which must pass.
+fn finish(mut process: Child, out: &Path) -> Result<RunResult> {
+    let status = process.wait()?;
+    ensure!(
+        status.success(),
+        "{status}:\n{}",
+        fs::read_to_string(out.join("log"))?
+    );
+    Ok(RunResult::read(&fs::read(out.join("result.json"))?)?)
+}
+
+/// Runs a command, and returns its CPU seconds and its result.
+fn run(loadgen: &str, arguments: &[&str]) -> Result<(f64, RunResult)> {
+    let out = tempfile::tempdir()?;
+    let cpu_seconds = || Tree::of(std::process::id()).map(|tree| tree.cpu_seconds);
+    let before = cpu_seconds()?;
+    let mut process = start(loadgen, arguments, out.path())?;
+    process.wait()?;
+    Ok((cpu_seconds()? - before, finish(process, out.path())?))
+}
+
+fn syncs(result: &RunResult) -> f64 {
+    result.account.line(Endpoint::Sync).ended[Outcome::Ok] as f64
+}
+
+/// Shipped scenarios in virtual time, as they are.
+pub(crate) fn shipped(loadgen: &str) -> Result<Figures> {
+    let names = [
+        "steady",
+        "portal-outage",
+        "operations-mix",
+        "hostile-portal",
+        "release-rollout",
+    ];
+    let figures = names
+        .into_iter()
+        .map(|name| Ok((name, run(loadgen, &["sim", name])?.0)));
+    let mut figures: Figures = figures.collect::<Result<_>>()?;
+    let (signed, _) = run(loadgen, &["sim", "steady", "--wire=signed"])?;
+    figures.insert("typed_to_signed", figures["steady"] / signed);
+    Ok(figures)
+}
+
+/// `steady` for long enough that syncs outweigh enrollments, on each wire.
+pub(crate) fn wires(loadgen: &str) -> Result<Figures> {
+    let sync_us = |wire| {
+        let (cpu_seconds, result) = run(loadgen, &["sim", "steady", "--duration=2h", wire])?;
+        anyhow::Ok(cpu_seconds * 1e6 / syncs(&result))
+    };
+    let (typed, json, signed) = (
+        sync_us("--wire=typed")?,
+        sync_us("--wire=json")?,
+        sync_us("--wire=signed")?,
+    );
+    Ok([
+        ("typed_us", typed),
+        ("json_us", json),
+        ("signed_us", signed),
+        ("typed_to_signed", typed / signed),
+    ]
+    .into())
+}
+
+/// A day of `steady`.
+pub(crate) fn day(loadgen: &str) -> Result<Figures> {
+    let (cpu_seconds, result) = run(
+        loadgen,
+        &["sim", "steady", "--agents=1000", "--duration=24h"],
+    )?;
+    Ok([
+        ("cpu_s", cpu_seconds),
+        ("sync_us", cpu_seconds * 1e6 / syncs(&result)),
+    ]
+    .into())
+}
+
+/// A live signed sync against an unsigned request of oha.
+pub(crate) fn live(loadgen: &str, oha: &str) -> Result<Figures> {
+    let mut scenario: Table = example::steady()?.text.parse()?;
+    scenario.extend(CLOSED_LOOP.parse::<Table>()?);
+    scenario.insert("timeline".to_owned(), Value::Array(Vec::new()));
+    let file = tempfile::NamedTempFile::new()?;
+    fs::write(&file, toml::to_string(&scenario)?)?;
+    let path = file.path().to_string_lossy();
+    let [short, long] = ["--duration=12s", "--duration=30s"]
+        .map(|duration| run(loadgen, &["run", &path, "--shards=1", duration]));
+    let ((_, short), (_, long)) = (short?, long?);
+    let sync_us = (long.generator.cpu_us as f64 - short.generator.cpu_us as f64)
+        / (syncs(&long) - syncs(&short));
+    let oha_us = peers::measure(Peer::Oha(oha))?["client_us"];
+    Ok([
+        ("sync_us", sync_us),
+        ("oha_us", oha_us),
+        ("ratio", sync_us / oha_us),
+    ]
+    .into())
+}
+
+/// Replaces keys of `steady`. A sync is due 60 ms after the previous one, which two cores cannot keep up with.
+const CLOSED_LOOP: &str = r#"
+warm_up = "0s"
+referees = []
+generator = { lateness_p99_at_most = "10s" }
+population = [{ name = "nodes", count = 1000, tempo = 0.002, arrival = { ramp = { over = "4s" } } }]
+expect = [{ enrolled = { exactly = "all" } }, { share = { endpoint = "sync", outcome = "ok", at_least = 0.999 } }]
+"#;
+
+/// `large-fleet`, live.
+pub(crate) fn large_fleet(loadgen: &str) -> Result<Figures> {
+    let out = tempfile::tempdir()?;
+    let mut process = start(loadgen, &["run", "large-fleet"], out.path())?;
+    // The CPU seconds of the generator and of the portals, and the portals' memory, every second.
+    let mut samples = Vec::new();
+    while process.try_wait()?.is_none() {
+        let (mut cpu_seconds, mut portal_kib) = ([0.0; 2], 0.0);
+        for id in Tree::of(process.id())?.processes {
+            let threads = threads_of(id);
+            let is_portal = threads
+                .iter()
+                .any(|it| it.name.starts_with(Part::Portal.thread_name()));
+            cpu_seconds[usize::from(is_portal)] += threads
+                .iter()
+                .map(|it| it.on_cpu_ns as f64 / 1e9)
+                .sum::<f64>();
+            portal_kib += resident_kib(&id.to_string())
+                .ok()
+                .filter(|_| is_portal)
+                .unwrap_or(0.0);
+        }
+        samples.push((uptime_seconds(), cpu_seconds, portal_kib));
+        pass(Duration::from_secs(1));
+    }
+    let result = finish(process, out.path())?;
+    // The measurement window is the last two minutes, and the report takes less than half a minute.
+    let [first, last] = [100, 30].map(|ago| samples[samples.len().saturating_sub(ago)]);
+    let cores = |part: usize| (last.1[part] - first.1[part]) / (last.0 - first.0);
+    let agents = result.fleet.agents as f64;
+    let response = result.figures.endpoints[Endpoint::Sync]
+        .response
+        .context("no sync was measured")?;
+    let lateness = result.figures.lateness.context("no request was measured")?;
+    Ok([
+        (
+            "agent_kib",
+            result.generator.rss_bytes_peak as f64 / 1024.0 / agents,
+        ),
+        ("portal_kib", last.2 / agents),
+        ("generator_cores", cores(0)),
+        ("portal_cores", cores(1)),
+        ("requests", result.account.total().started as f64),
+        (
+            "errors",
+            failed(&result).iter().map(|(_, count)| *count as f64).sum(),
+        ),
+        ("account_errors", result.account_errors().len() as f64),
+        ("response_p99_ms", response.p99.0 as f64 / 1e3),
+        ("lateness_p99_ms", lateness.p99.0 as f64 / 1e3),
+    ]
+    .into())
+}
