@@ -74,7 +74,9 @@ pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
             over_time(&|step| per_second(series.started_in(bucket(step), *it))),
         )
     });
-    let states = Gauge::STATES.map(|state| {
+    // In a capacity search, the paused agents would dwarf the running ones.
+    let is_shown = |state: &Gauge| *state != Gauge::Waiting || result.capacity.is_none();
+    let states = Gauge::STATES.into_iter().filter(is_shown).map(|state| {
         (
             if state == Gauge::ToldToWait {
                 "rate_limited"
@@ -122,7 +124,7 @@ pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
         ),
         ("Requests per second", rates.collect()),
         ("Errors per second", errors.collect()),
-        ("Agents by state", states.into()),
+        ("Agents by state", states.collect()),
         ("Generator lateness (ms)", percentiles(Kept::Lateness)),
     ];
     charts

@@ -42,5 +42,8 @@ impl Tally {
         self.end_gap(member, at, None);
         self.set_enrolled(member, false);
         self.set_connected(member, false);
+        // Its last request must not be reported as the state in which it ended.
+        self.list_error(member, None, None, None);
+        self.standings[member].last_call = None;
     }
 }
