@@ -32,7 +32,7 @@ impl Owners {
                 let name = fields.next()?;
                 Some((name.to_owned(), fields.nth(1)?.parse().ok()?))
             });
-            let others = others.filter(|(name, number)| name != OWN && *number != own);
+            let others = others.filter(|(name, _)| name != OWN);
             [(OWN.to_owned(), own)].into_iter().chain(others).collect()
         };
         Self {

@@ -21,6 +21,8 @@ mod trouble;
 #[cfg(feature = "lab")]
 mod untidy;
 
+use std::os::unix::fs::MetadataExt as _;
+
 use lab::Lab;
 use serde_json::json;
 
@@ -288,14 +290,20 @@ fn svc_11_nobody_loses_the_mail_for_a_look() {
         lab.install(program, "#!/bin/sh\n");
     }
     lab.write("opt/opensource-server/mail-helper/config.json", "{}");
-    // The first four fields of both files are alike.
-    let names = ["opendkim", "vmail", "opensource-mail", "postfix"].into_iter();
-    let names = names
-        .zip(101..)
-        .map(|(name, id)| format!("{name}:x:{id}:{id}\n"));
-    let names: String = names.collect();
-    lab.write("etc/passwd", &names);
-    lab.write("etc/group", &names);
+    // Only root can give files to other users.
+    let own = std::fs::metadata(lab.path("opt")).unwrap();
+    let ids = |id| match own.uid() {
+        0 => (id, id),
+        uid => (uid, own.gid()),
+    };
+    let (mut users, mut groups) = (String::new(), String::new());
+    for (id, name) in (101..).zip(["opendkim", "vmail", "opensource-mail", "postfix"]) {
+        let (uid, gid) = ids(id);
+        users += &format!("{name}:x:{uid}:{gid}\n");
+        groups += &format!("{name}:x:{gid}:\n");
+    }
+    lab.write("etc/passwd", &users);
+    lab.write("etc/group", &groups);
     lab.portal.manager.put_mail(Default::default());
     let with_mail = [("AGENT_SERVICES", "nginx,mail")];
     assert_eq!(lab.run_with(&with_mail).code, 0);
