@@ -70,7 +70,7 @@ pub(crate) struct Options {
     #[arg(long, requires = "measurements")]
     renew: bool,
     /// Measure this build of loadgen through its command line, and write docs/benchmarks.md.
-    #[arg(long, value_name = "BUILD", exclusive = true)]
+    #[arg(long, value_name = "BUILD", conflicts_with_all = ["measurements", "again", "renew"])]
     commands: Option<commands::Build>,
 }
 
