@@ -12,9 +12,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 # Below the ephemeral range, so that a port stays free while its server restarts.
-# Parallel test workers start at different ports.
-_worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-_ports = iter(range(20_000 + _worker * 4_000 + os.getpid() % 15 * 200, 32_000))
+_ports = iter(range(20_000 + os.getpid() % 50 * 200, 32_000))
 
 
 def free_port() -> int:

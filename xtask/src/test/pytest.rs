@@ -108,8 +108,6 @@ pub(super) fn cluster(project: &Project) -> Result<Ending> {
     let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
     pytest
         .args(["-m", "pytest", "--quiet", "--tb=short", CLUSTER])
-        // Each file starts its own cluster, and its tests mostly wait.
-        .args(["--numprocesses=2", "--dist=loadfile"])
         .arg(format!("--assets={assets}"))
         .arg(format!(
             "--agent={}",

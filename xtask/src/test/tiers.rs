@@ -266,10 +266,7 @@ fn deny(project: &Project) -> Result<Ending> {
 
 fn unit_and_behaviour(project: &Project) -> Result<Ending> {
     let mut test = Command::new("cargo");
-    // Tests of live runs mostly wait.
-    let threads = 2 * std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    test.args(["test", "--workspace", "--no-fail-fast"])
-        .env("RUST_TEST_THREADS", threads.to_string());
+    test.args(["test", "--workspace", "--no-fail-fast"]);
     let done = project.run("unit+behaviour", &mut test)?;
     let counted = count::cargo_test(&done.text);
     if done.success {
