@@ -155,7 +155,7 @@ const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         seconds: 780,
         program: None,
-        how: "`loadgen run large-fleet`, which must pass: 100,000 agents, each with its own TLS connection, and their mock portals \
+        how: "`loadgen run large-fleet`: 100,000 agents, each with its own TLS connection, and their mock portals \
               on the same two cores. Generator memory is the sum of its processes' peak resident memory, fixed costs included and \
               kernel socket memory excluded. Cores and percentiles are for the last two minutes.",
         figures: &[
@@ -200,13 +200,13 @@ const MEASUREMENTS: &[Measurement] = &[
                 "response_p99_ms",
                 "100,000 agents: sync response, p99 (wall time)",
                 "ms",
-                Is::Beside,
+                Is::AtMost(250.0),
             ),
             figure(
                 "lateness_p99_ms",
                 "100,000 agents: lateness, p99 (wall time)",
                 "ms",
-                Is::Beside,
+                Is::AtMost(100.0),
             ),
         ],
     },

@@ -28,11 +28,11 @@ fn start(loadgen: &str, arguments: &[&str], out: &Path) -> Result<Child> {
     started.with_context(|| format!("start {loadgen}"))
 }
 
-/// The result of a command, which must pass.
-fn finish(mut process: Child, out: &Path) -> Result<RunResult> {
+/// The result of a command, which must end with one of the `accepted` exit codes.
+fn finish(mut process: Child, out: &Path, accepted: &[i32]) -> Result<RunResult> {
     let status = process.wait()?;
     ensure!(
-        status.success(),
+        status.code().is_some_and(|code| accepted.contains(&code)),
         "{status}:\n{}",
         fs::read_to_string(out.join("log"))?
     );
@@ -46,7 +46,7 @@ fn run(loadgen: &str, arguments: &[&str]) -> Result<(f64, RunResult)> {
     let before = cpu_seconds()?;
     let mut process = start(loadgen, arguments, out.path())?;
     process.wait()?;
-    Ok((cpu_seconds()? - before, finish(process, out.path())?))
+    Ok((cpu_seconds()? - before, finish(process, out.path(), &[0])?))
 }
 
 fn syncs(result: &RunResult) -> f64 {
@@ -160,7 +160,8 @@ pub(crate) fn large_fleet(loadgen: &str) -> Result<Figures> {
         samples.push((uptime_seconds(), cpu_seconds, portal_kib));
         pass(Duration::from_secs(1));
     }
-    let result = finish(process, out.path())?;
+    // A FAIL or OVERLOADED run has figures too, which then miss their limits.
+    let result = finish(process, out.path(), &[0, 1, 3])?;
     // The measurement window is the last two minutes, and the report takes less than half a minute.
     let [first, last] = [100, 30].map(|ago| samples[samples.len().saturating_sub(ago)]);
     let cores = |part: usize| (last.1[part] - first.1[part]) / (last.0 - first.0);
