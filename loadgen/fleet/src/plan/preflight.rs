@@ -12,14 +12,14 @@ use crate::usage;
 
 /// Open files for everything that is no agent's connection.
 const FILES_SPARE: u64 = 200;
-/// Memory of a connected agent: engine, node model, HTTP and TLS (measured, docs/benchmarks.md).
+/// Memory of a connected agent: engine, node model, HTTP and TLS (measured, docs/component-benchmarks.md).
 const AGENT_BYTES: u64 = 45 * 1024;
 /// Memory of a connection at the embedded portal, its agent's records included.
 const PORTAL_BYTES: u64 = 45 * 1024;
 /// Memory of a process itself: histograms, series, code.
 const PROCESS_BYTES: u64 = 96 * 1024 * 1024;
 /// Processor time of a sync at least, when there is nothing else to do: the generator's and the portal's (measured,
-/// docs/benchmarks.md).
+/// docs/component-benchmarks.md).
 const SYNC_US: u64 = 60;
 const PORTAL_SYNC_US: u64 = 70;
 /// Connections from one address to one port above which the kernel's search for a free source port gets dear.
