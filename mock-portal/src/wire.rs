@@ -20,14 +20,14 @@ use std::time::Duration;
 
 use http::Response;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use play::Play;
 pub use play::Reset;
 pub use portal_core::fault::script::Script;
 
-/// How long a connection may keep the server waiting. Looked at as often as the shortest of them, so that a busy
-/// connection pays for no timer: a wait ends between one and two times its length.
+/// How long a connection may keep the server waiting. The idle time can be up to twice as long after a response that was
+/// slow to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Patience {
     /// For the TLS handshake.
@@ -115,9 +115,9 @@ pub struct Watched<T> {
     inner: T,
     progress: Arc<Progress>,
     patience: Patience,
-    look: Interval,
-    /// The phase at the last look or byte, and since when.
-    since: (u8, Instant),
+    timer: Pin<Box<Sleep>>,
+    /// The phase that `timer` was started for; none if it must be restarted.
+    timed: Option<u8>,
     line: LineFinder,
     play: Option<Box<Play>>,
 }
@@ -125,16 +125,12 @@ pub struct Watched<T> {
 impl<T> Watched<T> {
     /// Watches `inner` from now on.
     pub fn new(inner: T, patience: Patience, progress: Arc<Progress>) -> Self {
-        let now = Instant::now();
-        let period = patience.head.min(patience.idle);
-        let mut look = tokio::time::interval_at(now + period, period);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             inner,
             progress,
             patience,
-            look,
-            since: (WAITING, now),
+            timer: Box::pin(sleep_until(Instant::now() + patience.idle)),
+            timed: Some(WAITING),
             line: LineFinder::default(),
             play: None,
         }
@@ -150,24 +146,32 @@ impl<T> Watched<T> {
         self.play.as_deref_mut()
     }
 
-    /// Whether the connection has been silent for too long, by the phase that it is in.
-    fn verdict(&mut self, now: Instant) -> Option<Silence> {
+    /// Completes when the connection has been idle for too long, or fails when a request's head takes too long.
+    fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let phase = self.progress.phase.load(Relaxed);
-        if phase != self.since.0 {
-            self.since = (phase, now);
-        }
-        let silent = now.saturating_duration_since(self.since.1);
-        match phase {
-            WAITING if silent >= self.patience.idle => Some(Silence::Idle),
-            HEAD if silent >= self.patience.head => Some(Silence::Head),
-            _ => None,
+        loop {
+            if self.timed.replace(phase) != Some(phase) {
+                let limit = match phase {
+                    HEAD => self.patience.head,
+                    _ => self.patience.idle,
+                };
+                self.timer.as_mut().reset(Instant::now() + limit);
+            }
+            ready!(self.timer.as_mut().poll(context));
+            match phase {
+                // The end of the stream makes hyper close without an error.
+                WAITING => return Poll::Ready(Ok(())),
+                HEAD => {
+                    return Poll::Ready(Err(io::Error::new(
+                        io::ErrorKind::TimedOut,
+                        "timed out reading the request headers",
+                    )));
+                }
+                // A request has no limit here, but its end may not cause another read, so the timer keeps running.
+                _ => self.timed = None,
+            }
         }
     }
-}
-
-enum Silence {
-    Idle,
-    Head,
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Watched<T> {
@@ -178,33 +182,22 @@ impl<T: AsyncRead + Unpin> AsyncRead for Watched<T> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
-        match Pin::new(&mut this.inner).poll_read(context, buffer) {
-            Poll::Ready(Ok(())) => {
-                let came = &buffer.filled()[before..];
-                if !came.is_empty() && this.progress.phase.load(Relaxed) == WAITING {
-                    this.progress.phase.store(HEAD, Relaxed);
-                }
-                if this.line.feed(came) {
-                    this.progress.content_length_line.store(true, Relaxed);
-                }
-                return Poll::Ready(Ok(()));
-            }
-            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-            Poll::Pending => {}
-        }
-        while let Poll::Ready(now) = this.look.poll_tick(context) {
-            match this.verdict(now) {
-                None => {}
-                Some(Silence::Idle) => return Poll::Ready(Ok(())), // end of stream: hyper closes in peace
-                Some(Silence::Head) => {
-                    return Poll::Ready(Err(io::Error::new(
-                        io::ErrorKind::TimedOut,
-                        "timed out reading the request headers",
-                    )));
-                }
+        let Poll::Ready(()) = Pin::new(&mut this.inner).poll_read(context, buffer)? else {
+            return this.poll_timeout(context);
+        };
+        let came = &buffer.filled()[before..];
+        let phase = this.progress.phase.load(Relaxed);
+        if !came.is_empty() && phase != HEAD {
+            // A whole request can begin and end between two pending reads, which then see the same phase.
+            this.timed = None;
+            if phase == WAITING {
+                this.progress.phase.store(HEAD, Relaxed);
             }
         }
-        Poll::Pending
+        if this.line.feed(came) {
+            this.progress.content_length_line.store(true, Relaxed);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -380,6 +373,37 @@ mod tests {
             Ok(0),
             "a request that takes an hour is not the connection's silence"
         );
-        assert!((3690..=3710).contains(&seconds), "{seconds} s");
+        assert!((3690..=3780).contains(&seconds), "{seconds} s");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timeouts_restart_with_each_request() {
+        // Seconds between the two halves of a head, and between requests.
+        for (head, pause) in [(0, 30), (0, 89), (9, 1), (9, 0)] {
+            let (mut client, server) = tokio::io::duplex(1024);
+            let progress = Arc::new(Progress::default());
+            let mut watched = Watched::new(server, Patience::default(), Arc::clone(&progress));
+            let start = Instant::now();
+            let requests = async {
+                for _ in 0..20 {
+                    for seconds in [pause, head] {
+                        sleep_until(Instant::now() + Duration::from_secs(seconds)).await;
+                        client.write_all(b"x").await.unwrap();
+                    }
+                }
+            };
+            let served = async {
+                let mut count = 0;
+                while watched.read_exact(&mut [0; 2]).await.is_ok() {
+                    progress.request_begins();
+                    progress.request_ended();
+                    count += 1;
+                }
+                count
+            };
+            let ((), served) = tokio::join!(requests, served);
+            assert_eq!(served, 20, "head {head} s, pause {pause} s");
+            assert_eq!(start.elapsed().as_secs(), 20 * (head + pause) + 90);
+        }
     }
 }
