@@ -162,10 +162,21 @@ impl<W: Worker> Hand<W> {
         number: usize,
         setup: &W::Setup,
     ) -> Result<(Self, W::Ready), String> {
+        Self::one_of(1, program, number, setup).await
+    }
+
+    /// Like [`Hand::there`], for one of `shards` processes that share this machine.
+    pub(crate) async fn one_of(
+        shards: usize,
+        program: &Program,
+        number: usize,
+        setup: &W::Setup,
+    ) -> Result<(Self, W::Ready), String> {
         let who = format!("{} of shard {number}", W::NAME);
         let failed = |why: &dyn Display| format!("the {who}: {why}");
-        let mut process =
-            WorkerProcess::start(program, W::NAME, &who).map_err(|error| failed(&error))?;
+        let environment = environment(shards, usage::runtime_threads());
+        let mut process = WorkerProcess::start(program, W::NAME, &who, environment)
+            .map_err(|error| failed(&error))?;
         let ready: Result<W::Ready, String> =
             process.ask(setup).await.map_err(|lost| lost.to_string())?;
         Ok((
@@ -230,12 +241,31 @@ enum Line<W: Worker> {
     },
 }
 
+/// Environment variables of a worker process that is one of `shards` on a machine with `cores`.
+fn environment(shards: usize, cores: usize) -> Vec<(&'static str, String)> {
+    if shards <= 1 {
+        return Vec::new();
+    }
+    vec![
+        // More threads than cores cost wake-ups, and each has its own heap and metrics collector.
+        ("TOKIO_WORKER_THREADS", cores.div_ceil(shards).to_string()),
+        // Partly used huge pages take about 30 MiB in each process.
+        ("MIMALLOC_ALLOW_THP", "0".to_owned()),
+    ]
+}
+
 impl WorkerProcess {
-    fn start(program: &Program, name: &str, who: &str) -> io::Result<Self> {
+    fn start(
+        program: &Program,
+        name: &str,
+        who: &str,
+        environment: Vec<(&str, String)>,
+    ) -> io::Result<Self> {
         let mut process = Command::new(&program.path)
             .arg0(&program.name)
             .args(&program.arguments)
             .arg(name)
+            .envs(environment)
             // A terminal's Ctrl-C is for the run, which ends its workers when they have reported.
             .process_group(0)
             .stdin(Stdio::piped())

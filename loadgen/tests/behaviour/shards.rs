@@ -166,6 +166,22 @@ fn long() -> (Place, Going) {
 }
 
 #[test]
+fn shards_share_the_cores_and_use_no_huge_pages() {
+    let (_place, going) = long();
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let mut shards = workers(&going);
+    shards.retain(|(_, part)| part == "agents");
+    assert_eq!(shards.len(), 2);
+    for (process, _) in shards {
+        let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+        assert!(status.contains("THP_enabled:\t0"), "{status}");
+        let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
+        // The others are the main thread, the one that reads commands, and the one that copies metrics.
+        assert!(threads.count() <= cores.div_ceil(2) + 3, "{status}");
+    }
+}
+
+#[test]
 fn a_shard_that_is_lost_ends_the_run_and_nothing_is_judged_3() {
     let check = |part: &str, note: &str| {
         let (place, going) = long();

@@ -213,7 +213,7 @@ impl Assembly<'_> {
         setup: W::Setup,
     ) -> Result<(Hand<W>, W::Ready), NotStarted> {
         let hand = match (self.fit.shards, self.program) {
-            (1.., Some(program)) => Hand::there(program, number, &setup).await,
+            (1.., Some(program)) => Hand::one_of(self.fit.parts(), program, number, &setup).await,
             (0, _) | (_, None) => Hand::here(setup).await,
         };
         hand.map_err(preflight_failed)

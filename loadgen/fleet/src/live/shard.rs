@@ -162,7 +162,7 @@ impl Shard {
         let scenario = Arc::clone(&shard.scenario);
         let mut tally_of = BTreeMap::new();
         // One collector per worker thread and scope: more would cost memory without reducing contention.
-        let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let workers = tokio::runtime::Handle::current().metrics().num_workers();
         let mut first_tally_of = BTreeMap::new();
         for (at, (population, roster)) in scenario.populations.iter().zip(setup.rosters).enumerate()
         {
