@@ -16,6 +16,7 @@ import requests
 
 from jobs import CORE, IMAGE, NAMESPACE, Cluster
 from processes import daemon, free_port, run, until
+from webhook import failing_once
 
 SCENARIO = """
 name = "spread"
@@ -237,3 +238,11 @@ def test_an_existing_job_is_left_alone(user):
     assert "job.batch/same" in user.objects()
     first.send_signal(signal.SIGINT)
     assert verdict(first, 130) == "ABORTED interrupted before any shard had a result"
+
+
+def test_a_failed_write_of_the_start_time_is_repeated(user):
+    has_start = "'start' in object.data && !('start' in oldObject.data)"
+    with failing_once(user.cluster.kube, "configmaps", has_start) as objects:
+        assert verdict(user.start(duration="4s"), 0).startswith("PASS")
+    assert len(objects) == 2
+    assert objects[0]["data"]["start"] == objects[1]["data"]["start"]

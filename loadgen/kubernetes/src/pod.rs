@@ -181,11 +181,9 @@ impl Shard<'_> {
                 && self.state.ready_shards() == self.state.shards.len()
             {
                 let start = Timestamp::from_unix_ms(now_ms() + START_LEAD_MS);
-                self.state = self
-                    .cluster
-                    .set(self.run, START, &start)
-                    .await
-                    .map_err(|it| it.to_string())?;
+                // Every attempt writes the same time, because other shards may have read a write whose response was lost.
+                self.state =
+                    retry(async || self.cluster.set(self.run, START, &start).await).await?;
             }
             match self.state.start {
                 None => self.tick(false).await,
