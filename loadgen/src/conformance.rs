@@ -7,11 +7,13 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use console::Usage;
 use console::options::{ExternalArgs, yes_or_no};
-use console::run::{in_json, not_started, unwritten, verdict};
+use console::run::{
+    in_json, interrupted, not_started, onlooker, prepare, unless_interrupted, unwritten, verdict,
+};
 use console::told::{answer, tell};
 use fleet::foreign::{TokenCommand, TokenSource};
 use fleet::live::conformance::{Basis, Case, Check, Finding, NOT_COVERED, Session, cases, decide};
-use fleet::run::{ForeignPortal, NotStarted};
+use fleet::run::{ExternalOptions, ForeignPortal, NotStarted};
 use record::{Exit, Verdict};
 use serde_json::json;
 
@@ -83,17 +85,38 @@ pub(crate) fn check(mut options: Options) -> Result<Exit, Usage> {
         }
         return Ok(Exit::Held);
     }
-    let mut session = match open(&mut options) {
+    let listener = match onlooker() {
+        Ok(listener) => listener,
+        Err(why) => return Ok(not_started(vec![why], options.json)),
+    };
+    let token_command = TokenCommand::default();
+    let (target, external) = target(&mut options, token_command.clone());
+    let opening = move || Session::open(&target, &external);
+    let was_interrupted = || {
+        Ok(interrupted(
+            "interrupted before the last case ended",
+            options.json,
+        ))
+    };
+    let Some((opened, mut listener)) = prepare(listener, &token_command, opening) else {
+        return was_interrupted();
+    };
+    let mut session = match opened {
         Ok(session) => session,
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, options.json)),
     };
     let mut outcomes = Vec::new();
-    for (index, case) in cases.iter().enumerate() {
+    for (index, &case) in cases.iter().enumerate() {
         if case.id == "replay-late" {
             tell("the next case waits for about a minute");
         }
-        let outcome = session.run(case);
+        let running = move || (session.run(case), session);
+        let Some(done) = unless_interrupted(listener, &token_command, running) else {
+            return was_interrupted();
+        };
+        let outcome;
+        ((outcome, session), listener) = done;
         if !options.json {
             print_case(&cases, index, &format!("{:<9}", status(&outcome).0));
             details(case, &outcome)
@@ -136,13 +159,16 @@ pub(crate) fn check(mut options: Options) -> Result<Exit, Usage> {
     Ok(decision.exit)
 }
 
-fn open(options: &mut Options) -> Result<Session, NotStarted> {
+fn target(
+    options: &mut Options,
+    token_command: TokenCommand,
+) -> (fleet::run::Options, ExternalOptions) {
     let portal = options.portal.take().map(|url| ForeignPortal {
         url,
         is_manager: false,
         api_key: None,
         tokens: options.tokens.take(),
-        token_command: TokenCommand::default(),
+        token_command,
         identities: None,
         release_key: options.release_key.take(),
     });
@@ -155,10 +181,8 @@ fn open(options: &mut Options) -> Result<Session, NotStarted> {
         shards: None,
     };
     let (name, version) = crate::run::VERSION;
-    Session::open(
-        &target,
-        &std::mem::take(&mut options.external).into_options(format!("{name}/{version}")),
-    )
+    let external = std::mem::take(&mut options.external).into_options(format!("{name}/{version}"));
+    (target, external)
 }
 
 fn print_case(cases: &[&Case], index: usize, status: &str) {

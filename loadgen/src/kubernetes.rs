@@ -8,8 +8,8 @@ use agent_drive::files::{Outlives, replace};
 use console::Usage;
 use console::options::fleet_options;
 use console::run::{
-    Interrupts, Kept, RESULTS, can_be_made, conclude, interrupted, not_started, onlooker, place,
-    set_result_aside,
+    Interrupts, Kept, RESULTS, can_be_made, conclude, interrupted, interrupted_before_start,
+    not_started, onlooker, place, prepare, set_result_aside,
 };
 use console::told::{answer_all, one_line, tell};
 use fleet::distributed::{assign, merge, run_id};
@@ -48,9 +48,10 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
     let job = options
         .job
         .into_options(|| run_name(&scenario.name, &run_id()));
+    let token_command = TokenCommand::default();
     let (fleet, external) = options.run.into_options(
         fleet_options(VERSION, COMMIT, program),
-        TokenCommand::default(),
+        token_command.clone(),
     );
     if fleet
         .portal
@@ -63,7 +64,24 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
                 .to_owned(),
         ));
     }
-    let assignments = match assign(&scenario, &source, &fleet, &external, shards) {
+    let writable = match options.print {
+        true => Ok(()),
+        false => prepare_output(out.as_deref()),
+    };
+    let listener = match writable.and_then(|()| onlooker()) {
+        Ok(listener) => listener,
+        Err(why) => return Ok(not_started(vec![one_line(&why)], json)),
+    };
+    let is_external = fleet.portal.is_some();
+    let assigning = {
+        let scenario = scenario.clone();
+        move || assign(&scenario, &source, &fleet, &external, shards)
+    };
+    let Some((assigned, (mut signals, runtime))) = prepare(listener, &token_command, assigning)
+    else {
+        return Ok(interrupted_before_start(json));
+    };
+    let assignments = match assigned {
         Ok(assignments) => assignments,
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(missing)) => return Ok(not_started(missing, json)),
@@ -71,7 +89,7 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
     if assignments.iter().any(|it| it.targets_loopback()) {
         tell("warning: the target is a loopback address, which each pod resolves to itself");
     }
-    if fleet.portal.is_some() && scenario.agents() / shards > SOURCE_PORTS {
+    if is_external && scenario.agents() / shards > SOURCE_PORTS {
         tell(&format!(
             "warning: a pod has about {SOURCE_PORTS} source ports for each target address; use more --shards"
         ));
@@ -92,13 +110,9 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
     }
 
     let (interrupt, _) = watch::channel(Interrupt::No);
-    let outcome = prepare_output(out.as_deref()).and_then(|()| {
-        let (mut signals, runtime) = onlooker()?;
-        runtime.block_on(async {
-            let cluster =
-                Cluster::connect(options.cluster.context, options.cluster.namespace).await?;
-            launch(&cluster, &job.name, objects, &mut signals, &interrupt).await
-        })
+    let outcome = runtime.block_on(async {
+        let cluster = Cluster::connect(options.cluster.context, options.cluster.namespace).await?;
+        launch(&cluster, &job.name, objects, &mut signals, &interrupt).await
     });
     Ok(finish(
         outcome,

@@ -5,6 +5,7 @@
 mod interrupts;
 pub mod mode;
 pub mod options;
+mod preparation;
 pub mod read;
 pub mod reports;
 pub mod run;

@@ -9,7 +9,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use agent_drive::files::{Outlives, replace, set_aside};
 use fleet::foreign::TokenCommand;
@@ -25,18 +24,16 @@ use record::{Decision, Exit, Findings, Micros, RunResult, decide, summary};
 use scenario::Scenario;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
-use tokio::time::timeout;
 
 use crate::Usage;
 pub use crate::interrupts::{Interrupts, Wanted, end};
 use crate::mode::Mode;
 use crate::options::{RunOptions, fleet_options};
+pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::scenario;
 use crate::reports;
 use crate::told::{self, answer, one_line, tell};
 
-/// How long it gets ready without a word.
-const SILENT_FOR: Duration = Duration::from_secs(2);
 /// How wide the load of a run is drawn.
 const LOAD_COLUMNS: usize = 60;
 /// Where results go if nobody says where.
@@ -91,7 +88,7 @@ where
     let (json, out) = (options.json, options.out.take());
     let base = fleet_options(face.version, face.commit, face.program);
     let (fleet_options, external) = options.into_options(base, token_command.clone());
-    let (mut interrupts, runtime) = match onlooker() {
+    let onlooker = match onlooker() {
         Ok(onlooker) => onlooker,
         Err(missing) => return Ok(not_started(vec![missing], json)),
     };
@@ -100,36 +97,15 @@ where
         (None, true) => Results::Beside,
         (None, false) => Results::Nowhere,
     };
-    let mut starting =
-        runtime.spawn_blocking(move || start(mode, scenario, fleet_options, &external, results));
-    let starting = async {
-        if let Ok(started) = timeout(SILENT_FOR, &mut starting).await {
-            return started;
-        }
-        tell(match token_command.is_running() {
-            true => "preparing: waiting for the --tokens command",
-            false => "preparing",
-        });
-        starting.await
+    let starting = move || start(mode, scenario, fleet_options, &external, results);
+    let Some((started, (mut interrupts, runtime))) = prepare(onlooker, &token_command, starting)
+    else {
+        return Ok(interrupted_before_start(json));
     };
-    let started = runtime.block_on(async {
-        tokio::select! {
-            biased;
-            _ = interrupts.next() => None,
-            started = starting => Some(started),
-        }
-    });
     let (run, out) = match started {
-        None => {
-            // Whatever was being waited for ends with the program, but for another program.
-            token_command.end();
-            runtime.shutdown_background();
-            return Ok(interrupted("interrupted before the run started", json));
-        }
-        Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),
-        Some(Ok(Ok(started))) => started,
-        Some(Ok(Err(NotStarted::Usage(mistakes)))) => return Err(Usage(mistakes.join("\n"))),
-        Some(Ok(Err(NotStarted::Preflight(missing)))) => return Ok(not_started(missing, json)),
+        Ok(started) => started,
+        Err(NotStarted::Usage(mistakes)) => return Err(Usage(mistakes.join("\n"))),
+        Err(NotStarted::Preflight(missing)) => return Ok(not_started(missing, json)),
     };
     let screen = out.as_deref().and_then(|out| (face.show)(&run, out));
     runtime.block_on(look_on(mode, &run, &mut interrupts));
@@ -309,6 +285,11 @@ pub fn interrupted(reason: &str, json: bool) -> Exit {
         ..Findings::default()
     };
     over(findings, json)
+}
+
+/// Prints the verdict of a run that was interrupted while it was being prepared.
+pub fn interrupted_before_start(json: bool) -> Exit {
+    interrupted("interrupted before the run started", json)
 }
 
 /// The end of what did not run.

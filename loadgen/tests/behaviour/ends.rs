@@ -120,6 +120,15 @@ fn a_result_from_before_is_set_aside() {
     interrupted(&place, &going.end());
 }
 
+const KUBERNETES: [&str; 6] = [
+    "kubernetes",
+    "run",
+    "s.toml",
+    "--shards=1",
+    "--image=i",
+    "--out=out",
+];
+
 // Nor where it could not be had: who looks for its result must not find yesterday's pass.
 #[test]
 fn a_run_that_does_not_begin_leaves_no_result_4() {
@@ -129,6 +138,7 @@ fn a_run_that_does_not_begin_leaves_no_result_4() {
     let no_trace = ["sim", "s.toml", "--out", "out", "--trace", "none/trace"];
     for fails in [
         &[&["run", "s.toml", "--out", "out"][..], &nobody].concat()[..],
+        &[&KUBERNETES[..], &nobody].concat(),
         &no_trace,
     ] {
         place.write("out/result.json", "of the run before");
@@ -177,15 +187,23 @@ fn before_the_run_there_is_nothing_to_report_130() {
 // What makes the tokens is the run's, with all that it has started itself.
 #[test]
 fn a_command_for_tokens_ends_with_its_run_130() {
-    for signal in ["-INT", "-TERM", "-HUP"] {
-        let place = Place::with(&expecting(ENROLLED));
-        let making = "cmd:echo making >&2; sleep 600; cat tokens";
-        let mut going = place.start(&["--portal", "http://127.0.0.1:1", "--tokens", making]);
-        going.tells("making");
-        going.signal(signal);
-        let done = going.end();
-        let last = done.ended(130, "ABORTED");
-        assert_eq!(last, "ABORTED interrupted before the run started");
+    let commands = [
+        (&["run", "s.toml"][..], "the run started"),
+        (&KUBERNETES, "the run started"),
+        (&["conformance", "portal"], "the last case ended"),
+    ];
+    for (command, before) in commands {
+        for signal in ["-INT", "-TERM", "-HUP"] {
+            let place = Place::with(&expecting(ENROLLED));
+            let making = "cmd:echo making >&2; sleep 600; cat tokens";
+            let target = ["--portal", "http://127.0.0.1:1", "--tokens", making];
+            let mut going = Going::start(place.loadgen(command).args(target));
+            going.tells("making");
+            going.signal(signal);
+            let done = going.end();
+            let last = done.ended(130, "ABORTED");
+            assert_eq!(last, format!("ABORTED interrupted before {before}"));
+        }
     }
 }
 

@@ -1,0 +1,61 @@
+//! Makes blocking work interruptible. The `--tokens` command has its own process group, so a terminal's Ctrl-C does not reach it.
+
+use std::time::Duration;
+
+use fleet::foreign::TokenCommand;
+use tokio::runtime::Runtime;
+use tokio::time::{Instant, sleep_until};
+
+use crate::interrupts::Interrupts;
+use crate::told::tell;
+
+/// How long a preparation may take before it is announced.
+const SILENT_FOR: Duration = Duration::from_secs(2);
+
+/// A signal listener and its runtime.
+type Listener = (Interrupts, Runtime);
+
+/// Like [`unless_interrupted`], and prints a line if `work` is slow.
+pub fn prepare<T: Send + 'static>(
+    listener: Listener,
+    token_command: &TokenCommand,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<(T, Listener)> {
+    let command = token_command.clone();
+    let announcement = listener.1.spawn(async move {
+        sleep_until(Instant::now() + SILENT_FOR).await;
+        tell(match command.is_running() {
+            true => "preparing: waiting for the --tokens command",
+            false => "preparing",
+        });
+    });
+    let done = unless_interrupted(listener, token_command, work);
+    announcement.abort();
+    done
+}
+
+/// Runs `work` on another thread. After a signal, kills the token command and returns none; the caller must then exit, because
+/// `work` is still running.
+pub fn unless_interrupted<T: Send + 'static>(
+    (mut interrupts, runtime): Listener,
+    token_command: &TokenCommand,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<(T, Listener)> {
+    let working = runtime.spawn_blocking(work);
+    let done = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            _ = interrupts.next() => None,
+            done = working => Some(done),
+        }
+    });
+    match done {
+        Some(Ok(done)) => Some((done, (interrupts, runtime))),
+        Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),
+        None => {
+            token_command.end();
+            runtime.shutdown_background();
+            None
+        }
+    }
+}
