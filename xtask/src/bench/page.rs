@@ -262,7 +262,8 @@ fn shown(value: f64, unit: &str) -> String {
     let digits = match value.abs() {
         size if size >= 100.0 => 0,
         size if size >= 10.0 => 1,
-        _ => 2,
+        size if size >= 1.0 => 2,
+        _ => 3,
     };
     let number = format!("{value:.digits$}");
     let number = match number.contains('.') {
@@ -322,6 +323,15 @@ mod tests {
             system: "Linux 6.18".to_owned(),
             compiler: "rustc 1.95.0".to_owned(),
         }
+    }
+
+    #[test]
+    fn figures_are_rounded_by_their_size() {
+        let values = [0.125, 0.5, 4.399, 35.107, 1234.5678];
+        assert_eq!(
+            values.map(|it| shown(it, "")),
+            ["0.125", "0.5", "4.4", "35.1", "1,235"]
+        );
     }
 
     #[test]
