@@ -153,7 +153,7 @@ const MEASUREMENTS: &[Measurement] = &[
     Measurement {
         name: "large-fleet",
         runs: 1,
-        seconds: 780,
+        seconds: 1110,
         program: None,
         how: "`loadgen run large-fleet`: 100,000 agents, each with its own TLS connection, and their mock portals \
               on the same two cores. Generator memory is the sum of its processes' peak resident memory, fixed costs included and \
