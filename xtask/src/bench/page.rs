@@ -265,7 +265,8 @@ fn shown(value: f64, unit: &str) -> String {
         size if size >= 1.0 => 2,
         _ => 3,
     };
-    let number = format!("{value:.digits$}");
+    // An empty sum is -0, and adding 0 removes its sign.
+    let number = format!("{:.digits$}", value + 0.0);
     let number = match number.contains('.') {
         true => number
             .trim_end_matches('0')
@@ -327,10 +328,10 @@ mod tests {
 
     #[test]
     fn figures_are_rounded_by_their_size() {
-        let values = [0.125, 0.5, 4.399, 35.107, 1234.5678];
+        let values = [-0.0, 0.125, 0.5, 4.399, 35.107, 1234.5678];
         assert_eq!(
             values.map(|it| shown(it, "")),
-            ["0.125", "0.5", "4.4", "35.1", "1,235"]
+            ["0", "0.125", "0.5", "4.4", "35.1", "1,235"]
         );
     }
 
