@@ -26,8 +26,8 @@ use play::Play;
 pub use play::Reset;
 pub use portal_core::fault::script::Script;
 
-/// How long a connection may keep the server waiting. The idle time can be up to twice as long after a response that was
-/// slow to send.
+/// How long a connection may keep the server waiting. After a slow response, the idle time can start late by the shorter of
+/// `head` and `idle`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Patience {
     /// For the TLS handshake.
@@ -152,8 +152,9 @@ impl<T> Watched<T> {
         loop {
             if self.timed.replace(phase) != Some(phase) {
                 let limit = match phase {
+                    WAITING => self.patience.idle,
                     HEAD => self.patience.head,
-                    _ => self.patience.idle,
+                    _ => self.patience.head.min(self.patience.idle),
                 };
                 self.timer.as_mut().reset(Instant::now() + limit);
             }
@@ -373,7 +374,7 @@ mod tests {
             Ok(0),
             "a request that takes an hour is not the connection's silence"
         );
-        assert!((3690..=3780).contains(&seconds), "{seconds} s");
+        assert!((3690..=3710).contains(&seconds), "{seconds} s");
     }
 
     #[tokio::test(start_paused = true)]
