@@ -99,12 +99,18 @@ impl ProxiedConnection {
                     body,
                     patience: Patience::Stall,
                 };
-                match self.upstream.lock().await.exchange(exchange, &mut ()).await {
-                    Ok(mut raw) => (
-                        passage.rewrite(raw.status, &mut raw.headers, &raw.body, clock.now()),
-                        raw.headers,
-                    ),
+                let mut upstream = self.upstream.lock().await;
+                match upstream.exchange(exchange, &mut ()).await {
+                    Ok(mut raw) => {
+                        // It describes the upstream connection, not the agent's.
+                        raw.headers.remove("keep-alive");
+                        (
+                            passage.rewrite(raw.status, &mut raw.headers, &raw.body, clock.now()),
+                            raw.headers,
+                        )
+                    }
                     Err(failure) => {
+                        let failure = upstream.describe(failure).reason;
                         tracing::warn!(%failure, "upstream request failed");
                         return Ok(error(502, &format!("upstream request failed: {failure}")));
                     }

@@ -1,83 +1,70 @@
 //! Name resolution for every outgoing connection.
 //!
-//! In a static binary, glibc's `getaddrinfo` loads the host's NSS modules and can crash. The agents therefore enable the
-//! `builtin-dns` feature, which reads `/etc/hosts` and `/etc/resolv.conf` directly. Other builds use the system's resolver.
+//! In a static binary, glibc's `getaddrinfo` loads the host's NSS modules and can crash. It also hides the TTL. The agents and
+//! the load generator therefore enable the `builtin-dns` feature, which reads `/etc/hosts` and `/etc/resolv.conf` directly.
+//! Other builds use the system's resolver.
+
+#[cfg(feature = "builtin-dns")]
+mod builtin;
+mod cache;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+
+pub(crate) use cache::Cache;
+
+/// The result of a successful lookup.
+#[derive(Debug)]
+struct Resolved {
+    addresses: Vec<IpAddr>,
+    /// Known only for DNS records.
+    ttl: Option<Duration>,
+}
 
 /// The addresses of a host name or IP literal.
 ///
 /// # Errors
 /// When the name does not resolve.
 pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) => Ok(vec![(address, port).into()]),
+    let addresses = resolve(host).await?.addresses;
+    Ok(addresses.into_iter().map(|ip| (ip, port).into()).collect())
+}
+
+async fn resolve(host: &str) -> io::Result<Resolved> {
+    match host.trim_matches(['[', ']']).parse() {
+        Ok(address) => Ok(Resolved {
+            addresses: vec![address],
+            ttl: None,
+        }),
         // Boxed, so that the state of a lookup does not enlarge every simulated agent.
-        Err(_) => Box::pin(lookup_name(host, port)).await,
+        Err(_) => Box::pin(resolve_name(host)).await,
     }
 }
 
 #[cfg(not(feature = "builtin-dns"))]
-async fn lookup_name(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    Ok(tokio::net::lookup_host((name, port)).await?.collect())
+use resolve_with_libc as resolve_name;
+
+#[cfg(feature = "builtin-dns")]
+async fn resolve_name(name: &str) -> io::Result<Resolved> {
+    // A dynamic binary can also use the system's other sources, such as mDNS. None has `.invalid` names (RFC 6761).
+    let can_use_libc = !cfg!(target_feature = "crt-static") && !name.ends_with(".invalid");
+    match builtin::resolve(name).await {
+        Err(error) if can_use_libc && error.kind() != io::ErrorKind::TimedOut => {
+            resolve_with_libc(name).await.map_err(|_| error)
+        }
+        result => result,
+    }
 }
 
-/// Reads the configuration for each lookup, since DHCP may change it while the agent runs.
-#[cfg(feature = "builtin-dns")]
-async fn lookup_name(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    use hickory_resolver::config::{LookupIpStrategy, NameServerConfig, ResolverConfig};
-    use hickory_resolver::proto::op::Query;
-    use hickory_resolver::proto::rr::RecordType;
-    use hickory_resolver::{Hosts, TokioResolver};
-
-    // An entry of either IP version ends the search. The resolver alone would ask DNS for the other version.
-    let hosts = Hosts::from_system().unwrap_or_default();
-    let mut addresses = Vec::new();
-    for kind in [RecordType::A, RecordType::AAAA] {
-        let query = Query::query(name.parse().map_err(io::Error::other)?, kind);
-        if let Some(found) = hosts.lookup_static_host(&query) {
-            addresses.extend(
-                found
-                    .answers()
-                    .iter()
-                    .filter_map(|record| record.data.ip_addr()),
-            );
-        }
-    }
-    if addresses.is_empty() {
-        let mut builder = TokioResolver::builder_tokio().unwrap_or_else(|_| {
-            // As glibc does without a name server in resolv.conf.
-            let local = NameServerConfig::udp_and_tcp([127, 0, 0, 1].into());
-            TokioResolver::builder_with_config(
-                ResolverConfig::from_parts(None, Vec::new(), vec![local]),
-                Default::default(),
-            )
-        });
-        let options = builder.options_mut();
-        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-        // Servers are asked in order: a later, public one may not know private names.
-        options.server_ordering_strategy =
-            hickory_resolver::config::ServerOrderingStrategy::UserProvidedOrder;
-        options.num_concurrent_reqs = 1;
-        let resolver = builder.build().map_err(io::Error::other)?;
-        let found =
-            resolver
-                .lookup_ip(name)
-                .await
-                .map_err(|error| match error.is_no_records_found() {
-                    true => io::Error::other(format!("no address found for {name}")),
-                    false => io::Error::other(error),
-                })?;
-        addresses.extend(found.iter());
-    }
-    addresses.sort_by_key(IpAddr::is_ipv6);
-    Ok(addresses
-        .into_iter()
-        .map(|address| (address, port).into())
-        .collect())
+async fn resolve_with_libc(name: &str) -> io::Result<Resolved> {
+    let found = tokio::net::lookup_host((name, 0)).await?;
+    Ok(Resolved {
+        addresses: found.map(|address| address.ip()).collect(),
+        ttl: None,
+    })
 }
 
 /// [`lookup`] as the resolver of a `reqwest` client.

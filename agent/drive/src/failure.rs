@@ -70,18 +70,6 @@ impl Failure {
         }
     }
 
-    /// A TCP connection that was not made.
-    pub(crate) fn connecting(error: io::Error) -> Self {
-        const EMFILE: i32 = 24;
-        const ENFILE: i32 = 23;
-        match (error.kind(), error.raw_os_error()) {
-            (io::ErrorKind::ConnectionRefused, _) => Failure::ConnectRefused,
-            (io::ErrorKind::AddrNotAvailable, _) => Failure::ClientPorts,
-            (_, Some(EMFILE | ENFILE)) => Failure::ClientFiles,
-            _ => Failure::ConnectOther(error),
-        }
-    }
-
     /// A connection that broke under a request. `fresh`: no byte had come since the request began. `kept`: the
     /// connection had served an earlier request.
     pub(crate) fn exchanging(error: hyper::Error, kept: bool, fresh: bool) -> Self {

@@ -73,7 +73,10 @@ impl Intercepted<'_> {
                     })
                     .await
             }
-            None => Ok(connection.exchange(exchange, observer).await?),
+            None => {
+                let response = connection.exchange(exchange, observer).await;
+                response.map_err(|failure| connection.describe(failure))
+            }
         }
     }
 }

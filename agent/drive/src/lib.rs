@@ -15,10 +15,14 @@ pub mod files;
 pub mod http_manager;
 pub mod http_portal;
 pub mod intercept;
+mod keep_alive;
 pub mod meter;
 pub mod observe;
+mod race;
+mod tcp;
 pub mod tls;
 pub mod transport;
+pub mod unmeasured;
 
 pub use base_url::{BaseUrl, UrlRefused};
 pub use clock::{NodeClock, SystemClock};

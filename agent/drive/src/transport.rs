@@ -8,10 +8,10 @@
 //! A connection is driven by the call that uses it, not by a task of its own: a call wakes one task, and dropping the
 //! call closes the socket. Between two calls only the stream is kept, without the buffers of HTTP, which are most of what
 //! an open connection takes; what the portal did to it meanwhile is looked at when the next call begins, before a byte of
-//! it is sent.
+//! it is sent. A connection that is close to the server's announced idle timeout is not reused.
 
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::{Future, poll_fn, ready};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::{Pin, pin};
@@ -22,19 +22,18 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::header::{CONTENT_LENGTH, HOST};
+use http::uri::Scheme;
 use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use http_body_util::Full;
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use protocol::limits;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, HandshakeKind};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -42,11 +41,16 @@ use tower::Service as _;
 
 use crate::base_url::{BaseUrl, Host};
 use crate::failure::Failure;
+use crate::intercept::NoResponse;
+use crate::keep_alive::IdleTimeout;
 use crate::observe::Observer;
-use crate::{dns, tls};
+use crate::{dns, tcp, tls};
 
 /// Bytes of an answer's head; a proxy's cookies fit in, a flood does not.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
+
+/// Ends the message of a [`Failure::StaleConnection`] whose likely cause is an idle timeout that the server did not announce.
+pub const NO_KEEP_ALIVE: &str = "the server announces no Keep-Alive timeout";
 
 /// How long a portal may keep a call waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,10 +76,24 @@ impl Default for TimeOuts {
 /// # Errors
 /// When nobody does, or not in the time that a connection has (WIRE-7).
 pub async fn knock(host: &str, port: u16) -> io::Result<()> {
+    reachable_address(host, port).await.map(drop)
+}
+
+/// The first address of `host` that accepts a connection, for a client that can use only one.
+///
+/// # Errors
+/// If none does within the connect timeout (WIRE-7).
+pub async fn reachable_address(host: &str, port: u16) -> io::Result<SocketAddr> {
     let opened = tokio::time::timeout(TimeOuts::default().connect, async {
-        TcpStream::connect(&*dns::lookup(host, port).await?).await
+        let addresses = dns::lookup(host, port).await?;
+        match tcp::connect(None, &addresses).await {
+            Ok(stream) => stream.peer_addr(),
+            Err(Failure::ConnectRefused) => Err(io::ErrorKind::ConnectionRefused.into()),
+            Err(Failure::ConnectOther(error)) => Err(error),
+            Err(failure) => Err(io::Error::other(failure)),
+        }
     });
-    opened.await?.map(drop)
+    opened.await?
 }
 
 /// How connections are made; the default is what a node does.
@@ -150,6 +168,8 @@ struct Shared {
     secure: Option<Secure>,
     time_outs: TimeOuts,
     proxy: Option<Uri>,
+    /// The addresses of the proxy if connections are tunnelled, otherwise of the portal.
+    addresses: dns::Cache,
     answer_bytes_max: usize,
     http: http1::Builder,
     /// Moments of [`Seen`] count from here.
@@ -213,6 +233,7 @@ impl Transport {
             secure,
             time_outs: settings.time_outs,
             proxy: settings.proxy,
+            addresses: dns::Cache::default(),
             answer_bytes_max: settings.answer_bytes_max,
             http,
             start: Instant::now(),
@@ -251,6 +272,7 @@ impl Transport {
             },
             tls: session.map(TlsConnector::from),
             kept: None,
+            idle_timeout: None,
         }
     }
 }
@@ -270,12 +292,33 @@ pub struct Connection {
     source: Option<IpAddr>,
     tls: Option<TlsConnector>,
     kept: Option<Tap>,
+    /// The timeout that the server announced on the latest connection.
+    idle_timeout: Option<IdleTimeout>,
 }
 
 impl Connection {
-    /// Whether a connection is held; the portal may have closed it since.
+    /// Whether a reusable connection is held; the portal may have closed it since.
     pub fn is_open(&self) -> bool {
-        self.kept.is_some()
+        match self.idle_timeout {
+            Some(timeout) => self.idle_time().is_some_and(|idle| timeout.allows(idle)),
+            None => self.kept.is_some(),
+        }
+    }
+
+    /// The time since the last response, if its connection is still held.
+    pub fn idle_time(&self) -> Option<Duration> {
+        Some(self.kept.as_ref()?.seen.last_in()?.elapsed())
+    }
+
+    /// Describes the failure of this connection's latest exchange.
+    pub fn describe(&self, failure: Failure) -> NoResponse {
+        let is_unannounced =
+            matches!(failure, Failure::StaleConnection) && self.idle_timeout.is_none();
+        let mut described = NoResponse::from(failure);
+        if is_unannounced {
+            described.reason = format!("{}; {NO_KEEP_ALIVE}", described.reason);
+        }
+        described
     }
 
     /// Closes the connection. The next exchange opens a new one.
@@ -303,6 +346,9 @@ impl Connection {
                 // Boxed, because the handshake's state would otherwise be allocated and moved for every request.
                 None => (Box::pin(self.connect(begun, observer)).await?, false),
             };
+            if !kept {
+                self.idle_timeout = None;
+            }
             observer.connected(kept);
             let mut open = Open::new(stream, &shared.http).await?;
             open.seen.begin();
@@ -324,6 +370,7 @@ impl Connection {
                     if let Some(at) = seen.last_in() {
                         observer.last_byte_in(at);
                     }
+                    self.idle_timeout = IdleTimeout::announced(&raw.headers).or(self.idle_timeout);
                     self.kept = open.at_rest().await;
                     return Ok(raw);
                 }
@@ -356,7 +403,8 @@ impl Connection {
 
     /// The kept stream, if the portal has neither closed it meanwhile nor said anything that nobody asked for.
     async fn take_kept(&mut self) -> Option<Tap> {
-        let mut stream = self.kept.take()?;
+        let is_reusable = self.is_open();
+        let mut stream = self.kept.take().filter(|_| is_reusable)?;
         let is_silent = poll_fn(|context| {
             let mut byte = [0];
             let read = Pin::new(&mut stream).poll_read(context, &mut ReadBuf::new(&mut byte));
@@ -386,37 +434,27 @@ impl Connection {
         let shared = &*self.shared;
         let started = Instant::now();
         if let (Some(proxy), Some(_)) = (&shared.proxy, &shared.secure) {
-            let tcp = shared.tunnel(proxy, self.source).await?;
+            let tcp = Box::pin(shared.tunnel(proxy, self.source)).await?;
             observer.tcp(started.elapsed());
             return self.secured(tcp, observer).await;
         }
-        let mut failure = None;
-        for address in shared.addresses(observer).await? {
-            // A source address that the user chose is never replaced silently.
-            if !shared.sources.0.is_empty()
-                && self
-                    .source
-                    .is_some_and(|it| it.is_ipv4() != address.is_ipv4())
-            {
-                let reason =
-                    format!("{address} and the source address are of different IP versions");
-                failure.get_or_insert(Failure::ConnectOther(io::Error::other(reason)));
-                continue;
-            }
-            let started = Instant::now();
-            match tcp(self.source, address).await {
-                Ok(tcp) => {
-                    observer.tcp(started.elapsed());
-                    return self.secured(tcp, observer).await;
-                }
-                Err(error) => failure = Some(Failure::connecting(error)),
-            }
+        let mut addresses = shared.addresses(observer).await?;
+        let Some(&first) = addresses.first() else {
+            let reason = "no usable address; plain http is for loopback only";
+            return Err(Failure::Dns(io::Error::other(reason)));
+        };
+        // A source address that the user chose is never replaced silently.
+        if let Some(source) = self.source.filter(|_| !shared.sources.0.is_empty()) {
+            addresses.retain(|address| address.is_ipv4() == source.is_ipv4());
         }
-        Err(failure.unwrap_or_else(|| {
-            Failure::Dns(io::Error::other(
-                "no usable address; plain http is for loopback only",
-            ))
-        }))
+        if addresses.is_empty() {
+            let reason = format!("{first} and the source address are of different IP versions");
+            return Err(Failure::ConnectOther(io::Error::other(reason)));
+        }
+        let started = Instant::now();
+        let tcp = tcp::connect(self.source, &addresses).await?;
+        observer.tcp(started.elapsed());
+        self.secured(tcp, observer).await
     }
 
     /// TLS over a connection, where the portal's address asks for it.
@@ -470,7 +508,8 @@ impl Shared {
             Host::Name(name) => name,
         };
         let started = Instant::now();
-        let found = dns::lookup(name, port).await.map_err(Failure::Dns)?;
+        let found = self.addresses.lookup(name, port).await;
+        let found = found.map_err(Failure::Dns)?;
         observer.dns(started.elapsed());
         Ok(found
             .into_iter()
@@ -480,35 +519,29 @@ impl Shared {
 
     /// A way through a proxy to the portal, whose name the proxy looks up.
     async fn tunnel(&self, proxy: &Uri, source: Option<IpAddr>) -> Result<TcpStream, Failure> {
-        let failed = |error: Box<dyn std::error::Error + Send + Sync>| {
-            Failure::ConnectOther(io::Error::other(format!("proxy {proxy}: {error}")))
+        let host = proxy.host().unwrap_or_default();
+        let port = proxy.port_u16().unwrap_or(80);
+        let failed = |error: &dyn fmt::Display| {
+            Failure::ConnectOther(io::Error::other(format!("proxy {host}:{port}: {error}")))
         };
+        if proxy.scheme() != Some(&Scheme::HTTP) {
+            return Err(failed(&"its URL must begin with http://"));
+        }
         let portal: Uri = format!("https://{}", self.base.authority())
             .parse()
-            .map_err(|error| failed(Box::new(error)))?;
-        let resolver = tower::service_fn(|name: Name| async move {
-            dns::lookup(name.as_str(), 0).await.map(Vec::into_iter)
-        });
-        let mut connector = HttpConnector::new_with_resolver(resolver);
-        connector.set_local_address(source);
-        let mut tunnel = Tunnel::new(proxy.clone(), connector);
-        let open = tunnel.call(portal).await;
-        let tcp = open.map_err(|error| failed(Box::new(error)))?.into_inner();
-        tcp.set_nodelay(true).map_err(Failure::ConnectOther)?;
-        Ok(tcp)
+            .map_err(|error| failed(&error))?;
+        let addresses = self.addresses.lookup(host, port).await;
+        let addresses = addresses.map_err(|error| failed(&error))?;
+        let mut stream = match tcp::connect(source, &addresses).await {
+            Ok(stream) => Some(TokioIo::new(stream)),
+            Err(limit @ (Failure::ClientPorts | Failure::ClientFiles)) => return Err(limit),
+            Err(failure) => return Err(failed(&failure)),
+        };
+        let connector =
+            tower::service_fn(move |_| ready(stream.take().ok_or("the tunnel connects only once")));
+        let open = Tunnel::new(proxy.clone(), connector).call(portal);
+        Ok(open.await.map_err(|error| failed(&error))?.into_inner())
     }
-}
-
-async fn tcp(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    if let Some(source) = source.filter(|it| it.is_ipv4() == address.is_ipv4()) {
-        socket.bind((source, 0).into())?;
-    }
-    socket.set_nodelay(true)?;
-    socket.connect(address).await
 }
 
 /// A connection in use.

@@ -527,3 +527,34 @@ async fn a_connection_leaves_from_the_address_that_it_was_given() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_connection_is_not_reused_near_the_announced_idle_timeout() {
+    let response = || Act::Send(answer("200 OK\r\nKeep-Alive: timeout=600, max=100", "{}"));
+    let server = Server::plain([response(), response(), response()]).await;
+    let mut connection = server.transport(LONG).connection();
+    for (idle_seconds, connections) in [(0, 1), (500, 1), (599, 2)] {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(idle_seconds)).await;
+        tokio::time::resume();
+        assert_eq!(connection.is_open(), idle_seconds == 500);
+        assert_eq!(outcome(&mut connection).await, Outcome::Ok);
+        assert_eq!(server.connections(), connections, "{idle_seconds} s");
+    }
+}
+
+#[tokio::test]
+async fn a_stale_connection_names_a_missing_keep_alive_timeout() {
+    for (head, is_named) in [
+        ("200 OK", true),
+        ("200 OK\r\nKeep-Alive: timeout=600", false),
+    ] {
+        let server = Server::plain([Act::Send(answer(head, "{}")), Act::Reset]).await;
+        let mut connection = server.transport(LONG).connection();
+        send(&mut connection, "{}").await.unwrap();
+        let failure = send(&mut connection, "{}").await.unwrap_err();
+        let described = connection.describe(failure);
+        assert_eq!(described.outcome, Outcome::StaleConnection);
+        assert_eq!(described.reason.contains("no Keep-Alive timeout"), is_named);
+    }
+}

@@ -37,10 +37,8 @@ impl Client {
             .enable_all()
             .build()
             .context("cannot start the async runtime")?;
-        let http = reqwest::Client::builder()
+        let http = agent_drive::unmeasured::client_builder()
             .tls_backend_preconfigured(tls())
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
             .timeout(CALL)
             .build()
             .context("cannot create the HTTP client")?;

@@ -14,14 +14,15 @@ mod managed;
 mod nodes;
 
 use std::fmt::Debug;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use agent_core::pbx::task::Uid;
-use agent_drive::dns;
 use agent_drive::files::Root;
+use agent_drive::transport::reachable_address;
 use http::{Request, Uri};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Namespace;
@@ -226,16 +227,15 @@ impl Cluster {
             url.scheme_str().unwrap_or("https"),
             url.host().unwrap_or_default(),
         );
-        let found = dns::lookup(
-            host,
-            url.port_u16()
-                .unwrap_or(if scheme == "http" { 80 } else { 443 }),
-        )
-        .await;
-        let found = found.map_err(|error| ApiError::Unreachable(error.to_string()))?;
-        let address = found
-            .first()
-            .ok_or_else(|| ApiError::Unreachable(format!("{host} has no address")))?;
+        let port = url
+            .port_u16()
+            .unwrap_or(if scheme == "http" { 80 } else { 443 });
+        let address = match host.trim_matches(['[', ']']).parse() {
+            Ok(ip) => SocketAddr::new(ip, port),
+            Err(_) => reachable_address(host, port)
+                .await
+                .map_err(|error| ApiError::Unreachable(format!("{host}:{port}: {error}")))?,
+        };
         config
             .tls_server_name
             .get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());

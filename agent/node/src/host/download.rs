@@ -11,11 +11,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_drive::dns::Resolver;
 use agent_drive::files::{self, Outlives};
 use agent_drive::tls::{TlsRefused, Trust, client_config};
+use agent_drive::unmeasured::client_builder;
 use protocol::hash::Sha256Hex;
-use protocol::limits::{CONNECT_SECONDS_MAX, REQUEST_SECONDS_MAX};
+use protocol::limits::REQUEST_SECONDS_MAX;
 use reqwest::{Client, Method, Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 
@@ -89,12 +89,8 @@ impl Downloads {
         let client = |why: String| DownloadRefused::Client(why);
         let tls = client_config(trust).map_err(|why: TlsRefused| client(why.to_string()))?;
         let builder = || {
-            Client::builder()
-                .dns_resolver(Resolver)
+            client_builder()
                 .tls_backend_preconfigured(tls.clone())
-                .no_proxy()
-                .redirect(reqwest::redirect::Policy::none())
-                .connect_timeout(Duration::from_secs(CONNECT_SECONDS_MAX))
                 .read_timeout(Duration::from_secs(REQUEST_SECONDS_MAX))
         };
         let proxy = proxy

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use agent_drive::dns::Resolver;
 use agent_drive::tls::{Trust, client_config, provider};
+use agent_drive::unmeasured::client_builder;
 use protocol::hash::Sha256Hex;
-use reqwest::Client;
 use rustls::crypto::CryptoProvider;
 use serde::Deserialize;
 
@@ -34,11 +33,8 @@ pub(super) async fn encrypts_secrets(
     // The unverified client below uses the process's provider. An error means that one is installed already.
     let _ = CryptoProvider::clone(&provider()).install_default();
     let builder = || {
-        Client::builder()
-            .dns_resolver(Resolver)
-            .no_proxy()
+        client_builder()
             .https_only(true)
-            .redirect(reqwest::redirect::Policy::none())
             .timeout(Duration::from_secs(20))
     };
     let unverified = builder().tls_danger_accept_invalid_certs(true).build()?;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent_drive::transport::NO_KEEP_ALIVE;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
@@ -10,6 +11,7 @@ use protocol::time::Timestamp;
 use record::figures::SUSPECT_SHARE;
 use record::judgement::Quantity;
 use record::micros::Window;
+use record::responses::Responses;
 use record::result::RunInfo;
 use record::timeline::{Became, Step, Unavailable};
 use record::{Account, Figures, Fleet, Outcome, PortalCounters, Recorded, RunResult};
@@ -144,6 +146,9 @@ impl Merged {
         notes.extend(known_from_before(&self.result.account));
         notes.extend(not_known(&self.result.account));
         let responses = &self.result.fleet.responses;
+        if self.result.run.portal.is_some() {
+            notes.extend(idle_timeout(responses));
+        }
         if self.result.run.portal.is_some() && responses.agents_with_document == 0 {
             notes.insert(
                 "no agent ever received a document, so this run did not test applying one"
@@ -171,6 +176,21 @@ fn suspect(figures: &Figures) -> Option<String> {
         format!(
             "this run may be unreliable: more than {} of its requests failed to connect or timed out",
             Quantity::Share(SUSPECT_SHARE)
+        )
+    })
+}
+
+/// Explains `stale_connection` errors of an external target that announces no idle timeout.
+fn idle_timeout(responses: &Responses) -> Option<String> {
+    let errors = responses.errors.iter().map(|error| &error.occurrences);
+    let count: u64 = errors
+        .filter(|it| (it.example.as_ref()).is_some_and(|text| text.ends_with(NO_KEEP_ALIVE)))
+        .map(|it| it.count)
+        .sum();
+    (count > 0).then(|| {
+        format!(
+            "{count} requests ended as `stale_connection`: the likely cause is the idle timeout of the target or its proxy; \
+             announce it in a `Keep-Alive: timeout=SECONDS` response header, or raise it well above the sync interval"
         )
     })
 }

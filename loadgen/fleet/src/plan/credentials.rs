@@ -245,13 +245,10 @@ fn causes(error: reqwest::Error) -> String {
     causes.join(": ")
 }
 
-/// An HTTP client for token and control calls. It follows no redirect and reaches loopback without the proxy.
-pub(crate) fn http_client(client: &Client, timeout: Duration) -> Result<reqwest::Client, String> {
-    let mut builder = reqwest::Client::builder()
-        .dns_resolver(agent_drive::dns::Resolver)
+/// An HTTP client for the token URL. It follows no redirect and reaches loopback without the proxy.
+fn http_client(client: &Client, timeout: Duration) -> Result<reqwest::Client, String> {
+    let mut builder = agent_drive::unmeasured::client_builder()
         .tls_backend_preconfigured(client.tls()?)
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
         .timeout(timeout);
     if let Some(proxy) = client.proxy()? {
         let proxy = reqwest::Proxy::https(proxy.to_string()).map_err(causes)?;
@@ -262,7 +259,7 @@ pub(crate) fn http_client(client: &Client, timeout: Duration) -> Result<reqwest:
 }
 
 /// Sends a request and returns the response's status and body.
-pub(crate) async fn fetch(
+async fn fetch(
     request: reqwest::RequestBuilder,
     bytes_max: usize,
 ) -> Result<(u16, Vec<u8>), String> {

@@ -4,9 +4,11 @@ use std::process::Stdio;
 use std::str::FromStr;
 use std::time::Duration;
 
-use agent_drive::BaseUrl;
 use agent_drive::client::Client;
-use http::{HeaderMap, Method};
+use agent_drive::unmeasured::IDLE_MAX;
+use agent_drive::{BaseUrl, Connection, Exchange, Failure, Patience, Settings, Transport};
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, Method};
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,7 +16,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 
-use crate::plan::credentials::{end_group, fetch, http_client};
+use crate::plan::credentials::end_group;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -60,13 +62,15 @@ pub(super) struct Response {
 
 /// An open adapter.
 pub(crate) enum Adapter {
-    Http {
-        client: reqwest::Client,
-        base: BaseUrl,
-        headers: HeaderMap,
-    },
+    Http(HttpAdapter),
     /// Empty after a failed or cancelled call, because its late response would be taken for the next one.
     Command(Mutex<Option<Process>>),
+}
+
+/// An HTTP adapter and its idle connections, of which there are at most as many as concurrent calls.
+pub(crate) struct HttpAdapter {
+    transport: Transport,
+    idle: Mutex<Vec<Connection>>,
 }
 
 /// A running adapter command. Dropping it kills its process group.
@@ -84,11 +88,7 @@ impl Adapter {
         client: &Client,
     ) -> Result<Self, String> {
         Ok(match source {
-            ControlSource::Url(base) => Self::Http {
-                client: http_client(client, CALL_TIMEOUT)?,
-                base: base.clone(),
-                headers,
-            },
+            ControlSource::Url(base) => Self::Http(HttpAdapter::new(base, headers, client)?),
             ControlSource::Command(command) => {
                 Self::Command(Mutex::new(Some(Process::start(command)?)))
             }
@@ -97,24 +97,7 @@ impl Adapter {
 
     pub(super) async fn send(&self, call: &Call) -> Result<Response, String> {
         match self {
-            Self::Http {
-                client,
-                base,
-                headers,
-            } => {
-                let method = Method::from_str(call.method).map_err(|error| error.to_string())?;
-                let mut request = client
-                    .request(method, format!("{base}{}", call.path))
-                    .headers(headers.clone());
-                if !call.body.is_null() {
-                    request = request.json(&call.body);
-                }
-                let (status, body) = fetch(request, RESPONSE_BYTES_MAX).await?;
-                Ok(Response {
-                    status,
-                    body: serde_json::from_slice(&body).unwrap_or_default(),
-                })
-            }
+            Self::Http(adapter) => adapter.send(call).await,
             Self::Command(slot) => {
                 let mut slot = slot.lock().await;
                 let mut process = slot
@@ -131,6 +114,55 @@ impl Adapter {
                 Ok(response)
             }
         }
+    }
+}
+
+impl HttpAdapter {
+    fn new(base: &BaseUrl, headers: HeaderMap, client: &Client) -> Result<Self, String> {
+        let proxy = client.proxy()?.filter(|_| !base.is_loopback());
+        let mut settings = Settings {
+            proxy: proxy.and_then(|url| url.to_string().parse().ok()),
+            answer_bytes_max: RESPONSE_BYTES_MAX,
+            ..Settings::default()
+        };
+        settings.time_outs.request = CALL_TIMEOUT;
+        let transport =
+            Transport::customized(base.clone(), &client.tls()?, settings, headers, Vec::new());
+        Ok(Self {
+            transport: transport.map_err(|error| error.to_string())?,
+            idle: Mutex::default(),
+        })
+    }
+
+    async fn send(&self, call: &Call) -> Result<Response, String> {
+        let json = HeaderValue::from_static("application/json");
+        let mut exchange = Exchange {
+            method: Method::from_str(call.method).map_err(|error| error.to_string())?,
+            path: &call.path,
+            headers: HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("*/*"))]),
+            body: Default::default(),
+            patience: Patience::Whole,
+        };
+        if !call.body.is_null() {
+            exchange.headers.insert(CONTENT_TYPE, json);
+            exchange.body = call.body.to_string().into();
+        }
+        let idle = self.idle.lock().await.pop();
+        let mut connection = idle.unwrap_or_else(|| self.transport.connection());
+        // A call cannot be repeated safely, so it must not cross the close of an idle connection.
+        if connection.idle_time().is_some_and(|idle| idle >= IDLE_MAX) {
+            connection.close();
+        }
+        let response = connection.exchange(exchange, &mut ()).await;
+        self.idle.lock().await.push(connection);
+        let response = response.map_err(|failure| match failure {
+            Failure::AnswerTooLarge => format!("{failure}; the limit is 4 MiB"),
+            _ => failure.to_string(),
+        })?;
+        Ok(Response {
+            status: response.status,
+            body: serde_json::from_slice(&response.body).unwrap_or_default(),
+        })
     }
 }
 
