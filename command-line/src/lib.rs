@@ -10,6 +10,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, Parser, ValueEnum};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use protocol::text::{mask_url, mask_urls};
 use roff::{Roff, roman};
 use tracing_subscriber::EnvFilter;
 
@@ -25,6 +26,7 @@ pub fn parse<P: Parser>(unwritten: u8) -> Result<P, ExitCode> {
         let mut program = P::command();
         program.build();
         hide_secret(&program, &mut error);
+        mask_invalid_value(&mut error);
         ExitCode::from(said::<P>(&error, unwritten))
     })
 }
@@ -41,6 +43,27 @@ fn hide_secret(program: &Command, error: &mut clap::Error) {
     }
     for command in program.get_subcommands() {
         hide_secret(command, error);
+    }
+}
+
+/// Covers a URL that is too malformed for [`print_masked`] to recognize, such as one without a scheme.
+fn mask_invalid_value(error: &mut clap::Error) {
+    if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
+        && value.contains(':')
+    {
+        let masked = ContextValue::String(mask_url(value));
+        error.insert(ContextKind::InvalidValue, masked);
+    }
+}
+
+/// Prints an error or help without the credentials in URLs. Errors repeat arguments, and help shows environment variables.
+fn print_masked(error: &clap::Error) -> io::Result<()> {
+    let text = error.render().to_string();
+    let masked = mask_urls(&text);
+    match (masked == text, error.use_stderr()) {
+        (true, _) => error.print(),
+        (false, true) => io::stderr().write_all(masked.as_bytes()),
+        (false, false) => io::stdout().write_all(masked.as_bytes()),
     }
 }
 
@@ -94,12 +117,16 @@ fn said<P: Parser>(error: &clap::Error, unwritten: u8) -> u8 {
     // Nothing is left to tell when stderr is gone.
     if error.use_stderr() {
         let _ = match missing_command::<P>(error) {
-            Some(mut command) => writeln!(io::stderr(), "{}", command.render_help()),
-            None => error.print(),
+            Some(mut command) => writeln!(
+                io::stderr(),
+                "{}",
+                mask_urls(&command.render_help().to_string())
+            ),
+            None => print_masked(error),
         };
         return USAGE;
     }
-    match error.print().and_then(|()| io::stdout().flush()) {
+    match print_masked(error).and_then(|()| io::stdout().flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             let _ = writeln!(io::stderr(), "{}", Unwritten(&error));
             unwritten

@@ -240,7 +240,7 @@ fn repeat_command(case: &Case) -> String {
                 format!("{}: …", header.split(':').next().unwrap_or_default())
             }
             (_, url) if url.starts_with("http") && url.contains(['@', '?']) => "…".to_owned(),
-            _ => word,
+            _ => protocol::text::mask_urls(&word),
         };
         command.push(crate::sim::quoted(&word));
     }

@@ -33,6 +33,7 @@ pub mod pbx;
 pub mod problem;
 pub mod seal;
 pub mod sign;
+pub mod text;
 pub mod time;
 pub mod verified;
 mod words;

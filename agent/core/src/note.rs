@@ -18,7 +18,7 @@ use record::Metric;
 use crate::checkin;
 use crate::journal::Work;
 use crate::machine::FieldPath;
-use crate::reason::{BanReason, IdleReason};
+use crate::reason::{BanReason, IdleReason, unauthorized};
 
 /// Something worth knowing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -351,7 +351,10 @@ impl fmt::Display for Note {
             Self::OtherKeyTried => {
                 "the current key was rejected; trying the other stored key".into()
             }
-            Self::Revoked { code: Some(code) } => format!("the identity is revoked ({code}); idle"),
+            Self::Revoked { code: Some(code) } => match unauthorized(*code) {
+                Some(text) => format!("{text}; idle"),
+                None => format!("the identity is revoked ({code}); idle"),
+            },
             Self::Revoked { code: None } => "the identity is revoked; idle".into(),
             Self::RevocationLifted => "the portal accepts the identity again".into(),
             Self::ProtocolTooOld {

@@ -33,9 +33,10 @@ pub enum IdleReason {
 impl fmt::Display for IdleReason {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Revoked { code: Some(code) } => {
-                write!(formatter, "its identity is revoked ({code})")
-            }
+            Self::Revoked { code: Some(code) } => match unauthorized(*code) {
+                Some(text) => formatter.write_str(text),
+                None => write!(formatter, "its identity is revoked ({code})"),
+            },
             Self::Revoked { code: None } => formatter.write_str("its identity is revoked"),
             Self::TokenRefused { code: Some(code) } => {
                 write!(formatter, "its token was refused three times ({code})")
@@ -53,6 +54,18 @@ impl fmt::Display for IdleReason {
                 "who it was cannot be read any more: the agent identity (identity.json) is damaged",
             ),
         }
+    }
+}
+
+/// Describes the 401 codes that stop an agent like a revocation, but have another cause.
+pub(crate) fn unauthorized(code: ProblemCode) -> Option<&'static str> {
+    match code {
+        ProblemCode::BadSignature => Some(
+            "the portal rejects the agent's signature (bad_signature); check the dialect, and that no proxy changes the \
+             path, headers or body",
+        ),
+        ProblemCode::UnknownAgent => Some("the portal does not know the agent (unknown_agent)"),
+        _ => None,
     }
 }
 
@@ -79,5 +92,30 @@ impl fmt::Display for BanReason {
                 "the portal rejects its protocol version; it will not be retried for six hours"
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::note::Note;
+
+    #[test]
+    fn only_a_revocation_is_called_one() {
+        for (code, expected) in [
+            (ProblemCode::Revoked, "identity is revoked"),
+            (ProblemCode::BadSignature, "rejects the agent's signature"),
+            (ProblemCode::UnknownAgent, "does not know the agent"),
+        ] {
+            let is_revoked = code == ProblemCode::Revoked;
+            let code = Some(code);
+            for text in [
+                IdleReason::Revoked { code }.to_string(),
+                Note::Revoked { code }.to_string(),
+            ] {
+                assert!(text.contains(expected), "{text}");
+                assert_eq!(text.contains("revoked"), is_revoked, "{text}");
+            }
+        }
     }
 }

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use http::Uri;
 use http::uri::{PathAndQuery, Scheme};
 use protocol::dialect::Dialect;
+use protocol::text::mask_url;
 
 /// A base URL that an agent may call, for example `https://agents.example.com` or `https://example.com/prefix`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,16 +68,11 @@ impl BaseUrl {
     }
 
     fn read(url: &str, base_path: &str, plain: Plain) -> Result<Self, UrlRefused> {
-        let (scheme, rest) = url
+        let (_, rest) = url
             .split_once("://")
             .ok_or_else(|| refused(url, "it must begin with https://, or with http://"))?;
-        if rest
-            .split(['/', '?', '#'])
-            .next()
-            .is_some_and(|authority| authority.contains('@'))
-        {
-            let cut = format!("{scheme}://…@…");
-            return Err(refused(&cut, "it must not contain a user name or password"));
+        if mask_url(&format!("//{rest}")).starts_with("//…@") {
+            return Err(refused(url, "it must not contain a user name or password"));
         }
         if let Some(sign) = rest.chars().find(|c| matches!(c, '?' | '#')) {
             return Err(refused(
@@ -194,7 +190,7 @@ impl Host {
 
 fn refused(url: &str, why: impl Into<String>) -> UrlRefused {
     UrlRefused {
-        url: url.chars().take(200).collect(),
+        url: mask_url(url).chars().take(200).collect(),
         why: why.into(),
     }
 }
@@ -273,6 +269,9 @@ mod tests {
             ("http://[2001:db8::1]", "loopback"),
             ("http://127.0.0.1@example.com", "user name"),
             ("https://user:secret@example.com", "user name"),
+            ("https://user:secret/x@example.com", "user name"),
+            ("user:secret@example.com", "https://"),
+            ("https://example.com/?key=secret", "`?`"),
             ("https://example.com/?x=1", "`?`"),
             ("https://example.com/#x", "`#`"),
             ("https://example.com:0", "not a valid port"),

@@ -401,10 +401,12 @@ impl Log {
 
 /// A note as an event of the log. Counting them is the watch's.
 pub fn tell(note: &Note) {
+    // Notes quote the portal and the Manager.
+    let text = || protocol::text::printable(&note.to_string());
     match note.severity() {
-        Severity::Debug => tracing::debug!("{note}"),
-        Severity::Info => tracing::info!("{note}"),
-        Severity::Warn => tracing::warn!("{note}"),
-        Severity::Error => tracing::error!("{note}"),
+        Severity::Debug => tracing::debug!("{}", text()),
+        Severity::Info => tracing::info!("{}", text()),
+        Severity::Warn => tracing::warn!("{}", text()),
+        Severity::Error => tracing::error!("{}", text()),
     }
 }

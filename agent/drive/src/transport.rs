@@ -30,6 +30,7 @@ use hyper::client::conn::http1;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use protocol::limits;
+use protocol::text::{describe_compression, describe_redirect};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, HandshakeKind};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -150,6 +151,19 @@ pub struct Raw {
     pub headers: HeaderMap,
     /// The whole body.
     pub body: Bytes,
+}
+
+impl Raw {
+    /// Names a redirect's destination, or the compression of a body that is not JSON.
+    pub fn describe_obstacle(&self) -> Option<String> {
+        let headers: Vec<(&str, &[u8])> = (self.headers.iter())
+            .map(|(name, value)| (name.as_str(), value.as_bytes()))
+            .collect();
+        describe_redirect(self.status, &headers).or_else(|| {
+            describe_compression(&headers)
+                .filter(|_| !self.body.is_empty() && protocol::json::scan(&self.body).is_err())
+        })
+    }
 }
 
 /// What the connections to one portal share.

@@ -210,9 +210,9 @@ impl<'a> Node<'a> {
         let url = &self.0.metadata_url;
         let text = self.0.downloads.word(url).await?;
         text.parse().map(ServerId).map_err(|_| {
-            Undone(format!(
+            Undone(protocol::text::printable(&format!(
                 "{url} returned {text:.40}; expected a numeric server ID"
-            ))
+            )))
         })
     }
 

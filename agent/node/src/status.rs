@@ -7,6 +7,7 @@ use std::fs;
 use std::sync::Arc;
 
 use agent_core::machine::{Action, Input, Ticket};
+use agent_core::note::Note;
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
 use agent_core::port::Watch;
@@ -15,6 +16,7 @@ use agent_drive::files::{Outlives, Root, replace};
 use protocol::id::{AgentId, AgentVersion};
 use protocol::pbx::call::{AnswerBody, Reply, Request};
 use protocol::pbx::sync::{ApiState, DocumentReport, DocumentResult, OperationReport, SyncReport};
+use protocol::text::{mask_urls, printable};
 use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +28,9 @@ use crate::state::{StateFolder, Unusable};
 
 /// Where the running agent leaves its last report.
 pub(crate) const REPORT: &str = "/run/pbx-agent/report.json";
+
+/// Holds the cause while the agent's latest request has failed.
+pub(crate) const FAILURE: &str = "/run/pbx-agent/failure";
 
 /// What an agent says of itself.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -137,6 +142,9 @@ impl Status {
             .or(idle_reason)
             .unzip();
         let runs = StateFolder::is_held(root);
+        if runs != Some(false) {
+            problems.extend(fs::read_to_string(root.path(FAILURE)).ok());
+        }
         if runs == Some(false) {
             problems.push(NOT_RUNNING.to_owned());
         }
@@ -163,7 +171,7 @@ impl Status {
                 .iter()
                 .map(|outbox| outbox.events.len())
                 .sum(),
-            problems,
+            problems: problems.iter().map(|it| mask_urls(it)).collect(),
         })
     }
 }
@@ -234,6 +242,13 @@ impl Reporting {
             asked: None,
         }
     }
+
+    /// Best effort: `status` shows whatever is there.
+    fn write(&self, path: &str, content: &[u8]) {
+        let file = self.root.path(path);
+        let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
+        let _ = folder.and_then(|()| replace(&file, 0o600, content, Outlives::ProgramEnd));
+    }
 }
 
 impl Watch<Agent> for Reporting {
@@ -243,9 +258,15 @@ impl Watch<Agent> for Reporting {
         {
             self.asked = Some((*ticket, Arc::clone(report)));
         }
+        if let Action::Note(note @ Note::BackedOff { .. }) = action {
+            self.write(FAILURE, printable(&note.to_string()).as_bytes());
+        }
     }
 
     fn input(&mut self, _: Now, input: &Input<Agent>) {
+        if let Input::Reply(..) = input {
+            let _ = fs::remove_file(self.root.path(FAILURE));
+        }
         let Input::Reply(ticket, Ok(Reply::Done(AnswerBody::Sync(answer)))) = input else {
             return;
         };
@@ -256,11 +277,8 @@ impl Watch<Agent> for Reporting {
             answered_at: answer.portal_time,
             report,
         };
-        let file = self.root.path(REPORT);
         let text = serde_json::to_vec(&live).expect("a report travels as JSON");
-        // Whoever asks for the status is told what there is.
-        let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
-        let _ = folder.and_then(|()| replace(&file, 0o600, &text, Outlives::ProgramEnd));
+        self.write(REPORT, &text);
     }
 }
 
@@ -339,6 +357,33 @@ mod tests {
         );
         durable.idle = Some(IdleReason::Revoked { code: None });
         assert!(!status(&durable).leader);
+    }
+
+    #[test]
+    fn a_failed_request_is_a_problem_until_the_next_response() {
+        let node = tempfile::tempdir().unwrap();
+        let root = Root::new(node.path());
+        let _running = StateFolder::open(&root).unwrap();
+        let problems = || {
+            let status = Status::of(&root, "1.4.0".parse().unwrap(), Err(String::new()));
+            status.unwrap().problems.concat()
+        };
+        let now = agent_core::port::Clock::now(&agent_drive::NodeClock::start());
+        let note = Note::BackedOff {
+            endpoint: protocol::endpoint::Endpoint::Sync,
+            status: Some(302),
+            why: "to https://me:pw@a.example \u{1b}".into(),
+            failures: 1,
+            wait_ms: 5_000,
+        };
+        let mut reporting = Reporting::of(&root);
+        reporting.action(now, &Action::Note(note));
+        let expected = r"sync failed 302: to https://…@a.example \u001b";
+        assert!(problems().contains(expected), "{}", problems());
+
+        let reply = Err(agent_core::machine::Unreachable { why: "".into() });
+        reporting.input(now, &Input::Reply(Ticket(1), reply));
+        assert!(!problems().contains("sync failed"));
     }
 
     #[test]

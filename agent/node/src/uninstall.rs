@@ -15,7 +15,7 @@ use crate::host::systemd::{UNITS, UnitRefused, Units};
 use crate::records;
 use crate::server_id::Binding;
 use crate::state::{self, StateFolder, Unusable};
-use crate::status::REPORT;
+use crate::status::{FAILURE, REPORT};
 
 /// What the agent has written of units, by how their names begin: its own one, the way back from an update, the way back from
 /// an upgrade.
@@ -85,7 +85,8 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         .into_iter()
         .filter(|path| path.symlink_metadata().is_ok());
     // The next agent of this node is another one.
-    let report = Some(root.path(REPORT)).filter(|path| path.exists());
+    let report = [REPORT, FAILURE].map(|path| root.path(path));
+    let report = report.into_iter().filter(|path| path.exists());
     (units.into_iter())
         .chain(report.map(Leftover::File))
         .chain(folders.map(Leftover::Folder))

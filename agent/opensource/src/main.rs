@@ -30,6 +30,7 @@ use agent_node::host::drawn;
 use agent_node::state::StateFolder;
 use anyhow::{Context as _, anyhow, bail};
 use clap::CommandFactory as _;
+use protocol::text::{escape_controls_in_lines, mask_urls};
 use rustix::fs::Mode;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -91,7 +92,8 @@ fn ended(done: anyhow::Result<()>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(io::stderr(), "opensource-agent: {error:#}");
+            let text = escape_controls_in_lines(&mask_urls(&format!("{error:#}")));
+            let _ = writeln!(io::stderr(), "opensource-agent: {text}");
             ExitCode::from(FAILED)
         }
     }
@@ -163,7 +165,7 @@ fn check(root: &Root, settings: Settings, json: bool) -> anyhow::Result<()> {
         true => format!("{}\n", serde_json::to_string_pretty(&previews)?),
         false => previews.iter().map(Preview::to_string).collect(),
     };
-    print(text.as_bytes())
+    print(escape_controls_in_lines(&text).as_bytes())
 }
 
 fn previews(

@@ -22,6 +22,7 @@ use anyhow::{Context as _, anyhow};
 use clap::CommandFactory as _;
 use command_line::LogFormat;
 use protocol::dialect::Dialect;
+use protocol::text::{escape_controls_in_lines, mask_urls};
 
 use cli::{AgentCommand, Cli, Command};
 
@@ -76,7 +77,11 @@ fn main() -> ExitCode {
         Err(Failure::Unsafe(error)) => (error, UNSAFE),
     };
     // Nothing is left to tell when stderr is gone.
-    let _ = writeln!(io::stderr(), "pbx-agent: {error:#}");
+    let _ = writeln!(
+        io::stderr(),
+        "pbx-agent: {}",
+        escape_controls_in_lines(&mask_urls(&format!("{error:#}")))
+    );
     ExitCode::from(exit)
 }
 
@@ -98,7 +103,8 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             status.problems.extend(trust.map(|why| format!("{why:#}")));
             let text =
                 serde_json::to_string_pretty(&status).context("cannot serialize the status")?;
-            answer(&text)
+            // JSON itself escapes only the ASCII control characters.
+            answer(&escape_controls_in_lines(&text))
         }
         AgentCommand::Uninstall { yes } => {
             needs_root("uninstall", root)?;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use command_line::Unwritten;
+use protocol::text::{escape_controls_in_lines, mask_urls};
 use record::Exit;
 
 /// How many lines are kept for the time after the screen.
@@ -62,6 +63,7 @@ pub fn one_line(text: &str) -> String {
 
 /// A line for whoever looks on. Nothing is left to tell when stderr is gone.
 pub fn tell(line: &str) {
+    let line = &escape_controls_in_lines(&mask_urls(line));
     match &mut *kept() {
         Some(kept) => kept.push(line),
         None => {

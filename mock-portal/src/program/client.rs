@@ -84,7 +84,8 @@ impl Client {
             request = request.bearer_auth(token.expose());
         }
         let (status, answer) = self.runtime.block_on(async {
-            let response = request.send().await.with_context(|| {
+            let url = protocol::text::mask_url(&url);
+            let response = request.send().await.map_err(reqwest::Error::without_url).with_context(|| {
                 format!("no response from {url}; is `mock-portal serve` running, and is --lab-url its lab_url?")
             })?;
             let status = response.status();

@@ -75,7 +75,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
 }
 
 fn told(error: &anyhow::Error, code: u8) -> ExitCode {
-    let text = format!("{error:#}").replace('\n', " ");
+    let text = protocol::text::printable(&format!("{error:#}").replace('\n', " "));
     // Nothing is left to tell when stderr is gone.
     let _ = writeln!(std::io::stderr(), "mock-portal: {text}");
     ExitCode::from(code)

@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 
 use super::snapshot::RawSnapshot;
 use super::{ANSWER_BYTES_MAX, EntityTag};
+use crate::text::{describe_compression, describe_redirect};
 
 /// Characters of the Manager's own words that are kept.
 const MESSAGE_CHARS_MAX: usize = 300;
@@ -100,18 +101,19 @@ pub fn read_reply(status: u16, headers: &[(&str, &[u8])], body: &[u8]) -> Reply 
                 tag: header("etag").and_then(|tag| tag.parse().ok()),
                 snapshot,
             },
-            Err(why) => refused(None, Some(why)),
+            Err(why) => refused(None, describe_compression(headers).or(Some(why))),
         },
         300..=399 => {
-            let place = header("location").unwrap_or("nowhere");
-            let why = format!("redirected to {place}; set MANAGER_URL to the Manager's own URL");
+            let redirect = describe_redirect(status, headers);
+            let redirect = redirect.as_deref().unwrap_or("redirected to nowhere");
+            let why = format!("{redirect}; set MANAGER_URL to the Manager's own URL");
             refused(None, Some(why))
         }
         _ => match serde_json::from_slice::<Problem>(body) {
             Ok(Problem { error }) => refused(error.code, error.message),
             // What others say of a path that they do not have.
             Err(_) if [404, 405, 501].contains(&status) => refused(None, Some(WHOSE.to_owned())),
-            Err(_) => refused(None, None),
+            Err(_) => refused(None, describe_compression(headers)),
         },
     }
 }
@@ -149,6 +151,19 @@ mod tests {
             }
             Reply::Refused(refusal) => refusal.to_string(),
         }
+    }
+
+    #[test]
+    fn compression_and_redirects_are_named() {
+        for status in [200, 500] {
+            let text = told(status, &[("content-encoding", b"br")], "\u{1b}");
+            assert!(text.contains("compressed (Content-Encoding: br)"), "{text}");
+        }
+        let text = told(308, &[("location", b"https://me:pw@m.example/?pw")], "");
+        assert!(
+            text.starts_with("308: redirected to https://…@m.example/?…;"),
+            "{text}"
+        );
     }
 
     // rule CHK-3, rule CHK-10

@@ -540,7 +540,8 @@ fn why(refusal: &Refusal) -> Cow<'static, str> {
     match (&refusal.raw_code, &refusal.detail) {
         (Some(code), Some(detail)) => format!("{code}: {detail}").into(),
         (Some(code), None) => code.clone().into(),
-        (None, _) => "a response without an error code".into(),
+        (None, Some(detail)) => format!("a response without an error code: {detail}").into(),
+        (None, None) => "a response without an error code".into(),
     }
 }
 

@@ -36,7 +36,10 @@ pub(super) enum BucketRefused {
     #[error("the S3 keys cannot be decrypted")]
     Unopenable,
     /// The address of the service.
-    #[error("{endpoint}: {why}; expected the URL of an S3 service")]
+    #[error(
+        "{}: {why}; expected the URL of an S3 service",
+        protocol::text::mask_url(endpoint)
+    )]
     Endpoint {
         /// As it was given.
         endpoint: String,

@@ -16,6 +16,8 @@ use agent_drive::tls::{TlsRefused, Trust, client_config};
 use agent_drive::unmeasured::client_builder;
 use protocol::hash::Sha256Hex;
 use protocol::limits::REQUEST_SECONDS_MAX;
+use protocol::text::{describe_redirect, mask_urls, printable};
+use reqwest::header::LOCATION;
 use reqwest::{Client, Method, Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 
@@ -71,7 +73,7 @@ pub enum DownloadRefused {
     #[error("cannot create the HTTP client: {0}")]
     Client(String),
     /// Nothing came, or not all of it.
-    #[error("{url}: {why}")]
+    #[error("{}: {}", mask_urls(url), printable(why))]
     Failed {
         /// What was asked for.
         url: String,
@@ -259,6 +261,15 @@ pub(super) async fn good(mut answer: Response, named: &str) -> Result<Response, 
     let status = answer.status();
     if status == StatusCode::OK {
         return Ok(answer);
+    }
+    if let Some(location) = answer.headers().get(LOCATION)
+        && let Some(redirect) =
+            describe_redirect(status.as_u16(), &[("location", location.as_bytes())])
+    {
+        return Err(failed(
+            named,
+            format!("HTTP {status}, expected 200; {redirect}"),
+        ));
     }
     let mut text = Vec::new();
     while let Ok(Some(chunk)) = answer.chunk().await

@@ -166,7 +166,8 @@ impl Node<'_> {
     async fn joinable(&self, params: &ServerRejoinParams) -> Result<Secret, Undone> {
         let token = self.opened(&params.token);
         let token = token.ok_or_else(|| undone("the token cannot be decrypted"))?;
-        let refused = |why: String| Undone(format!("cannot reach {}: {why}", params.server_url));
+        let server = protocol::text::mask_url(&params.server_url);
+        let refused = |why: String| Undone(format!("cannot reach {server}: {why}"));
         let url: reqwest::Url = params
             .server_url
             .parse()

@@ -2,7 +2,7 @@
 
 use ratatui::layout::Rect;
 use ratatui::text::Line;
-use record::agents::{AgentRow, AgentsAsked, AgentsShown};
+use record::agents::{AgentRow, AgentsAsked, AgentsShown, IdleWhy};
 use record::judgement::grouped;
 use record::label::Label as _;
 use record::series::Gauge;
@@ -244,7 +244,15 @@ impl Column {
             Column::Node => row.name.node.clone(),
             Column::Cluster => row.name.cluster.clone(),
             Column::State => match (row.idle, row.operating) {
-                (Some(why), _) => words(why.label()),
+                // Every 401 of the portal stops an agent as `revoked`.
+                (Some(why), _) => words(match (why, row.last_call) {
+                    (IdleWhy::Revoked, Some((_, last)))
+                        if ["bad_signature", "unknown_agent"].contains(&last.label()) =>
+                    {
+                        last.label()
+                    }
+                    _ => why.label(),
+                }),
                 (None, true) => format!("{} +op", words(row.state.label())),
                 (None, false) => words(row.state.label()),
             },

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use protocol::pbx::operation::OperationKind;
 use protocol::pbx::sync::{DocumentResult, OperationState};
+use protocol::problem::ProblemCode;
+use protocol::text::printable;
 use record::agents::IdleWhy;
 use record::{Label as _, Outcome};
 use serde::{Deserialize, Serialize};
@@ -26,6 +28,8 @@ enum Complaint {
     Document(String),
     /// Agents have given up for this reason.
     GivenUp(String),
+    /// Agents have stopped because the portal rejected their signature.
+    BadSignature,
     /// Agents have asked for the manifest of a release that is not there.
     NoManifest,
     /// Agents are not enrolled, and their last request for it ended so.
@@ -78,16 +82,25 @@ impl Complaints {
 
     /// An agent sends nothing any more, and how its last request ended.
     pub fn given_up(&mut self, why: IdleWhy, last: Option<Outcome>) {
+        let code = match (why, last) {
+            (IdleWhy::Revoked, Some(Outcome::Problem(code))) => Some(code),
+            _ => None,
+        };
+        // Every 401 of the portal stops an agent as `revoked`.
+        let why = match code {
+            Some(ProblemCode::BadSignature) => return self.count(Complaint::BadSignature, None),
+            Some(code @ ProblemCode::UnknownAgent) => code.as_str(),
+            _ => why.label(),
+        };
         let last = last.map(|outcome| format!("its last request ended as `{}`", outcome.label()));
-        let why = why.label().to_owned();
-        self.count(Complaint::GivenUp(why), last.as_deref());
+        self.count(Complaint::GivenUp(why.to_owned()), last.as_deref());
     }
 
     fn count(&mut self, complaint: Complaint, why: Option<&str>) {
         let (count, first) = self.0.entry(complaint).or_default();
         *count += 1;
         if first.is_none() {
-            *first = why.map(str::to_owned);
+            *first = why.map(printable);
         }
     }
 
@@ -113,6 +126,10 @@ impl Complaints {
                 Complaint::NotEnrolled(last) => {
                     format!("{count} agents are not enrolled; their last attempt ended as `{last}`")
                 }
+                Complaint::BadSignature => format!(
+                    "{count} agents have stopped because the portal rejected their signature (`bad_signature`); check --dialect, \
+                     and that no proxy changes the path, headers or body"
+                ),
                 Complaint::NoManifest => {
                     format!("{count} agents were sent an unpublished release")
                 }
@@ -130,8 +147,6 @@ impl Complaints {
 
 #[cfg(test)]
 mod tests {
-    use protocol::problem::ProblemCode;
-
     use super::*;
 
     #[test]
@@ -156,7 +171,7 @@ mod tests {
                 "2 `cluster.restore` operations ended as `failed`; the first: no snapshot `a`",
                 "1 `cluster.restore` operations ended as `refused`",
                 "1 agents report `manifest_rejected` for their last document; the first: no such key",
-                "1 agents have given up (`revoked`) and send no more requests; the first: its last request ended as `unknown_agent`",
+                "1 agents have given up (`unknown_agent`) and send no more requests; the first: its last request ended as `unknown_agent`",
             ]
         );
     }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use agent_drive::client::Client;
 use protocol::sign::{SigningPublicKey, VerifyingKey};
+use protocol::text::{describe_compression, describe_redirect, mask_url, mask_urls};
 use protocol::verified::ReleaseKeys;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use serde::Deserialize;
@@ -45,7 +46,7 @@ pub enum TokenSource {
 
 /// Tokens, keys or identities that cannot be had; says where, why and what is expected.
 #[derive(Debug, thiserror::Error)]
-#[error("{source_of}: {why}")]
+#[error("{}: {why}", mask_urls(source_of))]
 pub struct Unusable {
     source_of: String,
     why: String,
@@ -106,7 +107,7 @@ impl TokenSource {
                 format!("cmd:{command}"),
                 running.output_of(command, bytes_max)?,
             ),
-            Self::Url(url) => (shown(url), body_of(url, bytes_max, client)?),
+            Self::Url(url) => (mask_url(url), body_of(url, bytes_max, client)?),
         };
         parse_tokens(&text).map_err(|why| Unusable { source_of, why })
     }
@@ -220,23 +221,6 @@ pub(crate) fn end_group(leader: Pid) {
     let _ = kill_process_group(leader, Signal::KILL);
 }
 
-/// A URL without what may be a secret: user and password, and the query.
-fn shown(url: &str) -> String {
-    let (place, query) = match url.split_once('?') {
-        Some((place, _)) => (place, "?…"),
-        None => (url, ""),
-    };
-    match place.split_once("//") {
-        Some((scheme, rest)) => {
-            let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            let host = authority.rsplit('@').next().unwrap_or_default();
-            let user = if host == authority { "" } else { "…@" };
-            format!("{scheme}//{user}{host}{path}{query}")
-        }
-        None => format!("{place}{query}"),
-    }
-}
-
 /// What went wrong, down to the cause that helps: the outer ones say no more than that something did.
 fn causes(error: reqwest::Error) -> String {
     let error = error.without_url();
@@ -258,12 +242,21 @@ fn http_client(client: &Client, timeout: Duration) -> Result<reqwest::Client, St
     builder.build().map_err(causes)
 }
 
-/// Sends a request and returns the response's status and body.
-async fn fetch(
-    request: reqwest::RequestBuilder,
-    bytes_max: usize,
-) -> Result<(u16, Vec<u8>), String> {
+/// Sends a request and returns the body of a 200 response.
+async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, String> {
     let mut response = request.send().await.map_err(causes)?;
+    let status = response.status().as_u16();
+    let headers: Vec<(&str, &[u8])> = (response.headers().iter())
+        .map(|(name, value)| (name.as_str(), value.as_bytes()))
+        .collect();
+    if status != 200 {
+        let redirect = describe_redirect(status, &headers).map(|it| format!("; {it}"));
+        return Err(format!(
+            "HTTP {status}, expected 200{}",
+            redirect.unwrap_or_default()
+        ));
+    }
+    let compression = describe_compression(&headers);
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(causes)? {
         body.extend_from_slice(&chunk);
@@ -271,12 +264,15 @@ async fn fetch(
             return Err(too_large(bytes_max));
         }
     }
-    Ok((response.status().as_u16(), body))
+    match compression {
+        Some(compression) if decode(&body).is_none() => Err(compression),
+        _ => Ok(body),
+    }
 }
 
 fn body_of(url: &str, bytes_max: usize, client: &Client) -> Result<String, Unusable> {
     let unusable = |why: String| Unusable {
-        source_of: shown(url),
+        source_of: mask_url(url),
         why,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -284,13 +280,10 @@ fn body_of(url: &str, bytes_max: usize, client: &Client) -> Result<String, Unusa
         .build()
         .map_err(|error| unusable(error.to_string()))?;
     let client = http_client(client, Duration::from_secs(HTTP_SECONDS_MAX)).map_err(unusable)?;
-    let (status, body) = runtime
+    let body = runtime
         .block_on(fetch(client.get(url), bytes_max))
         .map_err(unusable)?;
-    match status {
-        200 => decode(&body).ok_or_else(|| unusable("its response is not UTF-8".to_owned())),
-        other => Err(unusable(format!("HTTP {other}, expected 200"))),
-    }
+    decode(&body).ok_or_else(|| unusable("its response is not UTF-8".to_owned()))
 }
 
 /// Reads a file of release keys: one or two public keys in base64, one a line, where lines that begin with `#` say what
@@ -444,10 +437,10 @@ mod tests {
                 "https://me:pw@t.example/a@b?key=pw",
                 "https://…@t.example/a@b?…",
             ),
-            ("http:pw@t.example?pw", "http:pw@t.example?…"),
+            ("http:pw@t.example?pw", "…@t.example?…"),
             ("https://a@pw@t.example", "https://…@t.example"),
         ] {
-            assert_eq!(shown(url), told);
+            assert_eq!(mask_url(url), told);
         }
     }
 

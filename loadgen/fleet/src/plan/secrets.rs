@@ -1,6 +1,7 @@
 //! The secrets of a run, and their removal from text that a target sends.
 
 use fleet_sim::host::TOKEN_MARK;
+use protocol::text::printable;
 use scenario::{Action, Scenario};
 
 /// Every secret that the scenario hands to its portal in clear, and what the tokens of simulated nodes begin with, for the
@@ -39,7 +40,7 @@ const SECRET_BYTES_MIN: usize = 6;
 /// From this length on, a word that mixes letters and digits is treated as a key or token.
 const OPAQUE_BYTES_MIN: usize = 32;
 
-/// Replaces the `known` secrets, and any word that looks like a key or token.
+/// Replaces the `known` secrets, any word that looks like a key or token, and credentials in URLs. Escapes control characters.
 pub(crate) fn redact<'a>(text: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let mut known: Vec<&str> = known
         .into_iter()
@@ -53,9 +54,9 @@ pub(crate) fn redact<'a>(text: &str, known: impl IntoIterator<Item = &'a str>) -
     }));
     // One secret can be the prefix of another.
     known.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-    known.into_iter().fold(text.to_owned(), |text, secret| {
+    printable(&known.into_iter().fold(text.to_owned(), |text, secret| {
         text.replace(secret, REDACTED)
-    })
+    }))
 }
 
 #[cfg(test)]

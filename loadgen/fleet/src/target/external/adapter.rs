@@ -11,7 +11,7 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
@@ -64,7 +64,7 @@ pub(super) struct Response {
 pub(crate) enum Adapter {
     Http(HttpAdapter),
     /// Empty after a failed or cancelled call, because its late response would be taken for the next one.
-    Command(Mutex<Option<Process>>),
+    Command(Box<Mutex<Option<Process>>>),
 }
 
 /// An HTTP adapter and its idle connections, of which there are at most as many as concurrent calls.
@@ -90,7 +90,7 @@ impl Adapter {
         Ok(match source {
             ControlSource::Url(base) => Self::Http(HttpAdapter::new(base, headers, client)?),
             ControlSource::Command(command) => {
-                Self::Command(Mutex::new(Some(Process::start(command)?)))
+                Self::Command(Box::new(Mutex::new(Some(Process::start(command)?))))
             }
         })
     }
@@ -159,10 +159,13 @@ impl HttpAdapter {
             Failure::AnswerTooLarge => format!("{failure}; the limit is 4 MiB"),
             _ => failure.to_string(),
         })?;
-        Ok(Response {
-            status: response.status,
-            body: serde_json::from_slice(&response.body).unwrap_or_default(),
-        })
+        let status = response.status;
+        let body = match response.describe_obstacle() {
+            Some(obstacle) if (200..300).contains(&status) => return Err(obstacle),
+            Some(obstacle) => json!({"detail": obstacle}),
+            None => serde_json::from_slice(&response.body).unwrap_or_default(),
+        };
+        Ok(Response { status, body })
     }
 }
 
@@ -215,5 +218,43 @@ impl Drop for Process {
         {
             end_group(leader);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_idle_connection_is_not_reused() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        // Responds with the number of the connection.
+        tokio::spawn(async move {
+            for number in 1..=9 {
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n{number}");
+                let mut line = String::new();
+                while stream.read_line(&mut line).await.unwrap() > 0 {
+                    if std::mem::take(&mut line) == "\r\n" {
+                        stream.write_all(response.as_bytes()).await.unwrap();
+                    }
+                }
+            }
+        });
+        let adapter = Adapter::open(&url.parse().unwrap(), HeaderMap::new(), &Client::default());
+        let adapter = adapter.unwrap();
+        let call = Call {
+            method: "GET",
+            path: "/capabilities".to_owned(),
+            body: Value::Null,
+        };
+        assert_eq!(adapter.send(&call).await.unwrap().body, 1);
+        tokio::time::pause();
+        tokio::time::advance(IDLE_MAX).await;
+        tokio::time::resume();
+        assert_eq!(adapter.send(&call).await.unwrap().body, 2);
     }
 }
