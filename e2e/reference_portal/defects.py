@@ -1,5 +1,6 @@
 """Variants of the reference portal with one deliberate defect each. The load generator must fail every one."""
 
+import json
 import sqlite3
 
 from nacl.public import PrivateKey
@@ -69,6 +70,118 @@ class RejectsRepeatedEnrollment(Portal):
         if self.one("SELECT agent FROM tokens WHERE token = ?", request["token"])[0]:
             raise Problem(401, "token_used", f"token {request['token']} was already used")
         return super().enroll(request)
+
+
+class OtherClustersDocument(Portal):
+    """Looks up the document without the cluster."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        if first := self.one("SELECT document FROM documents"):
+            response["desired"] = {**(response["desired"] or {}), **seal(json.loads(first[0]), agent["sealing_key"])}
+        return response
+
+
+class OtherClustersSecrets(Portal):
+    """Has one table of secrets for all tenants."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        if response["desired"]:
+            first = json.loads(self.one("SELECT document FROM documents")[0])
+            response["desired"]["secrets"]["s3"]["secret_key"] = seal(first["secrets"], agent["sealing_key"])["s3"]["secret_key"]
+        return response
+
+
+class OtherClustersEnrollment(Portal):
+    def enroll(self, request: Json) -> Json:
+        response = super().enroll(request)
+        if first := self.one("SELECT document FROM documents"):
+            response["secrets"] = seal(json.loads(first[0])["secrets"], request["sealing_key"])
+        return response
+
+
+class OldContent(Portal):
+    """Never invalidates its cache of sealed documents."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        self.documents: dict[str, Json] = {}
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        if current := response["desired"]:
+            response["desired"] = {**self.documents.setdefault(agent["id"], current), "generation": current["generation"]}
+        return response
+
+
+class DropsAddons(Portal):
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        if response["desired"]:
+            response["desired"]["addons"] = []
+        return response
+
+
+class LaggingReplica(Portal):
+    """Answers every second sync from a replica that still has the agent's first document."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        self.replica: dict[str, Json] = {}
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        if response["desired"]:
+            first = self.replica.setdefault(agent["id"], response["desired"])
+            if report["sequence"] % 2:
+                response["desired"] = first
+        return response
+
+
+class ChangesManifests(Portal):
+    def manifest(self, version: str, key: SigningKey) -> Json:
+        self.db.execute("UPDATE releases SET manifest = json_set(manifest, '$.addons', json('[]'))")
+        return super().manifest(version, key)
+
+
+class OffersToEveryCluster(Portal):
+    def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
+        row = self.one("SELECT * FROM operations WHERE result IS NULL")
+        return row and {**seal(json.loads(row[3]), agent["sealing_key"]), "id": row["id"], "target": agent["node"]}
+
+
+class IgnoresTheTarget(Portal):
+    def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
+        self.db.execute("UPDATE operations SET target = ? WHERE cluster = ?", (agent["node"], agent["cluster"]))
+        return super().operation(agent, leads)
+
+
+class ChangesParameters(Portal):
+    def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
+        offer = super().operation(agent, leads)
+        if offer:
+            offer["params"].update({name: "other" for name in ("name", "bucket") if name in offer["params"]})
+        return offer
+
+
+class DropsResults(Portal):
+    def store_event(self, operation: str, event: Json) -> None:
+        super().store_event(operation, {**event, "result": None})
+
+
+class DropsProgress(Portal):
+    """Keeps only the latest event."""
+
+    def store_event(self, operation: str, event: Json) -> None:
+        self.db.execute("DELETE FROM events WHERE operation = ?", (operation,))
+        super().store_event(operation, event)
+
+
+class ForgetsOperations(Portal):
+    def store_event(self, operation: str, event: Json) -> None:
+        super().store_event(operation, event)
+        self.db.execute("DELETE FROM operations WHERE result IS NOT NULL")
 
 
 DEFECTS: dict[str, type[Portal]] = {variant.__name__: variant for variant in Portal.__subclasses__()}

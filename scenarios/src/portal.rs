@@ -116,6 +116,12 @@ pub struct DocumentSpec {
 }
 
 impl DocumentSpec {
+    /// Whether the scenario omits `secrets`. A run then gives each cluster its own.
+    pub fn has_default_secrets(&self) -> bool {
+        let SecretsSpec { hcloud_token, s3 } = &self.secrets;
+        hcloud_token.is_default && s3.access_key.is_default && s3.secret_key.is_default
+    }
+
     /// Every secret of the document.
     pub fn secrets_in_clear(&self) -> impl Iterator<Item = &ClearText> {
         let SecretsSpec { hcloud_token, s3 } = &self.secrets;
@@ -168,19 +174,33 @@ pub struct AddonSpec {
 }
 
 /// A secret of a scenario, in clear. It is written to the portal's control API and printed nowhere.
-#[derive(Clone, PartialEq, Eq, Serialize)]
+#[derive(Clone, Eq, Serialize)]
 #[serde(transparent)]
-pub struct ClearText(String);
+pub struct ClearText {
+    text: String,
+    /// Whether it stands in for a secret that the scenario omits.
+    #[serde(skip)]
+    is_default: bool,
+}
+
+impl PartialEq for ClearText {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
 
 impl ClearText {
     /// Takes a secret.
     pub fn new(text: String) -> Self {
-        ClearText(text)
+        Self {
+            text,
+            is_default: false,
+        }
     }
 
     /// The secret itself.
     pub fn expose(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 
@@ -295,7 +315,10 @@ fn usual_window() -> MaintenanceWindow {
 impl SecretsSpec {
     /// Those of a document that names none.
     fn made_up() -> Self {
-        let secret = |name: &str| ClearText::new(format!("canary-{name}"));
+        let secret = |name: &str| ClearText {
+            text: format!("canary-{name}"),
+            is_default: true,
+        };
         Self {
             hcloud_token: secret("hcloud-token"),
             s3: S3Spec {

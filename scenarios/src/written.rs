@@ -178,7 +178,7 @@ form! {
         host: Host, optional;
         /// When k3s may be restarted. Default two hours from 02:00 on Sundays in Berlin.
         maintenance_window: MaintenanceWindow, optional;
-        /// The cluster's secrets. Default: canary values that must appear in no output.
+        /// The cluster's secrets. Default: canary values that differ for each cluster and document, and must appear in no output.
         secrets: Secrets, optional;
         /// Add-ons. Default none.
         addons: Vec<At<Addon>>, optional;

@@ -17,10 +17,23 @@ pub const NAMES: [&str; 13] = [
     "single-leader",
 ];
 
+/// The names of the invariants of a portal's content, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
+const CONTENT_NAMES: [&str; 4] = [
+    "document-content",
+    "generation-order",
+    "operation-content",
+    "acknowledged-stored",
+];
+
+/// The start of a note about content that a run could not check.
+pub const UNCHECKED: &str = "unchecked: ";
+
 /// The name of an invariant.
 pub fn name(number: u8) -> &'static str {
     NAMES
-        .get(usize::from(number).wrapping_sub(1))
+        .iter()
+        .chain(&CONTENT_NAMES)
+        .nth(usize::from(number).wrapping_sub(1))
         .unwrap_or(&"unknown")
 }
 

@@ -7,12 +7,14 @@
 //! |---|---|
 //! | [`usage`], [`worker`] | resource usage of this process; workers in this or another process |
 //! | `plan` | everything known before the run: agents, credentials, resource needs |
+//! | `content` | comparing what agents receive and the portal stores with what the run set |
 //! | `metrics` | collecting and merging measurements |
 //! | `target` | the portal-control interface, the embedded portal, and access to an external one |
 //! | `timeline` | the interpreter that performs a scenario's steps on any backend |
 //! | [`live`] | runs over real connections, with the embedded and the external backend |
 //! | [`virtual_time`] | runs without a clock or connections, with the virtual backend |
 
+mod content;
 pub mod live;
 mod metrics;
 mod plan;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::runtime::Runtime;
@@ -54,6 +55,37 @@ pub trait Worker: Sized + Send {
         &mut self,
         order: Self::Order,
     ) -> impl Future<Output = serde_json::Result<String>> + Send;
+
+    /// Runs a command that is not part of [`Self::Order`], and returns its response as JSON.
+    ///
+    /// # Errors
+    /// If the worker has no command of this name, or the arguments do not fit it.
+    fn run_internal(
+        &mut self,
+        name: &str,
+        arguments: Value,
+    ) -> impl Future<Output = serde_json::Result<String>> + Send {
+        let _ = arguments;
+        std::future::ready(Err(unknown_command(name)))
+    }
+}
+
+/// A command for use within this crate. The public order enums are exhaustive, so they cannot gain variants.
+pub(crate) trait InternalCommand<W>: Serialize + DeserializeOwned + Send {
+    /// Unique among the worker's commands.
+    const NAME: &'static str;
+    type Response: Serialize + DeserializeOwned;
+
+    fn run(self, worker: &mut W) -> impl Future<Output = Self::Response> + Send;
+
+    /// Runs the command for [`Worker::run_internal`].
+    async fn run_json(arguments: Value, worker: &mut W) -> serde_json::Result<String> {
+        serde_json::to_string(&serde_json::from_value::<Self>(arguments)?.run(worker).await)
+    }
+}
+
+pub(crate) fn unknown_command(name: &str) -> serde_json::Error {
+    serde::de::Error::custom(format!("unknown command {name}"))
 }
 
 /// One thing that a worker can be asked.
@@ -196,6 +228,22 @@ impl<W: Worker> Hand<W> {
         }
     }
 
+    pub(crate) async fn run<C: InternalCommand<W>>(
+        &mut self,
+        command: C,
+    ) -> Result<C::Response, Lost> {
+        match self {
+            Self::Here(worker) => Ok(command.run(worker).await),
+            Self::There(process) => {
+                let arguments =
+                    serde_json::to_value(command).map_err(|error| process.lost(error))?;
+                process
+                    .ask(&Line::<W>::Internal(C::NAME.to_owned(), arguments))
+                    .await
+            }
+        }
+    }
+
     /// What its own process takes of the machine; none where it has none.
     ///
     /// # Errors
@@ -234,6 +282,8 @@ impl<W> Hand<W> {
 enum Line<W: Worker> {
     /// Something for the worker.
     Order(W::Order),
+    /// The name and arguments of an [`InternalCommand`].
+    Internal(String, Value),
     /// What does the process take?
     Usage {
         /// Whether open files are to be counted, which takes a while.
@@ -383,6 +433,9 @@ fn obey_lines<W: Worker>(runtime: &Runtime) -> io::Result<()> {
     for line in lines {
         let answer = match serde_json::from_str(&line?)? {
             Line::<W>::Order(order) => runtime.block_on(worker.obey(order)),
+            Line::Internal(name, arguments) => {
+                runtime.block_on(worker.run_internal(&name, arguments))
+            }
             Line::Usage { count_files } => serde_json::to_string(&usage::process(count_files)),
         };
         say(&answer?)?;

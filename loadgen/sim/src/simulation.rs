@@ -56,6 +56,7 @@ use scenario::fault::board::TakenBack;
 pub use self::chance::Spread;
 pub use self::nodes::Nodes;
 pub use self::onlooker::Onlooker;
+use self::onlooker::show_input;
 pub use self::script::{Occasion, Planned};
 pub use self::trouble::{Blow, Moment, Site, Trouble, Troubles};
 pub use self::way::Way as Delivery;
@@ -488,7 +489,8 @@ impl<O: Onlooker> Simulation<O> {
                 What::Replied(ticket, heard) if is_alive => {
                     if let Some(input) = self.hears(member, ticket, *heard) {
                         let now = self.lives[member].read(self.clock.now());
-                        self.onlooker.input(member, now, &input);
+                        let host = &mut self.lives[member].host;
+                        show_input(&mut self.onlooker, member, now, &input, host);
                         self.digest.input(member, now, &input);
                     }
                 }
@@ -788,7 +790,7 @@ impl<O: Onlooker> Simulation<O> {
         let Some(machine) = &mut life.machine else {
             return Ok(());
         };
-        self.onlooker.input(member, now, &input);
+        show_input(&mut self.onlooker, member, now, &input, &mut life.host);
         self.digest.input(member, now, &input);
         if life.busy.is_too_much(at) {
             return Err(TightLoop {

@@ -3,6 +3,7 @@
 //!
 //! The agent is the engine that runs on nodes, the way to the portal the one transport. Only the node is a model.
 
+mod content_watch;
 mod host;
 mod presence;
 
@@ -26,6 +27,7 @@ use record::series::Gauge;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
+use self::content_watch::ContentWatch;
 use self::presence::Presence;
 pub(super) use self::presence::Size;
 use crate::live::node::Node;
@@ -365,7 +367,10 @@ async fn life(
             host: node.clone(),
             store: node.clone(),
             clock: node.clone(),
-            watch: place.clone(),
+            watch: ContentWatch {
+                place: place.clone(),
+                node: node.clone(),
+            },
         };
         let seed = Seed(member.lineage.derive(Purpose::Boot(boot)).number());
         let driver = Driver::<Agent, _, _, _, _, _>::boot(

@@ -12,15 +12,16 @@ use record::Micros;
 use scenario::fault::Injection;
 
 use super::shard::{
-    ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, Shard,
-    SitesDescribed, UpdateRelay,
+    ClearAtNodes, CutPower, DocumentsSet, ExpectContent, ExpectRevocation, Identify, InjectAtNodes,
+    Shard, SitesDescribed, UpdateRelay,
 };
+use crate::content::Template;
 use crate::target::control::{
-    Applied, DescribeSites, NewOperation, OperationSeen, PortalControl, PortalRefused, Publish,
-    SetDocuments,
+    Applied, DescribeSites, Lookup, NewOperation, PortalControl, PortalRefused, Publish,
+    SetClusterDocuments,
 };
 use crate::target::embedded::{
-    Clear, Embedded, Inject, LookUpOperations, PostOperations, Reset, Restart, Revoke,
+    Clear, Embedded, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
 };
 use crate::target::external::calls::ControlClient;
 use crate::timeline::interpreter::FleetControl;
@@ -69,9 +70,15 @@ impl<P> FleetControl for Backend<'_, P> {
 
     async fn expect_documents(
         &mut self,
+        template: Arc<Template>,
         generations: Vec<Vec<Option<Generation>>>,
     ) -> Result<(), Lost> {
         let (at, _) = self.now();
+        let content = ExpectContent {
+            template,
+            generations: generations.clone(),
+        };
+        self.agents.run(content).await?;
         self.agents.ask(DocumentsSet { generations, at }).await
     }
 
@@ -101,9 +108,9 @@ impl<P> FleetControl for Backend<'_, P> {
 impl PortalControl for Backend<'_, Hand<Embedded>> {
     async fn set_documents(
         &mut self,
-        request: SetDocuments,
+        request: SetClusterDocuments,
     ) -> Result<Vec<Applied<Generation>>, Lost> {
-        self.portal.ask(request).await
+        self.portal.run(request).await
     }
 
     async fn describe_sites(
@@ -123,8 +130,8 @@ impl PortalControl for Backend<'_, Hand<Embedded>> {
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
-    ) -> Result<Vec<Applied<Option<OperationSeen>>>, Lost> {
-        let seen = self.portal.ask(LookUpOperations(ids)).await?;
+    ) -> Result<Vec<Applied<Lookup>>, Lost> {
+        let seen = self.portal.run(InspectOperations(ids)).await?;
         Ok(seen.into_iter().map(Ok).collect())
     }
 
@@ -156,7 +163,7 @@ impl PortalControl for Backend<'_, Hand<Embedded>> {
 impl PortalControl for Backend<'_, External> {
     async fn set_documents(
         &mut self,
-        request: SetDocuments,
+        request: SetClusterDocuments,
     ) -> Result<Vec<Applied<Generation>>, Lost> {
         Ok(self.portal.control().set_documents(request).await)
     }
@@ -178,7 +185,7 @@ impl PortalControl for Backend<'_, External> {
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
-    ) -> Result<Vec<Applied<Option<OperationSeen>>>, Lost> {
+    ) -> Result<Vec<Applied<Lookup>>, Lost> {
         Ok(self.portal.control().look_up_operations(ids).await)
     }
 

@@ -23,7 +23,7 @@ use fleet_sim::disk::{InFlight, SimDisk};
 use fleet_sim::host::{Defect, Ended, Fall, Leftover, SimHost};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
-use protocol::seal::Sealed;
+use protocol::seal::{Sealed, Secret};
 use protocol::sign::Signature;
 use tokio::sync::Notify;
 
@@ -184,6 +184,11 @@ impl Node {
         }
         lock(&self.0.disk).crash(InFlight::Lost);
         *lock(&self.0.running) = None;
+    }
+
+    /// Decrypts secrets for the content checks.
+    pub(super) fn reveal(&self, sealed: &[Sealed]) -> Vec<Option<Arc<Secret>>> {
+        self.host().reveal(sealed)
     }
 
     fn host(&self) -> MutexGuard<'_, SimHost> {

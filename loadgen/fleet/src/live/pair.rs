@@ -6,7 +6,8 @@ use record::{Micros, PortalCounters};
 use scenario::{Action, Scenario};
 
 use super::backend::{Backend, External};
-use super::shard::{ActiveOperations, CountOperations, Report, Shard, Taken};
+use super::shard::{ActiveOperations, CollectContent, CountOperations, Report, Shard, Taken};
+use crate::content::{Invariant, violated_by_faults};
 use crate::metrics::report::PartReported;
 use crate::target::embedded::{Count, CpuTime, Embedded};
 use crate::timeline::interpreter::{AgentView, Interpreter, Settled, StepResult};
@@ -102,17 +103,19 @@ impl Pair {
             taken: agents.ask(Taken).await?,
             active: agents.ask(ActiveOperations(at)).await?,
             at,
+            content: agents.run(CollectContent).await?,
         };
         let Settled {
-            fleet: operations,
+            fleet: mut operations,
             finals,
             errors,
+            mut content,
         } = match target {
             Target::Embedded(portal) => {
                 interpreter
                     .settle(
                         scenario,
-                        &view,
+                        view,
                         &mut Backend {
                             agents,
                             portal: &mut **portal,
@@ -121,11 +124,11 @@ impl Pair {
                     )
                     .await?
             }
-            Target::External(portal) if interpreter.has_queued_operations() => {
+            Target::External(portal) => {
                 interpreter
                     .settle(
                         scenario,
-                        &view,
+                        view,
                         &mut Backend {
                             agents,
                             portal,
@@ -134,12 +137,11 @@ impl Pair {
                     )
                     .await?
             }
-            // The user may have queued operations by other means.
-            Target::External(_) => Settled {
-                fleet: agents.ask(CountOperations(at)).await?,
-                ..Settled::default()
-            },
         };
+        // The user may have queued operations by other means.
+        if matches!(target, Target::External(_)) && !interpreter.has_queued_operations() {
+            operations = agents.ask(CountOperations(at)).await?;
+        }
         let mut reported = PartReported {
             shard: agents.ask(Report { at, finals }).await?,
             operations,
@@ -149,9 +151,19 @@ impl Pair {
             notes: Vec::new(),
         };
         if let Target::Embedded(portal) = target {
-            reported.portal = Some(settled(portal, clock).await?);
+            let counters = settled(portal, clock).await?;
+            // A rule that the user added during the run can be of any kind.
+            let rules = scenario.fault_rules();
+            let is_known = |name: &String| rules.iter().any(|it| it.rule.name == *name);
+            content.discard(&match counters.struck.keys().all(is_known) {
+                true => violated_by_faults(scenario),
+                false => Invariant::ALL.to_vec(),
+            });
+            reported.portal = Some(counters);
             reported.portal_cpu_us = Some(portal.ask(CpuTime).await?);
         }
+        reported.shard.referees.extend(content.reports());
+        reported.notes.extend(content.notes());
         Ok((reported, errors))
     }
 }

@@ -4,6 +4,7 @@
 //! hold only so many connections. A shard knows neither the other shards nor the timeline; it executes commands.
 
 mod capacity;
+mod content;
 mod external;
 mod lifecycle;
 mod progress;
@@ -24,10 +25,12 @@ use protocol::verified::ReleaseKeys;
 use record::result::{IndexRange, Protocol};
 use scenario::{Overrides, Population, Scenario};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests};
+pub(super) use self::content::{CollectContent, ExpectContent};
 pub use self::external::{UpdateRelay, UseExternal};
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
 pub use self::progress::{Look, Scrape, Seen, Show, Violations, Weigh, Weighed};
@@ -45,7 +48,7 @@ pub use crate::plan::roster::{Roster, Servers};
 pub use crate::target::address::Way;
 use crate::target::external::interceptor::Interception;
 use crate::usage::{self, Part};
-use crate::worker::{Worker, orders};
+use crate::worker::{InternalCommand as _, Worker, orders, unknown_command};
 
 /// What a shard is to be.
 #[derive(Serialize, Deserialize)]
@@ -122,6 +125,14 @@ impl Worker for Shard {
 
     async fn obey(&mut self, order: ShardOrder) -> serde_json::Result<String> {
         order.done_by(self).await
+    }
+
+    async fn run_internal(&mut self, name: &str, arguments: Value) -> serde_json::Result<String> {
+        match name {
+            ExpectContent::NAME => ExpectContent::run_json(arguments, self).await,
+            CollectContent::NAME => CollectContent::run_json(arguments, self).await,
+            _ => Err(unknown_command(name)),
+        }
     }
 }
 

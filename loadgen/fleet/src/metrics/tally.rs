@@ -6,6 +6,7 @@
 mod agent;
 mod check_in;
 mod close;
+mod content;
 mod documents;
 mod exported;
 mod operations;
@@ -39,6 +40,7 @@ use scenario::Scenario;
 pub(crate) use self::agent::{Interference, Origin};
 use self::agent::{Offences, OwnSyncs, Standing};
 pub use self::place::Place;
+use crate::content::Checker;
 use crate::metrics::complaint::Complaints;
 use crate::metrics::intent::Intent;
 
@@ -57,6 +59,8 @@ pub struct Tally {
     pub complaints: Complaints,
     /// The rules that hold in every run, judged on what its members do.
     pub referees: Referees,
+    pub(crate) content: Checker,
+    has_release_keys: bool,
     standings: Vec<Standing>,
     /// The members' way to the referees.
     seats: Vec<Seat>,
@@ -110,6 +114,8 @@ impl Tally {
             exported: None,
             is_external: false,
             secrets: context.canaries.iter().cloned().collect(),
+            content: Checker::default(),
+            has_release_keys: !context.release_keys.is_empty(),
             referees: Referees::new(context),
             standings: Vec::new(),
             seats: Vec::new(),
@@ -123,6 +129,7 @@ impl Tally {
         Self {
             scope: scope.map(str::to_owned),
             intent: Intent::of(scenario),
+            content: Checker::new(scenario),
             ..Self::new(
                 scenario.window(),
                 scenario.excerpts(),
@@ -163,6 +170,8 @@ impl Tally {
             operations: self.operations.clone(),
             complaints: self.complaints.clone(),
             referees: Referees::new(Context::of_nobody()),
+            content: Checker::default(),
+            has_release_keys: self.has_release_keys,
             standings: self.standings.clone(),
             seats: Vec::new(),
             window: self.window,
@@ -186,6 +195,7 @@ impl Tally {
         let interval = Micros::from_ms(limits.sync_interval_ms);
         let seat = (self.referees).admit(node.clone(), cluster_number, Arc::clone(limits));
         self.seats.push(Seat::new(seat));
+        self.content.admit(cluster.clone(), node.clone());
         self.gauges[Gauge::Waiting] += 1;
         self.fleet.agents += 1;
         let parts = 1 + self.recorder.excerpts_mut().len();

@@ -1,5 +1,7 @@
 //! The portal-control interface: the state changes and faults that a timeline can request from any backend.
 
+use std::sync::Arc;
+
 use portal_core::control::OperationStatus;
 use protocol::checkin::{EntityTag, SiteId};
 use protocol::id::{AddonName, AgentId, Arch, ClusterId, Generation, NodeName, OperationId};
@@ -13,8 +15,10 @@ use record::fleet::OperationEnd;
 use scenario::fault::Injection;
 use scenario::{DocumentSpec, ReleaseSpec, SiteSpec};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
+use crate::content::Template;
+use crate::content::audit::Stored;
 use crate::plan::population::artifact_hash;
 use crate::worker::Lost;
 
@@ -25,7 +29,7 @@ pub(crate) type Applied<T = ()> = Result<T, PortalRefused>;
 pub(crate) trait PortalControl {
     async fn set_documents(
         &mut self,
-        request: SetDocuments,
+        request: SetClusterDocuments,
     ) -> Result<Vec<Applied<Generation>>, Lost>;
     async fn describe_sites(
         &mut self,
@@ -35,11 +39,10 @@ pub(crate) trait PortalControl {
         &mut self,
         operations: Vec<NewOperation>,
     ) -> Result<Vec<Applied<OperationId>>, Lost>;
-    /// Returns `Ok(None)` for an operation that the portal does not know.
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
-    ) -> Result<Vec<Applied<Option<OperationSeen>>>, Lost>;
+    ) -> Result<Vec<Applied<Lookup>>, Lost>;
     /// Returns only the failures.
     async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<PortalRefused>, Lost>;
     async fn publish(&mut self, release: Publish) -> Result<Applied, Lost>;
@@ -85,6 +88,13 @@ impl SetDocuments {
     }
 }
 
+/// Gives each cluster its variant of a document.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SetClusterDocuments {
+    pub(crate) clusters: Vec<ClusterId>,
+    pub(crate) template: Arc<Template>,
+}
+
 /// Describes sites to the Manager, one for each agent that checks in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DescribeSites {
@@ -107,6 +117,30 @@ pub struct NewOperation {
     pub params: Map<String, Value>,
     /// Who agreed to it.
     pub consent: Option<Consent>,
+}
+
+impl NewOperation {
+    /// The body of `POST /clusters/{id}/operations`.
+    pub(crate) fn body(&self) -> Value {
+        json!({"kind": self.kind, "target": self.target, "params": self.params, "consent": self.consent})
+    }
+}
+
+/// The response to `GET /operations/{id}`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Lookup {
+    Found(OperationSeen, Stored),
+    /// A 404, from a portal that forgot the operation or from an adapter that lacks the call.
+    NotFound(PortalRefused),
+}
+
+impl Lookup {
+    pub(crate) fn found(self) -> Option<OperationSeen> {
+        match self {
+            Self::Found(seen, _) => Some(seen),
+            Self::NotFound(_) => None,
+        }
+    }
 }
 
 /// An operation as the portal has it.

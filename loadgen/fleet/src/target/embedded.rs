@@ -13,7 +13,7 @@ mod without;
 use std::sync::Arc;
 
 use portal_core::Control;
-use portal_core::control::{Counters, OperationInput, TokenLine, TokensInput};
+use portal_core::control::{Counters, OperationInput, OperationView, TokenLine, TokensInput};
 use protocol::checkin::{EntityTag, SiteId};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
@@ -24,21 +24,22 @@ use record::result::IndexRange;
 use record::{Outcome, PortalCounters};
 use scenario::{Population, PortalSpec, Profile};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 #[cfg(feature = "portal")]
 use self::server::{Running, serve};
 #[cfg(not(feature = "portal"))]
 use self::without::{Running, serve};
-use super::control::end_of;
 pub use super::control::{
     DescribeSites, NewOperation, OperationSeen, PortalRefused, Publish, SetDocuments,
 };
+use super::control::{Lookup, SetClusterDocuments, end_of};
+use crate::content::audit::Stored;
 use crate::plan::names::stem;
 use crate::plan::population::{artifact_hash, first_release};
 use crate::usage::{self, Part, room_for_threads, runtime_threads};
-use crate::worker::{Ask, Worker, orders};
+use crate::worker::{Ask, InternalCommand, Worker, orders, unknown_command};
 
 /// A running portal, with what it counted in earlier lives.
 pub struct Embedded {
@@ -177,6 +178,14 @@ impl Worker for Embedded {
     async fn obey(&mut self, order: PortalOrder) -> serde_json::Result<String> {
         order.done_by(self).await
     }
+
+    async fn run_internal(&mut self, name: &str, arguments: Value) -> serde_json::Result<String> {
+        match name {
+            SetClusterDocuments::NAME => SetClusterDocuments::run_json(arguments, self).await,
+            InspectOperations::NAME => InspectOperations::run_json(arguments, self).await,
+            _ => Err(unknown_command(name)),
+        }
+    }
 }
 
 orders! {
@@ -253,21 +262,38 @@ impl Ask<Embedded> for SetDocuments {
     type Answer = Vec<Result<Generation, PortalRefused>>;
 
     async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
+        let running = portal.running.lock().await;
+        let set = |cluster| set_document(running.control(), cluster, self.document.clone());
+        self.clusters.iter().map(set).collect()
+    }
+}
+
+impl InternalCommand<Embedded> for SetClusterDocuments {
+    const NAME: &'static str = "set_cluster_documents";
+    type Response = Vec<Result<Generation, PortalRefused>>;
+
+    async fn run(self, portal: &mut Embedded) -> Self::Response {
         self.at(portal.running.lock().await.control())
     }
 }
 
-impl SetDocuments {
+impl SetClusterDocuments {
     pub(crate) fn at(&self, control: Control<'_>) -> Vec<Result<Generation, PortalRefused>> {
-        let set = |cluster: &ClusterId| {
-            let input = serde_json::from_value(self.document.clone()).map_err(PortalRefused::of)?;
-            let (set, _) = control
-                .set_desired(cluster, input)
-                .map_err(PortalRefused::of)?;
-            Ok(set.generation)
-        };
+        let set = |cluster| set_document(control, cluster, self.template.for_cluster(cluster));
         self.clusters.iter().map(set).collect()
     }
+}
+
+fn set_document(
+    control: Control<'_>,
+    cluster: &ClusterId,
+    document: Value,
+) -> Result<Generation, PortalRefused> {
+    let input = serde_json::from_value(document).map_err(PortalRefused::of)?;
+    let (set, _) = control
+        .set_desired(cluster, input)
+        .map_err(PortalRefused::of)?;
+    Ok(set.generation)
 }
 
 impl Ask<Embedded> for DescribeSites {
@@ -327,27 +353,48 @@ impl Ask<Embedded> for LookUpOperations {
     type Answer = Vec<Option<OperationSeen>>;
 
     async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
+        let lookups = InspectOperations(self.0).run(portal).await;
+        lookups.into_iter().map(Lookup::found).collect()
+    }
+}
+
+/// Like [`LookUpOperations`], with the stored events.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct InspectOperations(pub(crate) Vec<OperationId>);
+
+impl InternalCommand<Embedded> for InspectOperations {
+    const NAME: &'static str = "inspect_operations";
+    type Response = Vec<Lookup>;
+
+    async fn run(self, portal: &mut Embedded) -> Vec<Lookup> {
         self.at(portal.running.lock().await.control())
     }
 }
 
-impl LookUpOperations {
-    pub(crate) fn at(&self, control: Control<'_>) -> Vec<Option<OperationSeen>> {
-        let look_up = |id: &OperationId| {
-            let view = control.operation(id).ok()?;
-            let finals = view.events.iter().filter(|event| is_final(event));
-            Some(OperationSeen {
-                end: end_of(view.state),
-                finals: finals.count() as u64,
-                different_repeats: view.different_repeats,
-                result: view
-                    .result
-                    .and_then(|result| serde_json::from_str(result.get()).ok()),
-                kind: view.kind,
-            })
+impl InspectOperations {
+    pub(crate) fn at(&self, control: Control<'_>) -> Vec<Lookup> {
+        let look_up = |id| match control.operation(id) {
+            Ok(view) => found(view),
+            Err(error) => Lookup::NotFound(PortalRefused::of(error)),
         };
         self.0.iter().map(look_up).collect()
     }
+}
+
+fn found(view: OperationView) -> Lookup {
+    let result: Option<Value> = (view.result).and_then(|raw| serde_json::from_str(raw.get()).ok());
+    let event =
+        |it: &OperationEvent| json!({"sequence": it.sequence, "step": it.step, "state": it.state});
+    let events: Value = view.events.iter().map(event).collect();
+    let stored = Stored::read(&json!({"events": events, "result": result}));
+    let seen = OperationSeen {
+        kind: view.kind,
+        end: end_of(view.state),
+        finals: view.events.iter().filter(|event| is_final(event)).count() as u64,
+        different_repeats: view.different_repeats,
+        result,
+    };
+    Lookup::Found(seen, stored)
 }
 
 /// Revokes agents; answers why some were not.

@@ -2,6 +2,7 @@
 //!
 //! A backend implements [`PortalControl`] and [`FleetControl`]. The futures of the virtual backend are always ready.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::checkin::EntityTag;
@@ -13,19 +14,23 @@ use scenario::fault::Injection;
 use scenario::{Action, OperationSpec, Scenario};
 
 pub(crate) use super::ledger::{AgentView, Settled};
-use super::ledger::{Queued, save_for, settle};
+use super::ledger::{Ledger, Queued, save_for};
 use super::selection::Selection;
+use crate::content::Template;
 use crate::plan::names::by_names;
-use crate::target::control::{Applied, DescribeSites, PortalControl, PortalRefused, Publish};
+use crate::target::control::{
+    Applied, DescribeSites, Lookup, PortalControl, PortalRefused, Publish, SetClusterDocuments,
+};
 use crate::worker::Lost;
 
 /// Controls the agents and nodes of one part of a fleet. Nested lists are indexed by population first.
 pub(crate) trait FleetControl {
     /// The time since the start of the run, and the wall time.
     fn now(&self) -> (Micros, Timestamp);
-    /// Starts measuring convergence on these generations, one per cluster.
+    /// Starts measuring convergence on these generations of `template`, one per cluster.
     async fn expect_documents(
         &mut self,
+        template: Arc<Template>,
         generations: Vec<Vec<Option<Generation>>>,
     ) -> Result<(), Lost>;
     /// Starts measuring convergence on these snapshots, one per agent.
@@ -43,7 +48,8 @@ pub(crate) trait FleetControl {
 #[derive(Default)]
 pub(crate) struct Interpreter {
     selection: Selection,
-    queued: Vec<Queued>,
+    ledger: Ledger,
+    documents_set: u64,
     /// Whether this part counts the steps that all parts perform alike, such as adding a fault rule.
     is_first_part: bool,
 }
@@ -101,13 +107,14 @@ impl Interpreter {
     pub(crate) fn new(selection: Selection, part: usize) -> Self {
         Self {
             selection,
-            queued: Vec::new(),
+            ledger: Ledger::default(),
+            documents_set: 0,
             is_first_part: part == 0,
         }
     }
 
     pub(crate) fn has_queued_operations(&self) -> bool {
-        !self.queued.is_empty()
+        !self.ledger.queued.is_empty()
     }
 
     pub(crate) async fn perform(
@@ -125,12 +132,15 @@ impl Interpreter {
         };
         match action {
             Action::SetDocument(document) => {
-                let results = backend
-                    .set_documents(self.selection.documents(document))
-                    .await?;
-                backend
-                    .expect_documents(step.count_grouped(results, &self.selection.clusters))
-                    .await?;
+                self.documents_set += 1;
+                let template = Arc::new(Template::new(document, self.documents_set));
+                let request = SetClusterDocuments {
+                    clusters: self.selection.all_clusters(),
+                    template: Arc::clone(&template),
+                };
+                let results = backend.set_documents(request).await?;
+                let generations = step.count_grouped(results, &self.selection.clusters);
+                backend.expect_documents(template, generations).await?;
             }
             Action::SetSite(spec) => {
                 let sites = self.selection.sites(populations);
@@ -157,8 +167,16 @@ impl Interpreter {
                     .cut_power(self.selection.taken(populations, *share), *lasts)
                     .await?;
             }
-            Action::ResetPortal => count_once(backend.reset().await?),
-            Action::RestartPortal { with_data } => count_once(backend.restart(*with_data).await?),
+            Action::ResetPortal => {
+                self.ledger.expect_loss();
+                count_once(backend.reset().await?);
+            }
+            Action::RestartPortal { with_data } => {
+                if !with_data {
+                    self.ledger.expect_loss();
+                }
+                count_once(backend.restart(*with_data).await?);
+            }
             Action::Release(release) => count_once(
                 backend
                     .publish(Publish::of(release, backend.now().1))
@@ -198,7 +216,7 @@ impl Interpreter {
         // k3s appends the node and the time to a snapshot's name, so a restore takes the name from the result of the save.
         let (saves, restores): (Vec<_>, Vec<_>) = requests
             .iter_mut()
-            .filter_map(|request| Some((save_for(&self.queued, request)?.clone(), request)))
+            .filter_map(|request| Some((save_for(&self.ledger.queued, request)?.clone(), request)))
             .unzip();
         for (restore, save) in restores
             .into_iter()
@@ -207,7 +225,7 @@ impl Interpreter {
             let save = save
                 .map_err(|error| step.failures.push(error))
                 .ok()
-                .flatten();
+                .and_then(Lookup::found);
             if let Some(name) = save.and_then(|save| save.result?.get("name").cloned()) {
                 restore.params.insert("snapshot".to_owned(), name);
             }
@@ -215,8 +233,14 @@ impl Interpreter {
         let results = backend.post_operations(requests.clone()).await?;
         let (at, _) = backend.now();
         for (request, result) in requests.into_iter().zip(results) {
-            self.queued
-                .extend(step.count(result).map(|id| Queued { id, request, at }));
+            let queued = step.count(result).map(|id| Queued { id, request, at });
+            self.ledger.queued.extend(queued);
+        }
+        if let Some(latest) = self.ledger.queued.last()
+            && !self.ledger.has_lookups
+        {
+            let lookups = backend.look_up_operations(vec![latest.id.clone()]).await?;
+            self.ledger.has_lookups = matches!(lookups[..], [Ok(Lookup::Found(..))]);
         }
         Ok(step)
     }
@@ -225,17 +249,18 @@ impl Interpreter {
     pub(crate) async fn settle(
         &self,
         scenario: &Scenario,
-        agents: &AgentView,
+        agents: AgentView,
         portal: &mut impl PortalControl,
     ) -> Result<Settled, Lost> {
-        let ids = self.queued.iter().map(|it| it.id.clone()).collect();
-        let at_portal = portal.look_up_operations(ids).await?;
-        Ok(settle(
-            scenario,
-            &self.selection,
-            &self.queued,
-            at_portal,
-            agents,
-        ))
+        let at_portal = match self.has_queued_operations() {
+            true => {
+                let ids = self.ledger.queued.iter().map(|it| it.id.clone());
+                portal.look_up_operations(ids.collect()).await?
+            }
+            false => Vec::new(),
+        };
+        Ok(self
+            .ledger
+            .settle(scenario, &self.selection, at_portal, agents))
     }
 }

@@ -10,7 +10,18 @@ use record::{Fleet, Micros};
 use scenario::{Scenario, ServerOf};
 
 use super::selection::Selection;
-use crate::target::control::{Applied, NewOperation, OperationSeen};
+use crate::content::audit::{Audit, StoredResult};
+use crate::content::{Collected, Findings};
+use crate::target::control::{Applied, Lookup, NewOperation};
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) queued: Vec<Queued>,
+    /// Whether a lookup has found an operation, so that a later 404 is the portal's and not the adapter's.
+    pub(super) has_lookups: bool,
+    /// How many of the first operations the portal was meant to forget.
+    lost: usize,
+}
 
 /// An operation that the timeline queued.
 pub(super) struct Queued {
@@ -25,6 +36,7 @@ pub(crate) struct AgentView {
     /// Those still running, or only just finished.
     pub(crate) active: BTreeSet<OperationId>,
     pub(crate) at: Micros,
+    pub(crate) content: Collected,
 }
 
 /// The state of the queued operations at the end of the run.
@@ -36,6 +48,8 @@ pub(crate) struct Settled {
     pub(crate) finals: Vec<(OperationId, u64)>,
     /// Errors of lookups that failed.
     pub(crate) errors: Vec<String>,
+    /// The results of all content checks.
+    pub(crate) content: Findings,
 }
 
 /// The latest `snapshot.save` whose snapshot `restore` refers to.
@@ -58,90 +72,134 @@ pub(super) fn save_for<'a>(
         .map(|it| &it.id)
 }
 
-/// Compares the portal's view of each queued operation with its agent's.
-pub(super) fn settle(
-    scenario: &Scenario,
-    selection: &Selection,
-    queued: &[Queued],
-    at_portal: Vec<Applied<Option<OperationSeen>>>,
-    agents: &AgentView,
-) -> Settled {
-    let taken: BTreeMap<_, _> = agents.taken.iter().map(|(id, _, end)| (id, *end)).collect();
-    let clusters: BTreeMap<_, _> = scenario
-        .populations
-        .iter()
-        .zip(&selection.clusters)
-        .flat_map(|(population, clusters)| {
-            clusters
-                .iter()
-                .map(move |servers| (&servers.cluster, (population, servers)))
-        })
-        .collect();
-    let busy: BTreeSet<_> = queued
-        .iter()
-        .filter(|it| agents.active.contains(&it.id))
-        .map(|it| &it.request.cluster)
-        .collect();
-    let mut settled = Settled::default();
-    for (Queued { id, request, at }, seen) in queued.iter().zip(at_portal) {
-        let seen = match seen {
-            Ok(seen) => seen,
-            Err(error) => {
-                settled.errors.push(error.to_string());
-                continue;
-            }
-        };
-        let (population, servers) = clusters[&request.cluster];
-        let at_agent = taken.get(id).copied();
-        let finished = at_agent.filter(|end| *end != OperationEnd::Unfinished);
-        let end = seen
-            .as_ref()
-            .map(|seen| seen.end)
-            .or(finished)
-            .unwrap_or(OperationEnd::Unfinished);
-        let pickup = Micros::from_ms(
-            2 * agent_core::limits::Limits::REAL
-                .scaled(population.tempo)
-                .sync_interval_ms,
-        );
-        let is_cut_off = end == OperationEnd::Unfinished
-            && seen.is_some()
-            && match at_agent {
-                Some(_) => agents.active.contains(id),
-                None => busy.contains(&request.cluster) || agents.at.since(*at) <= pickup,
-            };
-        let (finals, conflicts) = seen
-            .as_ref()
-            .map_or((0, 0), |seen| (seen.finals, seen.different_repeats));
-        if finished.is_some() && seen.is_some() && !is_cut_off {
-            settled.finals.push((id.clone(), finals));
-        }
-        let kind = Kind::from(&request.kind);
-        let server = || AgentName {
-            cluster: request.cluster.to_string(),
-            node: servers.node(ServerOf::First).to_string(),
-        };
-        settled
-            .fleet
-            .count_for(scenario.metrics_scope(population), |fleet| {
-                fleet.operation(&request.kind, end);
-                fleet.cut_off[kind] += u64::from(is_cut_off);
-                // The collector has already named an agent that knows of its own failure.
-                if end != OperationEnd::Succeeded
-                    && at_agent.is_none_or(|end| end == OperationEnd::Succeeded)
-                {
-                    fleet.unsuccessful[kind][end].see(Micros::ZERO, server);
-                }
-                match (finals, conflicts) {
-                    (0, _) => fleet.results.missing += u64::from(finished.is_some() && !is_cut_off),
-                    (1, 0) => fleet.results.once += 1,
-                    (1, _) => {
-                        fleet.results.repeated += 1;
-                        fleet.not_once.see(Micros::ZERO, server);
-                    }
-                    _ => fleet.results.repeated += 1,
-                }
-            });
+impl Ledger {
+    /// Records that the scenario makes the portal forget the operations queued so far.
+    pub(super) fn expect_loss(&mut self) {
+        self.lost = self.queued.len();
     }
-    settled
+
+    /// Compares the portal's view of each queued operation with its agent's.
+    pub(super) fn settle(
+        &self,
+        scenario: &Scenario,
+        selection: &Selection,
+        at_portal: Vec<Applied<Lookup>>,
+        agents: AgentView,
+    ) -> Settled {
+        let queued = &self.queued;
+        let mut audit = Audit::new(agents.content);
+        let taken: BTreeMap<_, _> = agents.taken.iter().map(|(id, _, end)| (id, *end)).collect();
+        let clusters: BTreeMap<_, _> = scenario
+            .populations
+            .iter()
+            .zip(&selection.clusters)
+            .flat_map(|(population, clusters)| {
+                clusters
+                    .iter()
+                    .map(move |servers| (&servers.cluster, (population, servers)))
+            })
+            .collect();
+        let busy: BTreeSet<_> = queued
+            .iter()
+            .filter(|it| agents.active.contains(&it.id))
+            .map(|it| &it.request.cluster)
+            .collect();
+        // If the portal hands out operations but no lookup ever finds one, the adapter lacks the call.
+        let lacks_lookups = !self.has_lookups
+            && !at_portal
+                .iter()
+                .any(|it| matches!(it, Ok(Lookup::Found(..))))
+            && queued[self.lost..]
+                .iter()
+                .any(|it| audit.was_received(&it.id));
+        let mut settled = Settled::default();
+        for (index, (Queued { id, request, at }, lookup)) in
+            queued.iter().zip(at_portal).enumerate()
+        {
+            let (population, servers) = clusters[&request.cluster];
+            let mut audit = audit.operation(id, &request.cluster);
+            audit.check_delivery(&request.body());
+            let (seen, stored) = match lookup {
+                Ok(Lookup::Found(seen, stored)) => (Some(seen), Some(stored)),
+                Ok(Lookup::NotFound(_)) if !lacks_lookups => {
+                    if index >= self.lost {
+                        audit.forgotten(
+                            request
+                                .target
+                                .as_ref()
+                                .unwrap_or(servers.node(ServerOf::First)),
+                        );
+                    }
+                    (None, None)
+                }
+                Ok(Lookup::NotFound(error)) | Err(error) => {
+                    settled.errors.push(error.to_string());
+                    continue;
+                }
+            };
+            let at_agent = taken.get(id).copied();
+            let finished = at_agent.filter(|end| *end != OperationEnd::Unfinished);
+            let end = seen
+                .as_ref()
+                .map(|seen| seen.end)
+                .or(finished)
+                .unwrap_or(OperationEnd::Unfinished);
+            let pickup = Micros::from_ms(
+                2 * agent_core::limits::Limits::REAL
+                    .scaled(population.tempo)
+                    .sync_interval_ms,
+            );
+            let is_cut_off = end == OperationEnd::Unfinished
+                && seen.is_some()
+                && match at_agent {
+                    Some(_) => agents.active.contains(id),
+                    None => busy.contains(&request.cluster) || agents.at.since(*at) <= pickup,
+                };
+            let (finals, conflicts) = seen
+                .as_ref()
+                .map_or((0, 0), |seen| (seen.finals, seen.different_repeats));
+            if finished.is_some() && seen.is_some() && !is_cut_off {
+                settled.finals.push((id.clone(), finals));
+            }
+            let result = match stored {
+                Some(stored) if !is_cut_off => audit.check_stored(end, &stored),
+                _ => StoredResult::Intact,
+            };
+            let kind = Kind::from(&request.kind);
+            let server = || AgentName {
+                cluster: request.cluster.to_string(),
+                node: servers.node(ServerOf::First).to_string(),
+            };
+            settled
+                .fleet
+                .count_for(scenario.metrics_scope(population), |fleet| {
+                    fleet.operation(&request.kind, end);
+                    fleet.cut_off[kind] += u64::from(is_cut_off);
+                    // The collector has already named an agent that knows of its own failure.
+                    if end != OperationEnd::Succeeded
+                        && at_agent.is_none_or(|end| end == OperationEnd::Succeeded)
+                    {
+                        fleet.unsuccessful[kind][end].see(Micros::ZERO, server);
+                    }
+                    match (finals, conflicts, result) {
+                        (0, ..) => {
+                            fleet.results.missing += u64::from(finished.is_some() && !is_cut_off);
+                        }
+                        (1, 0, StoredResult::Intact) => fleet.results.once += 1,
+                        (1, 0, StoredResult::NotShown) => {}
+                        (1, 0, StoredResult::Lost) => {
+                            fleet.results.missing += 1;
+                            fleet.not_once.see(Micros::ZERO, server);
+                        }
+                        (1, ..) => {
+                            fleet.results.repeated += 1;
+                            fleet.not_once.see(Micros::ZERO, server);
+                        }
+                        _ => fleet.results.repeated += 1,
+                    }
+                });
+        }
+        settled.content = audit.finish();
+        settled
+    }
 }

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use protocol::checkin::SiteId;
+use protocol::id::ClusterId;
 use protocol::pbx::operation::Consent;
 use protocol::time::Timestamp;
 use record::result::{IndexRange, Protocol};
-use scenario::{DocumentSpec, OperationSpec, Population, Scenario, Share};
+use scenario::{OperationSpec, Population, Scenario, Share};
 
 use crate::plan::population::site_of;
 use crate::plan::roster::Servers;
-use crate::target::control::{NewOperation, SetDocuments};
+use crate::target::control::NewOperation;
 
 /// The agents and clusters that a portal serves.
 #[derive(Default)]
@@ -34,11 +35,9 @@ impl Selection {
         }
     }
 
-    /// A document for all clusters.
-    pub(crate) fn documents(&self, document: &DocumentSpec) -> SetDocuments {
+    pub(crate) fn all_clusters(&self) -> Vec<ClusterId> {
         let clusters = self.clusters.iter().flatten();
-        let clusters = clusters.map(|servers| servers.cluster.clone()).collect();
-        SetDocuments::of(document, clusters)
+        clusters.map(|servers| servers.cluster.clone()).collect()
     }
 
     /// The sites of the agents that check in, by population.

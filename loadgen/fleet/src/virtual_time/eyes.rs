@@ -9,9 +9,11 @@ use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::{Monotonic, Now};
 use agent_drive::driver::tell;
+use fleet_sim::host::SimHost;
 use fleet_sim::simulation::Onlooker;
 use protocol::endpoint::Endpoint;
 use protocol::id::NodeName;
+use protocol::pbx::call::AnswerBody;
 use record::series::Gauge;
 use record::{Micros, Outcome, Sample};
 use serde::Serialize;
@@ -105,6 +107,13 @@ impl Onlooker for Eyes {
         self.traced(member, now.monotonic, EventKind::Hears, input);
         let (tally, seat) = self.tally(member);
         tally.input(seat, now, input);
+    }
+
+    fn response(&mut self, member: usize, body: &AnswerBody, host: &mut SimHost) {
+        let (tally, seat) = self.tally(member);
+        if let Some(new) = tally.new_content(seat, body) {
+            tally.check_content(seat, new.open(body, &mut |sealed| host.reveal(sealed)));
+        }
     }
 
     fn action(&mut self, member: usize, now: Now, action: &Action<Agent>) {

@@ -23,6 +23,7 @@ use scenario::{Action, Scenario};
 use self::backend::immediately;
 use super::eyes::Eyes;
 use super::{Options, PartEnded, monotonic, ms};
+use crate::content::{Collected, violated_by_faults};
 use crate::metrics::GRACE;
 use crate::metrics::report::{ENDED_EVERY_MS, PartReported, timeline, unanswered};
 use crate::metrics::sum::Report;
@@ -266,6 +267,10 @@ impl<'a> Part<'a> {
     }
 
     fn settle_operations(&mut self) -> Settled {
+        let mut content = Collected::default();
+        for tally in self.tallies_mut() {
+            tally.content.finish(&mut content);
+        }
         let (at, tallies) = (
             moment(self.simulation.now()),
             &self.simulation.onlooker().tallies,
@@ -278,8 +283,9 @@ impl<'a> Part<'a> {
                 .cloned()
                 .collect(),
             at,
+            content,
         };
-        immediately(std::mem::take(&mut self.interpreter).settle(self.scenario, &view, self))
+        immediately(std::mem::take(&mut self.interpreter).settle(self.scenario, view, self))
     }
 
     /// Takes this second's reading of the gauges.
@@ -300,8 +306,11 @@ impl<'a> Part<'a> {
         let Settled {
             fleet: operations,
             finals,
+            mut content,
             ..
         } = self.settle_operations();
+        content.discard(&violated_by_faults(self.scenario));
+        self.notes.extend(content.notes());
 
         let control = self.simulation.control();
         let mut counters = self.earlier;
@@ -318,6 +327,7 @@ impl<'a> Part<'a> {
         let populations = populations(self.scenario, &self.ranges);
         let mut shard = report.of(tallies, now, populations, Generator::default());
         shard.fleet.struck = struck;
+        shard.referees.extend(content.reports());
         if let Some(looping) = &self.looping {
             breaks(&mut shard.referees, WAITS_KEEP_THEIR_BOUNDS, looping);
         }

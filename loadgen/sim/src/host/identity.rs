@@ -15,6 +15,9 @@ use super::{Bootstrap, Keys, SimHost};
 use crate::boxes;
 use crate::signing::NodeKey;
 
+/// Bounds the cache of opened secrets if the agent never opens any, which would replace it.
+const REVEALED_MAX: usize = 16;
+
 impl SimHost {
     pub(super) fn make_first_keys(&mut self, effects: &mut Effects) -> Result<Done, Undone> {
         if self.keys.is_empty() {
@@ -113,6 +116,26 @@ impl SimHost {
             is_retired: false,
         });
         self.keys.last().expect("one was pushed just now")
+    }
+
+    /// Decrypts secrets for an observer; none for one that is sealed to another key.
+    ///
+    /// The results are cached, so that the agent does not pay for opening the same values again.
+    pub fn reveal(&mut self, sealed: &[Sealed]) -> Vec<Option<Arc<Secret>>> {
+        let secrets: Vec<_> = (sealed.iter())
+            .map(|sealed| self.open_by(sealed, |keys| !keys.is_retired))
+            .collect();
+        if self.opened.len() > REVEALED_MAX {
+            self.opened.clear();
+        }
+        for (sealed, secret) in sealed.iter().zip(&secrets) {
+            if let Some(secret) = secret
+                && !self.opened.iter().any(|(known, _)| known == sealed)
+            {
+                self.opened.push((sealed.clone(), Arc::clone(secret)));
+            }
+        }
+        secrets
     }
 
     /// All other keys are forgotten, and with them what was opened.

@@ -6,7 +6,10 @@ use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use protocol::endpoint::Endpoint;
+use protocol::pbx::call::{AnswerBody, Reply};
 use record::Outcome;
+
+use crate::host::SimHost;
 
 /// Looks on at all members, by their numbers. A watch for each of them does, too: a `Vec` of these.
 pub trait Onlooker {
@@ -15,6 +18,11 @@ pub trait Onlooker {
 
     /// A machine is about to be told this.
     fn input(&mut self, member: usize, now: Now, input: &Input<Agent>);
+
+    /// A successful response follows [`Self::input`] here, with the node whose keys open its secrets.
+    fn response(&mut self, member: usize, body: &AnswerBody, host: &mut SimHost) {
+        let _ = (member, body, host);
+    }
 
     /// A machine wants this done.
     fn action(&mut self, member: usize, now: Now, action: &Action<Agent>);
@@ -40,6 +48,20 @@ pub trait Onlooker {
     /// An agent is gone, and its call with it: the node has crashed, or the program has ended.
     fn gone(&mut self, member: usize, at: Monotonic) {
         let _ = (member, at);
+    }
+}
+
+#[inline]
+pub(super) fn show_input(
+    onlooker: &mut impl Onlooker,
+    member: usize,
+    now: Now,
+    input: &Input<Agent>,
+    host: &mut SimHost,
+) {
+    onlooker.input(member, now, input);
+    if let Input::Reply(_, Ok(Reply::Done(body))) = input {
+        onlooker.response(member, body, host);
     }
 }
 

@@ -139,6 +139,7 @@ pub(super) const CASES: &[Case] = &[
             }
             let seen = portal
                 .control(async |it| it.look_up_operations(vec![id]).await.remove(0))?
+                .found()
                 .ok_or_else(|| untested("the adapter does not know the operation"))?;
             ensure(
                 seen.finals == 1 && seen.end == record::fleet::OperationEnd::Failed,

@@ -1,5 +1,7 @@
 //! Cases for syncs, documents, manifests and revocation.
 
+use std::sync::Arc;
+
 use protocol::endpoint::Endpoint;
 use protocol::id::ReleaseVersion;
 use protocol::pbx::sync::DesiredState;
@@ -12,7 +14,8 @@ use super::Basis::{Project, Public};
 use super::message::{Request, SECRETS};
 use super::session::Agent;
 use super::{Case, Check, Session, ensure, failed, precondition, untested};
-use crate::target::control::SetDocuments;
+use crate::content::Template;
+use crate::target::control::SetClusterDocuments;
 
 pub(super) const CASES: &[Case] = &[
     Case {
@@ -184,16 +187,29 @@ pub(super) fn document(portal: &mut Session, agent: &Agent) -> Check<Value> {
         .ok_or_else(|| untested("needs --control, or tokens for clusters that have a document"))
 }
 
-fn set_document(portal: &mut Session, agent: &Agent, retention: u64) -> Check<Value> {
-    let (release, _) = manifest_request(portal, agent)?;
-    let mut document = json!(portal.scenario.portal.document);
-    document["release"] = json!(release);
-    document["host"]["snapshot_retention"] = json!(retention);
-    let request = SetDocuments {
-        clusters: vec![agent.node.token.cluster_id.clone()],
-        document,
+fn set_document(portal: &mut Session, agent: &Agent, retention: u32) -> Check<Value> {
+    put_document(portal, agent, retention)?;
+    received_document(portal, agent)
+}
+
+/// Sets the document of the agent's cluster. Returns it with its generation, and with its secrets as plain text.
+pub(super) fn put_document(portal: &Session, agent: &Agent, retention: u32) -> Check<Value> {
+    let mut document =
+        (portal.scenario.portal.document.clone()).expect("the conformance scenario has a document");
+    document.release = manifest_request(portal, agent)?.0;
+    document.host.snapshot_retention = retention;
+    let cluster = &agent.node.token.cluster_id;
+    let request = SetClusterDocuments {
+        clusters: vec![cluster.clone()],
+        template: Arc::new(Template::new(&document, retention.into())),
     };
-    portal.control(async |it| it.set_documents(request).await.remove(0))?;
+    let mut sent = request.template.for_cluster(cluster);
+    sent["generation"] =
+        json!(portal.control(async |it| it.set_documents(request).await.remove(0))?);
+    Ok(sent)
+}
+
+pub(super) fn received_document(portal: &mut Session, agent: &Agent) -> Check<Value> {
     let response = portal.sync(agent)?;
     response.accepted()?;
     Some(response.json["desired"].clone())
@@ -202,7 +218,10 @@ fn set_document(portal: &mut Session, agent: &Agent, retention: u64) -> Check<Va
 }
 
 /// A request for the sample release if the adapter can publish it, otherwise for the release of the enrollment.
-fn manifest_request(portal: &Session, agent: &Agent) -> Check<(ReleaseVersion, Request)> {
+pub(super) fn manifest_request(
+    portal: &Session,
+    agent: &Agent,
+) -> Check<(ReleaseVersion, Request)> {
     let release = match portal.needs(Capability::Release) {
         Ok(()) => {
             let sample = portal_core::first_release();

@@ -187,10 +187,15 @@ impl Ask<Shard> for Violations {
     type Answer = Vec<u8>;
 
     async fn done_by(self, shard: &mut Shard) -> Vec<u8> {
-        let reports = shard
-            .tallies
-            .iter()
-            .flat_map(|it| lock(it).referees.reports(&[].into()));
+        let reports = shard.tallies.iter().flat_map(|tally| {
+            let tally = lock(tally);
+            let mut reports = tally.referees.reports(&[].into());
+            // Whether the embedded portal's faults explain wrong content is known only at the end.
+            if shard.external.is_some() {
+                reports.extend(tally.content.findings().reports());
+            }
+            reports
+        });
         reports
             .filter(|it| it.breaches > 0)
             .map(|it| it.number)

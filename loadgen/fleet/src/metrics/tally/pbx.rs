@@ -72,6 +72,7 @@ impl Tally {
     }
 
     pub(super) fn calls(&mut self, member: usize, request: &Request, now: Monotonic) {
+        self.content.request(member, request);
         let standing = &mut self.standings[member];
         if standing
             .must_wait_until

@@ -60,6 +60,11 @@ impl Place {
         update(&mut self.tally(), self.member, self.micros(Instant::now()));
     }
 
+    /// Like [`Self::record`], without reading the clock.
+    pub(crate) fn with_tally<T>(&self, update: impl FnOnce(&mut Tally, usize) -> T) -> T {
+        update(&mut self.tally(), self.member)
+    }
+
     /// The member's connection has ended with its run.
     pub fn closed(&self) {
         self.tally().set_connected(self.member, false);

@@ -14,12 +14,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::adapter::{Adapter, Call, Response};
+use crate::content::audit::Stored;
 use crate::plan::names::scenario_names;
 use crate::plan::population::{artifact_hash, first_release};
 use crate::plan::secrets::redact;
 use crate::plan::token_file;
 use crate::target::control::{
-    Applied, DescribeSites, NewOperation, OperationSeen, PortalRefused, SetDocuments, end_of,
+    Applied, DescribeSites, Lookup, NewOperation, OperationSeen, PortalRefused,
+    SetClusterDocuments, end_of,
 };
 
 /// Calls in flight for each shard.
@@ -81,12 +83,15 @@ impl ControlClient {
         Ok(tokens)
     }
 
-    pub(crate) async fn set_documents(&self, request: SetDocuments) -> Vec<Applied<Generation>> {
+    pub(crate) async fn set_documents(
+        &self,
+        request: SetClusterDocuments,
+    ) -> Vec<Applied<Generation>> {
         let calls = request.clusters.iter().map(|cluster| {
             call(
                 "PUT",
                 format!("/clusters/{cluster}/desired"),
-                request.document.clone(),
+                request.template.for_cluster(cluster),
             )
         });
         self.send_all(calls, |response| field(&response.success()?, "generation"))
@@ -110,31 +115,31 @@ impl ControlClient {
         operations: Vec<NewOperation>,
     ) -> Vec<Applied<OperationId>> {
         let calls = operations.iter().map(|new| {
-            let body = json!({
-                "kind": new.kind,
-                "target": new.target,
-                "params": new.params,
-                "consent": new.consent,
-            });
             call(
                 "POST",
                 format!("/clusters/{}/operations", new.cluster),
-                body,
+                new.body(),
             )
         });
         self.send_all(calls, |response| field(&response.success()?, "id"))
             .await
     }
 
-    pub(crate) async fn look_up_operations(
-        &self,
-        ids: Vec<OperationId>,
-    ) -> Vec<Applied<Option<OperationSeen>>> {
+    pub(crate) async fn look_up_operations(&self, ids: Vec<OperationId>) -> Vec<Applied<Lookup>> {
         let calls = ids
             .iter()
             .map(|id| call("GET", format!("/operations/{id}"), Value::Null));
-        self.send_all(calls, |response| operation(&response.success()?).map(Some))
-            .await
+        let read = |response: Response| match (response.status, response.success()) {
+            (404, Err(reason)) => {
+                let call = call("GET", "/operations/{id}", Value::Null);
+                Ok(Lookup::NotFound(self.error(&call, &reason)))
+            }
+            (_, body) => {
+                let body = body?;
+                Ok(Lookup::Found(operation(&body)?, Stored::read(&body)))
+            }
+        };
+        self.send_all(calls, read).await
     }
 
     pub(crate) async fn revoke(&self, agents: Vec<AgentId>) -> Vec<PortalRefused> {

@@ -1,5 +1,6 @@
 //! The virtual backend of the timeline interpreter.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use fleet_sim::simulation::PowerCut;
@@ -11,15 +12,16 @@ use record::Micros;
 use scenario::fault::Injection;
 
 use super::{Part, ms};
+use crate::content::Template;
 use crate::metrics::tally::moment;
 use crate::plan::population::CrashLeaves;
 use crate::plan::roster::by_agent;
 use crate::target::control::{
-    Applied, DescribeSites, NewOperation, OperationSeen, PortalControl, PortalRefused, Publish,
-    SetDocuments,
+    Applied, DescribeSites, Lookup, NewOperation, PortalControl, PortalRefused, Publish,
+    SetClusterDocuments,
 };
 use crate::target::embedded::{
-    Clear, Inject, LookUpOperations, PostOperations, Revoke, add_counted, struck,
+    Clear, Inject, InspectOperations, PostOperations, Revoke, add_counted, struck,
 };
 use crate::timeline::interpreter::FleetControl;
 use crate::worker::Lost;
@@ -60,8 +62,12 @@ impl FleetControl for Part<'_> {
 
     async fn expect_documents(
         &mut self,
+        template: Arc<Template>,
         generations: Vec<Vec<Option<Generation>>>,
     ) -> Result<(), Lost> {
+        for tally in self.tallies_mut() {
+            tally.content.add_template(&template);
+        }
         let now = self.simulation.now();
         for (number, (member, generation)) in self
             .members
@@ -72,6 +78,7 @@ impl FleetControl for Part<'_> {
             if let Some(generation) = generation {
                 member.wanted = Some(generation);
                 let (tally, seat) = self.simulation.onlooker_mut().tally(number);
+                tally.content.document_set(seat, generation);
                 tally.document_set(seat, generation, moment(now.max(member.arrives_at)));
             }
         }
@@ -128,7 +135,7 @@ impl FleetControl for Part<'_> {
 impl PortalControl for Part<'_> {
     async fn set_documents(
         &mut self,
-        request: SetDocuments,
+        request: SetClusterDocuments,
     ) -> Result<Vec<Applied<Generation>>, Lost> {
         Ok(request.at(self.simulation.control()))
     }
@@ -151,8 +158,8 @@ impl PortalControl for Part<'_> {
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
-    ) -> Result<Vec<Applied<Option<OperationSeen>>>, Lost> {
-        let seen = LookUpOperations(ids).at(self.simulation.control());
+    ) -> Result<Vec<Applied<Lookup>>, Lost> {
+        let seen = InspectOperations(ids).at(self.simulation.control());
         Ok(seen.into_iter().map(Ok).collect())
     }
 

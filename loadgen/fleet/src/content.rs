@@ -1,0 +1,217 @@
+//! Compares what agents receive, and what the portal stores, with what the run gave the portal.
+//!
+//! A [`Checker`] sees the responses to a part of the fleet. It checks documents as they arrive, and keeps a [`Receipt`] for each
+//! operation, which [`audit`] compares with the timeline and the portal at the end of the run. Memory is fixed per agent and per
+//! operation. A portal may add fields and defaults; only a missing or changed value is a violation.
+
+pub(crate) mod audit;
+mod compare;
+mod documents;
+mod findings;
+mod operations;
+mod secrets;
+mod template;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use protocol::id::{ClusterId, Generation, NodeName};
+use protocol::pbx::call::{AnswerBody, Request};
+use scenario::fault::kind::Bit;
+use scenario::{Action, Fault, Scenario};
+use serde::{Deserialize, Serialize};
+
+use self::documents::DocumentHistory;
+pub(crate) use self::findings::{Findings, Invariant, Unchecked};
+use self::operations::OperationHistory;
+pub(crate) use self::operations::Receipt;
+pub(crate) use self::secrets::Opened;
+use self::secrets::foreign_canary;
+pub(crate) use self::template::Template;
+
+/// The agent that a finding is about.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recipient {
+    pub(crate) cluster: ClusterId,
+    pub(crate) node: NodeName,
+}
+
+impl fmt::Display for Recipient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of cluster {}", self.node, self.cluster)
+    }
+}
+
+/// The content checks of the agents of one metrics collector, indexed like its agents.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Checker {
+    agents: Vec<AgentHistory>,
+    /// Every document that the run has set, in order.
+    templates: Vec<Arc<Template>>,
+    /// Whether a step may set a document while agents run, so that an agent can receive it before the control call returns.
+    expects_documents: bool,
+    has_several_clusters: bool,
+    findings: Findings,
+}
+
+#[derive(Debug, Clone)]
+struct AgentHistory {
+    name: Recipient,
+    documents: DocumentHistory,
+    operations: OperationHistory,
+}
+
+/// The parts of a response that were not checked before. Most syncs have none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NewContent {
+    document: bool,
+    operation: bool,
+}
+
+/// The results of one or more checkers at the end of a run.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Collected {
+    pub(crate) findings: Findings,
+    pub(crate) receipts: Vec<Receipt>,
+}
+
+impl Checker {
+    pub(crate) fn new(scenario: &Scenario) -> Self {
+        let mut actions = scenario.timeline.iter().map(|step| &step.action);
+        let clusters = scenario.populations.iter().map(|it| it.clusters());
+        Self {
+            has_several_clusters: clusters.sum::<u64>() > 1,
+            expects_documents: actions.any(|action| matches!(action, Action::SetDocument(_))),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn admit(&mut self, cluster: ClusterId, node: NodeName) {
+        self.agents.push(AgentHistory {
+            name: Recipient { cluster, node },
+            documents: DocumentHistory::default(),
+            operations: OperationHistory::default(),
+        });
+    }
+
+    pub(crate) fn findings(&self) -> &Findings {
+        &self.findings
+    }
+
+    /// Records a response that a fault changed on its way.
+    pub(crate) fn skip_response(&mut self) {
+        self.findings.unchecked(Unchecked::AlteredResponses);
+    }
+
+    /// Records that the run gave `template` to the portal. Must precede [`Self::document_set`].
+    pub(crate) fn add_template(&mut self, template: &Arc<Template>) {
+        self.templates.push(Arc::clone(template));
+        if self.has_several_clusters && !template.is_per_cluster() {
+            self.findings.unchecked(Unchecked::SharedDocument);
+        }
+    }
+
+    /// Records the generation that the portal gave the latest template in this agent's cluster.
+    pub(crate) fn document_set(&mut self, agent: usize, generation: Generation) {
+        let AgentHistory {
+            name, documents, ..
+        } = &mut self.agents[agent];
+        documents.set(name, generation, &self.templates, &mut self.findings);
+    }
+
+    pub(crate) fn request(&mut self, agent: usize, request: &Request) {
+        if let Request::Events { operation, body } = request {
+            let history = &mut self.agents[agent];
+            history.operations.sent(&history.name, operation, body);
+        }
+    }
+
+    /// Looks at a successful response. If it has new content, the caller decrypts that and passes it to [`Self::check`].
+    pub(crate) fn response(&mut self, agent: usize, body: &AnswerBody) -> Option<NewContent> {
+        let history = &mut self.agents[agent];
+        let new = |document, operation| NewContent {
+            document,
+            operation,
+        };
+        match body {
+            AnswerBody::Enroll(_) => Some(new(false, false)),
+            AnswerBody::Sync(sync) => {
+                let document = sync.desired.as_ref();
+                let document = document.is_some_and(|raw| history.documents.is_new(raw));
+                let operation = history.operations.is_new(sync.operation.as_ref());
+                (document || operation).then_some(new(document, operation))
+            }
+            AnswerBody::Events(answer) => {
+                history.operations.acknowledged(answer.accepted_sequence);
+                None
+            }
+            AnswerBody::Manifest(_) | AnswerBody::RotateKey(_) => None,
+        }
+    }
+
+    pub(crate) fn check(&mut self, agent: usize, opened: Opened) {
+        let (before, rest) = self.agents.split_at_mut(agent);
+        let Some((history, after)) = rest.split_first_mut() else {
+            return;
+        };
+        let (name, findings) = (&history.name, &mut self.findings);
+        if let Some((field, owner)) = opened
+            .enrollment
+            .and_then(|secrets| foreign_canary(&secrets, &name.cluster))
+        {
+            let text = format!("{name}: {field} in its enrollment belongs to cluster {owner}");
+            findings.check(Invariant::DocumentContent, Some(text));
+        }
+        if let Some(document) = opened.document {
+            // The servers of a cluster are admitted one after the other.
+            let is_peer = |other: &&AgentHistory| other.name.cluster == name.cluster;
+            let peers = (before.iter().rev().take_while(is_peer))
+                .chain(after.iter().take_while(is_peer))
+                .map(|peer| (&peer.name, &peer.documents));
+            let context = documents::Context {
+                name,
+                templates: &self.templates,
+                expects_documents: self.expects_documents,
+            };
+            history
+                .documents
+                .received(&context, peers, document, findings);
+        }
+        if let Some(offer) = opened.operation {
+            history.operations.offered(name, offer, findings);
+        }
+    }
+
+    /// Ends the checks, and moves their results into `collected`.
+    pub(crate) fn finish(&mut self, collected: &mut Collected) {
+        for history in &mut self.agents {
+            let findings = &mut self.findings;
+            history
+                .documents
+                .check_pending(&history.name, &self.templates, findings);
+            collected
+                .receipts
+                .extend(history.operations.take_receipts());
+        }
+        collected.findings.add(std::mem::take(&mut self.findings));
+    }
+}
+
+/// The invariants that the embedded portal violates on purpose in this scenario. Its responses do not show whether a fault
+/// changed them.
+pub(crate) fn violated_by_faults(scenario: &Scenario) -> Vec<Invariant> {
+    let affected = |fault: &Fault| match fault {
+        Fault::Document(_) => &[Invariant::DocumentContent, Invariant::GenerationOrder][..],
+        Fault::Operation(_) => &[Invariant::OperationContent, Invariant::Stored],
+        // Unlike a flipped high bit, a flipped low bit can leave valid JSON.
+        Fault::FlipBit(Bit::OfByte(_)) => &Invariant::ALL,
+        _ => &[],
+    };
+    let rules = scenario.fault_rules();
+    rules
+        .iter()
+        .flat_map(|it| affected(&it.rule.fault).to_vec())
+        .collect()
+}

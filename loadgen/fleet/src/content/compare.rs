@@ -1,0 +1,88 @@
+//! Finds the first value that a portal dropped or changed. Descriptions quote no string, because any string may be a secret.
+
+use protocol::time::Timestamp;
+use serde_json::{Map, Value};
+
+/// Databases round timestamps to seconds.
+const TIME_TOLERANCE_MS: u64 = 1_000;
+
+const NAME_CHARS_MAX: usize = 60;
+
+/// Describes the first value of `expected` that `actual` lacks or has changed. `actual` may have more fields and add-ons.
+pub(crate) fn difference(expected: &Value, actual: &Value) -> Option<String> {
+    compare("", expected, actual)
+}
+
+/// Appends a field name, which may come from the portal, to a path.
+pub(super) fn field_path(path: &str, name: &str) -> String {
+    let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
+    match path {
+        "" => name,
+        _ => format!("{path}.{name}"),
+    }
+}
+
+fn compare(path: &str, expected: &Value, actual: &Value) -> Option<String> {
+    match (expected, actual) {
+        _ if expected == actual => None,
+        (Value::Null, _) => None,
+        (Value::Object(fields), Value::Null) if fields.is_empty() => None,
+        (_, Value::Null) => Some(format!("{path} is missing")),
+        (Value::Object(expected), Value::Object(actual)) => fields(path, expected, actual),
+        (Value::Array(expected), Value::Array(actual)) => items(path, expected, actual),
+        // A secret that does not open is reported as such.
+        (Value::String(_), Value::Object(sealed)) if sealed.contains_key("sealed") => None,
+        (Value::String(expected), Value::String(actual)) if is_same_time(expected, actual) => None,
+        // JavaScript writes 2.0 as 2.
+        (Value::Number(expected), Value::Number(actual))
+            if (expected.is_f64() || actual.is_f64()) && expected.as_f64() == actual.as_f64() =>
+        {
+            None
+        }
+        (Value::Number(_) | Value::Bool(_), Value::Number(_) | Value::Bool(_)) => {
+            Some(format!("{path} is {actual} instead of {expected}"))
+        }
+        _ => Some(format!("{path} has another value")),
+    }
+}
+
+fn fields(
+    path: &str,
+    expected: &Map<String, Value>,
+    actual: &Map<String, Value>,
+) -> Option<String> {
+    expected.iter().find_map(|(name, expected)| {
+        let actual = actual.get(name).unwrap_or(&Value::Null);
+        (expected != actual).then(|| compare(&field_path(path, name), expected, actual))?
+    })
+}
+
+fn items(path: &str, expected: &[Value], actual: &[Value]) -> Option<String> {
+    match path {
+        "addons" => expected.iter().find_map(|addon| {
+            let found = actual.iter().find(|it| it["name"] == addon["name"]);
+            let path = field_path(path, addon["name"].as_str().unwrap_or_default());
+            compare(&path, addon, found.unwrap_or(&Value::Null))
+        }),
+        "maintenance_window.days" => {
+            let is_subset = |a: &[Value], b: &[Value]| a.iter().all(|day| b.contains(day));
+            (!is_subset(expected, actual) || !is_subset(actual, expected))
+                .then(|| format!("{path} has other days"))
+        }
+        _ if expected.len() != actual.len() => Some(format!(
+            "{path} has {} items instead of {}",
+            actual.len(),
+            expected.len()
+        )),
+        _ => (expected.iter().zip(actual).enumerate()).find_map(|(index, (expected, actual))| {
+            compare(&format!("{path}[{index}]"), expected, actual)
+        }),
+    }
+}
+
+fn is_same_time(a: &str, b: &str) -> bool {
+    match (a.parse::<Timestamp>(), b.parse::<Timestamp>()) {
+        (Ok(a), Ok(b)) => a.unix_ms().abs_diff(b.unix_ms()) < TIME_TOLERANCE_MS,
+        _ => false,
+    }
+}

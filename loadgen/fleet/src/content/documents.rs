@@ -1,0 +1,260 @@
+//! Invariants 14 and 15: each document has the content that was set for its cluster and generation, and generations only increase.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use protocol::id::Generation;
+use protocol::json::RawJson;
+use protocol::pbx::sync::DesiredState;
+use protocol::seal::Sealed;
+use serde_json::{Value, json};
+
+use super::compare::{difference, field_path};
+use super::secrets::{OpenedDocument, Secrets, foreign_canary, unseal};
+use super::{Findings, Invariant, Recipient, Template, Unchecked};
+
+/// How many of a cluster's latest generations are remembered.
+const GENERATIONS_MAX: usize = 8;
+
+/// The documents of one agent.
+#[derive(Debug, Clone, Default)]
+pub(super) struct DocumentHistory {
+    /// The generations that the portal assigned, each with the index of its template.
+    set: Vec<(Generation, usize)>,
+    last: Option<LastDocument>,
+    highest: Generation,
+    /// A document that arrived before the control call which may have set it returned.
+    pending: Option<Box<Pending>>,
+}
+
+#[derive(Debug, Clone)]
+struct LastDocument {
+    /// Shares its memory with the agent's copy.
+    raw: RawJson,
+    generation: Generation,
+    /// None if a secret did not open.
+    secrets_hash: Option<NonZeroU64>,
+}
+
+#[derive(Debug, Clone)]
+struct Pending {
+    generation: Generation,
+    /// As text, which is several times smaller than a `Value`.
+    content: String,
+}
+
+pub(super) struct Context<'a> {
+    pub(super) name: &'a Recipient,
+    pub(super) templates: &'a [Arc<Template>],
+    pub(super) expects_documents: bool,
+}
+
+impl DocumentHistory {
+    pub(super) fn is_new(&mut self, raw: &RawJson) -> bool {
+        match &mut self.last {
+            Some(last) if last.raw.is_same_as(raw) => false,
+            Some(last) if last.raw == *raw => {
+                last.raw = raw.clone();
+                false
+            }
+            _ => true,
+        }
+    }
+
+    /// Records the generation of the latest template.
+    pub(super) fn set(
+        &mut self,
+        name: &Recipient,
+        generation: Generation,
+        templates: &[Arc<Template>],
+        findings: &mut Findings,
+    ) {
+        let latest = templates.len() - 1;
+        if let Some(&(previous, index)) = self.set.last() {
+            let content = |index: usize| templates[index].for_cluster(&name.cluster);
+            let is_wrong = generation < previous
+                || (generation == previous && content(index) != content(latest));
+            let text = || {
+                format!(
+                    "{name}: the portal assigned generation {generation} to a changed document, after generation {previous}"
+                )
+            };
+            findings.check(Invariant::GenerationOrder, is_wrong.then(text));
+        }
+        if self.set.len() == GENERATIONS_MAX {
+            self.set.remove(0);
+        }
+        self.set.reserve_exact(1);
+        self.set.push((generation, latest));
+        self.check_pending(name, templates, findings);
+    }
+
+    pub(super) fn received<'a>(
+        &mut self,
+        context: &Context<'_>,
+        peers: impl Iterator<Item = (&'a Recipient, &'a Self)>,
+        document: OpenedDocument,
+        findings: &mut Findings,
+    ) {
+        let (name, generation) = (context.name, document.generation);
+        let backwards = || {
+            format!(
+                "{name}: received generation {generation} after {}",
+                self.highest
+            )
+        };
+        findings.check(
+            Invariant::GenerationOrder,
+            (generation < self.highest).then(backwards),
+        );
+        self.highest = self.highest.max(generation);
+        let new = LastDocument {
+            secrets_hash: hash(&document.secrets),
+            raw: document.raw,
+            generation,
+        };
+        let is_repeated = self.last.as_ref().map(|it| it.generation) == Some(generation);
+        let changed = |history: &Self| history.last.as_ref()?.change_within_generation(&new);
+        let mut peers = peers.filter(|_| !is_repeated);
+        let violation = foreign_canary(&document.secrets, &name.cluster)
+            .map(|(field, owner)| format!("{field} belongs to cluster {owner}"))
+            .or_else(|| {
+                Some(format!(
+                    "changed without a new generation: {}",
+                    changed(self)?
+                ))
+            })
+            .or_else(|| {
+                peers.find_map(|(peer, history)| {
+                    let change = changed(history)?;
+                    Some(format!("differs from the one for {}: {change}", peer.node))
+                })
+            });
+        self.last = Some(new);
+        if let Some(violation) = violation {
+            let text = format!("{name}: generation {generation}: {violation}");
+            return findings.check(Invariant::DocumentContent, Some(text));
+        }
+        if is_repeated {
+            // Only sealed again or reformatted.
+            return;
+        }
+        self.check_pending(name, context.templates, findings);
+        if context.expects_documents && self.set.last().is_none_or(|(set, _)| *set < generation) {
+            self.pending = Some(Box::new(Pending {
+                generation,
+                content: document.content.to_string(),
+            }));
+        } else {
+            self.check(
+                name,
+                generation,
+                &document.content,
+                context.templates,
+                findings,
+            );
+        }
+    }
+
+    pub(super) fn check_pending(
+        &mut self,
+        name: &Recipient,
+        templates: &[Arc<Template>],
+        findings: &mut Findings,
+    ) {
+        if let Some(pending) = self.pending.take() {
+            let content = serde_json::from_str(&pending.content).unwrap_or_default();
+            self.check(name, pending.generation, &content, templates, findings);
+        }
+    }
+
+    /// Compares a document with the one that was set for its generation.
+    ///
+    /// A portal may also raise the generation by itself. Such a document is wrong only if it reverts to earlier content.
+    fn check(
+        &self,
+        name: &Recipient,
+        generation: Generation,
+        content: &Value,
+        templates: &[Arc<Template>],
+        findings: &mut Findings,
+    ) {
+        let Some(at) = self.set.iter().rposition(|(set, _)| *set <= generation) else {
+            return findings.unchecked(Unchecked::DocumentNotSet);
+        };
+        let (set, index) = self.set[at];
+        let expected = |index: usize| templates[index].for_cluster(&name.cluster);
+        let mismatch = |index: usize| {
+            let current = expected(index);
+            difference(&current, content).or_else(|| {
+                let mut earlier = self.set.iter().filter(|(_, earlier)| *earlier < index);
+                earlier
+                    .find_map(|(_, earlier)| leftover_addon(&expected(*earlier), &current, content))
+            })
+        };
+        let Some(change) = mismatch(index) else {
+            return findings.check(Invariant::DocumentContent, None);
+        };
+        // A control call can fail after it took effect, or raise the generation in several steps.
+        if set != generation && (index + 1..templates.len()).any(|it| mismatch(it).is_none()) {
+            return findings.check(Invariant::DocumentContent, None);
+        }
+        let mut earlier = self.set[..at].iter().rev();
+        let violation = match earlier.find(|(_, index)| mismatch(*index).is_none()) {
+            Some((old, _)) => format!("has the content of generation {old}: {change}"),
+            None if set == generation => format!("is not what was set: {change}"),
+            None => return findings.unchecked(Unchecked::GenerationNotSet),
+        };
+        let text = format!("{name}: generation {generation} {violation}");
+        findings.check(Invariant::DocumentContent, Some(text));
+    }
+}
+
+impl LastDocument {
+    /// How `other` differs, if it has the same generation.
+    fn change_within_generation(&self, other: &Self) -> Option<String> {
+        if self.generation != other.generation {
+            return None;
+        }
+        let (mine, theirs) = (without_secrets(&self.raw)?, without_secrets(&other.raw)?);
+        difference(&mine, &theirs)
+            .or_else(|| difference(&theirs, &mine).map(|it| it.replace("is missing", "is new")))
+            .or_else(|| {
+                (self.secrets_hash? != other.secrets_hash?)
+                    .then(|| "a value in secrets or secret_options".to_owned())
+            })
+    }
+}
+
+/// The document with each secret as an empty string, since sealing the same secret twice gives different boxes.
+fn without_secrets(raw: &RawJson) -> Option<Value> {
+    let mut document = json!(DesiredState::read(raw).ok()?);
+    let empty = Some(Arc::new(Vec::new().into()));
+    unseal(&mut document, &mut |sealed: &[Sealed]| {
+        vec![empty.clone(); sealed.len()]
+    });
+    Some(document)
+}
+
+/// Does not depend on the order of the add-ons.
+fn hash(secrets: &Secrets) -> Option<NonZeroU64> {
+    let sum = secrets.iter().try_fold(0_u64, |sum, (path, text)| {
+        let mut hasher = DefaultHasher::new();
+        (path.rsplit(']').next(), text.as_ref()?).hash(&mut hasher);
+        Some(sum.wrapping_add(hasher.finish()))
+    });
+    NonZeroU64::new(sum?)
+}
+
+/// An add-on that is still enabled although `current` has dropped it. Other extra add-ons are the portal's defaults.
+fn leftover_addon(earlier: &Value, current: &Value, received: &Value) -> Option<String> {
+    let addons = |document: &Value| document["addons"].as_array().cloned().unwrap_or_default();
+    let has =
+        |document: &Value, name: &Value| addons(document).iter().any(|it| it["name"] == *name);
+    let leftover = addons(received).into_iter().find(|addon| {
+        addon["enabled"] == true && has(earlier, &addon["name"]) && !has(current, &addon["name"])
+    })?;
+    let path = field_path("addons", leftover["name"].as_str()?);
+    Some(format!("{path} was removed, but is still enabled"))
+}

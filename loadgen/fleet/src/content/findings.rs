@@ -1,0 +1,159 @@
+//! The results of the content checks, which a run reports as invariants and notes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use record::invariant::UNCHECKED;
+use record::result::{BREACHES_KEPT, RefereeReport};
+use serde::{Deserialize, Serialize};
+
+/// The invariants of a portal's content. Their numbers follow those of the agent's invariants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Invariant {
+    DocumentContent = 14,
+    GenerationOrder = 15,
+    OperationContent = 16,
+    Stored = 17,
+}
+
+impl Invariant {
+    pub(crate) const ALL: [Self; 4] = [
+        Self::DocumentContent,
+        Self::GenerationOrder,
+        Self::OperationContent,
+        Self::Stored,
+    ];
+
+    fn description(self) -> &'static str {
+        match self {
+            Self::DocumentContent => "agents receive their own cluster's document and secrets",
+            Self::GenerationOrder => "generations only increase",
+            Self::OperationContent => "an operation reaches only its target, unchanged",
+            Self::Stored => "the portal keeps what it acknowledged",
+        }
+    }
+}
+
+/// Content that a run could not check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Unchecked {
+    DocumentNotSet,
+    GenerationNotSet,
+    SharedDocument,
+    OperationNotQueued,
+    EventsNotShown,
+    ResultNotShown,
+    AlteredResponses,
+    FaultsInPortal,
+}
+
+impl Unchecked {
+    fn text(self) -> &'static str {
+        match self {
+            Self::DocumentNotSet => {
+                "whether documents have the right content, because this run did not set them; that needs --control and a \
+                 document in the scenario"
+            }
+            Self::GenerationNotSet => {
+                "documents that the portal changed by itself, under generations that this run did not set"
+            }
+            Self::SharedDocument => {
+                "whether each cluster gets its own document, because the scenario gives all of them the same `secrets`; omit \
+                 that table to get distinct ones"
+            }
+            Self::OperationNotQueued => {
+                "the parameters and stored results of operations that this run did not queue through --control"
+            }
+            Self::EventsNotShown => {
+                "whether each event is stored exactly once, because the adapter's GET /operations/{id} has no `events`"
+            }
+            Self::ResultNotShown => {
+                "whether results are stored, because the adapter's GET /operations/{id} has no `result`"
+            }
+            Self::AlteredResponses => "the content of responses that a fault changed",
+            Self::FaultsInPortal => {
+                "content that fault rules in the embedded portal may have changed"
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct Counts {
+    checks: u64,
+    violations: u64,
+    /// Those that sort first, so that the order of merging does not matter.
+    examples: BTreeSet<String>,
+}
+
+/// Counts of checks and violations, with examples that contain no secret.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Findings {
+    counts: BTreeMap<Invariant, Counts>,
+    unchecked: BTreeSet<Unchecked>,
+}
+
+impl Findings {
+    /// Counts one check, which failed if there is a `violation`.
+    pub(crate) fn check(&mut self, invariant: Invariant, violation: Option<String>) {
+        self.count(
+            invariant,
+            Counts {
+                checks: 1,
+                violations: u64::from(violation.is_some()),
+                examples: violation.into_iter().collect(),
+            },
+        );
+    }
+
+    pub(crate) fn unchecked(&mut self, reason: Unchecked) {
+        self.unchecked.insert(reason);
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        for (invariant, counts) in other.counts {
+            self.count(invariant, counts);
+        }
+        self.unchecked.extend(other.unchecked);
+    }
+
+    fn count(&mut self, invariant: Invariant, more: Counts) {
+        let counts = self.counts.entry(invariant).or_default();
+        counts.checks += more.checks;
+        counts.violations += more.violations;
+        counts.examples.extend(more.examples);
+        while counts.examples.len() > BREACHES_KEPT {
+            counts.examples.pop_last();
+        }
+    }
+
+    /// Drops the checks of invariants that the embedded portal's fault rules may violate.
+    pub(crate) fn discard(&mut self, invariants: &[Invariant]) {
+        for invariant in invariants {
+            if self.counts.remove(invariant).is_some() {
+                self.unchecked(Unchecked::FaultsInPortal);
+            }
+        }
+        if !invariants.is_empty() {
+            self.unchecked.remove(&Unchecked::GenerationNotSet);
+            self.unchecked.remove(&Unchecked::DocumentNotSet);
+            self.unchecked.remove(&Unchecked::OperationNotQueued);
+        }
+    }
+
+    /// A report for each invariant that was checked.
+    pub(crate) fn reports(&self) -> impl Iterator<Item = RefereeReport> {
+        self.counts.iter().map(|(invariant, counts)| RefereeReport {
+            number: *invariant as u8,
+            name: invariant.description().to_owned(),
+            owed: false,
+            judged: counts.checks,
+            breaches: counts.violations,
+            broken: counts.examples.clone(),
+        })
+    }
+
+    pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
+        let reasons = self.unchecked.iter();
+        reasons.map(|reason| format!("{UNCHECKED}{}", reason.text()))
+    }
+}

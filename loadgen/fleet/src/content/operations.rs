@@ -1,0 +1,206 @@
+//! Records the operations that an agent was offered and the events that the portal acknowledged.
+
+use portal_core::fault::relay::INJECTED_OPERATION;
+use protocol::hash::Sha256Hex;
+use protocol::id::OperationId;
+use protocol::pbx::operation::{EventState, OperationEvents, OperationOffer, Step};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::compare::difference;
+use super::secrets::{OpenedOffer, foreign_canary};
+use super::{Findings, Invariant, Recipient};
+
+/// Longer strings in a result, such as a diagnostics bundle, are kept as a hash.
+const STRING_BYTES_MAX: usize = 80;
+
+/// One operation as one agent saw it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Receipt {
+    pub(super) operation: OperationId,
+    pub(super) agent: Recipient,
+    /// The JSON of its first offer; none if faults changed every offer.
+    pub(super) offer: Option<String>,
+    pub(super) events: Vec<SentEvent>,
+    /// The highest sequence number that the portal acknowledged.
+    pub(super) accepted: u64,
+    /// The JSON of the final event's result, after [`condense`].
+    pub(super) result: Option<String>,
+    /// Whether the agent sent two different events under one number, of which the portal may have stored either.
+    pub(super) is_ambiguous: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SentEvent {
+    pub(super) sequence: u64,
+    pub(super) step: Option<Step>,
+    pub(super) state: EventState,
+}
+
+impl Receipt {
+    pub(super) fn acknowledged(&self) -> impl Iterator<Item = &SentEvent> {
+        let events = self.events.iter();
+        events.filter(|event| event.sequence <= self.accepted)
+    }
+
+    pub(super) fn acknowledged_final(&self) -> Option<&SentEvent> {
+        self.acknowledged()
+            .find(|event| event.step.is_none() && event.state != EventState::Started)
+    }
+}
+
+/// The operations of one agent. It takes one pointer until there is an operation.
+#[derive(Debug, Clone, Default)]
+pub(super) struct OperationHistory(Option<Box<Operations>>);
+
+#[derive(Debug, Clone, Default)]
+struct Operations {
+    receipts: Vec<Receipt>,
+    /// The offer in the previous sync response.
+    offer: Option<OperationOffer>,
+    /// The receipt of the latest events request.
+    reporting: Option<usize>,
+}
+
+impl Operations {
+    fn receipt(&mut self, agent: &Recipient, operation: &OperationId) -> usize {
+        let known = self
+            .receipts
+            .iter()
+            .rposition(|it| it.operation == *operation);
+        known.unwrap_or_else(|| {
+            self.receipts.reserve_exact(1);
+            self.receipts.push(Receipt {
+                operation: operation.clone(),
+                agent: agent.clone(),
+                offer: None,
+                events: Vec::new(),
+                accepted: 0,
+                result: None,
+                is_ambiguous: false,
+            });
+            self.receipts.len() - 1
+        })
+    }
+}
+
+impl OperationHistory {
+    pub(super) fn is_new(&mut self, offer: Option<&OperationOffer>) -> bool {
+        if self.0.as_ref().and_then(|it| it.offer.as_ref()) == offer {
+            return false;
+        }
+        self.0.get_or_insert_default().offer = offer.cloned();
+        offer.is_some()
+    }
+
+    pub(super) fn offered(
+        &mut self,
+        agent: &Recipient,
+        offer: OpenedOffer,
+        findings: &mut Findings,
+    ) {
+        let operations = self.0.get_or_insert_default();
+        let index = operations.receipt(agent, &offer.id);
+        let (receipt, id) = (&mut operations.receipts[index], &offer.id);
+        if receipt.acknowledged_final().is_some() {
+            let text = format!(
+                "{agent}: operation {id} was offered again after the portal acknowledged its final event"
+            );
+            findings.check(Invariant::Stored, Some(text));
+        }
+        let foreign = foreign_canary(&offer.secrets, &agent.cluster)
+            .map(|(field, owner)| format!("{field} belongs to cluster {owner}"));
+        let changed = || {
+            let first: Value = serde_json::from_str(receipt.offer.as_ref()?).ok()?;
+            let change = difference(&first, &offer.content)?;
+            Some(format!("changed between two syncs: {change}"))
+        };
+        if let Some(violation) = foreign.or_else(changed) {
+            let text = format!("{agent}: operation {id}: {violation}");
+            findings.check(Invariant::OperationContent, Some(text));
+        }
+        receipt
+            .offer
+            .get_or_insert_with(|| offer.content.to_string());
+    }
+
+    pub(super) fn sent(
+        &mut self,
+        agent: &Recipient,
+        operation: &OperationId,
+        body: &OperationEvents,
+    ) {
+        let operations = self.0.get_or_insert_default();
+        operations.reporting = None;
+        if operation.as_str().starts_with(INJECTED_OPERATION) {
+            return;
+        }
+        let index = operations.receipt(agent, operation);
+        operations.reporting = Some(index);
+        let receipt = &mut operations.receipts[index];
+        for event in body.events() {
+            let sent = SentEvent {
+                sequence: event.sequence,
+                step: event.step,
+                state: event.state,
+            };
+            let result = event.result.as_ref().filter(|_| event.is_final());
+            let result = result.and_then(|raw| serde_json::from_str(raw.get()).ok());
+            let result = result.map(|result| condense(result).to_string());
+            match receipt
+                .events
+                .iter()
+                .find(|it| it.sequence == sent.sequence)
+            {
+                Some(first) => {
+                    receipt.is_ambiguous |=
+                        *first != sent || (event.is_final() && receipt.result != result);
+                }
+                None => {
+                    receipt.events.push(sent);
+                    receipt.result = receipt.result.take().or(result);
+                }
+            }
+        }
+    }
+
+    /// Records the response to the latest events request.
+    pub(super) fn acknowledged(&mut self, accepted: u64) {
+        let Some(operations) = &mut self.0 else {
+            return;
+        };
+        if let Some(index) = operations.reporting.take() {
+            let receipt = &mut operations.receipts[index];
+            // A number beyond what was sent does not acknowledge events that follow later.
+            let sent = receipt.events.iter().map(|event| event.sequence).max();
+            receipt.accepted = receipt.accepted.max(accepted.min(sent.unwrap_or(0)));
+            if receipt.acknowledged_final().is_some() {
+                operations.offer = None;
+            }
+        }
+    }
+
+    pub(super) fn take_receipts(&mut self) -> Vec<Receipt> {
+        self.0.take().map(|it| it.receipts).unwrap_or_default()
+    }
+}
+
+/// A result in the form in which it is kept and compared.
+pub(super) fn condense(value: Value) -> Value {
+    match value {
+        Value::String(text) => {
+            // Agents replace NUL when they serialize a request.
+            let text = text.replace('\0', "\u{fffd}");
+            match text.len() > STRING_BYTES_MAX {
+                true => Sha256Hex::of(text.as_bytes()).to_string().into(),
+                false => text.into(),
+            }
+        }
+        Value::Array(items) => items.into_iter().map(condense).collect(),
+        Value::Object(fields) => {
+            let fields = fields.into_iter();
+            fields.map(|(name, it)| (name, condense(it))).collect()
+        }
+        other => other,
+    }
+}

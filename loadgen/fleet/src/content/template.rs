@@ -1,0 +1,69 @@
+//! A scenario's document, and the variant of it that each cluster gets.
+
+use protocol::id::ClusterId;
+use scenario::DocumentSpec;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The secrets that differ between clusters, unless the scenario spells them out.
+const CANARIES: [&str; 3] = [
+    "/secrets/hcloud_token",
+    "/secrets/s3/access_key",
+    "/secrets/s3/secret_key",
+];
+
+/// The start of every default secret.
+const CANARY_PREFIX: &str = "canary-";
+
+/// A document with its secrets as plain text.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Template {
+    document: Value,
+    /// Its position among the run's documents, from 1; none if all clusters get it as written.
+    number: Option<u64>,
+}
+
+impl Template {
+    /// The `number`th document of a run.
+    pub(crate) fn new(document: &DocumentSpec, number: u64) -> Self {
+        Self {
+            document: serde_json::to_value(document).expect("a document has only string keys"),
+            number: document.has_default_secrets().then_some(number),
+        }
+    }
+
+    pub(super) fn is_per_cluster(&self) -> bool {
+        self.number.is_some()
+    }
+
+    /// The body of `PUT /clusters/{id}/desired`.
+    ///
+    /// Default secrets get the suffix `.NUMBER.CLUSTER`. Any shard can read the owner from it, and the check for leaked secrets
+    /// still finds the common prefix.
+    pub(crate) fn for_cluster(&self, cluster: &ClusterId) -> Value {
+        let mut document = self.document.clone();
+        if let Some(number) = self.number {
+            for pointer in CANARIES {
+                if let Some(Value::String(secret)) = document.pointer_mut(pointer) {
+                    *secret = format!("{secret}.{number}.{cluster}");
+                }
+            }
+            document["secrets"]["s3"]["folder"] = cluster.as_str().into();
+        }
+        document
+    }
+}
+
+impl std::fmt::Debug for Template {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Template").finish_non_exhaustive()
+    }
+}
+
+/// The cluster that a secret was generated for; none for any other secret.
+pub(super) fn canary_owner(secret: &str) -> Option<ClusterId> {
+    let (name, suffix) = secret.strip_prefix(CANARY_PREFIX)?.split_once('.')?;
+    let (number, cluster) = suffix.split_once('.')?;
+    let is_default = ["hcloud-token", "s3-access-key", "s3-secret-key"].contains(&name);
+    (is_default && number.parse::<u64>().is_ok()).then(|| cluster.parse().ok())?
+}

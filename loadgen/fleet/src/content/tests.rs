@@ -1,0 +1,488 @@
+use std::sync::Arc;
+
+use protocol::id::{Generation, OperationId};
+use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::operation::EventsAnswer;
+use protocol::seal::Sealed;
+use record::fleet::OperationEnd;
+use scenario::Scenario;
+use serde_json::{Value, json};
+
+use super::audit::{Audit, Stored, StoredResult};
+use super::*;
+
+const SPELLED_OUT: &str = r#"secrets = { hcloud_token = "t", s3 = { endpoint = "e", region = "r", bucket = "b", folder = "f", access_key = "a", secret_key = "s" } }"#;
+
+fn scenario(document: &str) -> Scenario {
+    let text = format!(
+        r#"
+name = "s"
+duration = "1m"
+population = [{{ name = "nodes", count = 3 }}]
+timeline = [{{ at = "5s", do.set_document = {{ release = "2026.11.1", agent_version = "1.4.0" }} }}]
+expect = [{{ enrolled = {{ exactly = "all" }} }}]
+[portal.document]
+release = "2026.11.1"
+agent_version = "1.4.0"
+{document}
+"#
+    );
+    Scenario::parse("s.toml", &text).unwrap()
+}
+
+/// A box that holds its secret in clear.
+fn seal(secret: &Value) -> Value {
+    let sealed: Sealed = Sealed::from_bytes(secret.as_str().unwrap().as_bytes());
+    json!(sealed)
+}
+
+/// The agents `a1` and `a2` of cluster `a`, and `b1` of cluster `b`.
+struct Fleet(Checker);
+
+impl Fleet {
+    fn new() -> Self {
+        let mut checker = Checker::new(&scenario(""));
+        for (cluster, node) in [("a", "a1"), ("a", "a2"), ("b", "b1")] {
+            checker.admit(cluster.parse().unwrap(), node.parse().unwrap());
+        }
+        Self(checker)
+    }
+
+    fn template(&self, document: &str) -> Arc<Template> {
+        let spec = scenario(document).portal.document.unwrap();
+        Arc::new(Template::new(&spec, self.0.templates.len() as u64 + 1))
+    }
+
+    /// Sets a document, and returns that of cluster `a`.
+    fn set(&mut self, generation: u64, document: &str) -> Value {
+        let template = self.template(document);
+        self.0.add_template(&template);
+        (0..3).for_each(|agent| self.0.document_set(agent, Generation(generation)));
+        template.for_cluster(&"a".parse().unwrap())
+    }
+
+    fn receive(&mut self, agent: usize, generation: u64, mut document: Value) {
+        for pointer in ["/hcloud_token", "/s3/access_key", "/s3/secret_key"] {
+            let secret = document["secrets"].pointer_mut(pointer).unwrap();
+            *secret = seal(secret);
+        }
+        for addon in document["addons"].as_array_mut().unwrap() {
+            for secret in addon["secret_options"]
+                .as_object_mut()
+                .unwrap()
+                .values_mut()
+            {
+                *secret = seal(secret);
+            }
+        }
+        document["generation"] = generation.into();
+        self.sync(agent, &document, &Value::Null);
+    }
+
+    fn sync(&mut self, agent: usize, desired: &Value, operation: &Value) {
+        let body = json!({"portal_time": "2026-11-30T01:02:03Z", "desired": desired, "operation": operation});
+        let body = AnswerBody::Sync(serde_json::from_str(&body.to_string()).unwrap());
+        if let Some(new) = self.0.response(agent, &body) {
+            let open = |it: &Sealed| Some(Arc::new(it.as_bytes().to_vec().into()));
+            let opened = new.open(&body, &mut |sealed| sealed.iter().map(open).collect());
+            self.0.check(agent, opened);
+        }
+    }
+
+    fn offer(&mut self, agent: usize, target: &str, name: &str) {
+        let offer = json!({"id": "op_1", "kind": "snapshot.save", "target": target, "params": {"name": name, "default": 1}});
+        self.sync(agent, &Value::Null, &offer);
+    }
+
+    fn report(&mut self, accepted_sequence: u64) {
+        let body = serde_json::from_str(&json!({"events": events()}).to_string()).unwrap();
+        let operation = id();
+        self.0.request(0, &Request::Events { operation, body });
+        let response = AnswerBody::Events(EventsAnswer { accepted_sequence });
+        assert_eq!(self.0.response(0, &response), None);
+    }
+
+    fn audit(mut self) -> Audit {
+        let mut collected = Collected::default();
+        self.0.finish(&mut collected);
+        Audit::new(collected)
+    }
+
+    fn violations(self) -> Vec<String> {
+        violations(&self.audit().finish())
+    }
+}
+
+fn violations(findings: &Findings) -> Vec<String> {
+    let reports = findings.reports();
+    let examples = reports.flat_map(|it| it.broken.into_iter().map(move |text| (it.number, text)));
+    examples
+        .map(|(number, text)| format!("{number} {text}"))
+        .collect()
+}
+
+fn id() -> OperationId {
+    "op_1".parse().unwrap()
+}
+
+fn events() -> Value {
+    json!([
+        {"sequence": 1, "at": "2026-11-30T01:02:03Z", "step": "save", "state": "started"},
+        {"sequence": 2, "at": "2026-11-30T01:02:04Z", "step": null, "state": "succeeded", "result": result()},
+    ])
+}
+
+fn result() -> Value {
+    json!({"name": "nightly", "size": 7, "location": "x".repeat(500)})
+}
+
+#[test]
+fn default_secrets_differ_by_cluster_and_document() {
+    let mut fleet = Fleet::new();
+    let (first, second) = (fleet.set(1, ""), fleet.set(2, ""));
+    assert_eq!(first["secrets"]["hcloud_token"], "canary-hcloud-token.1.a");
+    assert_eq!(
+        second["secrets"]["s3"]["secret_key"],
+        "canary-s3-secret-key.2.a"
+    );
+    assert_eq!(second["secrets"]["s3"]["folder"], "a");
+    assert_eq!(fleet.audit().finish().notes().count(), 0);
+}
+
+#[test]
+fn spelled_out_secrets_are_sent_as_written_even_if_they_equal_the_defaults() {
+    let defaults = r#"secrets = { hcloud_token = "canary-hcloud-token", s3 = { endpoint = "https://fsn1.example", region = "fsn1", bucket = "snapshots", folder = "made-up", access_key = "canary-s3-access-key", secret_key = "canary-s3-secret-key" } }"#;
+    let mut fleet = Fleet::new();
+    assert_eq!(
+        fleet.set(1, defaults),
+        json!(scenario(defaults).portal.document)
+    );
+    let notes: Vec<_> = fleet.audit().finish().notes().collect();
+    assert!(
+        notes[0].contains("whether each cluster gets its own"),
+        "{notes:?}"
+    );
+}
+
+// referee 14
+#[test]
+fn added_and_reordered_values_are_no_violation() {
+    let mut fleet = Fleet::new();
+    let mut document = fleet.set(
+        1,
+        r#"addons = [{ name = "x", options = { ratio = 2.0 } }, { name = "y", secret_options = { k = "v" } }]
+maintenance_window = { days = ["sun", "mon"], start = "02:00", duration_minutes = 60, time_zone = "UTC" }"#,
+    );
+    document["tenant"] = "acme".into();
+    document["secrets"]["hcloud_network"] = "net".into();
+    document["maintenance_window"]["days"] = json!(["mon", "sun"]);
+    document["addons"][0]["options"] = json!({"ratio": 2, "replicas": 1});
+    let addons = document["addons"].as_array_mut().unwrap();
+    addons.push(json!({"name": "z", "enabled": true, "options": {}, "secret_options": {}}));
+    fleet.receive(0, 1, document.clone());
+    document["addons"].as_array_mut().unwrap().reverse();
+    fleet.receive(0, 1, document.clone());
+    fleet.receive(1, 1, document);
+    let findings = fleet.audit().finish();
+    assert_eq!(violations(&findings), [""; 0]);
+    assert_eq!(findings.reports().next().unwrap().judged, 2);
+}
+
+// referee 14
+#[test]
+fn a_changed_value_is_named_without_its_text() {
+    for (pointer, value, expected) in [
+        (
+            "/host/snapshot_retention",
+            json!(5),
+            "host.snapshot_retention is 5 instead of 14",
+        ),
+        (
+            "/secrets/s3/secret_key",
+            json!("hunter2"),
+            "secrets.s3.secret_key has another value",
+        ),
+        ("/addons", json!([]), "addons.x is missing"),
+        (
+            "/addons/0/enabled",
+            json!(false),
+            "addons.x.enabled is false instead of true",
+        ),
+        (
+            "/addons/0/options/list",
+            json!([2, 1]),
+            "addons.x.options.list[0] is 2 instead of 1",
+        ),
+        (
+            "/addons/0/options/list",
+            json!([1]),
+            "addons.x.options.list has 1 items instead of 2",
+        ),
+        (
+            "/addons/0/secret_options/k",
+            json!("hunter2"),
+            "addons.x.secret_options.k has another value",
+        ),
+        (
+            "/maintenance_window/days",
+            json!(["sun", "mon"]),
+            "maintenance_window.days has other days",
+        ),
+    ] {
+        let mut fleet = Fleet::new();
+        let addons = r#"addons = [{ name = "x", options = { list = [1, 2] }, secret_options = { k = "v" } }]"#;
+        let mut document = fleet.set(1, addons);
+        *document.pointer_mut(pointer).unwrap() = value;
+        fleet.receive(0, 1, document);
+        assert_eq!(
+            fleet.violations(),
+            [format!(
+                "14 a1 of cluster a: generation 1 is not what was set: {expected}"
+            )]
+        );
+    }
+}
+
+#[test]
+fn another_clusters_document_names_both_clusters() {
+    let mut fleet = Fleet::new();
+    let document = fleet.set(1, "");
+    fleet.receive(2, 1, document);
+    assert_eq!(
+        fleet.violations(),
+        ["14 b1 of cluster b: generation 1: secrets.hcloud_token belongs to cluster a"]
+    );
+}
+
+#[test]
+fn a_document_may_arrive_before_the_control_call_returns() {
+    for is_old in [false, true] {
+        let mut fleet = Fleet::new();
+        let old = fleet.set(1, "");
+        let new = fleet.template("").for_cluster(&"a".parse().unwrap());
+        fleet.receive(0, 2, if is_old { old } else { new });
+        fleet.set(2, "");
+        let expected = "14 a1 of cluster a: generation 2 has the content of generation 1: secrets.hcloud_token has another value";
+        assert_eq!(fleet.violations(), [expected][..usize::from(is_old)]);
+    }
+}
+
+#[test]
+fn a_removed_addon_must_not_stay_enabled() {
+    for is_enabled in [false, true] {
+        let mut fleet = Fleet::new();
+        let mut old = fleet.set(1, &format!("{SPELLED_OUT}\naddons = [{{ name = \"x\" }}]"));
+        fleet.set(2, SPELLED_OUT);
+        old["addons"][0]["enabled"] = is_enabled.into();
+        fleet.receive(0, 2, old);
+        let expected = "14 a1 of cluster a: generation 2 has the content of generation 1: addons.x was removed, but is still enabled";
+        assert_eq!(fleet.violations(), [expected][..usize::from(is_enabled)]);
+    }
+}
+
+#[test]
+fn a_portal_may_raise_the_generation_itself_but_not_revert() {
+    let mut fleet = Fleet::new();
+    let (old, mut current) = (fleet.set(1, ""), fleet.set(2, ""));
+    fleet.receive(0, 3, current.clone());
+    current["release"] = "2026.12.1".into();
+    fleet.receive(0, 4, current);
+    fleet.receive(0, 5, old);
+    let findings = fleet.audit().finish();
+    assert_eq!(
+        violations(&findings),
+        [
+            "14 a1 of cluster a: generation 5 has the content of generation 1: secrets.hcloud_token has another value"
+        ]
+    );
+    assert!(findings.notes().any(|it| it.contains("changed by itself")));
+}
+
+// referee 15
+#[test]
+fn generations_must_increase() {
+    let mut fleet = Fleet::new();
+    let (first, second) = (fleet.set(1, ""), fleet.set(2, ""));
+    // A replica may lag, as long as no agent sees a step back.
+    fleet.receive(1, 1, first.clone());
+    fleet.receive(0, 2, second);
+    fleet.receive(0, 1, first);
+    assert_eq!(
+        fleet.violations(),
+        ["15 a1 of cluster a: received generation 1 after 2"]
+    );
+
+    for (document, count) in [("", 3), (SPELLED_OUT, 0)] {
+        let mut fleet = Fleet::new();
+        fleet.set(1, document);
+        fleet.set(1, document);
+        assert_eq!(fleet.violations().len(), count);
+    }
+}
+
+#[test]
+fn without_control_a_generation_must_keep_its_content() {
+    let mut fleet = Fleet::new();
+    let mut document = json!(scenario(SPELLED_OUT).portal.document);
+    fleet.receive(0, 7, document.clone());
+    document["secrets"]["hcloud_token"] = "other".into();
+    fleet.receive(1, 7, document.clone());
+    fleet.receive(2, 7, document.clone());
+    document["host"]["snapshot_retention"] = 1.into();
+    fleet.receive(2, 7, document);
+    let findings = fleet.audit().finish();
+    assert_eq!(
+        violations(&findings),
+        [
+            "14 a2 of cluster a: generation 7: differs from the one for a1: a value in secrets or secret_options",
+            "14 b1 of cluster b: generation 7: changed without a new generation: host.snapshot_retention is 1 instead of 14",
+        ]
+    );
+    assert!(findings.notes().any(|it| it.contains("needs --control")));
+}
+
+// referee 16
+#[test]
+fn an_operation_reaches_only_its_target_unchanged() {
+    type Offer = (usize, &'static str, &'static str);
+    let rows: [(Option<&str>, &[Offer], &str); 7] = [
+        (None, &[(1, "a2", "nightly"), (1, "a2", "nightly")], ""),
+        (
+            None,
+            &[(2, "b1", "nightly")],
+            "b1 of cluster b: operation op_1 belongs to cluster a",
+        ),
+        (
+            Some("a1"),
+            &[(1, "a2", "nightly")],
+            "a2 of cluster a: operation op_1 was queued for the target a1",
+        ),
+        (
+            None,
+            &[(1, "a1", "nightly")],
+            "a2 of cluster a: operation op_1 has the target a1",
+        ),
+        (
+            None,
+            &[(0, "a1", "nightly"), (1, "a2", "nightly")],
+            "a2 of cluster a: operation op_1 was also offered to a1",
+        ),
+        (
+            None,
+            &[(0, "a1", "weekly")],
+            "a1 of cluster a: operation op_1 is not what was queued: params.name has another value",
+        ),
+        (
+            None,
+            &[(0, "a1", "nightly"), (0, "a1", "weekly")],
+            "a1 of cluster a: operation op_1: changed between two syncs: params.name has another value",
+        ),
+    ];
+    for (target, offers, expected) in rows {
+        let mut fleet = Fleet::new();
+        for (agent, target, name) in offers {
+            fleet.offer(*agent, target, name);
+        }
+        let mut audit = fleet.audit();
+        let request = json!({"kind": "snapshot.save", "target": target, "params": {"name": "nightly"}, "consent": null});
+        audit
+            .operation(&id(), &"a".parse().unwrap())
+            .check_delivery(&request);
+        assert_eq!(
+            violations(&audit.finish())
+                .concat()
+                .trim_start_matches("16 "),
+            expected
+        );
+    }
+}
+
+// referee 17
+#[test]
+fn the_portal_must_show_what_it_acknowledged() {
+    use OperationEnd::{Succeeded, Unfinished};
+    use StoredResult::{Intact, Lost, NotShown};
+    let mut changed = result();
+    changed["location"] = "y".repeat(500).into();
+    for (accepted, end, body, outcome, violation, unchecked) in [
+        (
+            2,
+            Succeeded,
+            json!({"events": events(), "result": result()}),
+            Intact,
+            "",
+            0,
+        ),
+        (2, Succeeded, json!({"events": events()}), Intact, "", 0),
+        (2, Succeeded, json!({"result": result()}), Intact, "", 1),
+        (2, Succeeded, json!({}), NotShown, "", 2),
+        (
+            1,
+            Unfinished,
+            json!({"events": [events()[0]], "result": null}),
+            Intact,
+            "",
+            0,
+        ),
+        (
+            2,
+            Succeeded,
+            json!({"result": null}),
+            Lost,
+            "the result, but its stored result is missing",
+            1,
+        ),
+        (
+            2,
+            Succeeded,
+            json!({"result": changed}),
+            Lost,
+            "the result, but its stored result.location has another value",
+            1,
+        ),
+        (
+            2,
+            Unfinished,
+            json!({"events": []}),
+            Lost,
+            "the final state `succeeded`, but its state is `unfinished`",
+            0,
+        ),
+        (
+            2,
+            Succeeded,
+            json!({"events": [events()[1]]}),
+            Intact,
+            "event 1, but has not stored it",
+            0,
+        ),
+    ] {
+        let mut fleet = Fleet::new();
+        fleet.offer(0, "a1", "nightly");
+        fleet.report(accepted);
+        let mut audit = fleet.audit();
+        let stored = audit
+            .operation(&id(), &"a".parse().unwrap())
+            .check_stored(end, &Stored::read(&body));
+        let findings = audit.finish();
+        let text = violations(&findings).concat();
+        let text =
+            text.trim_start_matches("17 a1 of cluster a: operation op_1: the portal acknowledged ");
+        assert_eq!(
+            (stored, text, findings.notes().count()),
+            (outcome, violation, unchecked)
+        );
+    }
+}
+
+#[test]
+fn a_finished_operation_is_offered_only_until_its_final_event_is_acknowledged() {
+    for accepted in [1, 2] {
+        let mut fleet = Fleet::new();
+        fleet.offer(0, "a1", "nightly");
+        fleet.report(accepted);
+        fleet.offer(0, "a1", "nightly");
+        let expected = "17 a1 of cluster a: operation op_1 was offered again after the portal acknowledged its final event";
+        assert_eq!(fleet.violations(), [expected][..accepted as usize - 1]);
+    }
+}

@@ -1,0 +1,43 @@
+//! Reports a live agent's events to its collector, and decrypts new content for the content checks.
+
+use agent_core::machine::{Action, Input, Wake};
+use agent_core::pbx::Agent;
+use agent_core::pbx::durable::Durable;
+use agent_core::port::Watch;
+use agent_core::time::Now;
+use protocol::pbx::call::Reply;
+
+use crate::live::node::Node;
+use crate::metrics::tally::Place;
+
+pub(super) struct ContentWatch {
+    pub(super) place: Place,
+    pub(super) node: Node,
+}
+
+impl Watch<Agent> for ContentWatch {
+    fn boot(&mut self, now: Now, durable: &Durable) {
+        Watch::<Agent>::boot(&mut self.place, now, durable);
+    }
+
+    fn input(&mut self, now: Now, input: &Input<Agent>) {
+        self.place.input(now, input);
+        if let Input::Reply(_, Ok(Reply::Done(body))) = input
+            && let Some(new) = self
+                .place
+                .with_tally(|it, agent| it.new_content(agent, body))
+        {
+            let opened = new.open(body, &mut |sealed| self.node.reveal(sealed));
+            self.place
+                .with_tally(|it, agent| it.check_content(agent, opened));
+        }
+    }
+
+    fn action(&mut self, now: Now, action: &Action<Agent>) {
+        self.place.action(now, action);
+    }
+
+    fn wake(&mut self, now: Now, wake: Option<Wake>) {
+        Watch::<Agent>::wake(&mut self.place, now, wake);
+    }
+}

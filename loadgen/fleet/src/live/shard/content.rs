@@ -1,0 +1,55 @@
+//! Commands for the content checks.
+
+use std::sync::Arc;
+
+use protocol::id::Generation;
+use serde::{Deserialize, Serialize};
+
+use super::Shard;
+use crate::content::{Collected, Template};
+use crate::metrics::tally::lock;
+use crate::plan::roster::by_agent;
+use crate::worker::InternalCommand;
+
+/// Announces the content of a document that the portal has accepted.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ExpectContent {
+    pub(crate) template: Arc<Template>,
+    /// By population and cluster; none where the control call failed.
+    pub(crate) generations: Vec<Vec<Option<Generation>>>,
+}
+
+impl InternalCommand<Shard> for ExpectContent {
+    const NAME: &'static str = "expect_content";
+    type Response = ();
+
+    async fn run(self, shard: &mut Shard) {
+        for tally in &shard.tallies {
+            lock(tally).content.add_template(&self.template);
+        }
+        let generations = by_agent(&shard.clusters, &self.generations);
+        for (seat, generation) in shard.seats.iter().flatten().zip(generations) {
+            if let Some(generation) = generation {
+                let mut tally = lock(&shard.tallies[seat.tally]);
+                tally.content.document_set(seat.member, generation);
+            }
+        }
+    }
+}
+
+/// Ends the content checks and returns their results.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CollectContent;
+
+impl InternalCommand<Shard> for CollectContent {
+    const NAME: &'static str = "collect_content";
+    type Response = Collected;
+
+    async fn run(self, shard: &mut Shard) -> Collected {
+        let mut collected = Collected::default();
+        for tally in &shard.tallies {
+            lock(tally).content.finish(&mut collected);
+        }
+        collected
+    }
+}
