@@ -89,7 +89,9 @@ class OtherClustersSecrets(Portal):
         response = super().sync(agent, report)
         if response["desired"]:
             first = json.loads(self.one("SELECT document FROM documents")[0])
-            response["desired"]["secrets"]["s3"]["secret_key"] = seal(first["secrets"], agent["sealing_key"])["s3"]["secret_key"]
+            response["desired"]["secrets"]["s3"]["secret_key"] = seal(first["secrets"], agent["sealing_key"])["s3"][
+                "secret_key"
+            ]
         return response
 
 
