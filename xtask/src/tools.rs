@@ -24,6 +24,12 @@ const CARGO_DENY: CargoProgram = CargoProgram {
     arguments: &["--debug", "--no-default-features"],
 };
 
+const CARGO_SEMVER_CHECKS: CargoProgram = CargoProgram {
+    name: "cargo-semver-checks",
+    version: "0.51.0",
+    arguments: &["--debug"],
+};
+
 const OHA: CargoProgram = CargoProgram {
     name: "oha",
     version: "1.16.0",
@@ -136,6 +142,14 @@ impl Peer {
 /// When it cannot be installed.
 pub(crate) fn cargo_deny(project: &Project) -> Result<PathBuf> {
     cargo(project, &CARGO_DENY)
+}
+
+/// The program `cargo-semver-checks`.
+///
+/// # Errors
+/// When it cannot be installed.
+pub(crate) fn cargo_semver_checks(project: &Project) -> Result<PathBuf> {
+    cargo(project, &CARGO_SEMVER_CHECKS)
 }
 
 /// A search path with Kubernetes, etcd and SeaweedFS. `KUBEBUILDER_ASSETS` comes first; conda-forge supplies what is missing.

@@ -3,6 +3,7 @@
 //! A tier's count comes from what its tests printed. A tier that counted nothing has failed, and so has, in CI, a
 //! tier that did not run: silence is no success. A failed tier does not stop the others.
 
+mod api;
 pub(crate) mod count;
 mod pytest;
 mod tiers;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::count::{self, Count};
-use super::{Ending, pytest};
+use super::{Ending, api, pytest};
 use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, Mutated, named_in};
 use crate::programs::{Build, compiled};
@@ -63,6 +63,12 @@ pub(super) const TIERS: &[Tier] = &[
         proves: "the documentation builds, and its links resolve",
         at_least: 15,
         run: doc,
+    },
+    Tier {
+        name: "api",
+        proves: "no library crate breaks the API of the latest release",
+        at_least: 16,
+        run: api::check,
     },
     Tier {
         name: "unit+behaviour",

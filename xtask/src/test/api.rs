@@ -1,0 +1,149 @@
+//! The `api` tier: `cargo-semver-checks` compares every library crate with the latest release.
+//!
+//! It gets rustdoc's JSON from this workspace's build directory. Left to itself, it would build the dependencies again for each crate.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use cargo_metadata::MetadataCommand;
+
+use super::Ending;
+use super::count::Count;
+use crate::project::{Project, at_once};
+use crate::tools;
+
+/// The commit of the latest release.
+const RELEASE: &str = "56cd946";
+
+pub(super) fn check(project: &Project) -> Result<Ending> {
+    let mut find = Command::new("git");
+    find.args(["cat-file", "-e", &format!("{RELEASE}^{{commit}}")]);
+    if !project.run("api find release", &mut find)?.success {
+        return Ok(Ending::NotRun(format!(
+            "commit {RELEASE} is not in this checkout; run `git fetch --unshallow`"
+        )));
+    }
+    let checker = match tools::cargo_semver_checks(project) {
+        Ok(program) => program,
+        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+    };
+    let released = released_api(project)?;
+    let current = project.target.join("xtask/api");
+    document(project, &project.root, &current)?;
+    let mut files: Vec<_> = fs::read_dir(&released)?
+        .map(|entry| Ok(entry?.file_name()))
+        .collect::<Result<_>>()?;
+    files.sort();
+    let results = at_once(&files, |_, file| {
+        let name = file.to_string_lossy();
+        let name = name.trim_end_matches(".json");
+        ensure!(
+            current.join(file).is_file(),
+            "the released crate {name} is gone"
+        );
+        let mut compare = Command::new(&checker);
+        // A minor release may add and deprecate, whatever the version numbers say.
+        compare
+            .args(["semver-checks", "--release-type=minor", "--color=never"])
+            .arg("--baseline-rustdoc")
+            .arg(released.join(file))
+            .arg("--current-rustdoc")
+            .arg(current.join(file));
+        let done = project.run(&format!("api {name}"), &mut compare)?;
+        if !done.success {
+            done.show_tail();
+        }
+        Ok(done.success)
+    })?;
+    let passed = results.iter().filter(|success| **success).count();
+    Ok(Ending::Ran(Count {
+        passed,
+        failed: results.len() - passed,
+        what: format!("crates compared with {RELEASE}"),
+    }))
+}
+
+/// The directory with the release's JSON files. They are cached for each version of rustdoc, whose format changes.
+fn released_api(project: &Project) -> Result<PathBuf> {
+    let version = project
+        .run("api rustdoc", Command::new("rustdoc").arg("--version"))?
+        .ok("cannot run rustdoc")?;
+    let version = version.text.split_whitespace().nth(1).unwrap_or_default();
+    let api = project.tools.join(format!("api-{RELEASE}-{version}"));
+    if api.is_dir() {
+        return Ok(api);
+    }
+    let work = project.tools.join("api-work");
+    recreate(&work)?;
+    let archive = work.join("source.tar");
+    let mut export = Command::new("git");
+    export
+        .args(["archive", "--prefix=source/", RELEASE, "--output"])
+        .arg(&archive);
+    project
+        .run("api export", &mut export)?
+        .ok("cannot export the release")?;
+    // New modification times keep cargo from reusing the build of an earlier release.
+    let mut unpack = Command::new("tar");
+    unpack.arg("-xmf").arg(&archive).arg("-C").arg(&work);
+    project
+        .run("api unpack", &mut unpack)?
+        .ok("cannot unpack the release")?;
+    document(project, &work.join("source"), &work.join("api"))?;
+    fs::rename(work.join("api"), &api)?;
+    fs::remove_dir_all(&work)?;
+    Ok(api)
+}
+
+/// Writes one JSON file for each library of the workspace at `root` into `output`.
+fn document(project: &Project, root: &Path, output: &Path) -> Result<()> {
+    let manifest = root.join("Cargo.toml");
+    let mut doc = Command::new("cargo");
+    doc.args([
+        "doc",
+        "--quiet",
+        "--locked",
+        "--workspace",
+        "--lib",
+        "--no-deps",
+    ])
+    .arg("--manifest-path")
+    .arg(&manifest)
+    .arg("--target-dir")
+    .arg(&project.target)
+    .env("RUSTDOC", project.root.join("xtask/rustc/rustdoc-json"))
+    // Unlike RUSTDOC, the flags are part of cargo's fingerprint, so that HTML pages do not count as up to date.
+    .env("RUSTDOCFLAGS", "--cfg=api");
+    if root != project.root {
+        // Cargo keeps the artifacts of different wrappers apart. Otherwise both workspaces would overwrite each other's.
+        doc.env("RUSTC_WORKSPACE_WRAPPER", "env");
+    }
+    let workspace = MetadataCommand::new()
+        .manifest_path(&manifest)
+        .no_deps()
+        .exec()?;
+    let targets = workspace.packages.iter().flat_map(|it| &it.targets);
+    let files: Vec<String> = targets
+        .filter(|target| target.is_lib())
+        .map(|library| format!("{}.json", library.name.replace('-', "_")))
+        .collect();
+    project
+        .run("api document", &mut doc)?
+        .ok("cannot document the libraries")?;
+    recreate(output)?;
+    for file in files {
+        let made = project.target.join("doc").join(&file);
+        fs::rename(&made, output.join(&file))
+            .with_context(|| format!("move {}", made.display()))?;
+    }
+    Ok(())
+}
+
+fn recreate(directory: &Path) -> Result<()> {
+    if directory.exists() {
+        fs::remove_dir_all(directory)?;
+    }
+    fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))
+}
