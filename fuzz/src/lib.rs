@@ -17,7 +17,7 @@ use agent_node::state::StateFolder;
 use libfuzzer_sys as _;
 use protocol::checkin::snapshot::Volume;
 use protocol::checkin::{self as site, Group, SiteId, VolumeId};
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::pbx::again::ReplyReader;
 use protocol::pbx::call::{AnswerBody, Reply, read_reply};
@@ -45,6 +45,7 @@ pub const TARGETS: &[Target] = &[
 
 /// What a portal answers to a sync, and the document in it.
 fn sync_answer(body: &[u8]) {
+    translation(body);
     let headers = [("content-type", &b"application/json"[..])];
     let reply = read_reply(&Dialect::default(), Endpoint::Sync, 200, &headers, body);
     let mut reader = ReplyReader::default();
@@ -58,6 +59,30 @@ fn sync_answer(body: &[u8]) {
     {
         let again = DesiredState::read(&document.to_raw());
         assert_eq!(again.ok(), Some(document), "it is written as it was read");
+    }
+}
+
+/// Translating never makes invalid JSON valid or valid JSON unreadable, in either direction.
+fn translation(body: &[u8]) {
+    static DIALECT: std::sync::LazyLock<Dialect> = std::sync::LazyLock::new(|| {
+        let file = r#"{
+            "field_naming": "camelCase", "sealed_form": "{box}", "body_time_format": "unix_seconds",
+            "fields": {"sync_response": {"desired": "state.spec", "desired.generation": "revision"}},
+            "values": {"weekday": {"sun": "SUNDAY"}}
+        }"#;
+        serde_json::from_str(file).expect("a valid dialect")
+    });
+    let wire = DIALECT.to_wire(Message::SyncResponse, body.to_vec());
+    for wire in [body, &wire] {
+        if let Ok(canonical) = DIALECT.to_canonical(Message::SyncResponse, wire) {
+            assert!(protocol::json::scan(wire).is_ok());
+            assert!(serde_json::from_slice::<&RawValue>(&canonical).is_ok());
+        }
+        let reply = read_reply(&DIALECT, Endpoint::Sync, 200, &[], wire);
+        let mut reader = ReplyReader::default();
+        for _ in 0..2 {
+            assert_eq!(reader.read(&DIALECT, Endpoint::Sync, 200, &[], wire), reply);
+        }
     }
 }
 

@@ -1,24 +1,56 @@
-//! What a real portal may name otherwise than this protocol does, in one value that client and mock take.
+//! A portal's wire format, where it differs from the default. `docs/dialect.md` describes the file.
 //!
-//! Header names, base path, a prefix of the signed bytes and three members of a problem. The sealed wrapper and the
-//! shapes of the messages are fixed.
+//! The engines use one canonical form. Clients and the mock portal translate at the edge: [`Dialect::to_wire`] before a body
+//! is signed or sent, and [`Dialect::to_canonical`] after its signature was verified. A message that the dialect leaves
+//! unchanged is not parsed or copied.
+//!
+//! ```
+//! use protocol::dialect::{Dialect, Message};
+//!
+//! let dialect: Dialect = serde_json::from_str(r#"{"field_naming": "camelCase"}"#).unwrap();
+//! let wire = dialect.to_wire(Message::EventsResponse, br#"{"accepted_sequence":3}"#.to_vec());
+//! assert_eq!(wire, br#"{"acceptedSequence":3}"#);
+//! let canonical = dialect.to_canonical(Message::EventsResponse, &wire).unwrap();
+//! assert_eq!(*canonical, *br#"{"accepted_sequence":3}"#);
+//! ```
+
+mod endpoints;
+mod file;
+mod format;
+mod messages;
+mod plan;
+mod signed;
+mod translate;
+
+use std::borrow::Cow;
+use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
 
-/// Names that a portal may choose. `Default` is this protocol; a file states only what differs.
+pub use self::file::{DialectError, DialectFile};
+use self::format::{Encoding, TimeFormat};
+pub use self::messages::Message;
+pub use self::signed::SignedRequest;
+use self::signed::SignedString;
+use self::translate::{Mode, translate};
+use crate::endpoint::Endpoint;
+use crate::json::{self, JsonRefusal};
+use crate::limits::BODY_BYTES_MAX;
+use crate::sign::Signature;
+use crate::time::{Timestamp, UnixSeconds};
+
+/// A validated dialect. `Default` is this protocol, and a clone is cheap.
 ///
-/// A value that cannot be meant (a base path without `/`, a header name with a blank) is refused while it is read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, remote = "Self")]
-pub struct Dialect {
-    base_path: String,
-    header_agent_id: String,
-    header_timestamp: String,
-    header_signature: String,
-    signed_prefix: String,
-    member_code: String,
-    member_portal_time: String,
-    member_retry_after_seconds: String,
+/// Deserializing validates it. To learn which key is invalid, deserialize a [`DialectFile`] and use `try_from`.
+#[derive(Clone, Deserialize)]
+#[serde(try_from = "DialectFile")]
+pub struct Dialect(Arc<Compiled>);
+
+struct Compiled {
+    file: DialectFile,
+    signed_string: SignedString,
+    /// Indexed by [`Message`].
+    plans: Vec<Option<plan::Scope>>,
 }
 
 /// A dialect that no portal can speak; says which member and why.
@@ -36,149 +68,289 @@ pub struct DialectRefused {
 impl Dialect {
     /// What every path begins with (SIGN-2): `/agent/v1`. Empty, or begins with `/` and does not end with one.
     pub fn base_path(&self) -> &str {
-        &self.base_path
+        &self.0.file.base_path
     }
 
     /// The header with the agent's ID: `Pbx-Agent-Id` (SIGN-3). Header names are compared without case.
     pub fn header_agent_id(&self) -> &str {
-        &self.header_agent_id
+        &self.0.file.header_agent_id
     }
 
     /// The header with the signature's timestamp: `Pbx-Timestamp` (SIGN-3).
     pub fn header_timestamp(&self) -> &str {
-        &self.header_timestamp
+        &self.0.file.header_timestamp
     }
 
     /// The header with the signature: `Pbx-Signature` (SIGN-3).
     pub fn header_signature(&self) -> &str {
-        &self.header_signature
+        &self.0.file.header_signature
     }
 
     /// What stands before the method in the signed bytes: nothing here (SIGN-2).
     pub fn signed_prefix(&self) -> &str {
-        &self.signed_prefix
+        &self.0.file.signed_prefix
     }
 
     /// The member of a problem with its code: `code` (WIRE-4).
     pub fn member_code(&self) -> &str {
-        &self.member_code
+        &self.0.file.member_code
     }
 
     /// The member of a problem with the portal's time: `portal_time` (WIRE-4).
     pub fn member_portal_time(&self) -> &str {
-        &self.member_portal_time
+        &self.0.file.member_portal_time
     }
 
     /// The member of a problem with the seconds to wait: `retry_after_seconds` (WIRE-4).
     pub fn member_retry_after_seconds(&self) -> &str {
-        &self.member_retry_after_seconds
+        &self.0.file.member_retry_after_seconds
+    }
+
+    /// The content type of an error response.
+    pub fn error_content_type(&self) -> &str {
+        &self.0.file.error_content_type
+    }
+
+    /// The path after the base path, with `{id}` or `{version}` for its parameter.
+    pub fn path_template(&self, endpoint: Endpoint) -> &str {
+        self.0.file.path(endpoint)
+    }
+
+    pub(crate) fn split_path(&self, endpoint: Endpoint) -> endpoints::Template<'_> {
+        self.0.file.template(endpoint)
+    }
+
+    /// The statuses that mean success; at least one. A portal sends the first.
+    pub fn success_statuses(&self, endpoint: Endpoint) -> &[u16] {
+        let listed = self.0.file.success_statuses.get(endpoint);
+        listed.map_or(&[200], Vec::as_slice)
+    }
+
+    /// The JSON Schema of a dialect file.
+    pub fn schema() -> serde_json::Value {
+        schemars::schema_for!(DialectFile).to_value()
+    }
+}
+
+/// Signatures.
+impl Dialect {
+    /// The template of the signed string, without the prefix.
+    pub fn signed_string(&self) -> &str {
+        &self.0.file.signed_string
+    }
+
+    /// The bytes that a request's signature covers (SIGN-2).
+    pub fn signed_bytes(&self, request: &SignedRequest<'_>) -> Vec<u8> {
+        self.0.signed_string.render(&self.0.file, request)
+    }
+
+    /// The name of the timestamp header's format, as in a dialect file.
+    pub fn header_time_format(&self) -> &'static str {
+        self.0.file.header_time_format.as_str()
+    }
+
+    /// The name of the format of times in bodies, as in a dialect file.
+    pub fn body_time_format(&self) -> &'static str {
+        self.0.file.body_time_format.as_str()
+    }
+
+    /// The value of the timestamp header.
+    pub fn format_timestamp(&self, at: UnixSeconds) -> String {
+        let ms = at.0.saturating_mul(1000);
+        match self.0.file.header_time_format {
+            TimeFormat::UnixSeconds => at.to_string(),
+            TimeFormat::UnixMilliseconds => ms.to_string(),
+            TimeFormat::Rfc3339 => {
+                Timestamp::from_unix_ms(ms.try_into().unwrap_or(i64::MAX)).to_string()
+            }
+        }
+    }
+
+    /// Parses the timestamp header, and rounds down to seconds.
+    pub fn parse_timestamp(&self, text: &str) -> Option<UnixSeconds> {
+        let seconds = match self.0.file.header_time_format {
+            TimeFormat::UnixSeconds => return UnixSeconds::parse(text),
+            TimeFormat::UnixMilliseconds => {
+                text.parse::<u64>()
+                    .ok()
+                    .filter(|ms| ms.to_string() == text)?
+                    / 1000
+            }
+            TimeFormat::Rfc3339 => text
+                .parse::<Timestamp>()
+                .ok()?
+                .unix_seconds()
+                .try_into()
+                .ok()?,
+        };
+        // The same range in every format (KEY-2).
+        UnixSeconds::parse(&seconds.to_string())
+    }
+
+    /// The name of the signature's encoding, as in a dialect file.
+    pub fn signature_encoding(&self) -> &'static str {
+        self.0.file.signature_encoding.as_str()
+    }
+
+    /// The value of the signature header.
+    pub fn format_signature(&self, signature: &Signature) -> String {
+        self.0.file.signature_encoding.encode(&signature.0)
+    }
+
+    /// Parses the signature header. Each signature has one valid spelling.
+    pub fn parse_signature(&self, text: &str) -> Option<Signature> {
+        let bytes = Encoding::decode(self.0.file.signature_encoding, text)?;
+        bytes.try_into().ok().map(Signature)
+    }
+}
+
+/// Bodies.
+impl Dialect {
+    fn plan(&self, message: Message) -> Option<&plan::Scope> {
+        self.0.plans[message as usize].as_ref()
+    }
+
+    /// Whether the wire form of a message differs from its canonical form.
+    pub fn translates(&self, message: Message) -> bool {
+        self.plan(message).is_some()
+    }
+
+    /// Translates a canonical message. Invalid parts, such as duplicate fields or secrets in clear, stay invalid.
+    pub fn to_wire(&self, message: Message, canonical: Vec<u8>) -> Vec<u8> {
+        let translated = self.plan(message).and_then(|plan| {
+            translate(plan, std::str::from_utf8(&canonical).ok()?, Mode::Write).ok()?
+        });
+        translated.unwrap_or(canonical)
+    }
+
+    /// Translates a received message. The result still has to be parsed with [`json::parse`].
+    ///
+    /// # Errors
+    /// If the message needs translating and is too large, is not strict JSON (KEY-2), has a value in the wrong format, or has
+    /// the canonical spelling of a renamed field.
+    pub fn to_canonical<'a>(
+        &self,
+        message: Message,
+        wire: &'a [u8],
+    ) -> Result<Cow<'a, [u8]>, JsonRefusal> {
+        let Some(plan) = self.plan(message) else {
+            return Ok(wire.into());
+        };
+        if wire.len() > BODY_BYTES_MAX {
+            return Err(JsonRefusal::Shape {
+                path: String::new(),
+                why: format!("{} bytes; the limit is {BODY_BYTES_MAX}", wire.len()),
+            });
+        }
+        let mode = match message {
+            Message::Error => Mode::ReadError,
+            _ => Mode::Read,
+        };
+        let translated = translate(plan, json::scan(wire)?.as_str(), mode)?;
+        Ok(translated.map_or(wire.into(), Cow::Owned))
+    }
+
+    /// Translates a request body, like [`Self::to_wire`].
+    pub fn request_to_wire(&self, endpoint: Endpoint, canonical: Vec<u8>) -> Vec<u8> {
+        match Message::request(endpoint) {
+            Some(message) => self.to_wire(message, canonical),
+            None => canonical,
+        }
+    }
+
+    /// Translates a received request body.
+    ///
+    /// # Errors
+    /// See [`Self::to_canonical`].
+    pub fn request_to_canonical<'a>(
+        &self,
+        endpoint: Endpoint,
+        wire: &'a [u8],
+    ) -> Result<Cow<'a, [u8]>, JsonRefusal> {
+        Message::request(endpoint)
+            .map_or(Ok(wire.into()), |message| self.to_canonical(message, wire))
+    }
+
+    /// Translates the status and body of a received response. Every success becomes 200. An error body that is not JSON is
+    /// returned unchanged.
+    ///
+    /// # Errors
+    /// If a success cannot be [translated](Self::to_canonical), or the status is 200 and the dialect does not list it.
+    pub fn response_to_canonical<'a>(
+        &self,
+        endpoint: Endpoint,
+        status: u16,
+        wire: &'a [u8],
+    ) -> Result<(u16, Cow<'a, [u8]>), JsonRefusal> {
+        let expected = self.success_statuses(endpoint);
+        match Message::response(endpoint) {
+            None => Ok((status, wire.into())),
+            Some(message) if expected.contains(&status) => {
+                Ok((200, self.to_canonical(message, wire)?))
+            }
+            Some(_) if status == 200 => Err(JsonRefusal::Shape {
+                path: String::new(),
+                why: format!(
+                    "it came with HTTP 200, but the dialect's success_statuses are {expected:?}"
+                ),
+            }),
+            Some(_) => Ok((
+                status,
+                self.to_canonical(Message::Error, wire)
+                    .unwrap_or(wire.into()),
+            )),
+        }
+    }
+}
+
+impl TryFrom<DialectFile> for Dialect {
+    type Error = DialectError;
+
+    fn try_from(file: DialectFile) -> Result<Self, DialectError> {
+        file.check()?;
+        file.check_endpoints()?;
+        let signed_string =
+            SignedString::parse(&file).map_err(|why| DialectError::new(&["signed_string"], why))?;
+        Ok(Self(Arc::new(Compiled {
+            plans: plan::compile(&file)?,
+            signed_string,
+            file,
+        })))
     }
 }
 
 impl Default for Dialect {
     fn default() -> Self {
-        Self {
-            base_path: "/agent/v1".to_owned(),
-            header_agent_id: "Pbx-Agent-Id".to_owned(),
-            header_timestamp: "Pbx-Timestamp".to_owned(),
-            header_signature: "Pbx-Signature".to_owned(),
-            signed_prefix: String::new(),
-            member_code: "code".to_owned(),
-            member_portal_time: "portal_time".to_owned(),
-            member_retry_after_seconds: "retry_after_seconds".to_owned(),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Dialect {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let dialect = Self::deserialize(deserializer)?; // the derived one, by `remote`
-        match dialect.refusal() {
-            None => Ok(dialect),
-            Some(refused) => Err(serde::de::Error::custom(refused)),
-        }
+        static DEFAULT: LazyLock<Dialect> = LazyLock::new(|| {
+            let file = DialectFile::default();
+            Dialect(Arc::new(Compiled {
+                signed_string: SignedString::parse(&file).expect("the default template is valid"),
+                plans: Message::ALL.iter().map(|_| None).collect(),
+                file,
+            }))
+        });
+        DEFAULT.clone()
     }
 }
 
 impl Serialize for Dialect {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Self::serialize(self, serializer) // the derived one, by `remote`
+        self.0.file.serialize(serializer)
     }
 }
 
-/// Members of a problem whose names are not for a portal to choose.
-const FIXED_MEMBERS: [&str; 5] = ["type", "title", "status", "detail", "release"];
-
-impl Dialect {
-    /// Why no portal can speak this, if so.
-    fn refusal(&self) -> Option<DialectRefused> {
-        let headers = [
-            ("header_agent_id", &self.header_agent_id),
-            ("header_timestamp", &self.header_timestamp),
-            ("header_signature", &self.header_signature),
-        ];
-        let members = [
-            ("member_code", &self.member_code),
-            ("member_portal_time", &self.member_portal_time),
-            (
-                "member_retry_after_seconds",
-                &self.member_retry_after_seconds,
-            ),
-        ];
-        let refused = |member, value: &str, why| {
-            Some(DialectRefused {
-                member,
-                value: value.to_owned(),
-                why,
-            })
-        };
-        if !is_base_path(&self.base_path) {
-            return refused(
-                "base_path",
-                &self.base_path,
-                "it must begin with / and not end with it, without ? and #",
-            );
-        }
-        for (at, (member, name)) in headers.into_iter().enumerate() {
-            if !is_header_name(name) {
-                return refused(member, name, "it must be a header name");
-            }
-            if headers[..at]
-                .iter()
-                .any(|(_, before)| before.eq_ignore_ascii_case(name))
-            {
-                return refused(member, name, "another header has that name");
-            }
-        }
-        for (at, (member, name)) in members.into_iter().enumerate() {
-            if name.is_empty() || FIXED_MEMBERS.contains(&name.as_str()) {
-                return refused(
-                    member,
-                    name,
-                    "it must not be empty, nor type, title, status, detail or release",
-                );
-            }
-            if members[..at].iter().any(|(_, before)| *before == name) {
-                return refused(member, name, "another field has that name");
-            }
-        }
-        None
+impl PartialEq for Dialect {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.file == other.0.file
     }
 }
 
-fn is_base_path(path: &str) -> bool {
-    let plain = path
-        .bytes()
-        .all(|b| b.is_ascii_graphic() && b != b'?' && b != b'#');
-    path.is_empty() || (plain && path.starts_with('/') && !path.ends_with('/'))
-}
+impl Eq for Dialect {}
 
-/// RFC 9110, 5.6.2: a token.
-fn is_header_name(name: &str) -> bool {
-    !name.is_empty()
-        && name
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b))
+impl std::fmt::Debug for Dialect {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.file.fmt(formatter)
+    }
 }
 
 #[cfg(test)]

@@ -63,18 +63,6 @@ impl Endpoint {
         }
     }
 
-    /// The path below the base path, `{}` where an ID or a version stands.
-    const fn template(self) -> &'static str {
-        match self {
-            Self::Enroll => "/enroll",
-            Self::Sync => "/sync",
-            Self::Events => "/operations/{}/events",
-            Self::Manifest => "/releases/{}/manifest",
-            Self::RotateKey => "/rotate-key",
-            Self::CheckIn => crate::checkin::PATH,
-        }
-    }
-
     /// What stands before the template: a check-in hangs off the root.
     fn base(self, dialect: &Dialect) -> &str {
         match self {
@@ -127,18 +115,14 @@ impl Route {
 
     /// The path to ask for and to sign: what follows the configured base URL (SIGN-2), without a query.
     pub fn path(&self, dialect: &Dialect) -> String {
-        let (base, template) = (self.endpoint.base(dialect), self.endpoint.template());
+        let base = self.endpoint.base(dialect);
         let named = match self.endpoint {
             Endpoint::Events => self.operation.as_ref().map_or("", OperationId::as_str),
             Endpoint::Manifest => self.release.as_ref().map_or("", ReleaseVersion::as_str),
             Endpoint::Enroll | Endpoint::Sync | Endpoint::RotateKey | Endpoint::CheckIn => "",
         };
-        let (before, after) = template.split_once("{}").unwrap_or((template, ""));
-        let mut path = String::with_capacity(base.len() + template.len() + named.len());
-        for part in [base, before, named, after] {
-            path.push_str(part);
-        }
-        path
+        let (before, after) = dialect.split_path(self.endpoint);
+        [base, before, named, after.unwrap_or_default()].concat()
     }
 }
 
@@ -163,7 +147,7 @@ pub fn route(dialect: &Dialect, method: &str, path: &str) -> Result<Route, Route
     };
     let mut route = Endpoint::ALL
         .iter()
-        .find_map(|endpoint| endpoint.matches(path.strip_prefix(endpoint.base(dialect))?))
+        .find_map(|endpoint| endpoint.matches(dialect, path.strip_prefix(endpoint.base(dialect))?))
         .ok_or(RouteRefusal::NotFound)?;
     route.has_query = has_query;
     match route.endpoint.method() {
@@ -173,9 +157,10 @@ pub fn route(dialect: &Dialect, method: &str, path: &str) -> Result<Route, Route
 }
 
 impl Endpoint {
-    fn matches(self, path: &str) -> Option<Route> {
-        let Some((before, after)) = self.template().split_once("{}") else {
-            return (path == self.template()).then(|| Route::plain(self));
+    fn matches(self, dialect: &Dialect, path: &str) -> Option<Route> {
+        let (before, after) = dialect.split_path(self);
+        let Some(after) = after else {
+            return (path == before).then(|| Route::plain(self));
         };
         let named = path.strip_prefix(before)?.strip_suffix(after)?;
         match self {
@@ -190,11 +175,12 @@ impl Endpoint {
 mod tests {
     use super::*;
 
-    fn dialects() -> [Dialect; 3] {
+    fn dialects() -> [Dialect; 4] {
         [
             r#"{}"#,
             r#"{"base_path": ""}"#,
             r#"{"base_path": "/x/agents/v9"}"#,
+            r#"{"paths": {"sync": "/enroll", "enroll": "/a/", "events": "/j/{id}:log", "manifest": "/m/{version}/x"}}"#,
         ]
         .map(|json| serde_json::from_str(json).expect("a dialect"))
     }

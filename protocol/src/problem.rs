@@ -4,7 +4,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::dialect::Dialect;
+use crate::dialect::{Dialect, Message};
 use crate::id::ReleaseVersion;
 use crate::time::Timestamp;
 use crate::words::closed_words;
@@ -149,7 +149,7 @@ impl Problem {
         }
     }
 
-    /// The body, as `application/problem+json`, with the dialect's member names.
+    /// The body in the dialect's form.
     pub fn encode(&self, dialect: &Dialect) -> Vec<u8> {
         let mut members = Map::new();
         let mut put = |name: &str, value: Value| members.insert(name.to_owned(), value);
@@ -157,17 +157,19 @@ impl Problem {
         put("title", self.title.as_str().into());
         put("status", self.status.into());
         put("detail", self.detail.as_str().into());
-        put(dialect.member_code(), self.code.as_str().into());
+        put("code", self.code.as_str().into());
         if let Some(portal_time) = self.portal_time {
-            put(dialect.member_portal_time(), portal_time.to_string().into());
+            put("portal_time", portal_time.to_string().into());
         }
         if let Some(release) = &self.release {
             put("release", release.as_str().into());
         }
         if let Some(seconds) = self.retry_after_seconds {
-            put(dialect.member_retry_after_seconds(), seconds.into());
+            put("retry_after_seconds", seconds.into());
         }
-        serde_json::to_vec(&members).expect("a map of strings and numbers always encodes")
+        let body =
+            serde_json::to_vec(&members).expect("a map of strings and numbers always encodes");
+        dialect.to_wire(Message::Error, body)
     }
 
     /// The headers that the protocol's table puts beside this refusal, but for `Allow`, which the router knows

@@ -1,6 +1,6 @@
 //! Signing: who says it (SIGN-2, SIGN-7, SIGN-8), and which keys are too weak to say anything (KEY-1).
 //!
-//! What is signed is [`canonical`]. A key is parsed once, when it is registered or read, and kept as [`VerifyingKey`];
+//! [`Dialect::signed_bytes`] builds the signed bytes. A key is parsed once, when it is registered or read, and kept as [`VerifyingKey`];
 //! a weak one does not become one. Which request needs a signature, and when a timestamp is too old, is not decided here.
 
 use std::fmt;
@@ -24,6 +24,8 @@ use crate::words::serde_by_text;
 ///
 /// `path` is what follows the configured base URL, with its query if there is one; a prefix inside the base URL is not
 /// part of it.
+///
+/// This is the default layout. [`Dialect::signed_bytes`] also applies a dialect's template and formats.
 pub fn canonical(
     dialect: &Dialect,
     method: &str,

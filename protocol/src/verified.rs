@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::dialect::{Dialect, Message};
 use crate::id::{KeyId, ReleaseVersion};
 use crate::json::{self, JsonRefusal};
 use crate::limits::{MANIFEST_SIGNATURES_MAX, RELEASE_KEYS_MAX};
@@ -51,6 +52,8 @@ pub struct ManifestSignature {
 #[derive(Debug, Default)]
 pub struct ReleaseKeys {
     keys: Vec<VerifyingKey>,
+    /// Set if payloads need translating.
+    dialect: Option<Dialect>,
     /// The last envelope that one of them was found to have signed, and what is in it: the same one is looked at again and
     /// again.
     last: Mutex<Option<(SignedManifest, Verified<Manifest>)>>,
@@ -98,6 +101,7 @@ impl ReleaseKeys {
     const fn of(keys: Vec<VerifyingKey>) -> Self {
         Self {
             keys,
+            dialect: None,
             last: Mutex::new(None),
         }
     }
@@ -109,6 +113,18 @@ impl ReleaseKeys {
             Err(TooManyKeys(keys.len()))
         } else {
             Ok(Self::of(keys))
+        }
+    }
+
+    /// Reads payloads in this dialect. A payload is translated only after its signature was verified, so a stored envelope
+    /// can be verified again.
+    #[must_use]
+    pub fn with_dialect(self, dialect: &Dialect) -> Self {
+        Self {
+            dialect: dialect
+                .translates(Message::Manifest)
+                .then(|| dialect.clone()),
+            ..Self::of(self.keys)
         }
     }
 
@@ -170,20 +186,29 @@ impl ReleaseKeys {
         }) {
             return Err(ManifestRejected::Signature);
         }
-        let manifest = json::parse(&signed.payload).map_err(ManifestRejected::Payload)?;
-        Ok(Verified(Arc::new(manifest)))
+        let manifest = match &self.dialect {
+            Some(dialect) => (dialect.to_canonical(Message::Manifest, &signed.payload))
+                .and_then(|payload| json::parse(&payload)),
+            None => json::parse(&signed.payload),
+        };
+        Ok(Verified(Arc::new(
+            manifest.map_err(ManifestRejected::Payload)?,
+        )))
     }
 }
 
 impl Clone for ReleaseKeys {
     fn clone(&self) -> Self {
-        Self::of(self.keys.clone())
+        Self {
+            dialect: self.dialect.clone(),
+            ..Self::of(self.keys.clone())
+        }
     }
 }
 
 impl PartialEq for ReleaseKeys {
     fn eq(&self, other: &Self) -> bool {
-        self.keys == other.keys
+        self.keys == other.keys && self.dialect == other.dialect
     }
 }
 

@@ -14,6 +14,7 @@ use proptest::collection::{btree_map, vec};
 use proptest::option::of;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
+use protocol::dialect::{Dialect, Message};
 use protocol::hash::Sha256Hex;
 use protocol::id::{Arch, EnrollmentToken, Generation, KeyId, ServerId};
 use protocol::json;
@@ -64,6 +65,38 @@ fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     Ok(())
 }
 
+/// Translated to a dialect that changes every message, and back.
+fn same_in_dialect(message: Message, value: &impl Serialize) -> Result<(), TestCaseError> {
+    static DIALECT: std::sync::LazyLock<Dialect> = std::sync::LazyLock::new(|| {
+        serde_json::from_str(
+            r#"{
+                "field_naming": "camelCase", "signature_encoding": "hex", "key_encoding": "base64url", "hash_encoding": "base64",
+                "envelope_encoding": "hex", "bundle_encoding": "base64url_padded", "body_time_format": "unix_milliseconds",
+                "sealed_form": {"alg": "x25519", "data": "v1:{box}"}, "sealed_encoding": "hex",
+                "fields": {
+                    "enroll_request": {"cluster_id": "node_name", "node_name": "cluster_id", "token": "auth.join.token"},
+                    "enroll_response": {".": "data", "release": "release.version", "k3s": "data.secrets", "secrets": "data.k3s"},
+                    "sync_request": {"boot.entry": "entry", "boot.image_sha256": "k3s.image", "last_error.code": "code",
+                                     "last_error.count": "count", "addons[].state": "addons[].status.phase"},
+                    "sync_response": {"desired": "a.b", "desired.host": "a.host", "operation.id": "id"},
+                    "events_request": {"events": "log", "events[].result.size": "log[].size"},
+                    "manifest": {"agent.artifacts": "binaries", "agent.artifacts[].url": "binaries[].from"}
+                },
+                "values": {"arch": {"amd64": "arm64", "arm64": "amd64"}, "weekday": {"sun": "0"}, "step": {"save": "SAVE"}}
+            }"#,
+        )
+        .unwrap()
+    });
+    let canonical = serde_json::to_vec(value).unwrap();
+    let wire = DIALECT.to_wire(message, canonical.clone());
+    let back = DIALECT.to_canonical(message, &wire).unwrap();
+    prop_assert_eq!(
+        json::parse::<Value>(&back),
+        json::parse::<Value>(&canonical)
+    );
+    Ok(())
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
@@ -71,12 +104,16 @@ proptest! {
     fn enroll(request in enroll_request(), answer in enroll_answer()) {
         same(&request)?;
         same(&answer)?;
+        same_in_dialect(Message::EnrollRequest, &request)?;
+        same_in_dialect(Message::EnrollResponse, &answer)?;
     }
 
     #[test]
     fn sync(report in sync_report(), answer in sync_answer()) {
         same(&report)?;
         same(&answer)?;
+        same_in_dialect(Message::SyncRequest, &report)?;
+        same_in_dialect(Message::SyncResponse, &answer)?;
     }
 
     /// Whoever remembers the last report writes and reads what anybody does, whatever comes next.
@@ -108,6 +145,7 @@ proptest! {
     #[test]
     fn document(desired in desired()) {
         same(&desired)?;
+        same_in_dialect(Message::SyncResponse, &serde_json::json!({"desired": desired}))?;
         prop_assert_eq!(DesiredState::read(&desired.to_raw()), Ok(desired));
     }
 
@@ -116,6 +154,8 @@ proptest! {
         let kind = params.kind();
         let offer = OperationOffer { id, kind, target, params: params.to_raw(), consent };
         same(&offer)?;
+        same_in_dialect(Message::SyncResponse, &serde_json::json!({"operation": offer}))?;
+        same_in_dialect(Message::EventsRequest, &serde_json::json!({"events": [{"result": result.1.to_raw()}]}))?;
         prop_assert_eq!(offer.params(), Ok(params));
         let (kind, result) = result;
         prop_assert_eq!(OperationResult::read(&kind, &result.to_raw()), Ok(Some(result)));
@@ -123,7 +163,9 @@ proptest! {
 
     #[test]
     fn events(events in vec(event(), 0..4), accepted_sequence in any::<u64>()) {
-        same(&OperationEvents::new(events).unwrap())?;
+        let events = OperationEvents::new(events).unwrap();
+        same(&events)?;
+        same_in_dialect(Message::EventsRequest, &events)?;
         same(&EventsAnswer { accepted_sequence })?;
     }
 
@@ -141,6 +183,8 @@ proptest! {
     fn release(manifest in manifest(), signed in signed_manifest()) {
         same(&manifest)?;
         same(&signed)?;
+        same_in_dialect(Message::Manifest, &manifest)?;
+        same_in_dialect(Message::ManifestResponse, &signed)?;
     }
 }
 

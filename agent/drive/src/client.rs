@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, DialectFile};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
@@ -255,15 +255,25 @@ fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap, String> {
 /// If it is unreadable or invalid; the message has the line number.
 pub fn read_dialect(path: &Path) -> Result<Dialect, String> {
     let text = read_text("--dialect", path)?;
-    toml::from_str(&text).map_err(|error| {
-        let before = error.span().map_or("", |span| &text[..span.start]);
-        let line = before.matches('\n').count() + 1;
-        format!(
-            "--dialect {}: line {line}: {}",
-            path.display(),
-            error.message()
-        )
-    })
+    let at_line = |offset: Option<usize>, message: &str| {
+        let line = text[..offset.unwrap_or(0)].matches('\n').count() + 1;
+        format!("--dialect {}: line {line}: {message}", path.display())
+    };
+    let file: DialectFile = toml::from_str(&text)
+        .map_err(|error| at_line(error.span().map(|span| span.start), error.message()))?;
+    Dialect::try_from(file)
+        .map_err(|error| at_line(key_offset(&text, error.key()), &error.to_string()))
+}
+
+/// The position of a nested key in TOML text.
+fn key_offset(text: &str, key: &[String]) -> Option<usize> {
+    let document = toml::de::DeTable::parse(text).ok()?;
+    let (last, tables) = key.split_last()?;
+    let mut table = document.get_ref();
+    for name in tables {
+        table = table.get(name.as_str())?.get_ref().as_table()?;
+    }
+    Some(table.get_key_value(last.as_str())?.0.span().start)
 }
 
 fn read_text(option: &str, path: &Path) -> Result<String, String> {
@@ -301,6 +311,40 @@ mod tests {
             assert!(
                 error.starts_with("--header: ") && !error.contains("hunter2"),
                 "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_invalid_dialect_is_reported_with_its_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, line, cause) in [
+            ("\n\nbase_path = 'x'", 3, "must begin with /"),
+            ("\nsigned_string = '{path}'", 2, "add {method}"),
+            ("\nkey_encoding = 'b64'", 2, "base64, base64url"),
+            (
+                "[success_statuses]\nsync = [200]\nenroll = [401]",
+                3,
+                "not a success",
+            ),
+            ("[fields.error]\ncode = 'a'\n\"x.y\" = 'b'", 3, "use one of"),
+            ("[fields.sync_request]\n\nboot.entry = 'e'", 3, "in quotes"),
+            (
+                "\nfields.sync_request.leader = 'arch'",
+                2,
+                "both be at arch",
+            ),
+            (
+                "[paths]\nsync = '/s'\nfield_naming = 'camelCase'",
+                3,
+                "unknown field",
+            ),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            let error = read_dialect(file.path()).unwrap_err();
+            assert!(
+                error.contains(&format!(": line {line}: ")) && error.contains(cause),
+                "{text}: {error}"
             );
         }
     }

@@ -10,12 +10,11 @@ use agent_core::port::Portal;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
-use protocol::hash::Sha256Hex;
 use protocol::pbx::again::ReplyReader;
 use protocol::pbx::call::{Reply, Request, read_reply};
-use protocol::sign::{Signature, canonical};
+use protocol::sign::Signature;
 use record::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
@@ -71,21 +70,24 @@ impl Spoken {
         signer: &impl Signer,
     ) -> Result<(), Unreachable> {
         let names = &*self.0;
-        let hash = Sha256Hex::of(&exchange.body);
-        let signed = canonical(
-            &names.dialect,
-            exchange.method.as_str(),
-            exchange.path,
-            stamp.at,
-            &hash,
-        );
+        let timestamp = names.dialect.format_timestamp(stamp.at);
+        let signed = names.dialect.signed_bytes(&SignedRequest {
+            method: exchange.method.as_str(),
+            path: exchange.path,
+            agent_id: stamp.agent.as_str(),
+            timestamp: &timestamp,
+            body: &exchange.body,
+        });
         let signature = signer.sign(&stamp.key, &signed).ok_or(Unreachable {
             why: "the signing key is missing on this node".into(),
         })?;
         let headers = &mut exchange.headers;
         headers.insert(&names.agent_id, value(stamp.agent.as_str()));
-        headers.insert(&names.timestamp, HeaderValue::from(stamp.at.0));
-        headers.insert(&names.signature, value(&signature.to_string()));
+        headers.insert(&names.timestamp, value(&timestamp));
+        headers.insert(
+            &names.signature,
+            value(&names.dialect.format_signature(&signature)),
+        );
         Ok(())
     }
 }
@@ -167,7 +169,7 @@ where
         self.meter.planned(endpoint, intended);
         let dialect = &self.spoken.0.dialect;
         let path = request.path(dialect);
-        let body = request.body();
+        let body = dialect.request_to_wire(endpoint, request.body());
         let mut exchange = Exchange {
             method: method(&request),
             path: &path,
@@ -242,5 +244,5 @@ fn method(request: &Request) -> Method {
 
 /// A header's value from a word of a checked alphabet.
 fn value(word: &str) -> HeaderValue {
-    HeaderValue::from_str(word).expect("IDs and base64 are printable ASCII")
+    HeaderValue::from_str(word).expect("IDs, times and encoded signatures are printable ASCII")
 }

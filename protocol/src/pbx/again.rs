@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use super::call::{AnswerBody, Reply, read_reply};
+use super::call::{AnswerBody, Reply, canonical_body, read_done, read_reply};
 use super::operation::OperationOffer;
 use super::sync::{SyncAnswer, SyncReport};
 use crate::dialect::Dialect;
@@ -33,16 +33,20 @@ impl ReplyReader {
         headers: &[(&str, &[u8])],
         body: &[u8],
     ) -> Reply {
-        if let (Endpoint::Sync, 200, Some(document)) = (endpoint, status, &self.document)
-            && let Some(answer) = read_around(document, body)
-        {
-            return Reply::Done(AnswerBody::Sync(Arc::new(answer)));
+        if endpoint != Endpoint::Sync || !dialect.success_statuses(endpoint).contains(&status) {
+            return read_reply(dialect, endpoint, status, headers, body);
         }
-        let reply = read_reply(dialect, endpoint, status, headers, body);
-        if let Reply::Done(AnswerBody::Sync(answer)) = &reply {
-            self.document.clone_from(&answer.desired);
-        }
-        reply
+        let read = canonical_body(dialect, endpoint, status, body).and_then(|body| {
+            if let Some(answer) = self.document.as_ref().and_then(|it| read_around(it, &body)) {
+                return Ok(AnswerBody::Sync(Arc::new(answer)));
+            }
+            let answer = read_done(endpoint, &body)?;
+            if let AnswerBody::Sync(answer) = &answer {
+                self.document.clone_from(&answer.desired);
+            }
+            Ok(answer)
+        });
+        read.map_or_else(|why| Reply::Broken { status, why }, Reply::Done)
     }
 }
 

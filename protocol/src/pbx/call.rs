@@ -5,6 +5,7 @@
 
 mod refusal;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -75,7 +76,7 @@ impl Request {
         self.route().path(dialect)
     }
 
-    /// The body: compact JSON, the same bytes for the same request; empty for a GET. In the place of U+0000, which a log can
+    /// The canonical body: compact JSON, the same bytes for the same request; empty for a GET. In the place of U+0000, which a log can
     /// hold and some portals cannot keep, stands U+FFFD.
     pub fn body(&self) -> Vec<u8> {
         let mut body = match self {
@@ -147,7 +148,7 @@ pub enum Reply {
     Refused(Refusal),
     /// A 200 whose body is not what it should be (ANS-9); nothing of it counts.
     Broken {
-        /// The status: 200.
+        /// The status: 200, or another success status of the dialect.
         status: u16,
         /// What is wrong with the body.
         why: BrokenBody,
@@ -180,7 +181,8 @@ pub enum BrokenBody {
 /// Reads an answer: status, headers (as they came, names in any case) and body. Pure, and never panics, whatever the bytes
 /// are.
 ///
-/// A 200 counts by its body alone; its content type is not asked for. The document in a sync's answer stays raw. Of
+/// A 200, or a success status of the dialect, counts by its body alone;
+/// its content type is not asked for. The document in a sync's answer stays raw. Of
 /// anything else a code is read only where the content type says JSON, or says nothing, and the body is a JSON object;
 /// each member on its own, so one that is malformed hides no other (WIRE-4).
 pub fn read_reply(
@@ -190,19 +192,31 @@ pub fn read_reply(
     headers: &[(&str, &[u8])],
     body: &[u8],
 ) -> Reply {
-    if status != 200 {
+    if status != 200 && !dialect.success_statuses(endpoint).contains(&status) {
         return Reply::Refused(refusal::read(dialect, status, headers, body));
     }
-    match read_done(endpoint, body) {
+    match canonical_body(dialect, endpoint, status, body)
+        .and_then(|body| read_done(endpoint, &body))
+    {
         Ok(answer) => Reply::Done(answer),
         Err(why) => Reply::Broken { status, why },
     }
 }
 
-fn read_done(endpoint: Endpoint, body: &[u8]) -> Result<AnswerBody, BrokenBody> {
+/// The canonical form of a successful response. The size limit applies to the bytes on the wire.
+pub(super) fn canonical_body<'a>(
+    dialect: &Dialect,
+    endpoint: Endpoint,
+    status: u16,
+    body: &'a [u8],
+) -> Result<Cow<'a, [u8]>, BrokenBody> {
     if body.len() > BODY_BYTES_MAX {
         return Err(BrokenBody::TooLarge(body.len()));
     }
+    Ok(dialect.response_to_canonical(endpoint, status, body)?.1)
+}
+
+pub(super) fn read_done(endpoint: Endpoint, body: &[u8]) -> Result<AnswerBody, BrokenBody> {
     match endpoint {
         Endpoint::Enroll => read_body(body, EnrollAnswer::SECRETS)
             .map(|answer| AnswerBody::Enroll(Arc::new(answer))),

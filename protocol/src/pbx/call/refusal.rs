@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use serde_json::value::RawValue;
 
-use crate::dialect::Dialect;
+use crate::dialect::{Dialect, Message};
 use crate::id::ReleaseVersion;
 use crate::json;
 use crate::limits::{BODY_BYTES_MAX, RETRY_AFTER_SECONDS_MIN};
@@ -115,7 +115,7 @@ pub(super) fn read(
             .map(|(_, value)| *value)
     };
     let members = if lines("content-type").all(says_json) {
-        read_members(body)
+        read_members(dialect, body)
     } else {
         None
     };
@@ -127,17 +127,15 @@ pub(super) fn read(
             .and_then(|raw| serde_json::from_str::<String>(raw.get()).ok())
     };
 
-    let raw_code = text(dialect.member_code());
-    let wait_member = members
-        .get(dialect.member_retry_after_seconds())
-        .map(|raw| raw.get());
+    let raw_code = text("code");
+    let wait_member = members.get("retry_after_seconds").map(|raw| raw.get());
     Refusal {
         status,
         code: raw_code
             .as_deref()
             .and_then(|code| ProblemCode::from_str(code).ok()),
         raw_code: raw_code.map(|code| cut(&code, 80)),
-        portal_time: text(dialect.member_portal_time()).and_then(|time| time.parse().ok()),
+        portal_time: text("portal_time").and_then(|time| time.parse().ok()),
         release: text("release").and_then(|release| release.parse().ok()),
         retry_after: merge(
             lines("retry-after")
@@ -154,11 +152,12 @@ pub(super) fn read(
 }
 
 /// The members of a body that is a JSON object.
-fn read_members(body: &[u8]) -> Option<BTreeMap<String, Box<RawValue>>> {
+fn read_members(dialect: &Dialect, body: &[u8]) -> Option<BTreeMap<String, Box<RawValue>>> {
     if body.len() > BODY_BYTES_MAX {
         return None;
     }
-    json::scan(body).ok()?.read().ok()
+    let body = dialect.to_canonical(Message::Error, body).ok()?;
+    json::scan(&body).ok()?.read().ok()
 }
 
 /// `application/json` or `application/problem+json`, parameters aside (WIRE-4).

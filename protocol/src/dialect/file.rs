@@ -1,0 +1,299 @@
+//! The keys of a dialect file, and their JSON Schema.
+
+use std::collections::BTreeMap;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::format::{Encoding, FieldNaming, SealedForm, TimeFormat};
+use super::messages::{Message, enums};
+use super::{DialectRefused, plan};
+use crate::problem::Problem;
+use crate::words::WordVisitor;
+
+/// How a portal's wire format differs from the default. Every key is optional.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(title = "Dialect")]
+pub struct DialectFile {
+    /// The start of every path: empty, or with a slash at the start and none at the end.
+    pub(super) base_path: String,
+    /// The header with the agent's ID.
+    pub(super) header_agent_id: String,
+    /// The header with the time of signing.
+    pub(super) header_timestamp: String,
+    /// The header with the signature.
+    pub(super) header_signature: String,
+    /// Literal text before the signed string. No separator is added.
+    pub(super) signed_prefix: String,
+    /// The field of an error with its code.
+    pub(super) member_code: String,
+    /// The field of an error with the portal's time.
+    pub(super) member_portal_time: String,
+    /// The field of an error with the seconds to wait.
+    pub(super) member_retry_after_seconds: String,
+    /// The template of the signed string. It needs {method}, {path} or {endpoint_path}, {timestamp}, and {body_sha256} or
+    /// {body}. It may have {agent_id}.
+    pub(super) signed_string: String,
+    /// The naming of every protocol field that `fields` does not rename.
+    pub(super) field_naming: FieldNaming,
+    /// The signature header and the proof of a key rotation.
+    pub(super) signature_encoding: Encoding,
+    /// {body_sha256} in the signed string.
+    pub(super) body_hash_encoding: Encoding,
+    /// Public keys.
+    pub(super) key_encoding: Encoding,
+    /// SHA-256 hashes in bodies and manifests.
+    pub(super) hash_encoding: Encoding,
+    /// {box} in a sealed value.
+    pub(super) sealed_encoding: Encoding,
+    /// The payload and the signatures in a manifest's envelope.
+    pub(super) envelope_encoding: Encoding,
+    /// A diagnostic bundle. It would not fit into a request as hex.
+    pub(super) bundle_encoding: Encoding,
+    /// The timestamp header, and {timestamp} in the signed string.
+    pub(super) header_time_format: TimeFormat,
+    /// Times in bodies and manifests.
+    pub(super) body_time_format: TimeFormat,
+    /// The content type of an error response.
+    #[schemars(extend("enum" = ERROR_CONTENT_TYPES))]
+    pub(super) error_content_type: String,
+    /// The form of a sealed value.
+    pub(super) sealed_form: SealedForm,
+    /// Each endpoint's path after the base path. `events` needs {id}, and `manifest` needs {version}.
+    pub(super) paths: PerEndpoint<String>,
+    /// The statuses that mean success at each endpoint. The mock portal sends the first.
+    pub(super) success_statuses: PerEndpoint<Vec<u16>>,
+    /// Renamed or moved fields: for each message, the canonical path and the portal's path.
+    #[schemars(schema_with = "fields_schema")]
+    pub(super) fields: Renames,
+    /// Renamed enum values: for each enum, the canonical value and the portal's value.
+    #[schemars(schema_with = "values_schema")]
+    pub(super) values: Renames,
+}
+
+const ERROR_CONTENT_TYPES: [&str; 2] = [Problem::CONTENT_TYPE, "application/json"];
+
+impl Default for DialectFile {
+    fn default() -> Self {
+        Self {
+            base_path: "/agent/v1".to_owned(),
+            header_agent_id: "Pbx-Agent-Id".to_owned(),
+            header_timestamp: "Pbx-Timestamp".to_owned(),
+            header_signature: "Pbx-Signature".to_owned(),
+            signed_prefix: String::new(),
+            member_code: "code".to_owned(),
+            member_portal_time: "portal_time".to_owned(),
+            member_retry_after_seconds: "retry_after_seconds".to_owned(),
+            signed_string: super::signed::DEFAULT.to_owned(),
+            field_naming: FieldNaming::Snake,
+            signature_encoding: Encoding::Base64,
+            body_hash_encoding: Encoding::Hex,
+            key_encoding: Encoding::Base64,
+            hash_encoding: Encoding::Hex,
+            sealed_encoding: Encoding::Base64,
+            envelope_encoding: Encoding::Base64,
+            bundle_encoding: Encoding::Base64,
+            header_time_format: TimeFormat::UnixSeconds,
+            body_time_format: TimeFormat::Rfc3339,
+            error_content_type: Problem::CONTENT_TYPE.to_owned(),
+            sealed_form: SealedForm::default(),
+            paths: PerEndpoint::default(),
+            success_statuses: PerEndpoint::default(),
+            fields: Renames::new(),
+            values: Renames::new(),
+        }
+    }
+}
+
+/// A setting for each endpoint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a table with a key for each endpoint"
+)]
+#[schemars(inline)]
+pub(super) struct PerEndpoint<T> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    enroll: Option<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sync: Option<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    events: Option<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    manifest: Option<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rotate_key: Option<T>,
+}
+
+impl<T> PerEndpoint<T> {
+    pub(super) fn get(&self, endpoint: crate::endpoint::Endpoint) -> Option<&T> {
+        use crate::endpoint::Endpoint;
+        match endpoint {
+            Endpoint::Enroll => self.enroll.as_ref(),
+            Endpoint::Sync => self.sync.as_ref(),
+            Endpoint::Events => self.events.as_ref(),
+            Endpoint::Manifest => self.manifest.as_ref(),
+            Endpoint::RotateKey => self.rotate_key.as_ref(),
+            Endpoint::CheckIn => None,
+        }
+    }
+}
+
+/// Tables of canonical names and the portal's names.
+pub(super) type Renames = BTreeMap<String, BTreeMap<String, PortalName>>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct PortalName(pub(super) String);
+
+impl<'de> Deserialize<'de> for PortalName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(WordVisitor {
+            expecting: r#"a string; put a key with dots in quotes, as in "k3s.token" = "joinToken""#,
+            read: |text: &str| text.parse().map(Self),
+        })
+    }
+}
+
+fn fields_schema(_: &mut SchemaGenerator) -> Schema {
+    renames_schema(Message::ALL.iter().map(|message| {
+        let mut paths = message.field_paths();
+        paths.push(plan::ROOT.to_owned());
+        (message.name(), paths)
+    }))
+}
+
+fn values_schema(_: &mut SchemaGenerator) -> Schema {
+    renames_schema(enums().into_iter())
+}
+
+fn renames_schema(tables: impl Iterator<Item = (&'static str, Vec<String>)>) -> Schema {
+    let table = |keys| json!({"type": "object", "propertyNames": {"enum": keys}, "additionalProperties": {"type": "string"}});
+    let tables: Map<String, Value> = tables
+        .map(|(name, keys)| (name.to_owned(), table(keys)))
+        .collect();
+    json_schema!({"type": "object", "properties": tables, "additionalProperties": false})
+}
+
+/// An invalid setting in a dialect file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct DialectError {
+    key: Vec<String>,
+    message: String,
+}
+
+impl DialectError {
+    pub(super) fn new(key: &[&str], why: impl std::fmt::Display) -> Self {
+        let quoted =
+            |part: &&str| match part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
+                true => crate::id::shown(part).to_owned(),
+                false => format!("{:?}", crate::id::shown(part)),
+            };
+        let path: Vec<String> = key.iter().map(quoted).collect();
+        Self {
+            key: key.iter().map(|part| (*part).to_owned()).collect(),
+            message: format!("invalid {}: {why}", path.join(".")),
+        }
+    }
+
+    /// The tables and the key of the setting, outermost first.
+    pub fn key(&self) -> &[String] {
+        &self.key
+    }
+}
+
+impl From<DialectRefused> for DialectError {
+    fn from(refused: DialectRefused) -> Self {
+        Self {
+            key: vec![refused.member.to_owned()],
+            message: refused.to_string(),
+        }
+    }
+}
+
+/// Fields of an error that the `member_*` keys cannot take.
+const FIXED_MEMBERS: [&str; 5] = ["type", "title", "status", "detail", "release"];
+
+impl DialectFile {
+    /// The `member_*` keys: the key, the canonical field and the value.
+    pub(super) fn members(&self) -> [(&'static str, &'static str, &str); 3] {
+        [
+            ("member_code", "code", &self.member_code),
+            (
+                "member_portal_time",
+                "portal_time",
+                &self.member_portal_time,
+            ),
+            (
+                "member_retry_after_seconds",
+                "retry_after_seconds",
+                &self.member_retry_after_seconds,
+            ),
+        ]
+    }
+
+    /// Checks the settings that have a single value.
+    pub(super) fn check(&self) -> Result<(), DialectError> {
+        let refuse = |member, value: &str, why| {
+            let value = value.to_owned();
+            Err(DialectRefused { member, value, why }.into())
+        };
+        if !self.base_path.is_empty()
+            && (!is_path(&self.base_path) || self.base_path.ends_with('/'))
+        {
+            let why = "it must begin with / and not end with it, without ? and #";
+            return refuse("base_path", &self.base_path, why);
+        }
+        let headers = [
+            ("header_agent_id", "Pbx-Agent-Id", &self.header_agent_id),
+            ("header_timestamp", "Pbx-Timestamp", &self.header_timestamp),
+            ("header_signature", "Pbx-Signature", &self.header_signature),
+        ];
+        for (key, default, name) in headers {
+            if !is_header_name(name) {
+                return refuse(key, name, "it must be a header name");
+            }
+            let same = headers.iter().filter(|it| it.2.eq_ignore_ascii_case(name));
+            if name != default && same.count() > 1 {
+                return refuse(key, name, "another header has that name");
+            }
+        }
+        let members = self.members();
+        for (key, default, name) in members {
+            if name.is_empty() || FIXED_MEMBERS.contains(&name) {
+                let why = "it must not be empty, nor type, title, status, detail or release";
+                return refuse(key, name, why);
+            }
+            if name != default && members.iter().filter(|it| it.2 == name).count() > 1 {
+                return refuse(key, name, "another field has that name");
+            }
+        }
+        if !ERROR_CONTENT_TYPES.contains(&self.error_content_type.as_str()) {
+            let why = "use application/problem+json or application/json";
+            return refuse("error_content_type", &self.error_content_type, why);
+        }
+        if self.bundle_encoding == Encoding::Hex {
+            let why = "a bundle of 128 KiB would exceed the size limit of a request; use base64 or base64url";
+            return refuse("bundle_encoding", "hex", why);
+        }
+        if !self.sealed_form.has_one_box() {
+            let why = "it must contain {box} exactly once, where the sealed box goes; sealing cannot be turned off";
+            return Err(DialectError::new(&["sealed_form"], why));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn is_path(path: &str) -> bool {
+    path.starts_with('/') && (path.bytes()).all(|b| b.is_ascii_graphic() && b != b'?' && b != b'#')
+}
+
+/// RFC 9110, 5.6.2: a token.
+fn is_header_name(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b))
+}

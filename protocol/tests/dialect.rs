@@ -1,0 +1,396 @@
+//! A dialect changes the form of messages, and cannot turn off a check.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "a test that unwraps fails with the line that was wrong"
+)]
+
+use std::borrow::Cow;
+
+use protocol::dialect::{Dialect, Message, SignedRequest};
+use protocol::endpoint::Endpoint;
+use protocol::hash::Sha256Hex;
+use protocol::json::RawJson;
+use protocol::pbx::call::{Reply, read_reply};
+use protocol::pbx::sync::{DesiredState, DocumentRefusal};
+use protocol::problem::ProblemCode;
+use protocol::sign::{SigningKey, VerifyingKey, canonical};
+use protocol::time::UnixSeconds;
+use protocol::verified::{ManifestRejected, ReleaseKeys, sign_manifest};
+use serde_json::{Value, json};
+
+fn dialect(file: Value) -> Dialect {
+    serde_json::from_value(file).unwrap()
+}
+
+fn read(dialect: &Dialect, message: Message, wire: &str) -> Result<Value, String> {
+    let canonical = dialect.to_canonical(message, wire.as_bytes());
+    Ok(serde_json::from_slice(&canonical.map_err(|why| why.to_string())?).unwrap())
+}
+
+fn write(dialect: &Dialect, message: Message, canonical: &Value) -> Value {
+    serde_json::from_slice(&dialect.to_wire(message, canonical.to_string().into())).unwrap()
+}
+
+const REQUEST: SignedRequest<'_> = SignedRequest {
+    method: "POST",
+    path: "/agent/v1/sync",
+    agent_id: "agt_1",
+    timestamp: "1796000523",
+    body: b"{}",
+};
+
+#[test]
+fn the_default_dialect_does_not_parse_or_copy() {
+    for dialect in [
+        Dialect::default(),
+        dialect(json!({"signature_encoding": "base64", "base_path": "/x"})),
+    ] {
+        for &message in Message::ALL {
+            assert!(!dialect.translates(message));
+            assert!(matches!(
+                dialect.to_canonical(message, b"no JSON"),
+                Ok(Cow::Borrowed(b"no JSON"))
+            ));
+        }
+        let expected = canonical(
+            &dialect,
+            "POST",
+            REQUEST.path,
+            UnixSeconds(1_796_000_523),
+            &Sha256Hex::of(b"{}"),
+        );
+        assert_eq!(dialect.signed_bytes(&REQUEST), expected);
+    }
+}
+
+#[test]
+fn fields_are_renamed_and_moved_but_user_maps_are_not() {
+    let dialect = dialect(json!({
+        "field_naming": "camelCase", "body_time_format": "unix_seconds", "sealed_form": "enc:{box}", "sealed_encoding": "hex",
+        "fields": {"sync_response": {
+            "desired": "state.spec", "desired.generation": "revision", "desired.addons[].name": "state.spec.addons[].meta.id",
+        }},
+        "values": {"weekday": {"sun": "SUNDAY"}},
+    }));
+    let options = json!({"max_age": {"portal_time": "x", "sealed": "AA=="}, "camelKey": 1});
+    let canonical = json!({
+        "portal_time": "2026-11-30T01:02:03Z", "operation": null, "added_later": 1,
+        "desired": {
+            "generation": 3, "maintenance_window": {"days": ["sun", "mon"], "time_zone": "UTC"},
+            "addons": [{"name": "a", "options": options, "secret_options": {"api_key": {"sealed": "A".repeat(64)}}}],
+        },
+    });
+    let wire = json!({
+        "portalTime": 1_796_000_523, "operation": null, "added_later": 1, "revision": 3,
+        "state": {"spec": {
+            "maintenanceWindow": {"days": ["SUNDAY", "mon"], "timeZone": "UTC"},
+            "addons": [{"meta": {"id": "a"}, "options": options, "secretOptions": {"api_key": format!("enc:{}", "0".repeat(96))}}],
+        }},
+    });
+    assert_eq!(write(&dialect, Message::SyncResponse, &canonical), wire);
+    assert_eq!(
+        read(&dialect, Message::SyncResponse, &wire.to_string()),
+        Ok(canonical)
+    );
+    for (without_document, expected) in [
+        (r#"{"revision": null, "state": null}"#, json!({})),
+        (
+            r#"{"revision": 0, "state": {"spec": null}}"#,
+            json!({"desired": null}),
+        ),
+    ] {
+        assert_eq!(
+            read(&dialect, Message::SyncResponse, without_document),
+            Ok(expected)
+        );
+    }
+}
+
+#[test]
+fn json_stays_strict_key_2() {
+    let dialect = dialect(json!({
+        "field_naming": "camelCase", "body_time_format": "unix_seconds", "key_encoding": "hex",
+        "fields": {"sync_response": {"operation": "data.job"}}, "values": {"operation_kind": {"snapshot.save": "BACKUP"}},
+    }));
+    let deep = format!(
+        r#"{{"data": {{"x": {}{}}}}}"#,
+        "[".repeat(31),
+        "]".repeat(31)
+    );
+    let large = format!(r#"{{"data": {{"x": "{}"}}}}"#, "x".repeat(256 * 1024));
+    for (wire, cause) in [
+        (r#"{"portalTime": 1, "portalTime": 2}"#, "duplicate field"),
+        (r#"{"data": {"x": 1, "x": 2}}"#, "duplicate field"),
+        (
+            r#"{"portalTime": 1, "portal_time": null}"#,
+            "names this field portalTime",
+        ),
+        (
+            r#"{"portal\u005ftime": "2026-11-30T01:02:03Z"}"#,
+            "names this field portalTime",
+        ),
+        (
+            r#"{"desired": {"agent_version": "1"}}"#,
+            "names this field desired.agentVersion",
+        ),
+        (r#"{"operation": null}"#, "names this field data.job"),
+        (
+            r#"{"portalTime": "2026-11-30T01:02:03Z"}"#,
+            "portalTime: the dialect expects a time in unix_seconds",
+        ),
+        (r#"{"portalTime": 1796000523000}"#, "a time in unix_seconds"),
+        (
+            r#"{"data": {"job": {"kind": "snapshot.save"}}}"#,
+            "expects \"BACKUP\"",
+        ),
+        (
+            r#"{"data": {"job": {"params": {"recipientKey": "AA=="}}}}"#,
+            "a string in hex",
+        ),
+        (&deep, "32 levels"),
+        (&large, "the limit is 262144"),
+    ] {
+        let error = read(&dialect, Message::SyncResponse, wire).unwrap_err();
+        assert!(error.contains(cause), "{wire:.80}: {error}");
+    }
+}
+
+#[test]
+fn a_secret_in_another_form_is_unsealed_seal_2() {
+    let box_text = "A".repeat(64);
+    for (form, secret) in [
+        (json!("{box}"), json!("in clear")),
+        (json!("{box}"), json!("hunter22")),
+        (json!("{box}"), json!({"sealed": box_text})),
+        (json!("enc:{box}"), json!(box_text)),
+        (
+            json!({"alg": "x25519", "data": "{box}"}),
+            json!({"alg": "none", "data": box_text}),
+        ),
+        (
+            json!({"data": "{box}"}),
+            json!({"data": box_text, "plain": "hunter22"}),
+        ),
+    ] {
+        let wire =
+            json!({"desired": {"generation": 7, "secrets": {"hcloud_token": secret}}}).to_string();
+        let response = read(
+            &dialect(json!({"sealed_form": form})),
+            Message::SyncResponse,
+            &wire,
+        )
+        .unwrap();
+        let refusal = DesiredState::read(&RawJson::of(&response["desired"])).unwrap_err();
+        assert!(
+            matches!(&refusal, DocumentRefusal::UnsealedSecret { field, .. } if field == "secrets.hcloud_token"),
+            "{wire}: {refusal}"
+        );
+    }
+}
+
+#[test]
+fn a_manifest_is_verified_as_signed_and_then_translated_upd_4() {
+    let dialect = dialect(
+        json!({"field_naming": "camelCase", "fields": {"manifest": {"floor": "rollback.floor"}}}),
+    );
+    let key = SigningKey::from_seed([1; 32]);
+    let plain = ReleaseKeys::new([VerifyingKey::parse(&key.public()).unwrap()]).unwrap();
+    let keys = plain.clone().with_dialect(&dialect);
+    let payload = json!({
+        "version": "1", "createdAt": "2026-11-30T01:02:03Z", "rollback": {"floor": 12}, "templateEngine": "minijinja",
+        "agent": {"version": "1.4.0", "artifacts": []}, "image": {"k3sVersion": "v1", "artifacts": []}, "addons": [],
+    });
+    let signed = sign_manifest(&key, payload.to_string().into_bytes());
+    let release = "1".parse().unwrap();
+    assert_eq!(keys.verify(&signed, &release).unwrap().floor, 12);
+    assert!(matches!(
+        plain.verify(&signed, &release),
+        Err(ManifestRejected::Payload(_))
+    ));
+
+    // What an agent stores and verifies after a restart.
+    let stored = serde_json::from_str(&serde_json::to_string(&signed).unwrap()).unwrap();
+    let restarted = keys.clone();
+    assert_eq!(restarted.verify(&stored, &release).unwrap().floor, 12);
+
+    let mut signs_translation = sign_manifest(
+        &key,
+        &*dialect
+            .to_canonical(Message::Manifest, &signed.payload)
+            .unwrap(),
+    );
+    signs_translation.payload = signed.payload;
+    assert_eq!(
+        keys.verify(&signs_translation, &release),
+        Err(ManifestRejected::Signature)
+    );
+}
+
+#[test]
+fn only_listed_statuses_are_a_success() {
+    let dialect = dialect(json!({"success_statuses": {"events": [202, 201]}}));
+    let reply = |status| {
+        read_reply(
+            &dialect,
+            Endpoint::Events,
+            status,
+            &[],
+            br#"{"accepted_sequence": 1}"#,
+        )
+    };
+    assert!(matches!(
+        (reply(201), reply(202)),
+        (Reply::Done(_), Reply::Done(_))
+    ));
+    assert!(matches!(
+        (reply(200), reply(203)),
+        (Reply::Broken { .. }, Reply::Refused(_))
+    ));
+}
+
+#[test]
+fn one_bad_field_of_an_error_hides_no_other_wire_4() {
+    let dialect = dialect(json!({
+        "body_time_format": "unix_seconds", "fields": {"error": {".": "error"}}, "values": {"error_code": {"clock_skew": "DRIFT"}},
+    }));
+    let body = br#"{"code": "revoked", "error": {"code": "DRIFT", "portal_time": "now", "detail": "late"}}"#;
+    let Reply::Refused(refusal) = read_reply(&dialect, Endpoint::Sync, 409, &[], body) else {
+        panic!("409 is an error");
+    };
+    assert_eq!(
+        (refusal.code, refusal.portal_time, refusal.detail.as_deref()),
+        (Some(ProblemCode::ClockSkew), None, Some("late"))
+    );
+}
+
+#[test]
+fn templates_give_the_signed_string_sign_2() {
+    for (template, expected) in [
+        (
+            "{timestamp}.{method}.{path}.{body_sha256}",
+            "v2 1796000523.POST./agent/v1/sync.RBNvo1WzZ4oRRq0W9-hknpT7T8If536DEMBg9hyq_4o",
+        ),
+        (
+            "{agent_id}:{method}{endpoint_path}:{timestamp}:{body}",
+            "v2 agt_1:POST/sync:1796000523:{}",
+        ),
+    ] {
+        let dialect = dialect(
+            json!({"signed_prefix": "v2 ", "signed_string": template, "body_hash_encoding": "base64url"}),
+        );
+        assert_eq!(
+            String::from_utf8(dialect.signed_bytes(&REQUEST)).unwrap(),
+            expected
+        );
+    }
+}
+
+#[test]
+fn timestamp_headers_have_one_range_in_every_format() {
+    for (format, text, invalid) in [
+        ("unix_seconds", "1796000523", "1796000523000"),
+        ("unix_milliseconds", "1796000523000", "+1796000523000"),
+        ("rfc3339", "2026-11-30T01:02:03Z", "1969-12-31T23:59:59Z"),
+    ] {
+        let dialect = dialect(json!({"header_time_format": format}));
+        assert_eq!(dialect.format_timestamp(UnixSeconds(1_796_000_523)), text);
+        assert_eq!(
+            dialect.parse_timestamp(text),
+            Some(UnixSeconds(1_796_000_523))
+        );
+        assert_eq!(dialect.parse_timestamp(invalid), None);
+    }
+}
+
+#[test]
+fn unsafe_and_contradictory_settings_are_rejected() {
+    let signs = |template: &str| json!({"signed_string": template});
+    let moves = |from: &str, to: &str| json!({"fields": {"sync_response": {from: to}}});
+    for (file, cause) in [
+        (signs("{path} {timestamp} {body}"), "add {method}"),
+        (signs("{method} {timestamp} {body}"), "add {path}"),
+        (signs("{method} {path} {body}"), "add {timestamp}"),
+        (signs("{method} {path} {timestamp}"), "add {body_sha256}"),
+        (signs("{method}{path}{timestamp}{body_sha256}"), "ambiguous"),
+        (signs("{timestamp}.{method}.{path}.{body}"), "ambiguous"),
+        (
+            signs("{method} {path} {timestamp} {body} {nonce}"),
+            "not a placeholder",
+        ),
+        (
+            signs(r"{method}\n{path}\n{timestamp}\n{body}"),
+            "double quotes",
+        ),
+        (json!({"sealed_form": "plain"}), "{box} exactly once"),
+        (
+            json!({"sealed_form": {"a": "{box}", "b": "{box}"}}),
+            "{box} exactly once",
+        ),
+        (
+            json!({"success_statuses": {"sync": [200, 401]}}),
+            "not a success",
+        ),
+        (
+            json!({"success_statuses": {"sync": [304]}}),
+            "not a success",
+        ),
+        (json!({"success_statuses": {"sync": [204]}}), "no body"),
+        (json!({"success_statuses": {"sync": []}}), "at least one"),
+        (json!({"paths": {"events": "/events"}}), "{id} exactly once"),
+        (json!({"paths": {"sync": "/{id}/sync"}}), "no placeholder"),
+        (json!({"paths": {"sync": "/enroll"}}), "also match enroll"),
+        (json!({"paths": {"manifest": "/{version}"}}), "also match"),
+        (json!({"paths": {"sync": "/sync?x"}}), "must begin with /"),
+        (json!({"bundle_encoding": "hex"}), "size limit"),
+        (json!({"fields": {"sync": {}}}), "sync_request"),
+        (
+            moves("portalTime", "portal_time"),
+            "use one of portal_time, desired",
+        ),
+        (
+            moves("desired.addons[].options.x", "y"),
+            "the protocol's name",
+        ),
+        (moves("portal_time", "desired"), "both be at desired"),
+        (
+            moves("portal_time", "desired.time"),
+            "lost when that is null",
+        ),
+        (
+            moves("desired.secrets", "desired.release.secrets"),
+            "cannot hold",
+        ),
+        (
+            moves(
+                "desired.addons[].secret_options",
+                "desired.addons[].options.secret",
+            ),
+            "cannot hold",
+        ),
+        (
+            moves("desired.addons[].name", "id"),
+            "desired.addons[].name\"",
+        ),
+        (moves("portal_time", "times[].now"), "into a list"),
+        (json!({"values": {"x": {}}}), "unknown table"),
+        (
+            json!({"fields": {"sync_response": {"desired": "a.b", "desired.host": "a"}}}),
+            "its own field",
+        ),
+        (moves("portal_time", "a..b"), "joined by dots"),
+        (
+            json!({"member_code": "a", "fields": {"error": {"code": "b"}}}),
+            "member_code renames",
+        ),
+        (
+            json!({"values": {"role": {"view": "admin"}}}),
+            "admin has the same value",
+        ),
+    ] {
+        let error = serde_json::from_value::<Dialect>(file.clone())
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(cause), "{file}: {error}");
+    }
+}
