@@ -216,7 +216,7 @@ pub(crate) enum Command {
     /// Check that a portal follows the protocol.
     #[command(after_help = crate::conformance::EXAMPLES)]
     Conformance(crate::conformance::Options),
-    /// Print the JSON Schema of scenarios or results.
+    /// Print the JSON Schema of scenarios, results or dialect files.
     #[command(after_help = SCHEMA_EXAMPLES)]
     Schema(SchemaOptions),
     /// Print a shell completion script.
@@ -409,6 +409,8 @@ pub(crate) enum SchemaOf {
     Scenario,
     /// The result of a run.
     Result,
+    /// A dialect file.
+    Dialect,
 }
 
 /// Options of `loadgen show`.

@@ -20,6 +20,7 @@ pub(crate) fn schema(options: &SchemaOptions) -> Exit {
     let schema = match options.file {
         SchemaOf::Scenario => scenario::schema(),
         SchemaOf::Result => record::result::schema().to_value(),
+        SchemaOf::Dialect => protocol::dialect::Dialect::schema(),
     };
     answer_all(format!("{schema:#}\n").as_bytes());
     Exit::Held

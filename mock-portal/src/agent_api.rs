@@ -184,10 +184,13 @@ impl AgentApi {
             .path_and_query()
             .map_or(head.uri.path(), |target| target.as_str());
 
-        if let Some(place) = Place::of(head.method.as_str(), target) {
+        let endpoint = self.endpoint(&head, target);
+        // A dialect may give one of the portal's endpoints the Manager's path.
+        if endpoint.is_none_or(|it| it == Endpoint::CheckIn)
+            && let Some(place) = Place::of(head.method.as_str(), target)
+        {
             return self.check_in(place, head, body, begun).await;
         }
-        let endpoint = self.endpoint(&head, target);
         if self.profile.is_strict()
             && let Some(explanation) = strictness::against(&head, content_length_line)
         {
@@ -247,7 +250,10 @@ impl AgentApi {
         }
         let mut flags = Vec::new();
         let mut unknown_members = Vec::new();
-        if let (Some(endpoint), Some(agent), Some(body)) = (answer.endpoint, &answer.agent, &read) {
+        let canonical = (answer.endpoint.zip(read.as_deref()))
+            .and_then(|(endpoint, body)| self.dialect.request_to_canonical(endpoint, body).ok());
+        if let (Some(endpoint), Some(agent), Some(_)) = (answer.endpoint, &answer.agent, &read) {
+            let body = canonical.as_deref().unwrap_or_default();
             let members = Members::of(endpoint, body);
             flags = self.journal.judge(
                 agent,
@@ -264,7 +270,7 @@ impl AgentApi {
             unknown_members = members.unknown;
         }
         let agent = answer.agent.clone().or_else(|| self.claimed(&head));
-        let enrolls = read
+        let enrolls = canonical
             .as_deref()
             .filter(|_| answer.endpoint == Some(Endpoint::Enroll));
         self.journal.push(Entry {
@@ -276,11 +282,16 @@ impl AgentApi {
             endpoint: answer.endpoint,
             method: head.method.clone(),
             target: cut(target),
-            status: answer.status(),
+            status: (answer.done()).map_or(answer.status(), |it| {
+                self.dialect.success_statuses(it.endpoint())[0]
+            }),
             code: answer.code(),
             lost: strikes.as_ref().is_some_and(Strikes::cut_off),
             latency_us: micros(latency),
-            body: Kept::of(answer.endpoint, read.as_deref()),
+            body: match (answer.endpoint, read.as_deref()) {
+                (Some(Endpoint::Enroll), Some(wire)) => Kept::enrollment(wire, enrolls),
+                (endpoint, body) => Kept::of(endpoint, body),
+            },
             agent,
             explanation: answer.into_explanation(),
             faults: (strikes.iter().flat_map(Strikes::names))

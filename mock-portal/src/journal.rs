@@ -189,18 +189,19 @@ impl Kept {
                 | Endpoint::RotateKey
                 | Endpoint::CheckIn,
             ) => Self::Whole(Bytes::copy_from_slice(body)),
-            Some(Endpoint::Enroll) => match without_token(body) {
-                Some(left) => Self::Redacted {
-                    hash: Sha256Hex::of(body),
-                    body: left,
-                },
-                None => Self::Withheld {
-                    hash: Sha256Hex::of(body),
-                },
-            },
+            Some(Endpoint::Enroll) => Self::enrollment(body, Some(body)),
             None => Self::Withheld {
                 hash: Sha256Hex::of(body),
             },
+        }
+    }
+
+    /// An enrollment is stored in canonical form, where the token's field is known, and without the token.
+    pub(crate) fn enrollment(wire: &[u8], canonical: Option<&[u8]>) -> Self {
+        let hash = Sha256Hex::of(wire);
+        match canonical.and_then(without_token) {
+            Some(body) => Self::Redacted { hash, body },
+            None => Self::Withheld { hash },
         }
     }
 

@@ -84,7 +84,7 @@ pub(crate) enum Command {
 pub(crate) enum AgentCommand {
     /// Run the agent. This is what the systemd unit starts.
     Run {
-        /// TOML file with the portal's header names, base path and error fields, where they differ from the defaults.
+        /// TOML file that describes how the portal's wire format differs from the default (docs/dialect.md).
         #[arg(long, value_name = "FILE", env = "PBX_AGENT_DIALECT")]
         dialect: Option<PathBuf>,
     },

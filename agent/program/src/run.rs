@@ -43,7 +43,7 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
         rolled_back_from: programs::rolled_back_from(&folder)?,
         arch: build::ARCH,
         limits: Arc::new(build::limits()),
-        release_keys: Arc::new(build::release_keys()?),
+        release_keys: Arc::new(build::release_keys()?.with_dialect(&dialect)),
     };
 
     runtime()?.block_on(drive(

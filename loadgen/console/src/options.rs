@@ -224,7 +224,7 @@ pub struct ExternalArgs {
     /// Local addresses to connect from, separated by commas. Agents are spread over them.
     #[arg(long, value_name = "IP", requires = "target", env = "LOADGEN_SOURCE_ADDRESS", help_heading = EXTERNAL, value_delimiter = ',')]
     source_address: Vec<IpAddr>,
-    /// TOML file with the portal's header names, base path and error fields, where they differ from the defaults.
+    /// TOML file that describes how the portal's wire format differs from the default (docs/dialect.md).
     #[arg(long, value_name = "FILE", requires = "portal", env = "LOADGEN_DIALECT", help_heading = EXTERNAL)]
     dialect: Option<PathBuf>,
 }

@@ -145,6 +145,11 @@ impl Referees {
         }
     }
 
+    /// Replaces the release keys of the context. Call it before the first agent starts.
+    pub fn use_release_keys(&mut self, keys: Arc<ReleaseKeys>) {
+        self.context.release_keys = keys;
+    }
+
     /// Takes in the agent of a node; answers its number here. Clusters are numbered by the caller.
     pub fn admit(&mut self, node: NodeName, cluster: usize, limits: Arc<Limits>) -> usize {
         self.agents.push(Watched {

@@ -179,7 +179,7 @@ fn what_cannot_be_explained_is_told_as_check_tells_it() {
 
 #[test]
 fn the_committed_schemas_are_the_generated_ones() {
-    for of in ["scenario", "result"] {
+    for of in ["scenario", "result", "dialect"] {
         let path = Path::new(DOCS).join(format!("schema/{of}.json"));
         let committed = fs::read_to_string(&path).unwrap_or_default();
         assert!(

@@ -1,7 +1,7 @@
 //! What the portal answers, and why it refuses. Writing an answer down is here; sending it is not.
 
 use http::StatusCode;
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::call::{AnswerBody, Refusal, Reply, read_reply};
@@ -166,7 +166,7 @@ impl Refused {
 }
 
 impl Answer {
-    /// The HTTP status.
+    /// The HTTP status in the default dialect.
     pub fn status(&self) -> u16 {
         match &self.content {
             Content::Done(_) => 200,
@@ -209,12 +209,15 @@ impl Answer {
     pub fn encode(&self, dialect: &Dialect) -> Encoded {
         match &self.content {
             Content::Done(body) => Encoded {
-                status: 200,
+                status: dialect.success_statuses(body.endpoint())[0],
                 headers: vec![("Content-Type", "application/json".to_owned())],
-                body: body.to_json(),
+                body: match Message::response(body.endpoint()) {
+                    Some(message) => dialect.to_wire(message, body.to_json()),
+                    None => body.to_json(),
+                },
             },
             Content::Refused(refused) => {
-                let mut headers = vec![("Content-Type", Problem::CONTENT_TYPE.to_owned())];
+                let mut headers = vec![("Content-Type", dialect.error_content_type().to_owned())];
                 headers.extend(refused.problem.headers());
                 headers.extend(refused.allow.map(|allow| ("Allow", allow.to_owned())));
                 Encoded {

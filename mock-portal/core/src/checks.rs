@@ -123,14 +123,19 @@ fn is_json(line: &[u8]) -> bool {
 }
 
 /// What the three headers say (SIGN-3).
-pub(crate) struct Claim {
+pub(crate) struct Claim<'a> {
     pub(crate) agent: AgentId,
+    /// The timestamp as it was sent and signed.
+    pub(crate) timestamp: &'a str,
     pub(crate) at: UnixSeconds,
     pub(crate) signature: Signature,
 }
 
 /// The three headers, each exactly once and well-formed (SIGN-3, KEY-2).
-pub(crate) fn claim(dialect: &Dialect, request: &RawRequest<'_>) -> Result<Claim, Box<Refused>> {
+pub(crate) fn claim<'a>(
+    dialect: &Dialect,
+    request: &RawRequest<'a>,
+) -> Result<Claim<'a>, Box<Refused>> {
     let agent = one_header(request, dialect.header_agent_id())?;
     let at = one_header(request, dialect.header_timestamp())?;
     let signature = one_header(request, dialect.header_signature())?;
@@ -141,7 +146,16 @@ pub(crate) fn claim(dialect: &Dialect, request: &RawRequest<'_>) -> Result<Claim
             shown(agent),
         )
     })?;
-    let at = UnixSeconds::parse(at).ok_or_else(|| {
+    let timestamp = at;
+    let at = dialect.parse_timestamp(at).ok_or_else(|| {
+        let format = dialect.header_time_format();
+        if format != "unix_seconds" {
+            return malformed(
+                dialect.header_timestamp(),
+                &format!("a time in {format}"),
+                shown(at),
+            );
+        }
         let looks_like_ms = at.len() == 13 && at.bytes().all(|b| b.is_ascii_digit());
         let came = format!(
             "{}{}",
@@ -158,16 +172,21 @@ pub(crate) fn claim(dialect: &Dialect, request: &RawRequest<'_>) -> Result<Claim
             came,
         )
     })?;
-    let signature = signature.parse().map_err(|_| {
+    let signature = dialect.parse_signature(signature).ok_or_else(|| {
         let came = format!("{} characters in another format", signature.len());
         malformed(
             dialect.header_signature(),
-            "64 bytes in standard base64, padded and canonical",
+            &match dialect.signature_encoding() {
+                "base64" => "64 bytes in standard base64, padded and canonical".to_owned(),
+                "hex" => "64 bytes in lower-case hex".to_owned(),
+                other => format!("64 bytes in canonical {other}"),
+            },
             came,
         )
     })?;
     Ok(Claim {
         agent,
+        timestamp,
         at,
         signature,
     })
@@ -381,6 +400,8 @@ pub(crate) fn read(
         ));
     }
     let minimum_protocol = settings.minimum_protocol;
+    let canonical = (settings.dialect).request_to_canonical(route.endpoint, routed.body);
+    let body = canonical.as_deref().unwrap_or(routed.body);
     let refused = |why: JsonRefusal| match why {
         JsonRefusal::Syntax(syntax) => invalid(
             "KEY-2",
@@ -390,7 +411,7 @@ pub(crate) fn read(
         // A protocol that is too old can have other members.
         JsonRefusal::Shape { .. }
             if matches!(route.endpoint, Endpoint::Enroll | Endpoint::Sync)
-                && scan(routed.body).is_ok_and(|json| json.protocol_below(minimum_protocol)) =>
+                && scan(body).is_ok_and(|json| json.protocol_below(minimum_protocol)) =>
         {
             Unread::ProtocolTooOld(protocol_too_old(minimum_protocol))
         }
@@ -400,15 +421,14 @@ pub(crate) fn read(
             shape.to_string(),
         ),
     };
+    canonical.as_ref().map_err(|why| refused(why.clone()))?;
     let request = match (route.endpoint, &route.operation) {
-        (Endpoint::Enroll, _) => Request::Enroll(Arc::new(parse(routed.body).map_err(refused)?)),
-        (Endpoint::Sync, _) => Request::Sync(report(routed.body).map_err(refused)?),
-        (Endpoint::RotateKey, _) => {
-            Request::RotateKey(Arc::new(parse(routed.body).map_err(refused)?))
-        }
+        (Endpoint::Enroll, _) => Request::Enroll(Arc::new(parse(body).map_err(refused)?)),
+        (Endpoint::Sync, _) => Request::Sync(report(body).map_err(refused)?),
+        (Endpoint::RotateKey, _) => Request::RotateKey(Arc::new(parse(body).map_err(refused)?)),
         (Endpoint::Events, Some(operation)) => Request::Events {
             operation: operation.clone(),
-            body: Arc::new(parse(routed.body).map_err(refused)?),
+            body: Arc::new(parse(body).map_err(refused)?),
         },
         (Endpoint::Events | Endpoint::Manifest | Endpoint::CheckIn, _) => {
             let refused = Refused::new(

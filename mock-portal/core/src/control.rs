@@ -389,7 +389,11 @@ impl<'a> Control<'a> {
         let manifest = releases::read(payload).map_err(ControlError::Manifest)?;
         let key = &self.portal.settings().release_key;
         let signed = Arc::new(sign_manifest(key, payload));
-        fits("manifest, signed,", json_bytes(&signed), BODY_BYTES_MAX)?;
+        let served =
+            serde_json::to_vec(&self.portal.sign_in_dialect(payload.to_vec())).unwrap_or_default();
+        let served = (self.portal.settings().dialect)
+            .to_wire(protocol::dialect::Message::ManifestResponse, served);
+        fits("manifest, signed,", served.len(), BODY_BYTES_MAX)?;
         let mut releases = self.portal.releases_mut();
         let mut warnings = Vec::new();
         if releases.manifest(&manifest.version).is_some() {

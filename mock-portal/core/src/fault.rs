@@ -21,7 +21,7 @@ use core::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{self, Endpoint};
 use protocol::id::{AgentId, ReleaseVersion};
 use protocol::pbx::call::Request;
@@ -188,7 +188,11 @@ impl Whose {
         look_up: impl FnOnce(AgentId) -> Self,
     ) -> Self {
         match (endpoint, request.body) {
-            (Some(Endpoint::Enroll), Body::Complete(body)) => enrolls(body),
+            (Some(Endpoint::Enroll), Body::Complete(body)) => enrolls(
+                &dialect
+                    .to_canonical(Message::EnrollRequest, body)
+                    .unwrap_or_default(),
+            ),
             (Some(Endpoint::CheckIn), Body::Complete(body)) => checks_in(body),
             _ => header(request, dialect.header_agent_id())
                 .and_then(|agent| agent.parse().ok())
@@ -384,7 +388,13 @@ impl Strikes {
                 target: &self.target,
             };
             let before = encoded.clone();
-            bytes::garble(&struck.rule.fault, encoded, &occasion);
+            bytes::garble_in(
+                &portal.settings().dialect,
+                self.endpoint,
+                &struck.rule.fault,
+                encoded,
+                &occasion,
+            );
             match &struck.rule.fault {
                 Fault::ContentType(_) | Fault::Json(_) => *encoded != before,
                 Fault::Clock(clock) => clock.off_ms(age_ms) != 0,

@@ -3,10 +3,10 @@
 //! A signature cannot be read backwards, so each mistake is made on purpose and verified. That costs about 30 µs a try; a
 //! [`Budget`] keeps a flood of wrong signatures from buying the portal's time with it.
 
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, SignedRequest};
 use protocol::hash::Sha256Hex;
 use protocol::limits::BODY_BYTES_MAX;
-use protocol::sign::{Signature, SigningPublicKey, VerifyingKey, canonical};
+use protocol::sign::{Signature, SigningPublicKey, VerifyingKey};
 use protocol::time::UnixSeconds;
 use serde_json::Value;
 
@@ -44,12 +44,9 @@ impl Budget {
 /// A request whose signature is wrong.
 pub(crate) struct Wrong<'a> {
     pub(crate) dialect: &'a Dialect,
-    pub(crate) method: &'a str,
-    pub(crate) target: &'a str,
+    pub(crate) request: SignedRequest<'a>,
     pub(crate) host: Option<&'a str>,
-    pub(crate) agent: &'a str,
     pub(crate) at: UnixSeconds,
-    pub(crate) body: &'a [u8],
     pub(crate) signature: &'a Signature,
     /// The agent's keys, in force or not.
     pub(crate) keys: &'a Keys,
@@ -58,20 +55,17 @@ pub(crate) struct Wrong<'a> {
 impl Wrong<'_> {
     /// What was to be signed, and what probably was.
     pub(crate) fn explain(&self, search: bool) -> SignatureExplanation {
-        let due = canonical(
-            self.dialect,
-            self.method,
-            self.target,
-            self.at,
-            &Sha256Hex::of(self.body),
-        );
+        let due = self.dialect.signed_bytes(&self.request);
         let near_miss = if search {
             self.search(&due)
         } else {
             NearMiss::NotSearched
         };
         SignatureExplanation {
-            canonical: text(&due),
+            canonical: match self.dialect.signed_string().contains("{body}") {
+                true => text(&due[..due.len().min(SHOWN_BYTES_MAX)]),
+                false => text(&due),
+            },
             near_miss,
         }
     }
@@ -128,10 +122,20 @@ impl Wrong<'_> {
                 all.push((mistake.to_owned(), signed));
             }
         };
-        let (method, target) = (self.method, self.target);
-        let hash = Sha256Hex::of(self.body);
-        let with = |method: &str, target: &str, hash: &Sha256Hex| {
-            canonical(self.dialect, method, target, self.at, hash)
+        let SignedRequest {
+            method,
+            path: target,
+            agent_id,
+            timestamp,
+            body,
+        } = self.request;
+        let with = |method: &str, path: &str, body: &[u8]| {
+            self.dialect.signed_bytes(&SignedRequest {
+                method,
+                path,
+                body,
+                ..self.request
+            })
         };
 
         // The end and the separators.
@@ -145,25 +149,25 @@ impl Wrong<'_> {
         let base = self.dialect.base_path();
         let path = target.split_once('?').map_or(target, |(path, _)| path);
         let below = path.strip_prefix(base).unwrap_or(path);
-        add("a path without its query", with(method, path, &hash));
-        add("a path without the base path", with(method, below, &hash));
+        add("a path without its query", with(method, path, body));
+        add("a path without the base path", with(method, below, body));
         add(
             "a path with the base path twice",
-            with(method, &format!("{base}{path}"), &hash),
+            with(method, &format!("{base}{path}"), body),
         );
         add(
             "a path with a slash at the end",
-            with(method, &format!("{path}/"), &hash),
+            with(method, &format!("{path}/"), body),
         );
         add(
             "a path without its first slash",
-            with(method, path.trim_start_matches('/'), &hash),
+            with(method, path.trim_start_matches('/'), body),
         );
         if let Some(host) = self.host {
             for scheme in ["https://", "http://", ""] {
                 add(
                     "a whole URL instead of the path",
-                    with(method, &format!("{scheme}{host}{path}"), &hash),
+                    with(method, &format!("{scheme}{host}{path}"), body),
                 );
             }
         }
@@ -171,58 +175,65 @@ impl Wrong<'_> {
         // The method.
         add(
             "the method in lower case",
-            with(&method.to_lowercase(), target, &hash),
+            with(&method.to_lowercase(), target, body),
         );
 
         // The timestamp.
-        let ms = UnixSeconds(self.at.0.saturating_mul(1000));
-        add(
-            "the timestamp in milliseconds",
-            canonical(self.dialect, method, target, ms, &hash),
-        );
+        for (mistake, factor) in [
+            ("the timestamp in milliseconds", 1000),
+            ("the timestamp in seconds", 1),
+        ] {
+            let timestamp = &self.at.0.saturating_mul(factor).to_string();
+            add(
+                mistake,
+                self.dialect.signed_bytes(&SignedRequest {
+                    timestamp,
+                    ..self.request
+                }),
+            );
+        }
 
         // The hash of the body.
-        let with_text = |hash: &str| {
-            let kept = due.len().saturating_sub(64);
-            [&due[..kept], hash.as_bytes()].concat()
-        };
-        add(
-            "the hash in upper case",
-            with_text(&hash.to_string().to_uppercase()),
-        );
-        add(
-            "the body itself instead of its hash",
-            [&due[..due.len() - 64], self.body].concat(),
-        );
-        add("no hash", with_text(""));
-        for (mistake, body) in respelled(self.body) {
-            add(mistake, with(method, target, &Sha256Hex::of(&body)));
+        let hash_text = Sha256Hex::of(body).to_string();
+        if let Some(at) = due.windows(64).rposition(|it| it == hash_text.as_bytes()) {
+            let instead = |other: &[u8]| [&due[..at], other, &due[at + 64..]].concat();
+            add(
+                "the hash in upper case",
+                instead(hash_text.to_uppercase().as_bytes()),
+            );
+            add("the body itself instead of its hash", instead(body));
+            add("no hash", instead(b""));
+        }
+        for (mistake, body) in respelled(body) {
+            add(mistake, with(method, target, &body));
         }
 
         // The order, and what does not belong there.
-        let hash_text = hash.to_string();
-        let at = self.at.to_string();
         let prefix = self.dialect.signed_prefix();
         let parts = |parts: &[&str]| format!("{prefix}{}", parts.join("\n")).into_bytes();
         add(
+            "the default layout instead of the dialect's",
+            parts(&[method, target, timestamp, &hash_text]),
+        );
+        add(
             "the timestamp before the method",
-            parts(&[&at, method, target, &hash_text]),
+            parts(&[timestamp, method, target, &hash_text]),
         );
         add(
             "the hash before the timestamp",
-            parts(&[method, target, &hash_text, &at]),
+            parts(&[method, target, &hash_text, timestamp]),
         );
         add(
             "the agent's ID before the method",
-            parts(&[self.agent, method, target, &at, &hash_text]),
+            parts(&[agent_id, method, target, timestamp, &hash_text]),
         );
         add(
             "the agent's ID before the timestamp",
-            parts(&[method, target, self.agent, &at, &hash_text]),
+            parts(&[method, target, agent_id, timestamp, &hash_text]),
         );
         add(
             "the agent's ID at the end",
-            parts(&[method, target, &at, &hash_text, self.agent]),
+            parts(&[method, target, timestamp, &hash_text, agent_id]),
         );
         add(
             "without the dialect's prefix",

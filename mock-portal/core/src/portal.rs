@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLockReadGuard, RwLockWriteGuard};
 
 use foldhash::fast::FixedState;
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, Message, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, NodeName, ReleaseVersion};
@@ -21,7 +21,7 @@ use protocol::pbx::enroll::EnrollRequest;
 use protocol::pbx::sync::{SyncAnswer, SyncReport};
 use protocol::problem::ProblemCode;
 use protocol::seal::{Sealed, SealingPublicKey, seal};
-use protocol::sign::{SigningKey, canonical};
+use protocol::sign::SigningKey;
 use protocol::time::Timestamp;
 use rand_chacha::ChaCha20Rng;
 use scenario::fault::{Board, Injection, Struck};
@@ -371,6 +371,7 @@ impl Portal {
         let dialect = &self.settings.dialect;
         let Claim {
             agent,
+            timestamp,
             at,
             signature,
         } = checks::claim(dialect, request)?;
@@ -383,13 +384,14 @@ impl Portal {
                 .map(|agent| agent.keys.clone())
         };
         let keys = keys.ok_or_else(|| checks::unknown_agent(&agent))?;
-        let signed = canonical(
-            dialect,
-            request.method,
-            request.target,
-            at,
-            &Sha256Hex::of(routed.body),
-        );
+        let parts = SignedRequest {
+            method: request.method,
+            path: request.target,
+            agent_id: agent.as_str(),
+            timestamp,
+            body: routed.body,
+        };
+        let signed = dialect.signed_bytes(&parts);
         if let Some(pair) = keys
             .in_force(moment)
             .find(|pair| pair.signing.verify(&signed, &signature))
@@ -408,18 +410,19 @@ impl Portal {
             .find(|(name, _)| name.eq_ignore_ascii_case("host"));
         let wrong = Wrong {
             dialect,
-            method: request.method,
-            target: request.target,
+            request: parts,
             host: host.and_then(|(_, value)| std::str::from_utf8(value).ok()),
-            agent: agent.as_str(),
             at,
-            body: routed.body,
             signature: &signature,
             keys: &keys,
         };
         let search = locked(&self.searches).take(moment.monotonic_ms);
+        let layout = match dialect.signed_string() {
+            template if template != Dialect::default().signed_string() => format!("{template:?}"),
+            _ => "METHOD LF PATH LF TIMESTAMP LF HEX(SHA256(BODY))".to_owned(),
+        };
         let mut refused = checks::wrong_signature(
-            "a signature of the agent's key over METHOD LF PATH LF TIMESTAMP LF HEX(SHA256(BODY))",
+            &format!("a signature of the agent's key over {layout}"),
             "one that does not verify",
         );
         refused.explanation.signature = Some(Box::new(wrong.explain(search)));
@@ -539,11 +542,26 @@ impl Portal {
         }
     }
 
+    /// Signs the wire form of a canonical manifest. Releases are stored in canonical form, so that a data file works with any
+    /// dialect.
+    pub(crate) fn sign_in_dialect(&self, canonical: Vec<u8>) -> protocol::verified::SignedManifest {
+        let payload = self.settings.dialect.to_wire(Message::Manifest, canonical);
+        protocol::verified::sign_manifest(&self.settings.release_key, payload)
+    }
+
     fn manifest(
         &self,
         version: &ReleaseVersion,
     ) -> Result<Arc<protocol::verified::SignedManifest>, Box<Refused>> {
-        self.releases().signed(version).ok_or_else(|| {
+        let stored = self.releases().signed(version);
+        let in_dialect =
+            stored.map(
+                |signed| match self.settings.dialect.translates(Message::Manifest) {
+                    true => Arc::new(self.sign_in_dialect(signed.payload.to_vec())),
+                    false => signed,
+                },
+            );
+        in_dialect.ok_or_else(|| {
             let came = format!("release {version}");
             Refused::new(
                 ProblemCode::NotFound,

@@ -1,6 +1,6 @@
 //! The agents' side: one path for each endpoint of the table, with every refusal that it can answer.
 
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Authentication, Endpoint};
 use protocol::id::{AgentId, OperationId, ReleaseVersion};
 use protocol::limits::{BODY_BYTES_MAX, CLOCK_SKEW_SECONDS_MAX};
@@ -65,18 +65,36 @@ fn served() -> impl Iterator<Item = Endpoint> {
 }
 
 fn path_of(endpoint: Endpoint, dialect: &Dialect) -> String {
-    format!(
-        "{}{}",
-        dialect.base_path(),
-        match endpoint {
-            Endpoint::Enroll => "/enroll",
-            Endpoint::Sync => "/sync",
-            Endpoint::Events => "/operations/{id}/events",
-            Endpoint::Manifest => "/releases/{version}/manifest",
-            Endpoint::RotateKey => "/rotate-key",
-            Endpoint::CheckIn => protocol::checkin::PATH,
-        }
-    )
+    format!("{}{}", dialect.base_path(), dialect.path_template(endpoint))
+}
+
+/// The schema of a body. The components describe canonical forms, so they do not apply to a translated message.
+fn on_the_wire(dialect: &Dialect, message: Option<Message>, canonical: Schema) -> Schema {
+    match message.filter(|it| dialect.translates(*it)) {
+        None => canonical,
+        Some(message) => json_schema!({
+            "type": "object", "x-canonical-schema": canonical,
+            "description": format!("The message `{}` as the dialect file translates it.", message.name()),
+        }),
+    }
+}
+
+/// Whether a dialect changes more in an error body than the `member_*` keys, which [`problem`] describes.
+fn reshapes_errors(dialect: &Dialect) -> bool {
+    let names = json!({
+        "member_code": dialect.member_code(), "member_portal_time": dialect.member_portal_time(),
+        "member_retry_after_seconds": dialect.member_retry_after_seconds(),
+    });
+    let only_names: Dialect = serde_json::from_value(names).unwrap_or_default();
+    ProblemCode::ALL.iter().any(|code| {
+        let problem = Problem {
+            portal_time: Some(Timestamp::MAX),
+            release: "1".parse().ok(),
+            retry_after_seconds: Some(1),
+            ..Problem::new(*code, "")
+        };
+        problem.encode(dialect) != problem.encode(&only_names)
+    })
 }
 
 /// Every refusal that an endpoint can answer, in the order of SIGN-6; 405 belongs to the path and not to the endpoint.
@@ -155,6 +173,8 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
         ),
         Endpoint::CheckIn => ("", None, json_schema!(true)),
     };
+    let request = request.map(|schema| on_the_wire(dialect, Message::request(endpoint), schema));
+    let answer = on_the_wire(dialect, Message::response(endpoint), answer);
     let mut parameters = vec![];
     match endpoint {
         Endpoint::Events => {
@@ -173,7 +193,7 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
 
     let mut responses = Map::new();
     responses.insert(
-        "200".to_owned(),
+        dialect.success_statuses(endpoint)[0].to_string(),
         json!({"description": "Done.", "content": content("application/json", &answer)}),
     );
     let mut by_status = std::collections::BTreeMap::<u16, Vec<ProblemCode>>::new();
@@ -199,7 +219,7 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
 /// The three headers of a signature (SIGN-3).
 fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<Value> {
     let at = json_schema!({"type": "string", "pattern": "^(0|[1-9][0-9]{0,9})$"});
-    let headers = [
+    let mut headers = [
         (
             dialect.header_agent_id(),
             "The agent's ID.".to_owned(),
@@ -218,6 +238,23 @@ fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<
             generator.subschema_for::<Signature>(),
         ),
     ];
+    if let format @ ("rfc3339" | "unix_milliseconds") = dialect.header_time_format() {
+        headers[1].1 = headers[1].1.replace(
+            "Unix seconds; at most 60",
+            &format!("The time in {format}; at most 60 s"),
+        );
+        headers[1].2 = json_schema!({"type": "string"});
+    }
+    if dialect.signature_encoding() != "base64"
+        || dialect.signed_string() != Dialect::default().signed_string()
+    {
+        headers[2].1 = format!(
+            "The signature over {:?}, in {}.",
+            dialect.signed_string(),
+            dialect.signature_encoding()
+        );
+        headers[2].2 = json_schema!({"type": "string"});
+    }
     let header = |(name, does, schema): (&str, String, Schema)| json!({"name": name, "in": "header", "required": true, "description": does, "schema": schema});
     headers.into_iter().map(header).collect()
 }
@@ -265,9 +302,14 @@ fn refused(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Value {
         narrowed["then"] = json!({"required": [dialect.member_portal_time()]});
     }
     let schema = json_schema!({"allOf": [{"$ref": "#/components/schemas/Problem"}, narrowed]});
+    let schema = on_the_wire(
+        dialect,
+        reshapes_errors(dialect).then_some(Message::Error),
+        schema,
+    );
     let titles: Vec<String> = codes.iter().map(|code| format!("`{code}`")).collect();
     let mut response = json!({
-        "description": titles.join(", "), "content": content(Problem::CONTENT_TYPE, &schema),
+        "description": titles.join(", "), "content": content(dialect.error_content_type(), &schema),
     });
     if !headers.is_empty() {
         response["headers"] = headers.into();

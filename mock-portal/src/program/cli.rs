@@ -141,7 +141,7 @@ pub(super) struct Listening {
     /// Disable the profile's random faults.
     #[arg(long, env = "MOCK_PORTAL_NO_CHANCE")]
     pub no_chance: bool,
-    /// TOML file with other header names, base path or error fields.
+    /// TOML file that describes how the portal's wire format differs from the default (docs/dialect.md).
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_DIALECT")]
     pub dialect: Option<PathBuf>,
 }

@@ -9,13 +9,12 @@ use std::sync::Arc;
 use agent_core::machine::{Call, Unreachable};
 use foldhash::fast::FixedState;
 use portal_core::{Answer, Body, Encoded, Portal, PortalNow, RawRequest, Strikes, TypedCall};
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
-use protocol::hash::Sha256Hex;
 use protocol::json;
 use protocol::pbx::again::{LastReport, ReplyReader};
 use protocol::pbx::call::{Reply, Request};
-use protocol::sign::{SigningPublicKey, canonical};
+use protocol::sign::SigningPublicKey;
 use protocol::time::UnixSeconds;
 
 use super::life::Life;
@@ -84,21 +83,31 @@ impl Wire {
         };
         if self == Self::Signed {
             let (method, path) = (request.method(), request.path(dialect));
-            let body = write(&request, wrote);
+            let body = dialect.request_to_wire(request.endpoint(), write(&request, wrote));
             let mut headers = vec![("Accept".to_owned(), "application/json".to_owned())];
             if method == "POST" {
                 headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
             }
             if let Some(stamp) = stamp {
-                let signed = canonical(dialect, method, &path, stamp.at, &Sha256Hex::of(&body));
+                let timestamp = dialect.format_timestamp(stamp.at);
+                let signed = dialect.signed_bytes(&SignedRequest {
+                    method,
+                    path: &path,
+                    agent_id: stamp.agent.as_str(),
+                    timestamp: &timestamp,
+                    body: &body,
+                });
                 let signature = host.sign(&stamp.key, &signed).ok_or_else(not_held)?;
                 headers.extend([
                     (
                         dialect.header_agent_id().to_owned(),
                         stamp.agent.to_string(),
                     ),
-                    (dialect.header_timestamp().to_owned(), stamp.at.to_string()),
-                    (dialect.header_signature().to_owned(), signature.to_string()),
+                    (dialect.header_timestamp().to_owned(), timestamp),
+                    (
+                        dialect.header_signature().to_owned(),
+                        dialect.format_signature(&signature),
+                    ),
                 ]);
             }
             return Ok(Parcel::Signed {

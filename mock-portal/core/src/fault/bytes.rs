@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use protocol::dialect::{Dialect, Message};
+use protocol::endpoint::Endpoint;
 use protocol::time::Timestamp;
 use scenario::fault::Fault;
 use scenario::fault::kind::{DateForm, Json, Redirect, RetryAfter};
@@ -49,8 +51,40 @@ impl Occasion<'_> {
     }
 }
 
+/// Applies a fault to a response in a dialect. Faults that change a field by name work on the canonical form.
+pub(super) fn garble_in(
+    dialect: &Dialect,
+    endpoint: Option<Endpoint>,
+    fault: &Fault,
+    encoded: &mut Encoded,
+    occasion: &Occasion<'_>,
+) {
+    let message = match endpoint {
+        Some(it)
+            if it == Endpoint::CheckIn
+                || dialect.success_statuses(it).contains(&encoded.status) =>
+        {
+            Message::response(it)
+        }
+        _ => Some(Message::Error),
+    };
+    match (fault, message.filter(|it| dialect.translates(*it))) {
+        (Fault::Json(Json::Milliseconds), Some(_))
+            if dialect.body_time_format() == "unix_milliseconds" => {}
+        (Fault::Json(json @ (Json::Milliseconds | Json::OtherTexts)), Some(message)) => {
+            if let Ok(canonical) = dialect.to_canonical(message, &encoded.body)
+                && let changed = other_json(*json, &canonical, occasion)
+                && changed != *canonical
+            {
+                encoded.body = dialect.to_wire(message, changed);
+            }
+        }
+        _ => garble(fault, encoded, occasion),
+    }
+}
+
 /// Does to an answer what a fault of its bytes says.
-pub(super) fn garble(fault: &Fault, encoded: &mut Encoded, occasion: &Occasion<'_>) {
+fn garble(fault: &Fault, encoded: &mut Encoded, occasion: &Occasion<'_>) {
     let time = occasion.time;
     match fault {
         Fault::Page(status) => {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use http::header::{CONNECTION, CONTENT_LENGTH, IF_NONE_MATCH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderValue, Method};
+use protocol::dialect::Message;
 use protocol::endpoint::{self, Route};
 use protocol::problem::ProblemCode;
 use scenario::Fault;
@@ -160,6 +161,7 @@ impl Passage<'_> {
             }
             None => Content::Done(content::acknowledge_injected(
                 self.route.as_ref()?,
+                &rules.settings().dialect,
                 request_body,
             )?),
         };
@@ -203,9 +205,15 @@ impl Passage<'_> {
             headers.remove(framing);
         }
         let rules = &self.relay.rules;
-        let route = self.route.as_ref().filter(|_| status == 200);
+        let dialect = &rules.settings().dialect;
+        let route = (self.route.as_ref())
+            .filter(|it| dialect.success_statuses(it.endpoint).contains(&status));
+        // Faults work on the canonical form. A body that none of them changes is passed on byte for byte.
+        let message = route.map_or(Some(Message::Error), |it| Message::response(it.endpoint));
+        let mut canonical = message.and_then(|it| dialect.to_canonical(it, body).ok());
+        let mut is_altered = false;
         let Strikes { struck, whose, .. } = &mut self.strikes;
-        if let Some(route) = route {
+        if let (Some(route), Some(body)) = (route, &canonical) {
             self.relay.memory().observe(route, whose, body);
         }
         keep(struck, rules, |it| match &it.rule.fault {
@@ -213,12 +221,13 @@ impl Passage<'_> {
                 response.twist(*fault, self.if_none_match.as_deref(), now.monotonic_ms)
             }
             fault @ (Fault::Document(_) | Fault::Operation(_) | Fault::Manifest(_)) => {
-                let altered = route.and_then(|route| {
+                let altered = route.zip(canonical.as_ref()).and_then(|(route, body)| {
                     self.relay
                         .memory()
-                        .alter(fault, route, whose, &response.body, rules, now)
+                        .alter(fault, route, whose, body, rules, now)
                 });
-                altered.map(|body| response.body = body).is_some()
+                is_altered |= altered.is_some();
+                altered.map(|body| canonical = Some(body.into())).is_some()
             }
             _ => true,
         });
@@ -226,13 +235,15 @@ impl Passage<'_> {
         if offset_ms != 0 {
             // `finish` writes the shifted date.
             response.headers.retain(|(name, _)| *name != "Date");
-            let field = match status {
-                200 => "portal_time",
-                _ => rules.settings().dialect.member_portal_time(),
-            };
-            if let Some(shifted) = content::shift_time(&response.body, field, offset_ms) {
-                response.body = shifted;
+            if let Some(shifted) = canonical
+                .as_ref()
+                .and_then(|body| content::shift_time(body, offset_ms))
+            {
+                (canonical, is_altered) = (Some(shifted.into()), true);
             }
+        }
+        if let (true, Some(message), Some(body)) = (is_altered, message, canonical) {
+            response.body = dialect.to_wire(message, body.into_owned());
         }
         Encoded {
             status: response.status,

@@ -278,10 +278,12 @@ pub(super) fn other_manifest(
             }
         }
         Manifest::OtherVersion => {
-            let mut manifest: Value = serde_json::from_slice(&signed.payload).unwrap_or_default();
+            let canonical = (portal.settings().dialect)
+                .to_canonical(protocol::dialect::Message::Manifest, &signed.payload);
+            let mut manifest: Value =
+                serde_json::from_slice(&canonical.unwrap_or_default()).unwrap_or_default();
             manifest["version"] = "2000.1.1".into();
-            let payload = manifest.to_string().into_bytes();
-            sign_manifest(&portal.settings().release_key, payload)
+            portal.sign_in_dialect(manifest.to_string().into_bytes())
         }
     }
 }

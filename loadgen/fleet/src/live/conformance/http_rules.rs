@@ -43,10 +43,10 @@ pub(super) const CASES: &[Case] = &[
                 .get("content-type")
                 .and_then(|it| it.to_str().ok())
                 .unwrap_or("no Content-Type");
+            let expected = portal.dialect.error_content_type();
             ensure(
-                kind.to_ascii_lowercase()
-                    .starts_with("application/problem+json"),
-                "application/problem+json",
+                kind.to_ascii_lowercase().starts_with(expected),
+                expected,
                 kind,
             )
         },

@@ -2,8 +2,8 @@
 
 use agent_drive::Raw;
 use http::Method;
-use protocol::dialect::Dialect;
-use protocol::endpoint::Endpoint;
+use protocol::dialect::{Dialect, Message};
+use protocol::endpoint::{Endpoint, Route, route};
 use protocol::hash::Sha256Hex;
 use protocol::pbx::call::{Reply, read_reply};
 use protocol::seal::{Sealed, SealingSecretKey};
@@ -54,12 +54,24 @@ pub(super) const SECRETS: [&str; 3] = [
     "/secrets/s3/secret_key",
 ];
 
+/// The route of a canonical path, whatever the method.
+pub(super) fn canonical_route(path: &str) -> Option<Route> {
+    let dialect = Dialect::default();
+    let path = format!("{}{path}", dialect.base_path());
+    ["POST", "GET"]
+        .iter()
+        .find_map(|method| route(&dialect, method, &path).ok())
+}
+
+/// A request in canonical form. The session translates it into the portal's dialect.
 #[derive(Clone)]
 pub(super) struct Request {
     pub(super) method: Method,
     /// Relative to the dialect's base path.
     pub(super) path: String,
     pub(super) body: String,
+    /// How the body is translated. It stays the same when a case changes the path.
+    pub(super) message: Option<Message>,
     pub(super) content_type: &'static str,
     pub(super) agent_id: Option<String>,
     pub(super) timestamp: Option<String>,
@@ -72,6 +84,7 @@ impl Request {
             method: Method::POST,
             path: path.to_owned(),
             body: body.to_string(),
+            message: canonical_route(path).and_then(|it| Message::request(it.endpoint)),
             content_type: "application/json",
             agent_id: None,
             timestamp: None,
@@ -87,6 +100,7 @@ impl Request {
     }
 }
 
+/// A response in canonical form.
 pub(super) struct Response {
     pub(super) raw: Raw,
     /// Null unless the body is JSON.

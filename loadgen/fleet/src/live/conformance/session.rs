@@ -1,16 +1,18 @@
 //! The connection to the portal under test, and the steps that cases share.
 
+mod wire;
+
 use std::collections::BTreeSet;
 
 use agent_core::port::Clock as _;
-use agent_drive::{Exchange, Patience, SystemClock, Transport};
+use agent_drive::{Exchange, Patience, Raw, SystemClock, Transport};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use portal_core::control::TokenLine;
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, SignedRequest};
+use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
-use protocol::sign::canonical;
 use protocol::time::{Timestamp, UnixSeconds};
 use protocol::verified::ReleaseKeys;
 use record::timeline::{Capability, Unavailable};
@@ -19,7 +21,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
-use super::message::{Keys, Request, Response};
+use super::message::{Keys, Request, Response, canonical_route};
 use super::{Case, Check, Finding, failed, precondition, untested};
 use crate::live::external::{Checked, run_id};
 use crate::live::options::{ExternalOptions, Options};
@@ -118,7 +120,8 @@ impl Session {
             runtime.block_on(checked.probe(&scenario, options.reach_within))?;
         Ok(Self {
             dialect: checked.client.dialect().clone(),
-            release_keys: checked.way.release_keys().map_err(preflight_failed)?,
+            release_keys: (checked.way.release_keys().map_err(preflight_failed)?)
+                .with_dialect(checked.client.dialect()),
             transport: checked
                 .way
                 .transport_with(&checked.client)
@@ -293,13 +296,13 @@ impl Session {
     /// Signs with a clock that is `skew` seconds ahead. A repeated request gets the next second, so that it is no replay.
     pub(super) fn sign(&mut self, agent: &Agent, request: Request, skew: i64) -> Request {
         let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
-        let bytes = canonical(
-            &self.dialect,
-            request.method.as_str(),
-            &self.path(&request),
-            at,
-            &Sha256Hex::of(request.body.as_bytes()),
-        );
+        let bytes = self.dialect.signed_bytes(&SignedRequest {
+            method: request.method.as_str(),
+            path: &wire::path(&self.dialect, &request),
+            agent_id: agent.id.as_str(),
+            timestamp: &self.dialect.format_timestamp(at),
+            body: &wire::body(&self.dialect, &request),
+        });
         let signature = agent.node.keys.signing().sign(&bytes).to_string();
         if !self.signatures.insert(signature.clone()) {
             return self.sign(agent, request, skew + 1);
@@ -327,36 +330,25 @@ impl Session {
         self.send(&request)
     }
 
-    fn path(&self, request: &Request) -> String {
-        format!("{}{}", self.dialect.base_path(), request.path)
-    }
-
+    /// Sends a canonical request in the dialect, and returns the canonical form of the response.
     pub(super) fn send(&self, request: &Request) -> Check<Response> {
         let mut headers = HeaderMap::new();
         if request.method != Method::GET {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(request.content_type));
         }
-        for (name, values) in [
-            (self.dialect.header_agent_id(), request.agent_id.as_slice()),
-            (
-                self.dialect.header_timestamp(),
-                request.timestamp.as_slice(),
-            ),
-            (self.dialect.header_signature(), &request.signatures),
-        ] {
-            for value in values {
-                headers.append(
-                    HeaderName::try_from(name).map_err(untested)?,
-                    HeaderValue::try_from(value).map_err(untested)?,
-                );
-            }
+        for (name, value) in wire::headers(&self.dialect, request) {
+            headers.append(
+                HeaderName::try_from(name).map_err(untested)?,
+                HeaderValue::try_from(value).map_err(untested)?,
+            );
         }
-        let path = self.path(request);
+        let path = wire::path(&self.dialect, request);
+        let endpoint = canonical_route(&request.path).map_or(Endpoint::Sync, |it| it.endpoint);
         let exchange = Exchange {
             method: request.method.clone(),
             path: &path,
             headers,
-            body: request.body.clone().into(),
+            body: wire::body(&self.dialect, request).into(),
             patience: Patience::Whole,
         };
         let request = format!("{} {path}", request.method);
@@ -372,12 +364,23 @@ impl Session {
         if raw.status == 429 {
             return Err(untested("HTTP 429; lift the rate limit for this check"));
         }
+        let raw = (self
+            .dialect
+            .response_to_canonical(endpoint, raw.status, &raw.body))
+        .map(|(status, body)| Raw {
+            status,
+            headers: raw.headers.clone(),
+            body: body.into_owned().into(),
+        })
+        .map_err(|why| {
+            failed(
+                format!("a response to {request} in the dialect's form"),
+                why,
+            )
+        })?;
         let json: Value = serde_json::from_slice(&raw.body).unwrap_or_default();
         Ok(Response {
-            code: json[self.dialect.member_code()]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            code: json["code"].as_str().unwrap_or_default().to_owned(),
             raw,
             json,
             request,

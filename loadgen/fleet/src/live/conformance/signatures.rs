@@ -47,7 +47,8 @@ pub(super) const CASES: &[Case] = &[
             for (method, path) in [(Method::PUT, "/sync"), (Method::POST, "/rotate-key")] {
                 let request = Request {
                     method,
-                    ..Request::post(path, portal.report(&agent))
+                    path: path.to_owned(),
+                    ..Request::post("/sync", portal.report(&agent))
                 };
                 let signed = portal.sign(&agent, request, 0);
                 portal
@@ -104,7 +105,7 @@ pub(super) const CASES: &[Case] = &[
         check: |portal| {
             let response = skewed(portal, -3_600)?;
             precondition("provoking clock_skew", response.error(409, "clock_skew"))?;
-            let time = &response.json[portal.dialect.member_portal_time()];
+            let time = &response.json["portal_time"];
             let is_close = Timestamp::deserialize(time)
                 .is_ok_and(|it| it.unix_seconds().abs_diff(portal.now().unix_seconds()) < 30);
             ensure(
@@ -205,9 +206,15 @@ pub(super) const CASES: &[Case] = &[
         summary: "another base64 spelling does not allow a replay",
         check: |portal| {
             let mut request = accepted_sync(portal)?;
-            let signature = &mut request.signatures[0];
-            let last = char::from(signature.as_bytes()[85] + 1);
-            signature.replace_range(85..86, &last.to_string());
+            let valid = request.signatures[0].parse().expect("the session wrote it");
+            let mut signature = portal.dialect.format_signature(&valid);
+            if portal.dialect.signature_encoding() == "hex" {
+                signature.make_ascii_uppercase();
+            } else {
+                let last = char::from(signature.as_bytes()[85] + 1);
+                signature.replace_range(85..86, &last.to_string());
+            }
+            request.signatures[0] = signature;
             portal.send(&request)?.rejected()
         },
     },

@@ -33,7 +33,9 @@ impl Ask<Shard> for UseExternal {
             .map(str::to_owned)
             .chain(shard.way.api_key.clone())
             .collect();
+        shard.release_keys = Arc::new(shard.way.release_keys()?.with_dialect(client.dialect()));
         for tally in &shard.tallies {
+            lock(tally).use_release_keys(&shard.release_keys);
             lock(tally).use_external(&credentials);
         }
         let rules = scenario.fault_rules();

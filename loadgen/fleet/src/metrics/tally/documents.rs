@@ -9,6 +9,14 @@ use super::Tally;
 use super::agent::Owed;
 
 impl Tally {
+    /// Sets the keys with which the invariant checkers verify a document's manifest.
+    pub(crate) fn use_release_keys(
+        &mut self,
+        keys: &std::sync::Arc<protocol::verified::ReleaseKeys>,
+    ) {
+        self.referees.use_release_keys(keys.clone());
+    }
+
     /// A member begins. What was set before is owed from now on.
     pub fn began(&mut self, member: usize, at: Micros) {
         for document in &mut self.standings[member].documents {

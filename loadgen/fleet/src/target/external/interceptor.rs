@@ -2,6 +2,7 @@
 //!
 //! There is no second socket, so the target sees each agent's own connection, source address and retries.
 
+use std::borrow::Cow;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use fleet_sim::simulation::Delivery;
 use http::HeaderMap;
 use portal_core::PortalNow;
 use portal_core::fault::relay::{Outgoing, Relay};
-use protocol::endpoint::route;
+use protocol::dialect::Dialect;
+use protocol::endpoint::{Endpoint, route};
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
 use record::{Micros, Outcome};
@@ -55,6 +57,25 @@ pub(crate) fn relay_time(clock: SystemClock) -> PortalNow {
     PortalNow {
         wall: Timestamp::from_unix_ms(now.wall.unix_ms()),
         monotonic_ms: now.monotonic.as_ms(),
+    }
+}
+
+/// The response in canonical form; none if it does not fit the dialect.
+fn canonical_response<'a>(
+    dialect: &Dialect,
+    endpoint: Endpoint,
+    response: &'a Raw,
+) -> Option<Cow<'a, Raw>> {
+    match dialect
+        .response_to_canonical(endpoint, response.status, &response.body)
+        .ok()?
+    {
+        (status, Cow::Borrowed(_)) if status == response.status => Some(Cow::Borrowed(response)),
+        (status, body) => Some(Cow::Owned(Raw {
+            status,
+            headers: response.headers.clone(),
+            body: body.into_owned().into(),
+        })),
     }
 }
 
@@ -187,7 +208,7 @@ impl<S: Signer> AgentInterceptor<S> {
             .any(|fault| !matches!(fault, Fault::Delay(_) | Fault::Pause | Fault::Clock(_)));
         match real_status {
             Some(_) if heard.is_err() => self.attribute(delay, Origin::Fault),
-            Some(200 | 304) if is_altered => self.attribute(delay, Origin::Altered),
+            Some(200..=299 | 304) if is_altered => self.attribute(delay, Origin::Altered),
             _ => {}
         }
 
@@ -270,9 +291,14 @@ impl<S: Signer> AgentInterceptor<S> {
             exchange.path,
         );
         let response = connection.exchange(exchange, observer).await?;
+        let dialect = self.shared.spoken.dialect();
         for finding in route.iter().flat_map(|route| {
-            self.inspector
-                .inspect(route, &response, &self.shared.release_keys)
+            // A response that cannot be translated is counted as a failed request.
+            let canonical = canonical_response(dialect, route.endpoint, &response);
+            canonical.map_or_else(Vec::new, |response| {
+                self.inspector
+                    .inspect(route, &response, &self.shared.release_keys)
+            })
         }) {
             self.place.record(|tally, member, at| match finding {
                 Finding::Document(generation) => tally.document_received(member, generation, at),

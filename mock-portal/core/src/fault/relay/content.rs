@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, Route};
 use protocol::id::{AgentId, ReleaseVersion};
 use protocol::json::RawJson;
@@ -186,22 +187,27 @@ impl Memory {
 }
 
 /// Accepts the events of an invented operation; none for any other request.
-pub(super) fn acknowledge_injected(route: &Route, body: &[u8]) -> Option<AnswerBody> {
+pub(super) fn acknowledge_injected(
+    route: &Route,
+    dialect: &Dialect,
+    body: &[u8],
+) -> Option<AnswerBody> {
     route
         .operation
         .as_ref()?
         .as_str()
         .strip_prefix(INJECTED_OPERATION)?;
-    let request: OperationEvents = from_slice(body).ok()?;
+    let body = dialect.to_canonical(Message::EventsRequest, body).ok()?;
+    let request: OperationEvents = from_slice(&body).ok()?;
     Some(AnswerBody::Events(EventsAnswer {
         accepted_sequence: request.events().last()?.sequence,
     }))
 }
 
-/// The body with the timestamp in `field` shifted; none if it has no such timestamp.
-pub(super) fn shift_time(body: &[u8], field: &str, offset_ms: i64) -> Option<Vec<u8>> {
+/// The body with its `portal_time` shifted; none if it has no such timestamp.
+pub(super) fn shift_time(body: &[u8], offset_ms: i64) -> Option<Vec<u8>> {
     let mut fields: BTreeMap<String, RawJson> = from_slice(body).ok()?;
-    let value = fields.get_mut(field)?;
+    let value = fields.get_mut("portal_time")?;
     let time: Timestamp = serde_json::from_str(value.get()).ok()?;
     *value = RawJson::of(&Timestamp::from_unix_ms(
         time.unix_ms().saturating_add(offset_ms),

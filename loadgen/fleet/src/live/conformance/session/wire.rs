@@ -1,0 +1,53 @@
+//! Translates the canonical requests of the cases into the portal's dialect, keeping the errors that a case put in.
+
+use protocol::dialect::Dialect;
+use protocol::limits::BODY_BYTES_MAX;
+use protocol::time::UnixSeconds;
+
+use crate::live::conformance::message::{Request, canonical_route};
+
+pub(super) fn path(dialect: &Dialect, request: &Request) -> String {
+    let query = request.path.find('?').map_or("", |at| &request.path[at..]);
+    match canonical_route(&request.path) {
+        Some(route) => route.path(dialect) + query,
+        None => format!("{}{}", dialect.base_path(), request.path),
+    }
+}
+
+/// Keeps the whitespace after the opening brace and at the end, and the size of a body that was padded to the limit.
+pub(super) fn body(dialect: &Dialect, request: &Request) -> Vec<u8> {
+    let canonical = request.body.as_bytes();
+    let (Some(message), Some(fields)) = (
+        request.message.filter(|it| dialect.translates(*it)),
+        canonical.strip_prefix(b"{"),
+    ) else {
+        return canonical.to_vec();
+    };
+    let (before, rest) = fields.split_at(fields.len() - fields.trim_ascii_start().len());
+    let (fields, after) = rest.split_at(rest.trim_ascii_end().len());
+    let wire = dialect.to_wire(message, [b"{", fields].concat());
+    let mut body = [b"{", before, &wire[1..]].concat();
+    if canonical.len() >= BODY_BYTES_MAX {
+        body.resize(canonical.len().max(body.len()), b' ');
+    } else {
+        body.extend_from_slice(after);
+    }
+    body
+}
+
+/// The values of the three signature headers. A value that is malformed in the canonical form is sent as it is.
+pub(super) fn headers<'a>(dialect: &'a Dialect, request: &Request) -> Vec<(&'a str, String)> {
+    let agent_id = (request.agent_id.iter()).map(|id| (dialect.header_agent_id(), id.clone()));
+    let timestamp = request.timestamp.iter().map(|text| {
+        let value = UnixSeconds::parse(text)
+            .map_or_else(|| text.clone(), |at| dialect.format_timestamp(at));
+        (dialect.header_timestamp(), value)
+    });
+    let signatures = request.signatures.iter().map(|text| {
+        let value = text
+            .parse()
+            .map_or_else(|_| text.clone(), |it| dialect.format_signature(&it));
+        (dialect.header_signature(), value)
+    });
+    agent_id.chain(timestamp).chain(signatures).collect()
+}
