@@ -22,6 +22,7 @@ from typing import Any
 import adapter
 import store
 from defects import DEFECTS
+from dialects import VARIANTS, Variant
 from portal import Portal, Problem
 
 NGINX_CONFIG = """
@@ -40,7 +41,7 @@ http {{
         ssl_certificate_key key.pem;
         client_max_body_size 256k; client_body_buffer_size 512k; proxy_max_temp_file_size 0;
         error_page 413 @too_large;
-        location @too_large {{ default_type application/problem+json; return 413 '{{"status":413,"code":"body_too_large"}}'; }}
+        location @too_large {{ default_type {error_type}; return 413 '{too_large}'; }}
         {extra}
         location / {{ proxy_pass http://portal; proxy_http_version 1.1; proxy_set_header Connection ""; }}
     }}
@@ -52,7 +53,9 @@ class Server(ThreadingHTTPServer):
     request_queue_size = 4096
 
 
-def serve_json(port: int, respond: Callable[[str, str, Message, bytes], tuple[int, Any]]) -> int:
+def serve_json(
+    port: int, respond: Callable[[str, str, Message, bytes], tuple[int, Any]], variant: Variant | None = None
+) -> int:
     """Serves `respond` on a background thread and returns the port."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -67,9 +70,12 @@ def serve_json(port: int, respond: Callable[[str, str, Message, bytes], tuple[in
                 status, body = problem.status, problem.body
             except (KeyError, TypeError, ValueError) as error:
                 status, body = 400, Problem(400, "invalid_request", repr(error)).body
+            content_type = "application/json" if status < 300 else "application/problem+json"
+            if variant and status >= 400:
+                content_type, body = variant.error_type, variant.write_error(body)
             data = json.dumps(body).encode()
             self.send_response_only(status)
-            self.send_header("Content-Type", "application/json" if status == 200 else "application/problem+json")
+            self.send_header("Content-Type", content_type)
             self.send_header("Content-Length", str(len(data)))
             self.end_headers()
             self.wfile.write(data)
@@ -81,13 +87,22 @@ def serve_json(port: int, respond: Callable[[str, str, Message, bytes], tuple[in
     return server.server_port
 
 
-def start_nginx(directory: Path, listener: socket.socket, upstream: int, extra: str) -> subprocess.Popen[bytes]:
+def start_nginx(
+    directory: Path, listener: socket.socket, upstream: int, extra: str, variant: Variant | None
+) -> subprocess.Popen[bytes]:
     """Starts nginx on a socket that already listens, so that the port is known and usable at once."""
     nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin") or sys.exit("nginx is not installed")
     if not (directory / "cert.pem").exists():
         request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem"
         subprocess.run(request.split(), cwd=directory, check=True, capture_output=True)
-    config = NGINX_CONFIG.format(port=listener.getsockname()[1], upstream=upstream, extra=extra)
+    too_large = {"status": 413, "code": "body_too_large"}
+    config = NGINX_CONFIG.format(
+        port=listener.getsockname()[1],
+        upstream=upstream,
+        extra=extra,
+        error_type=(variant or Variant).error_type,
+        too_large=json.dumps(variant.write_error(too_large) if variant else too_large),
+    )
     (directory / "nginx.conf").write_text(config)
     listener.setblocking(False)
     command = [nginx, "-p", str(directory.resolve()), "-c", "nginx.conf", "-e", "stderr", "-g", "error_log stderr;"]
@@ -100,6 +115,7 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=8443, help="HTTPS port for agents; 0 picks a free one")
     parser.add_argument("--control-port", type=int, default=8444, help="HTTP port of the control adapter")
     parser.add_argument("--defect", choices=DEFECTS, help="run a deliberately wrong variant")
+    parser.add_argument("--variant", choices=VARIANTS, help="use another wire format; NAME.toml is its dialect file")
     parser.add_argument("--nginx-directives", default="", help="extra directives for nginx's server block")
     options = parser.parse_args()
 
@@ -108,10 +124,13 @@ def main() -> None:
     options.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     db, lock = store.connect(options.directory), threading.Lock()
     (options.directory / "release.pub").write_text(store.encode(bytes(store.release_key(db).verify_key)) + "\n")
-    portal = DEFECTS.get(options.defect, Portal)(db)
+    variant, portal_type = VARIANTS.get(options.variant), DEFECTS.get(options.defect, Portal)
+    portal = variant.create(portal_type, db) if variant else portal_type(db)
 
     def agent_api(method: str, path: str, headers: Message, body: bytes) -> tuple[int, Any]:
         with lock, db:
+            if variant:
+                return variant.respond(portal, method, path, headers, body)
             return 200, portal.handle(method, path, headers, body)
 
     def control_api(method: str, path: str, _: Message, body: bytes) -> tuple[int, Any]:
@@ -120,7 +139,7 @@ def main() -> None:
 
     control = f"http://127.0.0.1:{serve_json(options.control_port, control_api)}"
     listener = socket.create_server(("127.0.0.1", options.port), backlog=4096)
-    nginx = start_nginx(options.directory, listener, serve_json(0, agent_api), options.nginx_directives)
+    nginx = start_nginx(options.directory, listener, serve_json(0, agent_api, variant), options.nginx_directives, variant)
     for stop in (signal.SIGTERM, signal.SIGINT):
         signal.signal(stop, lambda *_: nginx.terminate())
     print(json.dumps({"portal": f"https://127.0.0.1:{listener.getsockname()[1]}", "control": control}), flush=True)

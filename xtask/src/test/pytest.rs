@@ -52,6 +52,7 @@ pub(super) fn lint(project: &Project) -> Result<Ending> {
 }
 
 pub(super) fn own_portal(project: &Project) -> Result<Ending> {
+    Build::Plain.program(project, "pbx-agent")?;
     // The tests mostly wait, so more of them than there are cores can run at once.
     with_loadgen(
         project,
