@@ -22,7 +22,7 @@ Examples:
 
 Exit codes:
   0    a fleet size was confirmed; it may be a lower bound
-  1    not even a single agent passes
+  1    no fleet size was confirmed, not even a single agent
   2    usage or scenario error
   3    the generator cannot run a single agent, or lost a process
   4    a preflight check failed, or the portal never responded

@@ -276,6 +276,8 @@ fn many(
         waiting: BTreeMap::new(),
         findings: Findings::default(),
         has_result: false,
+        qualified: 0,
+        first_qualified: None,
     };
     let is_whole = runtime.block_on(sweep.follow(seeds, &mut results, &mut interrupts));
     // Runs that are under way end with the program.
@@ -333,6 +335,10 @@ struct Sweep<'a> {
     findings: Findings,
     /// Whether the result of one that did not pass is kept.
     has_result: bool,
+    /// The number of seeds that passed with a caveat.
+    qualified: u64,
+    /// The first of them, with its caveats.
+    first_qualified: Option<String>,
 }
 
 impl Sweep<'_> {
@@ -388,6 +394,12 @@ impl Sweep<'_> {
             let line = decision.line().unwrap_or_default();
             answer(&format!("seed {seed}: {line}; again: {again}"));
         }
+        if let (Exit::Held, Some((_, caveats))) = (decision.exit, decision.reason.split_once("; "))
+        {
+            self.qualified += 1;
+            self.first_qualified
+                .get_or_insert_with(|| format!("seed {seed}: {caveats}"));
+        }
         self.findings.add(&format!("seed {seed}"), &decision);
     }
 
@@ -419,6 +431,12 @@ impl Sweep<'_> {
         let mut decision = decide(&self.findings);
         if decision.exit == Exit::Held {
             decision.reason = format!("{} passed", counted(self.findings.held, "seed"));
+            if let Some(first) = &self.first_qualified {
+                decision.reason += &format!(
+                    ", {} with caveats, such as {first}",
+                    grouped(self.qualified)
+                );
+            }
         }
         match self.options.json {
             false => verdict(&decision),

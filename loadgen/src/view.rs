@@ -110,7 +110,7 @@ fn in_words(result: &RunResult, look: Look) -> Vec<String> {
     lines
 }
 
-/// What calls took inside the window, endpoint by endpoint.
+/// Response times by endpoint, in the measurement window and, after a warm-up, in the whole run.
 fn latencies(result: &RunResult) -> Vec<String> {
     let row = |[name, count, p50, p95, p99, max]: [&str; 6]| {
         format!(" {name:<18}{count:>10}{p50:>10}{p95:>10}{p99:>10}{max:>10}")
@@ -129,6 +129,20 @@ fn latencies(result: &RunResult) -> Vec<String> {
     lines.extend(responses);
     let lateness = figures.lateness.as_ref();
     lines.extend(lateness.map(|times| of("lateness, window", times)));
+    if record::requests::has_warm_up(result) {
+        lines.push(row(["response, run", "ok", "p50", "p95", "p99", "max"]));
+        lines.extend(record::requests::whole_run(result).iter().map(|it| {
+            let [p50, p95, p99, max] = it.percentiles();
+            row([
+                it.endpoint.label(),
+                &grouped(it.successes),
+                &p50,
+                &p95,
+                &p99,
+                &max,
+            ])
+        }));
+    }
     lines
 }
 

@@ -22,6 +22,7 @@ use crate::judge::{interrupted, never_answered};
 use crate::referees::Referees;
 use crate::scenario::Scenario;
 use crate::share::Share;
+use crate::slowdown;
 
 /// An outage before each measurement, and the recovery that is expected after it.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -189,7 +190,13 @@ impl Scenario {
             broken: self.broken(result),
             ..Findings::default()
         };
-        let summary = summary(&capacity);
+        let mut summary = summary(&capacity);
+        if let Some(slowdown) = slowdown::in_search(&capacity.steps) {
+            summary.push_str(&format!("; {slowdown}"));
+            result.notes.insert(format!(
+                "{slowdown}; look for data that grows with each request or enrollment, or a backlog that outlasts an overload"
+            ));
+        }
         let last = capacity.steps.last().map(|it| it.verdict);
         match (capacity.agents, capacity.limited_by, last) {
             (Some(_), ..) => {}
@@ -244,6 +251,11 @@ fn summary(capacity: &Capacity) -> String {
         .outage
         .map(|it| format!(" after an outage of {it}"))
         .unwrap_or_default();
+    let passed = steps
+        .iter()
+        .filter(|it| it.passed())
+        .map(|it| it.agents)
+        .max();
     match (capacity.agents.map(grouped), capacity.limited_by) {
         (Some(agents), Some(LimitedBy::Portal)) => {
             format!("capacity{outage} is {agents} agents; {above} do not pass ({why})")
@@ -256,10 +268,18 @@ fn summary(capacity: &Capacity) -> String {
                 "capacity{outage} is at least {agents} agents; raise --agents to search further"
             )
         }
-        (None, Some(LimitedBy::Generator)) => {
-            format!("the generator cannot run a single agent ({why})")
-        }
-        (None, Some(_)) => format!("not even a single agent passes ({why})"),
+        (None, Some(limit)) => match (passed.map(grouped), limit) {
+            (None, LimitedBy::Generator) => {
+                format!("the generator cannot run a single agent ({why})")
+            }
+            (None, _) => format!("not even a single agent passes ({why})"),
+            (Some(passed), LimitedBy::Generator) => format!(
+                "no stable capacity: a fleet of {passed} passed, but later the generator could not run a single agent ({why})"
+            ),
+            (Some(passed), _) => format!(
+                "no stable capacity: a fleet of {passed} passed, but later a single agent did not ({why})"
+            ),
+        },
         (None, None) => match search::bracket(steps).0 {
             Some(agents) => format!(
                 "the search did not finish; {} agents passed, unconfirmed",

@@ -15,6 +15,7 @@ use crate::expect::{Evidence, Expectation};
 use crate::referees::{Host, RefereeNumber, Referees};
 use crate::scenario::Scenario;
 use crate::timeline::Action;
+use crate::{failures, slowdown};
 
 impl Scenario {
     /// Judges a run of this scenario: writes every expectation's judgement and the verdict into the result, and gives the
@@ -85,9 +86,15 @@ impl Scenario {
             }
         }
         let mut decision = decide(&findings);
+        let slowdown = slowdown::in_run(result, &self.fault_periods(result))
+            .filter(|_| findings.overloaded.is_empty());
         if decision.exit == Exit::Held {
             decision.reason.push_str(&caveats(result, skipped));
+            for clause in failures::describe(result).iter().chain(&slowdown) {
+                decision.reason.push_str(&format!("; {clause}"));
+            }
         }
+        result.notes.extend(slowdown);
         // Whoever reads why it failed believes that all of the time line was part of it.
         if let (Exit::NotHeld, Some(first)) = (decision.exit, came_to_nothing.first()) {
             let more = match came_to_nothing.len() - 1 {

@@ -6,12 +6,14 @@
 
 pub mod capacity;
 pub mod expect;
+mod failures;
 pub mod fault;
 mod form;
 pub mod judge;
 pub mod mistake;
 pub mod node;
 pub mod page;
+mod periods;
 pub mod population;
 pub mod portal;
 pub mod referees;
@@ -19,6 +21,7 @@ pub mod scenario;
 pub mod share;
 pub mod shipped;
 pub mod skip;
+mod slowdown;
 pub mod timeline;
 mod written;
 
@@ -27,6 +30,7 @@ pub use fault::{Fault, FaultRule, Profile};
 pub use form::leaf::read_duration;
 pub use mistake::{Mistake, Mistakes};
 pub use node::{Cost, NodeModel, Spread};
+pub use periods::FaultPeriod;
 pub use population::{Arrival, Population, Stage};
 pub use portal::{DocumentSpec, PortalSpec, SiteSpec};
 pub use referees::{Host, RefereeNumber, Referees};

@@ -463,7 +463,7 @@ fn a_bad_day_is_judged_by_its_parts() {
         let held = held.judge(&mut bad_day(&held));
         assert_eq!(
             held.line().as_deref(),
-            Some("PASS 1 expectation passed"),
+            Some("PASS 1 expectation passed; 40 of 212 sync requests failed (most often `reset`)"),
             "{holds}"
         );
         let failed = expecting(&[fails]);

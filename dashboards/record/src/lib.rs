@@ -21,6 +21,7 @@ pub mod micros;
 pub mod outcome;
 pub mod recorder;
 pub mod replay;
+pub mod requests;
 pub mod responses;
 pub mod result;
 pub mod samples;

@@ -5,16 +5,14 @@
 use std::cmp::Reverse;
 
 use crate::judgement::{Quantity, grouped};
-use crate::latencies::Kept;
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
+use crate::requests::{Row, has_warm_up, measured, whole_run};
 use crate::responses::ErrorCount;
 use crate::result::RunResult;
 
 /// Error kinds listed under each heading. The result file has the rest.
 const ERRORS_SHOWN: usize = 12;
 
-/// A table with one row per endpoint, followed by the errors.
+/// A table with one row per endpoint for the whole run and for the time after the warm-up, followed by the errors.
 pub fn requests(result: &RunResult) -> Vec<String> {
     [endpoints(result), errors(result)].concat()
 }
@@ -55,39 +53,21 @@ fn endpoints(result: &RunResult) -> Vec<String> {
         "endpoint",
         &titles.map(str::to_owned).collect::<Vec<_>>(),
     )];
-    let run = Window {
-        from: Micros::ZERO,
-        ..result.run.window
-    };
-    for (endpoint, line) in result.account.lines().filter(|(_, line)| line.started > 0) {
-        let errors = result.fleet.responses.errors.iter();
-        let injected: u64 = errors
-            .filter(|error| error.kind.injected && error.kind.endpoint == endpoint)
-            .map(|error| error.occurrences.count)
-            .sum();
-        let failed = line.ended.total() - line.successes() - line.ended[Outcome::Aborted];
-        let rate = Quantity::PerSecond(run.rate(line.started).unwrap_or_default());
+    let line = |it: &Row| {
         let mut cells = vec![
-            grouped(line.started),
-            rate.to_string(),
-            grouped(failed.saturating_sub(injected)),
+            grouped(it.requests),
+            Quantity::PerSecond(it.rate).to_string(),
+            grouped(it.errors.saturating_sub(it.injected)),
         ];
-        cells.extend(has_injected.then(|| grouped(injected)));
-        cells.extend(match result.figures.endpoints[endpoint].response {
-            Some(times) => {
-                [times.p50, times.p95, times.p99, times.max].map(|time| time.to_string())
-            }
-            // Enrollment usually ends during the warm-up, for which only the coarser series has latencies.
-            None => [0.5, 0.95, 0.99, 1.0].map(|quantile| {
-                let time = result.series.latencies().quantile(
-                    Kept::Response(Some(endpoint)),
-                    run,
-                    quantile,
-                );
-                time.map_or_else(|| "-".to_owned(), |time| format!("~{time}"))
-            }),
-        });
-        lines.push(row(endpoint.label(), &cells));
+        cells.extend(has_injected.then(|| grouped(it.injected)));
+        cells.extend(it.percentiles());
+        row(it.endpoint.label(), &cells)
+    };
+    lines.extend(whole_run(result).iter().map(line));
+    let measured = measured(result);
+    if has_warm_up(result) && !measured.is_empty() {
+        lines.push(format!("after the warm-up of {}:", result.run.window.from));
+        lines.extend(measured.iter().map(line));
     }
     lines.push(String::new());
     lines

@@ -3,12 +3,18 @@
 //! A difference is noise if the 95 % confidence intervals overlap. They cover sampling error within a run, not the variation of the
 //! machine between runs.
 
-use record::{Decision, Endpoint, Exit, Histogram, Micros, Quantity, RunResult, Verdict};
+use record::{Decision, Endpoint, Exit, Histogram, Micros, Quantity, RunResult, Verdict, requests};
 use serde::Serialize;
 
 use crate::tables::is_virtual;
 
 const Z: f64 = 1.96;
+
+/// Percentiles that include the warm-up. They are shown for enrollments, and are never a regression.
+const WHOLE_RUN: [(&str, f64); 3] = [("run_p50", 0.5), ("run_p95", 0.95), ("run_p99", 0.99)];
+
+/// The relative error of a response time from the time series.
+const SERIES_ERROR: f64 = 0.0625;
 
 /// The differences between a baseline and a candidate.
 #[derive(Debug, Serialize)]
@@ -58,7 +64,7 @@ impl Comparison {
 pub struct Difference {
     /// The endpoint.
     pub endpoint: Endpoint,
-    /// `p50`, `p95`, `p99`, `throughput` or `errors`.
+    /// `p50`, `p95`, `p99`, `throughput` or `errors`; for enrollments also `run_p50`, `run_p95` and `run_p99`, which include the warm-up.
     pub statistic: &'static str,
     /// The value in the baseline.
     pub baseline: Quantity,
@@ -74,6 +80,7 @@ impl Difference {
     /// Whether it is worse beyond noise, and by more than `percent`, or for errors by more than `error_points`.
     pub fn is_regression(&self, percent: f64, error_points: f64) -> bool {
         self.assessment == "worse"
+            && WHOLE_RUN.iter().all(|(name, _)| *name != self.statistic)
             && self.change.abs()
                 > if self.statistic == "errors" {
                     error_points
@@ -153,6 +160,12 @@ pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
         }),
     ];
     let mut rows = Vec::new();
+    if [baseline, candidate].into_iter().any(enrolls_in_warm_up) {
+        rows.extend(WHOLE_RUN.into_iter().filter_map(|(statistic, quantile)| {
+            let [a, b] = [baseline, candidate].map(|it| enrollment_percentile(it, quantile));
+            Some(difference(Endpoint::Enroll, statistic, &a?, &b?))
+        }));
+    }
     for &endpoint in Endpoint::ALL.iter().filter(|it| {
         baseline.figures.endpoints[**it].ended + candidate.figures.endpoints[**it].ended > 0
     }) {
@@ -241,6 +254,30 @@ fn percentile(times: &Histogram, quantile: f64) -> Option<Estimate> {
         value: value.as_seconds(),
         low: at(rank - margin).unwrap_or(0.0),
         high: at((rank + margin).ceil() + 1.0).unwrap_or(f64::INFINITY),
+    })
+}
+
+fn enrolls_in_warm_up(result: &RunResult) -> bool {
+    result.account.line(Endpoint::Enroll).successes()
+        > result.figures.endpoints[Endpoint::Enroll].successes
+}
+
+/// Like [`percentile`], for all enrollments of the run.
+fn enrollment_percentile(result: &RunResult, quantile: f64) -> Option<Estimate> {
+    let at = |quantile| requests::approximate_quantile(result, Endpoint::Enroll, quantile);
+    let value = at(quantile)?;
+    let count = result.account.line(Endpoint::Enroll).successes() as f64;
+    let margin = Z * (quantile * (1.0 - quantile) / count).sqrt() + 1.0 / count;
+    let bound = |quantile: f64| {
+        at(quantile)
+            .filter(|_| (0.0..=1.0).contains(&quantile))
+            .map(Micros::as_seconds)
+    };
+    Some(Estimate {
+        quantity: Quantity::Micros(value),
+        value: value.as_seconds(),
+        low: bound(quantile - margin).unwrap_or(0.0) * (1.0 - SERIES_ERROR),
+        high: bound(quantile + margin).unwrap_or(f64::INFINITY) * (1.0 + SERIES_ERROR),
     })
 }
 

@@ -1,6 +1,7 @@
 //! The CSV report: one value per row, with unformatted numbers.
 
-use record::RunResult;
+use record::figures::Distribution;
+use record::{RunResult, requests};
 
 use crate::{tables, text};
 
@@ -53,15 +54,16 @@ pub fn csv(result: &RunResult) -> String {
         if let Some(rate) = figures.successes_per_second {
             row("endpoint", name, "successes_per_second", &rate);
         }
-        if let Some(it) = figures.response {
-            for (field, time) in [
-                ("p50_us", it.p50),
-                ("p95_us", it.p95),
-                ("p99_us", it.p99),
-                ("max_us", it.max),
-            ] {
-                row("endpoint", name, field, &time.0);
-            }
+        for (field, time) in figures.response.into_iter().flat_map(percentiles) {
+            row("endpoint", name, field, &time);
+        }
+    }
+    for it in requests::whole_run(result) {
+        let name = it.endpoint.label();
+        row("whole_run", name, "requests", &it.requests);
+        row("whole_run", name, "successes", &it.successes);
+        for (field, time) in it.response.into_iter().flat_map(percentiles) {
+            row("whole_run", name, field, &time);
         }
     }
     for (name, count, example) in tables::errors(result) {
@@ -70,4 +72,13 @@ pub fn csv(result: &RunResult) -> String {
     }
     String::from_utf8_lossy(&writer.into_inner().expect("writing to memory cannot fail"))
         .into_owned()
+}
+
+fn percentiles(it: Distribution) -> [(&'static str, u64); 4] {
+    [
+        ("p50_us", it.p50.0),
+        ("p95_us", it.p95.0),
+        ("p99_us", it.p99.0),
+        ("max_us", it.max.0),
+    ]
 }

@@ -7,7 +7,9 @@ use record::judgement::grouped;
 use record::responses::ErrorKind;
 use record::series::Gauge;
 use record::timeline::Became;
-use record::{Label as _, Micros, Outcome, Quantity, RunResult, Verdict, invariant, summary};
+use record::{
+    Label as _, Micros, Outcome, Quantity, RunResult, Verdict, invariant, requests, summary,
+};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -162,6 +164,7 @@ pub(crate) fn details(result: &RunResult) -> Vec<Table> {
         .map(|(name, count, example)| [grouped(count), name, example]);
     vec![
         endpoints(result),
+        whole_run(result),
         Table::new("Errors", ["Count", "Error", "Example"], errors),
         Table::new("Timeline", ["Time", "Step", "Status"], steps),
         generator(result),
@@ -218,6 +221,30 @@ fn endpoints(result: &RunResult) -> Table {
             "Max",
         ],
         rows,
+    )
+}
+
+/// Shows the requests of the warm-up too, which usually include the enrollments. Empty without a warm-up.
+fn whole_run(result: &RunResult) -> Table {
+    let rows = requests::has_warm_up(result).then(|| requests::whole_run(result));
+    Table::new(
+        "Requests in the whole run",
+        [
+            "Endpoint", "Requests", "Rate", "Errors", "p50", "p95", "p99", "Max",
+        ],
+        rows.into_iter().flatten().map(|it| {
+            let [p50, p95, p99, max] = it.percentiles();
+            [
+                it.endpoint.to_string(),
+                grouped(it.requests),
+                Quantity::PerSecond(it.rate).to_string(),
+                grouped(it.errors),
+                p50,
+                p95,
+                p99,
+                max,
+            ]
+        }),
     )
 }
 

@@ -74,7 +74,10 @@ fn a_lost_answer_of_each_endpoint_ends_well() {
     ];
     let done = place.run(&arguments);
     let last = done.ended(0, "PASS");
-    assert_eq!(last, "PASS 4 expectations passed");
+    // The lost responses are a large share of so short a run, and qualify the verdict.
+    let mut clauses = last.split("; ");
+    assert_eq!(clauses.next(), Some("PASS 4 expectations passed"));
+    assert!(clauses.all(|it| it.contains(" fail")), "{last}");
     let result = place.result();
     adds_up(&result);
     for endpoint in [

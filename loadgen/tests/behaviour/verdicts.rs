@@ -105,7 +105,7 @@ fn expectations_can_be_limited_to_a_population() {
     let (_, result) = simulate(&[&lockout(), save], &expect);
     assert_eq!(
         result.reason,
-        "4 expectations passed; 15 of 20 agents gave up or never enrolled"
+        "4 expectations passed; 15 of 20 agents gave up or never enrolled; 15 of 159 sync requests failed (most often `bad_signature`)"
     );
     let expect = [
         r#"enrolled = { population = "a", exactly = "all" }"#,

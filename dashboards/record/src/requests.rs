@@ -1,0 +1,127 @@
+//! Request statistics by endpoint. The counts and response times of a row always cover the same period.
+
+use protocol::endpoint::Endpoint;
+
+use crate::figures::Distribution;
+use crate::latencies::Kept;
+use crate::micros::{Micros, Window};
+use crate::outcome::Outcome;
+use crate::result::RunResult;
+
+/// The requests to one endpoint in one period.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Row {
+    /// The endpoint.
+    pub endpoint: Endpoint,
+    /// Started requests, including those that the end of the run cut off.
+    pub requests: u64,
+    /// Started requests per second.
+    pub rate: f64,
+    /// Successful requests.
+    pub successes: u64,
+    /// Failed requests, including the injected ones.
+    pub errors: u64,
+    /// Failures that a fault caused in front of an external target.
+    pub injected: u64,
+    /// Response times of the successful requests.
+    pub response: Option<Distribution>,
+    /// Whether the response times come from the time series, which is accurate to 6.25 %.
+    pub is_approximate: bool,
+}
+
+impl Row {
+    /// p50, p95, p99 and the maximum. Approximate values start with `~`.
+    pub fn percentiles(&self) -> [String; 4] {
+        let mark = if self.is_approximate { "~" } else { "" };
+        match self.response {
+            Some(it) => [it.p50, it.p95, it.p99, it.max].map(|time| format!("{mark}{time}")),
+            None => ["-"; 4].map(str::to_owned),
+        }
+    }
+}
+
+/// The response time of an endpoint's successful requests at `quantile`, from the time series of the whole run.
+pub fn approximate_quantile(
+    result: &RunResult,
+    endpoint: Endpoint,
+    quantile: f64,
+) -> Option<Micros> {
+    // Responses can arrive after the end of the measurement window.
+    let always = Window {
+        from: Micros::ZERO,
+        until: Micros(u64::MAX),
+    };
+    let latencies = result.series.latencies();
+    latencies.quantile(Kept::Response(Some(endpoint)), always, quantile)
+}
+
+/// All requests of the run, including the warm-up.
+pub fn whole_run(result: &RunResult) -> Vec<Row> {
+    let run = Window {
+        from: Micros::ZERO,
+        ..result.run.window
+    };
+    let lines = result.account.lines().filter(|(_, line)| line.started > 0);
+    lines
+        .map(|(endpoint, line)| {
+            let successes = line.successes();
+            let measured = &result.figures.endpoints[endpoint];
+            let is_approximate = measured.successes != successes;
+            let at = |quantile| approximate_quantile(result, endpoint, quantile);
+            let approximate = || {
+                Some(Distribution {
+                    count: successes,
+                    p50: at(0.5)?,
+                    p95: at(0.95)?,
+                    p99: at(0.99)?,
+                    max: at(1.0)?,
+                })
+            };
+            let errors = result.fleet.responses.errors.iter();
+            Row {
+                endpoint,
+                requests: line.started,
+                rate: run.rate(line.started).unwrap_or_default(),
+                successes,
+                errors: line.ended.total() - successes - line.ended[Outcome::Aborted],
+                injected: errors
+                    .filter(|error| error.kind.injected && error.kind.endpoint == endpoint)
+                    .map(|error| error.occurrences.count)
+                    .sum(),
+                response: match is_approximate {
+                    true => approximate(),
+                    false => measured.response,
+                },
+                is_approximate,
+            }
+        })
+        .collect()
+}
+
+/// The requests that were due in the measurement window.
+pub fn measured(result: &RunResult) -> Vec<Row> {
+    let rows = result.figures.endpoints.iter().map(|(endpoint, figures)| {
+        let requests = figures.ended + result.samples.count(endpoint, Outcome::Aborted);
+        let failures = result.samples.cells().filter(|(of, outcome, _)| {
+            *of == endpoint && !outcome.is_success() && *outcome != Outcome::Aborted
+        });
+        Row {
+            endpoint,
+            requests,
+            rate: result.run.window.rate(requests).unwrap_or_default(),
+            successes: figures.successes,
+            errors: figures.ended.saturating_sub(figures.successes),
+            injected: failures.map(|(_, _, cell)| cell.injected).sum(),
+            response: figures.response,
+            is_approximate: false,
+        }
+    });
+    rows.filter(|row| row.requests > 0).collect()
+}
+
+/// Whether the run has a warm-up with requests, so that [`whole_run`] and [`measured`] differ.
+pub fn has_warm_up(result: &RunResult) -> bool {
+    let measured: u64 = result.samples.cells().map(|(_, _, cell)| cell.count).sum();
+    result.run.window.from > Micros::ZERO && measured < result.account.total().started
+}

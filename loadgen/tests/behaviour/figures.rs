@@ -1,0 +1,167 @@
+//! Statistics and verdict lines that must not mislead.
+
+use std::fs;
+
+use super::program::Place;
+
+/// Twenty agents that enroll within 70 s, with these timeline steps.
+fn scenario(top: &str, steps: &str) -> Place {
+    let place = Place::new();
+    place.write(
+        "s.toml",
+        format!(
+            r#"
+name = "figures"
+duration = "10m"
+referees = []
+{top}
+population = [{{ name = "nodes", count = 20, arrival.ramp.over = "70s", node.boot_time = "0s" }}]
+portal.document = {{ release = "2026.11.1", agent_version = "1.4.0" }}
+timeline = [{steps}]
+expect = [{{ enrolled.exactly = "all" }}]
+"#
+        ),
+    );
+    place
+}
+
+fn fault(at: &str, rule: &str) -> String {
+    format!(r#"{{ at = "{at}", do.inject = {{ name = "f", {rule} }} }}"#)
+}
+
+fn verdict(place: &Place) -> String {
+    place
+        .call(&["sim", "s.toml", "--out=out"])
+        .ended(0, "PASS")
+        .to_owned()
+}
+
+/// The cells of the lines that start with `enroll`, separated by single spaces.
+fn enroll_rows(text: &str) -> Vec<String> {
+    let rows = text
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+    rows.filter(|row| row.trim_start_matches("| ").starts_with("enroll "))
+        .collect()
+}
+
+#[test]
+fn enrollments_in_the_warm_up_have_their_own_percentiles() {
+    let slow = |delay: &str| {
+        let rule = format!(r#"fault.delay = "{delay}", when.endpoint = "enroll", lasts = "55s""#);
+        scenario(r#"warm_up = "60s""#, &fault("0s", &rule))
+    };
+    let place = slow("2s");
+    let done = place.call(&["sim", "s.toml", "--out=out"]);
+    let late = place.result().figures.endpoints[record::Endpoint::Enroll].ended;
+    assert!((1..10).contains(&late), "{late}");
+    let rows = enroll_rows(&done.answered);
+    assert!(
+        rows[0].starts_with("enroll 20 ") && rows[0].contains(" 0 ~2.03 s "),
+        "{rows:?}"
+    );
+    assert!(
+        rows[1].starts_with(&format!("enroll {late} ")) && !rows[1].contains('~'),
+        "{rows:?}"
+    );
+
+    let output = |arguments: &[&str]| place.call(arguments).answered;
+    let rows = enroll_rows(&output(&["report", "out", "--format=markdown"]));
+    assert!(
+        rows[1].starts_with("| enroll | 20 |") && rows[1].contains("2.03 s"),
+        "{rows:?}"
+    );
+    assert!(output(&["report", "out", "--format=html"]).contains("~2.03 s"));
+    assert!(
+        output(&["report", "out", "--format=csv"])
+            .contains(r#""whole_run","enroll","p50_us",2031615"#)
+    );
+    let rows = enroll_rows(&output(&["view", "out"]));
+    assert!(
+        rows.iter().any(|it| it.starts_with("enroll 20 ~2.03 s")),
+        "{rows:?}"
+    );
+
+    let slower = slow("4s");
+    verdict(&slower);
+    let rows = enroll_rows(&output(&[
+        "compare",
+        "out",
+        slower.path("out").to_str().unwrap(),
+    ]));
+    assert_eq!(rows[0], "enroll run_p50 2.03 s 4.06 s +100.0 % worse");
+}
+
+#[test]
+fn a_pass_with_a_hanging_portal_is_qualified_everywhere() {
+    let place = scenario("", &fault("2m", r#"fault.hang = "before""#));
+    let line = verdict(&place);
+    let caveats = [
+        " sync requests failed (most often `timed_out_answer`); agents were failing 7",
+        "; 20 of 20 agents were still failing at the end",
+    ];
+    assert!(caveats.iter().all(|it| line.contains(it)), "{line}");
+    let mut texts = vec![
+        fs::read_to_string(place.path("out/report.html")).unwrap(),
+        fs::read_to_string(place.path("out/junit.xml")).unwrap(),
+    ];
+    for arguments in [
+        &["report", "out", "--format=markdown"][..],
+        &["report", "out", "--format=csv"],
+        &["view", "out"],
+        &["sim", "s.toml", "--json"],
+        &["sim", "s.toml", "--seeds=1..2"],
+    ] {
+        texts.push(place.call(arguments).answered);
+    }
+    for text in texts {
+        assert!(text.contains(caveats[1]), "{text}");
+    }
+}
+
+#[test]
+fn each_kind_of_widespread_failure_is_named() {
+    for (at, rule, caveat) in [
+        (
+            "2m",
+            r#"fault.page = 502, when.share = 0.15"#,
+            " sync requests failed (most often `other_5xx`)",
+        ),
+        (
+            "2m",
+            r#"fault.problem = { code = "too_many_requests", retry_after = "240" }, lasts = "30s""#,
+            "; agents were failing ",
+        ),
+        (
+            "590s",
+            r#"fault.page = 502"#,
+            " of 20 agents were still failing at the end",
+        ),
+        (
+            "592s",
+            r#"fault.hang = "before""#,
+            " requests at the end never got a response",
+        ),
+    ] {
+        let line = verdict(&scenario("", &fault(at, rule)));
+        assert!(line.contains(caveat), "{rule}: {line}");
+    }
+}
+
+#[test]
+fn a_healthy_run_a_brief_outage_and_an_injected_delay_keep_the_plain_line() {
+    for steps in [
+        String::new(),
+        fault("2m", r#"fault.page = 502, lasts = "5s""#),
+        fault("6m", r#"fault.delay = "300ms""#),
+        // A crash aborts the requests in flight.
+        fault("2m", r#"fault.delay = "8s", lasts = "20s""#)
+            + r#", { at = "130s", do.crash = { share = 1.0, lasts = "5s" } }"#,
+    ] {
+        assert_eq!(
+            verdict(&scenario("", &steps)),
+            "PASS 1 expectation passed",
+            "{steps}"
+        );
+    }
+}

@@ -1,0 +1,101 @@
+//! Describes widespread failures, which qualify a PASS even if no expectation covers them.
+
+use record::judgement::grouped;
+use record::micros::Window;
+use record::series::Gauge;
+use record::{Label as _, Micros, Outcome, RunResult, requests};
+
+/// An endpoint is named if at least this share and this number of its requests failed.
+const FAILED_SHARE: f64 = 0.05;
+const FAILED_COUNT: u64 = 10;
+
+/// The share of the fleet, or of its time, from which failing or waiting agents are named.
+const FLEET_SHARE: f64 = 0.1;
+
+/// A healthy run can end while this many requests are in flight, however small its fleet.
+const IN_FLIGHT_TOLERATED: u64 = 2;
+
+/// One clause for each kind of widespread failure; none for a healthy run.
+pub(crate) fn describe(result: &RunResult) -> Vec<String> {
+    let mut clauses = Vec::from_iter(failed_requests(result));
+    let agents = result.fleet.agents as f64;
+    // Backoff makes failed requests rare in a long outage, so the time counts too.
+    let failing = failing_shares(result);
+    let mean = failing.iter().sum::<f64>() / failing.len().max(1) as f64;
+    if mean >= FLEET_SHARE {
+        clauses.push(format!(
+            "agents were failing {:.0} % of the time",
+            100.0 * mean
+        ));
+    }
+    if let Some(last) = failing.last().filter(|it| **it >= FLEET_SHARE) {
+        clauses.push(format!(
+            "{} of {} agents were still failing at the end",
+            grouped((last * agents).ceil() as u64),
+            grouped(result.fleet.agents)
+        ));
+    }
+    // Requests in flight at the end time out or are aborted after the last sample of the agents' states.
+    let end = Window {
+        from: result
+            .run
+            .window
+            .until
+            .since(Micros::from_seconds(result.series.width_seconds())),
+        until: Micros(u64::MAX),
+    };
+    let ended = result.series.ended_during(end, None);
+    let unfinished =
+        ended[Outcome::Aborted] + ended[Outcome::TimedOutAnswer] + ended[Outcome::TimedOutConnect];
+    if unfinished > IN_FLIGHT_TOLERATED && unfinished as f64 >= FLEET_SHARE * agents {
+        clauses.push(format!(
+            "{} requests at the end never got a response",
+            grouped(unfinished)
+        ));
+    }
+    clauses
+}
+
+fn failed_requests(result: &RunResult) -> Option<String> {
+    let mut rows = requests::whole_run(result);
+    rows.retain(|it| {
+        it.errors >= FAILED_COUNT && it.errors as f64 >= FAILED_SHARE * it.requests as f64
+    });
+    let count = |outcome: Outcome| -> u64 {
+        rows.iter()
+            .map(|it| result.account.line(it.endpoint).ended[outcome])
+            .sum()
+    };
+    let commonest = Outcome::all()
+        .iter()
+        .filter(|it| !it.is_success() && **it != Outcome::Aborted && count(**it) > 0)
+        .max_by_key(|it| count(**it))?;
+    let counts: Vec<_> = rows
+        .iter()
+        .map(|it| {
+            format!(
+                "{} of {} {}",
+                grouped(it.errors),
+                grouped(it.requests),
+                it.endpoint
+            )
+        })
+        .collect();
+    Some(format!(
+        "{} requests failed (most often `{commonest}`)",
+        counts.join(", ")
+    ))
+}
+
+/// The share of the fleet whose latest request had failed, for each bucket of the time series.
+fn failing_shares(result: &RunResult) -> Vec<f64> {
+    let run = Window {
+        from: Micros::ZERO,
+        ..result.run.window
+    };
+    let shares = |gauge| result.series.shares_during(run, gauge);
+    shares(Gauge::BackingOff)
+        .zip(shares(Gauge::ToldToWait))
+        .map(|(a, b)| a + b)
+        .collect()
+}

@@ -1,0 +1,247 @@
+//! A portal that slows down over time is reported, and nothing else is taken for one.
+
+#![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::hash::Sha256Hex;
+use protocol::time::Timestamp;
+use record::capacity::{Measurement, Purpose};
+use record::figures::Distribution;
+use record::micros::Window;
+use record::result::RunInfo;
+use record::series::Gauge;
+use record::{
+    Decision, Endpoint, Exit, Fleet, Micros, Outcome, Recorder, RunResult, Sample, Verdict,
+};
+use scenario::Scenario;
+use scenario::capacity::Search;
+
+const TEXT: &str = r#"
+name = "trend"
+duration = "140s"
+warm_up = "20s"
+referees = []
+population = [{ name = "nodes", count = 100 }]
+expect = [{ latency = { of = "response", endpoint = "sync", percentile = 50, at_most = "1s" } }]
+"#;
+
+const PLAIN: &str = "1 expectation passed";
+
+fn empty() -> (Scenario, RunResult) {
+    let scenario = Scenario::parse("trend.toml", TEXT).unwrap();
+    let info = RunInfo {
+        scenario: scenario.name.clone(),
+        scenario_toml: TEXT.to_owned(),
+        scenario_sha256: Sha256Hex::of(TEXT.as_bytes()),
+        overrides: BTreeMap::new(),
+        seed: 1,
+        window: scenario.window(),
+        portal: None,
+        versions: BTreeMap::new(),
+        commit: None,
+        started_at: Timestamp::from_unix_ms(0),
+        ended_at: Timestamp::from_unix_ms(140_000),
+        hosts: BTreeSet::new(),
+    };
+    (scenario, RunResult::new(info, Vec::new()))
+}
+
+/// One second of a run.
+#[derive(Clone, Copy)]
+struct Second {
+    agents: u64,
+    syncs: u64,
+    lateness_ms: u64,
+    service_ms: u64,
+}
+
+fn taking(service_ms: u64) -> Second {
+    Second {
+        agents: 100,
+        syncs: 3,
+        lateness_ms: 0,
+        service_ms,
+    }
+}
+
+fn run(mut at: impl FnMut(u64) -> Second) -> RunResult {
+    let (scenario, mut result) = empty();
+    let mut recorder = Recorder::new(scenario.window());
+    for second in 0..140 {
+        let (it, intended) = (at(second), Micros::from_seconds(second));
+        recorder.gauge(Gauge::Healthy, intended, it.agents);
+        recorder.gauge(Gauge::Waiting, intended, 100 - it.agents);
+        let started = intended + Micros::from_ms(it.lateness_ms);
+        for _ in 0..it.syncs {
+            recorder.planned(Endpoint::Sync, intended);
+            recorder.started(Endpoint::Sync, started);
+            recorder.ended(&Sample {
+                endpoint: Endpoint::Sync,
+                outcome: Outcome::Ok,
+                intended,
+                started,
+                first_byte_out: Some(started),
+                ended: started + Micros::from_ms(it.service_ms),
+                connect: None,
+            });
+        }
+    }
+    let fleet = Fleet {
+        agents: 100,
+        ..Fleet::default()
+    };
+    result.fill(recorder.recorded().clone(), fleet);
+    scenario.judge(&mut result);
+    result
+}
+
+#[test]
+fn a_slowdown_qualifies_a_pass_and_is_noted_on_a_failure() {
+    let result = run(|second| taking(if second < 90 { 10 } else { 80 }));
+    let slowdown = "the portal slowed down: the median sync took 9.73 ms from 20 s to 60 s, and 77.8 ms from 100 s to 2 min 20 s";
+    assert_eq!(result.reason, format!("{PLAIN}; {slowdown}"));
+    assert_eq!(Vec::from_iter(&result.notes), [slowdown]);
+    assert_eq!(result.exit_code, 0);
+
+    let result = run(|second| taking(20 * second));
+    assert_eq!(result.verdict, Verdict::Fail);
+    assert!(
+        result
+            .notes
+            .first()
+            .unwrap()
+            .starts_with("the portal slowed down")
+    );
+}
+
+#[test]
+fn a_slowdown_after_the_ramp_is_found() {
+    let result = run(|second| Second {
+        agents: (2 * second).min(100),
+        syncs: (second / 10).min(5),
+        ..taking(second * second / 100)
+    });
+    assert!(result.reason.contains("slowed down"), "{}", result.reason);
+}
+
+#[test]
+fn other_changes_are_no_slowdown() {
+    type Case = (&'static str, fn(u64) -> Second);
+    let cases: [Case; 8] = [
+        ("constant", |_| taking(50)),
+        ("fast warm-up", |at| taking(if at < 20 { 1 } else { 50 })),
+        ("tiny increase", |at| taking(1 + at / 40)),
+        ("one slow spell", |at| {
+            taking(if (97..123).contains(&at) { 500 } else { 10 })
+        }),
+        ("getting faster", |at| taking(150 - at)),
+        ("growing fleet", |at| Second {
+            agents: at * 100 / 140,
+            ..taking(at)
+        }),
+        ("growing rate", |at| Second {
+            syncs: at / 10,
+            ..taking(at)
+        }),
+        ("late generator", |at| Second {
+            lateness_ms: at / 5,
+            ..taking(1)
+        }),
+    ];
+    for (name, at) in cases {
+        let result = run(at);
+        assert_eq!((&*result.reason, result.notes.len()), (PLAIN, 0), "{name}");
+    }
+}
+
+#[test]
+fn widely_scattered_response_times_are_no_slowdown() {
+    let mut state = 1_u64;
+    for _ in 0..300 {
+        let result = run(|_| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            Second {
+                syncs: 1,
+                ..taking(1 << ((state >> 33) % 9))
+            }
+        });
+        assert_eq!(result.reason, PLAIN);
+    }
+}
+
+/// Searches a portal whose median in milliseconds depends on the step's number, size and purpose. More than 100 ms fails.
+fn search(median_ms: impl Fn(u64, u64, Purpose) -> u64) -> Decision {
+    let search = Search {
+        start: 100,
+        maximum: 1_000,
+        precision: 0.05,
+    };
+    let mut steps = Vec::new();
+    while let Some((agents, purpose)) = search.next(&steps) {
+        let number = steps.len() as u64;
+        let time = Micros::from_ms(median_ms(number, agents, purpose));
+        let passes = time <= Micros::from_ms(100);
+        steps.push(Measurement {
+            agents,
+            purpose,
+            window: Window {
+                from: Micros::from_seconds(300 * number + 60),
+                until: Micros::from_seconds(300 * number + 150),
+            },
+            verdict: if passes { Verdict::Pass } else { Verdict::Fail },
+            reason: if passes { "" } else { "too slow" }.to_owned(),
+            requests_per_second: 1.0,
+            error_share: None,
+            response: Some(Distribution {
+                count: 3 * agents,
+                p50: time,
+                p95: time,
+                p99: time,
+                max: time,
+            }),
+            lateness_p99: None,
+        });
+    }
+    let (scenario, mut result) = empty();
+    scenario.judge_capacity(&mut result, search.conclude(steps), Vec::new())
+}
+
+#[test]
+fn a_search_reports_a_portal_that_no_longer_serves_a_size_that_passed() {
+    let decision = search(|step, _, _| if step == 0 { 10 } else { 500 });
+    assert_eq!(decision.exit, Exit::NotHeld);
+    assert_eq!(
+        decision.reason,
+        "no stable capacity: a fleet of 100 passed, but later a single agent did not (too slow); the portal slowed down during \
+         the search: 100 agents passed at 60 s with a median of 10 ms, but 1 agent did not pass at 66 min with a median of 500 ms"
+    );
+    for decision in [
+        search(|step, agents, _| agents / if step < 6 { 4 } else { 1 }),
+        search(|_, _, purpose| if purpose == Purpose::Confirm { 60 } else { 10 }),
+    ] {
+        assert_eq!(decision.exit, Exit::Held);
+        assert!(
+            decision
+                .reason
+                .contains("; the portal slowed down during the search"),
+            "{decision:?}"
+        );
+    }
+}
+
+#[test]
+fn a_search_does_not_take_variation_near_the_limit_for_a_slowdown() {
+    let decision =
+        search(|_, agents, purpose| agents / 5 + if purpose == Purpose::Confirm { 8 } else { 0 });
+    assert_eq!(
+        decision.reason,
+        "capacity is 462 agents; 475 do not pass (too slow)"
+    );
+    assert_eq!(
+        search(|_, _, _| 500).reason,
+        "not even a single agent passes (too slow)"
+    );
+}
