@@ -12,14 +12,15 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
+use protocol::json::JsonRefusal;
 use protocol::pbx::again::ReplyReader;
-use protocol::pbx::call::{Reply, Request, read_reply};
+use protocol::pbx::call::{BrokenBody, Reply, Request, read_reply};
 use protocol::sign::Signature;
 use record::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{Meter, Underway};
-use crate::transport::{Connection, Exchange, Patience, Transport};
+use crate::transport::{Connection, Exchange, Patience, Raw, Transport};
 
 /// Who has the private halves of an agent's keys.
 pub trait Signer: Send {
@@ -197,10 +198,11 @@ where
                     .iter()
                     .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
-                let reply = match &mut self.replies {
+                let mut reply = match &mut self.replies {
                     Some(cache) => cache.read(dialect, endpoint, raw.status, &headers, &raw.body),
                     None => read_reply(dialect, endpoint, raw.status, &headers, &raw.body),
                 };
+                name_obstacle(&mut reply, &raw);
                 underway.end(Outcome::of(&reply));
                 Ok(reply)
             }
@@ -209,6 +211,22 @@ where
                 Err(Unreachable {
                     why: failure.reason.into(),
                 })
+            }
+        }
+    }
+}
+
+/// Names a redirect or a compressed body, which the parser reports only as a status or as invalid JSON.
+fn name_obstacle(reply: &mut Reply, raw: &Raw) {
+    match reply {
+        Reply::Done(_) => {}
+        Reply::Refused(error) => error.detail = raw.describe_obstacle().or(error.detail.take()),
+        Reply::Broken { why, .. } => {
+            if let Some(obstacle) = raw.describe_obstacle() {
+                *why = BrokenBody::Json(JsonRefusal::Shape {
+                    path: "unreadable response".to_owned(),
+                    why: obstacle,
+                });
             }
         }
     }

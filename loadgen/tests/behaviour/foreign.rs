@@ -1,5 +1,7 @@
 //! A portal that somebody else runs: tokens from anywhere, release keys, and what is refused before the first request.
 
+mod diagnosis;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

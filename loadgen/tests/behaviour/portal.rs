@@ -124,6 +124,11 @@ impl Message {
         }
     }
 
+    pub(crate) fn with_header(mut self, name: &str, value: &str) -> Self {
+        self.headers.push_str(&format!("{name}: {value}\r\n"));
+        self
+    }
+
     fn read(stream: &mut BufReader<TcpStream>) -> Option<Self> {
         let mut line = String::new();
         let mut next = move |stream: &mut BufReader<TcpStream>| {

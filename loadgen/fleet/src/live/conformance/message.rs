@@ -114,6 +114,8 @@ impl Response {
     fn expect(&self, holds: bool, expected: &str) -> Check {
         let detail = self.json["detail"]
             .as_str()
+            .map(str::to_owned)
+            .or_else(|| self.raw.describe_obstacle())
             .map(|it| format!(": {it}"))
             .unwrap_or_default();
         ensure(
@@ -124,7 +126,8 @@ impl Response {
     }
 
     pub(super) fn accepted(&self) -> Check {
-        self.expect(self.raw.status == 200, "HTTP 200")
+        let is_usable = self.raw.status == 200 && self.raw.describe_obstacle().is_none();
+        self.expect(is_usable, "HTTP 200")
     }
 
     /// For requirements that name no particular error.

@@ -290,7 +290,8 @@ impl<S: Signer> AgentInterceptor<S> {
             exchange.method.as_str(),
             exchange.path,
         );
-        let response = connection.exchange(exchange, observer).await?;
+        let response = connection.exchange(exchange, observer).await;
+        let response = response.map_err(|failure| connection.describe(failure))?;
         let dialect = self.shared.spoken.dialect();
         for finding in route.iter().flat_map(|route| {
             // A response that cannot be translated is counted as a failed request.
