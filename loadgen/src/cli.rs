@@ -216,6 +216,9 @@ pub(crate) enum Command {
     /// Check that a portal follows the protocol.
     #[command(after_help = crate::conformance::EXAMPLES)]
     Conformance(crate::conformance::Options),
+    /// Show one agent's exchanges with a portal, and propose its dialect.
+    #[command(after_help = crate::probe::EXAMPLES)]
+    Probe(crate::probe::Options),
     /// Print the JSON Schema of scenarios, results or dialect files.
     #[command(after_help = SCHEMA_EXAMPLES)]
     Schema(SchemaOptions),

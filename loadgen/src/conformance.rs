@@ -1,7 +1,6 @@
 //! `loadgen conformance portal`: options and output of the conformance check.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
@@ -11,11 +10,13 @@ use console::run::{
     in_json, interrupted, not_started, onlooker, prepare, unless_interrupted, unwritten, verdict,
 };
 use console::told::{answer, tell};
-use fleet::foreign::{TokenCommand, TokenSource};
+use fleet::foreign::TokenCommand;
 use fleet::live::conformance::{Basis, Case, Check, Finding, NOT_COVERED, Session, cases, decide};
-use fleet::run::{ExternalOptions, ForeignPortal, NotStarted};
+use fleet::run::NotStarted;
 use record::{Exit, Verdict};
 use serde_json::json;
+
+use crate::target::TargetArgs;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -31,28 +32,13 @@ Exit codes:
   5    a case could not be tested";
 
 #[derive(Debug, Args)]
+#[command(mut_arg("portal", |it| it.required_unless_present("list")))]
 pub(crate) struct Options {
     /// The side of the protocol to check.
     #[arg(value_parser = ["portal"])]
     subject: String,
-    /// Base URL of the portal.
-    #[arg(
-        long,
-        value_name = "URL",
-        group = "target",
-        required_unless_present = "list",
-        env = "LOADGEN_PORTAL"
-    )]
-    portal: Option<String>,
-    /// About 50 unused enrollment tokens, in the formats of `run` [default: create them with --control].
-    #[arg(long, value_name = "FILE|cmd:…|http:…", env = "LOADGEN_TOKENS")]
-    tokens: Option<TokenSource>,
-    /// Public keys that sign the portal's releases: one or two base64 lines, or a mock portal's ready line.
-    #[arg(long, value_name = "FILE", env = "LOADGEN_RELEASE_KEY")]
-    release_key: Option<PathBuf>,
-    /// Confirm that you may test a portal that is not on this machine.
-    #[arg(long, env = "LOADGEN_I_OWN_THIS_TARGET", value_parser = yes_or_no())]
-    i_own_this_target: bool,
+    #[command(flatten)]
+    target: TargetArgs,
     /// Run only these cases, separated by commas.
     #[arg(long, value_name = "ID", value_delimiter = ',', hide_possible_values = true, env = "LOADGEN_CASE", value_parser = PossibleValuesParser::new(cases().iter().map(|it| it.id)))]
     case: Vec<String>,
@@ -72,7 +58,7 @@ pub(crate) struct Options {
     external: Box<ExternalArgs>,
 }
 
-pub(crate) fn check(mut options: Options) -> Result<Exit, Usage> {
+pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     let mut cases = cases();
     cases.retain(|case| {
         (options.case.is_empty() || options.case.iter().any(|id| id == case.id))
@@ -90,7 +76,9 @@ pub(crate) fn check(mut options: Options) -> Result<Exit, Usage> {
         Err(why) => return Ok(not_started(vec![why], options.json)),
     };
     let token_command = TokenCommand::default();
-    let (target, external) = target(&mut options, token_command.clone());
+    let (target, external) = options
+        .target
+        .into_options(*options.external, token_command.clone());
     let opening = move || Session::open(&target, &external);
     let was_interrupted = || {
         Ok(interrupted(
@@ -157,32 +145,6 @@ pub(crate) fn check(mut options: Options) -> Result<Exit, Usage> {
         verdict(&decision);
     }
     Ok(decision.exit)
-}
-
-fn target(
-    options: &mut Options,
-    token_command: TokenCommand,
-) -> (fleet::run::Options, ExternalOptions) {
-    let portal = options.portal.take().map(|url| ForeignPortal {
-        url,
-        is_manager: false,
-        api_key: None,
-        tokens: options.tokens.take(),
-        token_command,
-        identities: None,
-        release_key: options.release_key.take(),
-    });
-    let target = fleet::run::Options {
-        portal,
-        owns_target: options.i_own_this_target,
-        reach_within: Duration::from_secs(10),
-        versions: [].into(),
-        commit: None,
-        shards: None,
-    };
-    let (name, version) = crate::run::VERSION;
-    let external = std::mem::take(&mut options.external).into_options(format!("{name}/{version}"));
-    (target, external)
 }
 
 fn print_case(cases: &[&Case], index: usize, status: &str) {

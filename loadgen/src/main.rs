@@ -13,9 +13,11 @@ mod kubernetes;
 mod list;
 mod merge;
 mod metrics;
+mod probe;
 mod run;
 mod screen;
 mod sim;
+mod target;
 mod view;
 
 use std::io::{self, IsTerminal as _};
@@ -65,6 +67,7 @@ fn done(command: Command, terminal: &TerminalOptions, part: Program) -> Result<E
         Command::Report(options) => export::report(&options),
         Command::Compare(options) => compare::compare(&options),
         Command::Conformance(options) => conformance::check(options),
+        Command::Probe(options) => probe::probe(options),
         Command::Reference => Ok(described::reference()),
         Command::Schema(options) => Ok(described::schema(&options)),
         Command::Completions(options) => Ok(described::completions(&options)),

@@ -443,7 +443,7 @@ fn every_command_has_a_manual_page_with_its_examples() {
         );
         pages += 1;
     }
-    assert_eq!(pages, 20, "{done:#?}");
+    assert_eq!(pages, 21, "{done:#?}");
     let main = answered(&["man"]);
     assert_eq!(
         main,

@@ -191,6 +191,7 @@ fn a_command_for_tokens_ends_with_its_run_130() {
         (&["run", "s.toml"][..], "the run started"),
         (&KUBERNETES, "the run started"),
         (&["conformance", "portal"], "the last case ended"),
+        (&["probe"], "the probe ended"),
     ];
     for (command, before) in commands {
         for signal in ["-INT", "-TERM", "-HUP"] {

@@ -6,6 +6,7 @@ mod enrollment;
 mod http_rules;
 mod message;
 mod operations;
+pub mod probe;
 mod rotation;
 mod session;
 mod signatures;

@@ -1,6 +1,6 @@
 //! The connection to the portal under test, and the steps that cases share.
 
-mod wire;
+pub(super) mod wire;
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use agent_drive::{Exchange, Patience, Raw, SystemClock, Transport};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use portal_core::control::TokenLine;
-use protocol::dialect::{Dialect, SignedRequest};
+use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
@@ -45,7 +45,7 @@ pub struct Session {
     clusters: u64,
     reports: u64,
     signatures: BTreeSet<String>,
-    secrets: Vec<String>,
+    pub(super) secrets: Vec<String>,
     shared: Option<Check<Agent>>,
     clock: SystemClock,
     /// The portal's clock minus ours.
@@ -100,8 +100,20 @@ impl Session {
     /// # Errors
     /// If the options are invalid, or the portal or its adapter cannot be reached.
     pub fn open(options: &Options, external: &ExternalOptions) -> Result<Self, NotStarted> {
-        let scenario = Scenario::parse("conformance", include_str!("scenario.toml"))
+        Self::open_for(None, options, external)
+    }
+
+    /// Like [`Self::open`]. With `agents`, a token source is asked for only that many tokens.
+    pub(super) fn open_for(
+        agents: Option<u64>,
+        options: &Options,
+        external: &ExternalOptions,
+    ) -> Result<Self, NotStarted> {
+        let mut scenario = Scenario::parse("conformance", include_str!("scenario.toml"))
             .map_err(preflight_failed)?;
+        if let Some(agents) = agents {
+            scenario.populations[0].count = agents;
+        }
         let portal = options
             .portal
             .as_ref()
@@ -233,14 +245,19 @@ impl Session {
         response.accepted()?;
         let id = AgentId::deserialize(&response.json["agent_id"])
             .map_err(|error| failed("a valid agent_id", error))?;
-        if let Ok(time) = Timestamp::deserialize(&response.json["portal_time"]) {
-            self.offset_ms = time.unix_ms() - self.clock.now().wall.unix_ms();
-        }
+        self.set_clock(&response.json);
         Ok(Agent {
             node,
             id,
             enrollment: response.json,
         })
+    }
+
+    /// Adopts the portal's time from a canonical response.
+    pub(super) fn set_clock(&mut self, response: &Value) {
+        if let Ok(time) = Timestamp::deserialize(&response["portal_time"]) {
+            self.offset_ms = time.unix_ms() - self.clock.now().wall.unix_ms();
+        }
     }
 
     pub(super) fn enrolled(&mut self) -> Check<Agent> {
@@ -296,13 +313,7 @@ impl Session {
     /// Signs with a clock that is `skew` seconds ahead. A repeated request gets the next second, so that it is no replay.
     pub(super) fn sign(&mut self, agent: &Agent, request: Request, skew: i64) -> Request {
         let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
-        let bytes = self.dialect.signed_bytes(&SignedRequest {
-            method: request.method.as_str(),
-            path: &wire::path(&self.dialect, &request),
-            agent_id: agent.id.as_str(),
-            timestamp: &self.dialect.format_timestamp(at),
-            body: &wire::body(&self.dialect, &request),
-        });
+        let bytes = wire::signed_bytes(&self.dialect, &request, agent.id.as_str(), at);
         let signature = agent.node.keys.signing().sign(&bytes).to_string();
         if !self.signatures.insert(signature.clone()) {
             return self.sign(agent, request, skew + 1);
@@ -330,8 +341,8 @@ impl Session {
         self.send(&request)
     }
 
-    /// Sends a canonical request in the dialect, and returns the canonical form of the response.
-    pub(super) fn send(&self, request: &Request) -> Check<Response> {
+    /// Sends a canonical request in the dialect, and returns the response as it was received.
+    pub(super) fn transmit(&self, request: &Request) -> Check<Raw> {
         let mut headers = HeaderMap::new();
         if request.method != Method::GET {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(request.content_type));
@@ -343,7 +354,6 @@ impl Session {
             );
         }
         let path = wire::path(&self.dialect, request);
-        let endpoint = canonical_route(&request.path).map_or(Endpoint::Sync, |it| it.endpoint);
         let exchange = Exchange {
             method: request.method.clone(),
             path: &path,
@@ -351,16 +361,21 @@ impl Session {
             body: wire::body(&self.dialect, request).into(),
             patience: Patience::Whole,
         };
-        let request = format!("{} {path}", request.method);
-        let raw = self
-            .runtime
+        self.runtime
             .block_on(async {
                 self.transport
                     .connection()
                     .exchange(exchange, &mut ())
                     .await
             })
-            .map_err(|error| untested(format!("{request}: {error}")))?;
+            .map_err(|error| untested(format!("{} {path}: {error}", request.method)))
+    }
+
+    /// Sends a canonical request in the dialect, and returns the canonical form of the response.
+    pub(super) fn send(&self, request: &Request) -> Check<Response> {
+        let raw = self.transmit(request)?;
+        let endpoint = canonical_route(&request.path).map_or(Endpoint::Sync, |it| it.endpoint);
+        let request = format!("{} {}", request.method, wire::path(&self.dialect, request));
         if raw.status == 429 {
             return Err(untested("HTTP 429; lift the rate limit for this check"));
         }

@@ -1,12 +1,12 @@
 //! Translates the canonical requests of the cases into the portal's dialect, keeping the errors that a case put in.
 
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, SignedRequest};
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::time::UnixSeconds;
 
 use crate::live::conformance::message::{Request, canonical_route};
 
-pub(super) fn path(dialect: &Dialect, request: &Request) -> String {
+pub(in crate::live::conformance) fn path(dialect: &Dialect, request: &Request) -> String {
     let query = request.path.find('?').map_or("", |at| &request.path[at..]);
     match canonical_route(&request.path) {
         Some(route) => route.path(dialect) + query,
@@ -15,7 +15,7 @@ pub(super) fn path(dialect: &Dialect, request: &Request) -> String {
 }
 
 /// Keeps the whitespace after the opening brace and at the end, and the size of a body that was padded to the limit.
-pub(super) fn body(dialect: &Dialect, request: &Request) -> Vec<u8> {
+pub(in crate::live::conformance) fn body(dialect: &Dialect, request: &Request) -> Vec<u8> {
     let canonical = request.body.as_bytes();
     let (Some(message), Some(fields)) = (
         request.message.filter(|it| dialect.translates(*it)),
@@ -36,7 +36,10 @@ pub(super) fn body(dialect: &Dialect, request: &Request) -> Vec<u8> {
 }
 
 /// The values of the three signature headers. A value that is malformed in the canonical form is sent as it is.
-pub(super) fn headers<'a>(dialect: &'a Dialect, request: &Request) -> Vec<(&'a str, String)> {
+pub(in crate::live::conformance) fn headers<'a>(
+    dialect: &'a Dialect,
+    request: &Request,
+) -> Vec<(&'a str, String)> {
     let agent_id = (request.agent_id.iter()).map(|id| (dialect.header_agent_id(), id.clone()));
     let timestamp = request.timestamp.iter().map(|text| {
         let value = UnixSeconds::parse(text)
@@ -50,4 +53,20 @@ pub(super) fn headers<'a>(dialect: &'a Dialect, request: &Request) -> Vec<(&'a s
         (dialect.header_signature(), value)
     });
     agent_id.chain(timestamp).chain(signatures).collect()
+}
+
+/// The bytes that an agent signs for this request at the time `at`.
+pub(in crate::live::conformance) fn signed_bytes(
+    dialect: &Dialect,
+    request: &Request,
+    agent_id: &str,
+    at: UnixSeconds,
+) -> Vec<u8> {
+    dialect.signed_bytes(&SignedRequest {
+        method: request.method.as_str(),
+        path: &path(dialect, request),
+        agent_id,
+        timestamp: &dialect.format_timestamp(at),
+        body: &body(dialect, request),
+    })
 }

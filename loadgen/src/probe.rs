@@ -1,0 +1,150 @@
+//! `loadgen probe`: options, output and the proposed dialect file.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use console::Usage;
+use console::options::{ExternalArgs, yes_or_no};
+use console::run::{
+    in_json, interrupted, not_started, onlooker, prepare, unless_interrupted, verdict,
+};
+use console::told::{answer, tell};
+use fleet::foreign::TokenCommand;
+use fleet::live::conformance::probe::{Probe, Report};
+use fleet::run::NotStarted;
+use record::Exit;
+use serde_json::json;
+
+use crate::target::TargetArgs;
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  loadgen probe --portal https://portal.example --tokens tokens.jsonl \\
+    --release-key release.pub --i-own-this-target
+
+Exit codes:
+  0    enroll, sync and manifest passed in the given dialect
+  1    the portal has another dialect, or a step failed
+  2    usage error
+  4    a preflight check failed
+  5    a step could not be checked
+  130  interrupted";
+
+const NOT_COVERED: &str =
+    "operations, events, key rotation and error responses; run `loadgen conformance` for those";
+
+#[derive(Debug, Args)]
+#[command(
+    mut_arg("portal", |it| it.required(true)),
+    mut_arg("tokens", |it| it.help("An unused enrollment token, in the formats of `run` [default: create it with --control]"))
+)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Where to write a proposed dialect. An existing file is never replaced.
+    #[arg(
+        long,
+        value_name = "FILE",
+        default_value = "proposed-dialect.toml",
+        env = "LOADGEN_PROPOSAL"
+    )]
+    proposal: PathBuf,
+    /// Print the findings as JSON, and the exchanges on stderr.
+    #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
+    json: bool,
+    #[command(flatten)]
+    external: Box<ExternalArgs>,
+}
+
+pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
+    let json = options.json;
+    let listener = match onlooker() {
+        Ok(listener) => listener,
+        Err(why) => return Ok(not_started(vec![why], json)),
+    };
+    let token_command = TokenCommand::default();
+    let (target, external) = options
+        .target
+        .into_options(*options.external, token_command.clone());
+    let print = if json { tell } else { answer };
+    let was_interrupted = || Ok(interrupted("interrupted before the probe ended", json));
+    let (probe, listener) = match prepare(listener, &token_command, move || {
+        Probe::open(&target, &external, print)
+    }) {
+        None => return was_interrupted(),
+        Some((Err(NotStarted::Usage(errors)), _)) => return Err(Usage(errors.join("\n"))),
+        Some((Err(NotStarted::Preflight(errors)), _)) => return Ok(not_started(errors, json)),
+        Some((Ok(probe), listener)) => (probe, listener),
+    };
+    let Some((report, _)) = unless_interrupted(listener, &token_command, move || probe.run())
+    else {
+        return was_interrupted();
+    };
+    let mut decision = report.decide();
+    let path = &options.proposal;
+    let written = report.proposal.as_ref().map(|text| write_new(path, text));
+    match &written {
+        Some(Ok(())) => {
+            decision.reason += &format!(
+                "; use --dialect {}",
+                crate::sim::quoted(&path.to_string_lossy())
+            );
+        }
+        Some(Err(error)) => {
+            decision.reason += &format!(
+                "; {} was not written ({error}); choose another --proposal",
+                path.display()
+            );
+        }
+        None => {}
+    }
+    if json {
+        let mut output = in_json(&decision, matches!(written, Some(Ok(()))).then_some(path));
+        output["probe"] = json!(report);
+        output["not_covered"] = json!(NOT_COVERED);
+        answer(&output.to_string());
+    } else {
+        print_findings(&report);
+        // The token is used up, so the proposal must not be lost.
+        if let (Some(Err(_)), Some(text)) = (&written, &report.proposal) {
+            answer("Proposed dialect:");
+            text.lines().for_each(|line| answer(&format!("  {line}")));
+        }
+        verdict(&decision);
+    }
+    Ok(decision.exit)
+}
+
+fn print_findings(report: &Report) {
+    answer("");
+    for (label, lines) in [
+        ("differs", &report.differences),
+        ("unmapped", &report.unmapped),
+        ("note", &report.notes),
+    ] {
+        lines
+            .iter()
+            .for_each(|line| answer(&format!("{label:<9}{line}")));
+    }
+    for step in &report.steps {
+        let detail = step
+            .detail
+            .as_ref()
+            .map(|it| format!(": {it}"))
+            .unwrap_or_default();
+        answer(&format!("{:<9}{}{detail}", step.status.label(), step.name));
+    }
+    answer(&format!("Not covered: {NOT_COVERED}."));
+}
+
+/// Creates the file, unless it already has this text.
+fn write_new(path: &Path, text: &str) -> io::Result<()> {
+    let is_same = fs::metadata(path).is_ok_and(|it| it.len() == text.len() as u64)
+        && fs::read(path)? == text.as_bytes();
+    match is_same {
+        true => Ok(()),
+        false => File::create_new(path)?.write_all(text.as_bytes()),
+    }
+}

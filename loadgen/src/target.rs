@@ -1,0 +1,53 @@
+//! The target options that `conformance` and `probe` share.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use console::options::{ExternalArgs, yes_or_no};
+use fleet::foreign::{TokenCommand, TokenSource};
+use fleet::run::{ExternalOptions, ForeignPortal, Options};
+
+#[derive(Debug, Args)]
+pub(crate) struct TargetArgs {
+    /// Base URL of the portal.
+    #[arg(long, value_name = "URL", group = "target", env = "LOADGEN_PORTAL")]
+    portal: Option<String>,
+    /// About 50 unused enrollment tokens, in the formats of `run` [default: create them with --control].
+    #[arg(long, value_name = "FILE|cmd:…|http:…", env = "LOADGEN_TOKENS")]
+    tokens: Option<TokenSource>,
+    /// Public keys that sign the portal's releases: one or two base64 lines, or a mock portal's ready line.
+    #[arg(long, value_name = "FILE", env = "LOADGEN_RELEASE_KEY")]
+    release_key: Option<PathBuf>,
+    /// Confirm that you may test a portal that is not on this machine.
+    #[arg(long, env = "LOADGEN_I_OWN_THIS_TARGET", value_parser = yes_or_no())]
+    i_own_this_target: bool,
+}
+
+impl TargetArgs {
+    pub(crate) fn into_options(
+        self,
+        external: ExternalArgs,
+        token_command: TokenCommand,
+    ) -> (Options, ExternalOptions) {
+        let portal = self.portal.map(|url| ForeignPortal {
+            url,
+            is_manager: false,
+            api_key: None,
+            tokens: self.tokens,
+            token_command,
+            identities: None,
+            release_key: self.release_key,
+        });
+        let options = Options {
+            portal,
+            owns_target: self.i_own_this_target,
+            reach_within: Duration::from_secs(10),
+            versions: [].into(),
+            commit: None,
+            shards: None,
+        };
+        let (name, version) = crate::run::VERSION;
+        (options, external.into_options(format!("{name}/{version}")))
+    }
+}
