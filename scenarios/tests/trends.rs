@@ -126,7 +126,7 @@ fn a_slowdown_after_the_ramp_is_found() {
 }
 
 #[test]
-fn other_changes_are_no_slowdown() {
+fn other_changes_are_not_reported() {
     type Case = (&'static str, fn(u64) -> Second);
     let cases: [Case; 8] = [
         ("constant", |_| taking(50)),
@@ -156,7 +156,7 @@ fn other_changes_are_no_slowdown() {
 }
 
 #[test]
-fn widely_scattered_response_times_are_no_slowdown() {
+fn scattered_response_times_are_not_reported() {
     let mut state = 1_u64;
     for _ in 0..300 {
         let result = run(|_| {

@@ -21,7 +21,7 @@
 //! | [`merge`] | shards on several machines, and their merged result |
 //! | [`capacity`] | the search for the largest fleet |
 //! | [`abort`] | `--abort-on-failure` |
-//! | [`figures`] | statistics and verdict lines that must not mislead |
+//! | [`statistics`] | percentiles and verdict lines that must not mislead |
 //! | [`program`], [`portal`] | the program in a folder of its own; a portal and what stands before it |
 
 #![expect(
@@ -36,7 +36,6 @@ mod capacity;
 mod commands;
 mod ends;
 mod exits;
-mod figures;
 mod foreign;
 mod liars;
 mod load;
@@ -47,4 +46,5 @@ mod program;
 mod screen;
 mod shards;
 mod sim;
+mod statistics;
 mod verdicts;

@@ -11,7 +11,7 @@ fn scenario(top: &str, steps: &str) -> Place {
         "s.toml",
         format!(
             r#"
-name = "figures"
+name = "statistics"
 duration = "10m"
 referees = []
 {top}
