@@ -2,6 +2,8 @@
 
 import json
 import sqlite3
+import time
+from typing import Any
 
 from nacl.public import PrivateKey
 from nacl.signing import SigningKey
@@ -186,4 +188,46 @@ class ForgetsOperations(Portal):
         self.db.execute("DELETE FROM operations WHERE result IS NOT NULL")
 
 
-DEFECTS: dict[str, type[Portal]] = {variant.__name__: variant for variant in Portal.__subclasses__()}
+def let_others_run() -> None:
+    """Waits as for a remote database, without a transaction."""
+    store.LOCK.release()
+    time.sleep(0.3)
+    store.LOCK.acquire()
+
+
+class RacesOnTokens(Portal):
+    def one(self, query: str, *parameters: Any) -> Any:
+        row = super().one(query, *parameters)
+        if "FROM tokens" in query:
+            let_others_run()
+        return row
+
+
+class RacesOnIdentities(RacesOnTokens):
+    """Also replaces an agent that has the same key."""
+
+    def one(self, query: str, *parameters: Any) -> Any:
+        if query.endswith("WHERE signing_key = ?"):
+            self.db.execute(query.replace("SELECT 1", "DELETE"), parameters)
+        return super().one(query, *parameters)
+
+
+class RacesOnSignatures(Portal):
+    def check_replay(self, signature: str) -> None:
+        is_known = self.seen.get(signature)
+        let_others_run()
+        if not is_known:
+            self.seen.pop(signature, None)
+        super().check_replay(signature)
+
+
+class SyncUndoesRotation(Portal):
+    """Saves the whole row that it loaded at the start of a sync, as an ORM does."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        let_others_run()
+        self.db.execute(f"REPLACE INTO agents VALUES ({', '.join('?' * len(agent))})", tuple(agent))
+        return super().sync(agent, report)
+
+
+DEFECTS: dict[str, type[Portal]] = {variant.__name__: variant for variant in [*Portal.__subclasses__(), RacesOnIdentities]}

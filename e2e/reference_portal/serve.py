@@ -122,19 +122,19 @@ def main() -> None:
     _, open_files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files_max, open_files_max))
     options.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    db, lock = store.connect(options.directory), threading.Lock()
+    db = store.connect(options.directory)
     (options.directory / "release.pub").write_text(store.encode(bytes(store.release_key(db).verify_key)) + "\n")
     variant, portal_type = VARIANTS.get(options.variant), DEFECTS.get(options.defect, Portal)
     portal = variant.create(portal_type, db) if variant else portal_type(db)
 
     def agent_api(method: str, path: str, headers: Message, body: bytes) -> tuple[int, Any]:
-        with lock, db:
+        with store.LOCK, db:
             if variant:
                 return variant.respond(portal, method, path, headers, body)
             return 200, portal.handle(method, path, headers, body)
 
     def control_api(method: str, path: str, _: Message, body: bytes) -> tuple[int, Any]:
-        with lock, db:
+        with store.LOCK, db:
             return adapter.handle(db, method, path, json.loads(body or b"null"))
 
     control = f"http://127.0.0.1:{serve_json(options.control_port, control_api)}"

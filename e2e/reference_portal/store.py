@@ -2,6 +2,7 @@
 
 import base64
 import sqlite3
+import threading
 from pathlib import Path
 
 from nacl.signing import SigningKey
@@ -23,9 +24,12 @@ CREATE INDEX IF NOT EXISTS events_by_operation ON events (operation);
 CREATE TABLE IF NOT EXISTS releases (version PRIMARY KEY, manifest);
 """
 
+# Held for each request. Checking and then writing a token or a signature is safe only under it.
+LOCK = threading.Lock()
+
 
 def connect(directory: Path) -> sqlite3.Connection:
-    """Opens or creates the database. The caller serializes access from its threads."""
+    """Opens or creates the database. Threads use it under `LOCK`."""
     database = sqlite3.connect(directory / "portal.db", timeout=30, check_same_thread=False)
     database.row_factory = sqlite3.Row
     database.executescript(SCHEMA)

@@ -83,6 +83,25 @@ EDITS = {
     "replay-spelling": ("b64decode(signature).hex()", "signature"),
 }
 
+# The other cases, each with the class in defects.py that it must detect and the cause that it must name.
+DEFECTS = {
+    "document-content": ("DropsAddons", "addons.cert-manager is missing"),
+    "document-update": ("OldContent", "host.snapshot_retention is 7 instead of 8"),
+    "document-cluster": ("OtherClustersSecrets", "secrets.s3.secret_key of cluster clu_conformance-"),
+    "enroll-cluster": ("OtherClustersEnrollment", "secrets.hcloud_token of cluster clu_conformance-"),
+    "document-order": ("LaggingReplica", "expected: generation 2 or higher"),
+    "manifest-content": ("ChangesManifests", "addons.cert-manager is missing"),
+    "operation-content": ("ChangesParameters", "params.bucket has another value"),
+    "operation-cluster": ("OffersToEveryCluster", "/operation/id = null"),
+    "events-stored": ("DropsProgress", "events has 1 items instead of 2"),
+    "result-stored": ("DropsResults", "result is missing"),
+    "token-race": ("RacesOnTokens", "HTTP 200 for one of 6 simultaneous requests"),
+    "enroll-race": ("RacesOnIdentities", "expected: one agent_id"),
+    "replay-race": ("RacesOnSignatures", "HTTP 200 for one of 6 simultaneous requests"),
+    "rotate-race": ("SyncUndoesRotation", "HTTP 401 bad_signature"),
+}
+CASES = [*EDITS, *DEFECTS]
+
 
 def check(lab, *options, exits):
     done = lab.call("loadgen", "conformance", "portal", *options)
@@ -100,14 +119,14 @@ def edited_portal(lab, old, new):
 
 def test_the_reference_portal_passes(lab):
     cases = json.loads(check(lab, *lab.reference().controlled, "--json", exits=0).stdout)["cases"]
-    assert {case["id"]: case["status"] for case in cases} == dict.fromkeys(EDITS, "pass")
+    assert {case["id"]: case["status"] for case in cases} == dict.fromkeys(CASES, "pass")
 
 
 def test_the_mock_passes_with_a_dialect(lab):
     lab.write("dialect.toml", 'base_path = "/v9"\nheader_signature = "X-Sig"\nmember_code = "error"')
     mock = lab.mock("serve", "--dialect=dialect.toml")
     target = ["--portal", mock.agents_url, "--control", mock.lab_url, "--release-key=ready.json", "--dialect=dialect.toml"]
-    assert f"PASS {len(EDITS)} passed" in check(lab, *target, exits=0).stdout
+    assert f"PASS {len(CASES)} passed" in check(lab, *target, exits=0).stdout
 
 
 @pytest.mark.parametrize("case", EDITS)
@@ -115,6 +134,26 @@ def test_a_wrong_portal_fails_its_case(lab, case):
     done = check(lab, *edited_portal(lab, *EDITS[case]).controlled, "--case", case, exits=1)
     assert "0 passed, 1 failed, 0 untested" in done.stdout
     assert "made-up" not in done.stdout and "canary" not in done.stdout
+
+
+@pytest.mark.parametrize("case", DEFECTS)
+def test_a_defect_fails_its_case_with_the_cause(lab, case):
+    defect, cause = DEFECTS[case]
+    output = check(lab, *lab.reference("--defect", defect).controlled, "--case", case, exits=1).stdout
+    assert cause in output and "canary" not in output
+
+
+@pytest.mark.parametrize(
+    ("defect", "sequential"),
+    [("RacesOnTokens", "token-reuse,enroll-repeat"), ("RacesOnSignatures", "replay"), ("SyncUndoesRotation", "rotate")],
+)
+def test_a_race_passes_the_sequential_cases(lab, defect, sequential):
+    check(lab, *lab.reference("--defect", defect).controlled, "--case", sequential, exits=0)
+
+
+def test_a_forgotten_operation_fails(lab):
+    output = check(lab, *lab.reference("--defect=ForgetsOperations").controlled, "--case=result-stored", exits=1).stdout
+    assert "the portal forgot it" in output
 
 
 def test_a_failure_can_be_repeated_and_shows_no_credentials(lab):

@@ -99,6 +99,7 @@ def test_without_control_the_run_says_what_it_cannot_check(lab):
     done = run(lab, options, exits=0)
     assert done.checked == {15, 16}
     assert len(done.unchecked) == 2 and all("--control" in note for note in done.unchecked)
+    assert "not all content was checked" in done.verdict
 
 
 @pytest.mark.parametrize(

@@ -23,12 +23,12 @@ use scenario::fault::kind::Bit;
 use scenario::{Action, Fault, Scenario};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::compare::difference;
 use self::documents::DocumentHistory;
 pub(crate) use self::findings::{Findings, Invariant, Unchecked};
 use self::operations::OperationHistory;
 pub(crate) use self::operations::Receipt;
-pub(crate) use self::secrets::Opened;
-use self::secrets::foreign_canary;
+pub(crate) use self::secrets::{Opened, foreign_canary, unseal};
 pub(crate) use self::template::Template;
 
 /// The agent that a finding is about.

@@ -19,7 +19,7 @@ use super::template::canary_owner;
 pub(crate) type Opener<'a> = &'a mut dyn FnMut(&[Sealed]) -> Vec<Option<Arc<Secret>>>;
 
 /// The paths and plain texts of a message's secrets; none for one that does not open.
-pub(super) type Secrets = Vec<(String, Option<String>)>;
+pub(crate) type Secrets = Vec<(String, Option<String>)>;
 
 /// The decrypted new content of a response.
 #[derive(Default)]
@@ -103,7 +103,7 @@ fn operation(offer: &OperationOffer, opener: Opener<'_>) -> OpenedOffer {
 }
 
 /// Replaces each sealed value by its plain text. One that does not open stays sealed.
-pub(super) fn unseal(message: &mut Value, opener: Opener<'_>) -> Secrets {
+pub(crate) fn unseal(message: &mut Value, opener: Opener<'_>) -> Secrets {
     let mut found = Vec::new();
     find_sealed(message, "", &mut found);
     let sealed: Vec<Sealed> = found.iter().map(|(_, sealed, _)| sealed.clone()).collect();
@@ -152,7 +152,7 @@ fn texts(sealed: &[Sealed], opener: Opener<'_>) -> impl Iterator<Item = Option<S
 }
 
 /// The first secret that was generated for another cluster than `own`, with that cluster.
-pub(super) fn foreign_canary(secrets: &Secrets, own: &ClusterId) -> Option<(String, ClusterId)> {
+pub(crate) fn foreign_canary(secrets: &Secrets, own: &ClusterId) -> Option<(String, ClusterId)> {
     secrets.iter().find_map(|(field, text)| {
         let owner = canary_owner(text.as_deref()?).filter(|owner| owner != own)?;
         Some((field.clone(), owner))

@@ -1,3 +1,5 @@
+//! Feeds the checks with the responses of correct and wrong portals.
+
 use std::sync::Arc;
 
 use protocol::id::{Generation, OperationId};

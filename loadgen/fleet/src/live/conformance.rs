@@ -2,6 +2,8 @@
 //!
 //! Cases use only identities that they enrolled. A case whose preconditions fail is untested, which is never a pass.
 
+mod concurrency;
+mod content;
 mod enrollment;
 mod http_rules;
 mod message;
@@ -73,6 +75,8 @@ pub fn cases() -> Vec<&'static Case> {
         state::CASES,
         operations::CASES,
         rotation::CASES,
+        content::CASES,
+        concurrency::CASES,
         http_rules::CASES,
         signatures::CASES,
     ]

@@ -150,29 +150,33 @@ pub(super) const CASES: &[Case] = &[
     },
 ];
 
-/// Queues `s3.verify`, which has secret parameters and changes nothing.
-fn queue(portal: &Session, agent: &Agent) -> Check<OperationId> {
+/// An `s3.verify`, which has secret parameters and changes nothing.
+pub(super) fn request(portal: &Session, agent: &Agent) -> NewOperation {
     let token = &agent.node.token;
     let params = json!(portal.scenario.portal.document)["secrets"]["s3"]
         .as_object()
         .cloned()
         .unwrap_or_default();
-    let operation = NewOperation {
+    NewOperation {
         cluster: token.cluster_id.clone(),
         kind: OperationKind::S3Verify,
         target: Some(token.node_name.clone()),
         params,
         consent: None,
-    };
+    }
+}
+
+pub(super) fn queue(portal: &Session, agent: &Agent) -> Check<OperationId> {
+    let operation = request(portal, agent);
     portal.control(async |it| it.post_operations(vec![operation]).await.remove(0))
 }
 
-fn offers(portal: &mut Session, agent: &Agent, id: Option<&OperationId>) -> Check {
+pub(super) fn offers(portal: &mut Session, agent: &Agent, id: Option<&OperationId>) -> Check {
     portal.sync(agent)?.field("/operation/id", &json!(id))
 }
 
 /// A new agent that has received an operation.
-fn running(portal: &mut Session) -> Check<(Agent, OperationId)> {
+pub(super) fn running(portal: &mut Session) -> Check<(Agent, OperationId)> {
     portal.needs(Capability::Operation)?;
     let agent = portal.new_agent()?;
     let id = queue(portal, &agent)?;
@@ -191,7 +195,7 @@ fn sibling(portal: &mut Session, agent: &Agent) -> Check<Agent> {
 }
 
 /// The start of a step, or with any other state the final event.
-fn event(portal: &Session, id: &OperationId, sequence: u64, state: &str) -> Request {
+pub(super) fn event(portal: &Session, id: &OperationId, sequence: u64, state: &str) -> Request {
     let step = (state == "started").then_some("list_bucket");
     let event = json!({"sequence": sequence, "at": portal.now(), "step": step, "state": state, "message": "conformance check"});
     Request::post(

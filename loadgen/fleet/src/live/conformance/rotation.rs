@@ -128,7 +128,7 @@ pub(super) const CASES: &[Case] = &[
     },
 ];
 
-fn rotation(old: &Agent, new: &Agent) -> Request {
+pub(super) fn rotation(old: &Agent, new: &Agent) -> Request {
     let key = new.node.keys.signing();
     let proof = key.sign(&rotation_proof_bytes(
         &old.node.keys.signing().public(),

@@ -5,7 +5,8 @@ pub(super) mod wire;
 use std::collections::BTreeSet;
 
 use agent_core::port::Clock as _;
-use agent_drive::{Exchange, Patience, Raw, SystemClock, Transport};
+use agent_drive::{Connection, Exchange, Patience, Raw, SystemClock, Transport};
+use futures_util::future::join_all;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use portal_core::control::TokenLine;
@@ -194,22 +195,27 @@ impl Session {
     /// A node with an unused token. The adapter puts it into a new cluster.
     pub(super) fn node(&mut self) -> Check<Node> {
         self.clusters += 1;
-        self.node_at(0)
+        self.node_at(0, "")
     }
 
     /// The second node of the latest cluster. With `--tokens` it may be in any cluster.
     pub(super) fn sibling(&mut self) -> Check<Node> {
-        self.node_at(1)
+        self.node_at(1, "")
     }
 
-    fn node_at(&mut self, position: u64) -> Check<Node> {
+    /// A node that has the name of the latest cluster's first, in another cluster. With `--tokens` it may be any node.
+    pub(super) fn namesake(&mut self) -> Check<Node> {
+        self.node_at(0, "-b")
+    }
+
+    fn node_at(&mut self, position: u64, cluster_suffix: &str) -> Check<Node> {
         let token = match &mut self.tokens {
             Some(tokens) => tokens.next(),
             None => self
                 .control(async |it| {
                     it.make_tokens(
                         &[(&self.scenario.populations[0], 2 * self.clusters + position)],
-                        &self.run_id,
+                        &format!("{}{cluster_suffix}", self.run_id),
                     )
                     .await
                 })?
@@ -343,6 +349,28 @@ impl Session {
 
     /// Sends a canonical request in the dialect, and returns the response as it was received.
     pub(super) fn transmit(&self, request: &Request) -> Check<Raw> {
+        self.runtime
+            .block_on(self.exchange(&mut self.transport.connection(), request))
+    }
+
+    /// Sends all requests at once, each on a connection that is already open.
+    pub(super) fn send_together(&self, requests: &[Request]) -> Check<Vec<Response>> {
+        let mut connections: Vec<_> =
+            (requests.iter().map(|_| self.transport.connection())).collect();
+        let raw = self.runtime.block_on(async {
+            // Any response will do. A portal may close the connection after an error, so this is only an attempt.
+            let opener = Request::get("/");
+            join_all(connections.iter_mut().map(|it| self.exchange(it, &opener))).await;
+            let pairs = connections.iter_mut().zip(requests);
+            join_all(pairs.map(|(connection, request)| self.exchange(connection, request))).await
+        });
+        let pairs = requests.iter().zip(raw);
+        pairs
+            .map(|(request, raw)| self.response(request, raw?))
+            .collect()
+    }
+
+    async fn exchange(&self, connection: &mut Connection, request: &Request) -> Check<Raw> {
         let mut headers = HeaderMap::new();
         if request.method != Method::GET {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(request.content_type));
@@ -361,19 +389,16 @@ impl Session {
             body: wire::body(&self.dialect, request).into(),
             patience: Patience::Whole,
         };
-        self.runtime
-            .block_on(async {
-                self.transport
-                    .connection()
-                    .exchange(exchange, &mut ())
-                    .await
-            })
+        (connection.exchange(exchange, &mut ()).await)
             .map_err(|error| untested(format!("{} {path}: {error}", request.method)))
     }
 
     /// Sends a canonical request in the dialect, and returns the canonical form of the response.
     pub(super) fn send(&self, request: &Request) -> Check<Response> {
-        let raw = self.transmit(request)?;
+        self.response(request, self.transmit(request)?)
+    }
+
+    fn response(&self, request: &Request, raw: Raw) -> Check<Response> {
         let endpoint = canonical_route(&request.path).map_or(Endpoint::Sync, |it| it.endpoint);
         let request = format!("{} {}", request.method, wire::path(&self.dialect, request));
         if raw.status == 429 {

@@ -142,6 +142,16 @@ impl ControlClient {
         self.send_all(calls, read).await
     }
 
+    /// The adapter's description of an operation, as it is; none for a 404.
+    pub(crate) async fn operation_body(&self, id: &OperationId) -> Applied<Option<Value>> {
+        let call = call("GET", format!("/operations/{id}"), Value::Null);
+        self.send_one(call, |response| match response.status {
+            404 => Ok(None),
+            _ => response.success().map(Some),
+        })
+        .await
+    }
+
     pub(crate) async fn revoke(&self, agents: Vec<AgentId>) -> Vec<PortalRefused> {
         let calls = agents
             .iter()

@@ -1,0 +1,268 @@
+//! Cases for the content of documents, manifests and operations, and for what the portal stores.
+
+use protocol::verified::SignedManifest;
+use record::fleet::OperationEnd;
+use record::timeline::Capability;
+use serde_json::{Value, json};
+
+use super::Basis::{Project, Public};
+use super::message::{Keys, Request};
+use super::operations::{event, offers, queue, request, running};
+use super::session::Agent;
+use super::state::{manifest_request, put_document, received_document};
+use super::{Case, Check, Session, ensure, failed, precondition, untested};
+use crate::content::{difference, foreign_canary, unseal};
+
+/// Enough syncs to reach each of a few replicas.
+const SYNCS: usize = 6;
+
+pub(super) const CASES: &[Case] = &[
+    Case {
+        id: "document-content",
+        basis: Public,
+        rule: "SYNC-4",
+        summary: "a document has the fields, add-ons and secrets that were set",
+        check: |portal| {
+            portal.needs(Capability::Document)?;
+            let agent = portal.new_agent()?;
+            let sent = put_document(portal, &agent, 7)?;
+            receives(portal, &agent, &sent)
+        },
+    },
+    Case {
+        id: "document-update",
+        basis: Public,
+        rule: "SYNC-4",
+        summary: "a new generation has the new content and secrets",
+        check: |portal| {
+            let (agent, _) = with_document(portal)?;
+            let sent = put_document(portal, &agent, 8)?;
+            receives(portal, &agent, &sent)
+        },
+    },
+    Case {
+        id: "document-cluster",
+        basis: Public,
+        rule: "SYNC-4",
+        summary: "each cluster gets its own document and secrets",
+        check: |portal| {
+            portal.needs(Capability::Document)?;
+            let (first, second) = two_clusters(portal)?;
+            let sent = [
+                put_document(portal, &first, 7)?,
+                put_document(portal, &second, 9)?,
+            ];
+            receives(portal, &first, &sent[0])?;
+            receives(portal, &second, &sent[1])
+        },
+    },
+    Case {
+        id: "enroll-cluster",
+        basis: Public,
+        rule: "ENR-6",
+        summary: "an enrollment has no secret of another cluster",
+        check: |portal| {
+            portal.needs(Capability::Document)?;
+            let first = portal.new_agent()?;
+            put_document(portal, &first, 7)?;
+            let second = in_another_cluster(portal, &first)?;
+            opened(&second, second.enrollment.clone()).map(drop)
+        },
+    },
+    Case {
+        id: "document-order",
+        basis: Project,
+        rule: "SYNC-7",
+        summary: "an agent never gets a lower generation than before",
+        check: |portal| {
+            let (agent, mut highest) = with_document(portal)?;
+            put_document(portal, &agent, 8)?;
+            for _ in 0..SYNCS {
+                let generation = received_document(portal, &agent)?["generation"].take();
+                ensure(
+                    generation.as_u64() >= highest.as_u64(),
+                    format!("generation {highest} or higher"),
+                    format!("generation {generation}"),
+                )?;
+                highest = generation;
+            }
+            Ok(())
+        },
+    },
+    Case {
+        id: "manifest-content",
+        basis: Public,
+        rule: "UPD-4",
+        summary: "a manifest has the content that was published",
+        check: |portal| {
+            portal.needs(Capability::Release)?;
+            portal.needs(Capability::ReleaseKey)?;
+            let agent = portal.agent()?;
+            let (release, request) = manifest_request(portal, &agent)?;
+            let response = portal.call(&agent, request)?;
+            precondition("the manifest request", response.accepted())?;
+            let signed: SignedManifest =
+                protocol::json::parse(&response.raw.body).map_err(untested)?;
+            let verified = (portal.release_keys.verify(&signed, &release)).map_err(untested)?;
+            same(
+                &format!(
+                    "the sample release {release} as published; remove any other release of that version"
+                ),
+                &json!(portal_core::first_release()),
+                &json!(*verified),
+            )
+        },
+    },
+    Case {
+        id: "operation-content",
+        basis: Public,
+        rule: "OPS-9",
+        summary: "an operation has the kind, target and parameters that were queued",
+        check: |portal| {
+            let (agent, _) = running(portal)?;
+            let offer = opened(&agent, portal.sync(&agent)?.json["operation"].take())?;
+            same(
+                "the operation as queued",
+                &request(portal, &agent).body(),
+                &offer,
+            )
+        },
+    },
+    Case {
+        id: "operation-cluster",
+        basis: Public,
+        rule: "OPS-9",
+        summary: "an operation is not offered to another cluster",
+        check: |portal| {
+            portal.needs(Capability::Operation)?;
+            let (agent, other) = two_clusters(portal)?;
+            let id = queue(portal, &agent)?;
+            offers(portal, &other, None)?;
+            precondition("receiving the operation", offers(portal, &agent, Some(&id)))?;
+            offers(portal, &other, None)
+        },
+    },
+    Case {
+        id: "events-stored",
+        basis: Project,
+        rule: "OPS-8",
+        summary: "acknowledged events are stored",
+        check: |portal| {
+            let stored = finished(portal)?;
+            let events = stored.get("events").filter(|events| events.is_array());
+            let events = events.ok_or_else(|| untested(not_shown("events")))?;
+            let sent = json!([{"step": "list_bucket", "state": "started"}, {"state": "succeeded"}]);
+            same(
+                "both events",
+                &json!({"events": sent}),
+                &json!({"events": events}),
+            )
+        },
+    },
+    Case {
+        id: "result-stored",
+        basis: Public,
+        rule: "OPS-8",
+        summary: "an acknowledged result is stored",
+        check: |portal| {
+            let stored = finished(portal)?;
+            if stored.get("result").is_none() {
+                return Err(untested(not_shown("result")));
+            }
+            let sent = json!({"state": OperationEnd::Succeeded, "result": result()});
+            same("the state and result of the final event", &sent, &stored)
+        },
+    },
+];
+
+fn same(description: &str, expected: &Value, actual: &Value) -> Check {
+    difference(expected, actual).map_or(Ok(()), |change| Err(failed(description, change)))
+}
+
+/// `message` with its secrets as plain text. Fails if one of them was set for another cluster.
+fn opened(agent: &Agent, mut message: Value) -> Check<Value> {
+    let (keys, cluster): (Keys, _) = (agent.node.keys, &agent.node.token.cluster_id);
+    let secrets = unseal(&mut message, &mut |sealed| {
+        let open = |it| keys.sealing().open(it).ok().map(Into::into);
+        sealed.iter().map(open).collect()
+    });
+    if let Some((field, _)) = secrets.iter().find(|(_, text)| text.is_none()) {
+        return Err(untested(format!(
+            "{field} is not sealed to the agent's key"
+        )));
+    }
+    match foreign_canary(&secrets, cluster) {
+        None => Ok(message),
+        Some((field, owner)) => Err(failed(
+            format!("only secrets of cluster {cluster}"),
+            format!("{field} of cluster {owner}"),
+        )),
+    }
+}
+
+fn receives(portal: &mut Session, agent: &Agent, sent: &Value) -> Check {
+    let received = opened(agent, received_document(portal, agent)?)?;
+    let cluster = &agent.node.token.cluster_id;
+    same(
+        &format!("the document set for cluster {cluster}"),
+        sent,
+        &received,
+    )
+}
+
+/// A new agent that has received a document, and that document's generation.
+fn with_document(portal: &mut Session) -> Check<(Agent, Value)> {
+    portal.needs(Capability::Document)?;
+    let agent = portal.new_agent()?;
+    let mut sent = put_document(portal, &agent, 7)?;
+    precondition("the first document", receives(portal, &agent, &sent))?;
+    Ok((agent, sent["generation"].take()))
+}
+
+fn two_clusters(portal: &mut Session) -> Check<(Agent, Agent)> {
+    let first = portal.new_agent()?;
+    let second = in_another_cluster(portal, &first)?;
+    Ok((first, second))
+}
+
+fn in_another_cluster(portal: &mut Session, agent: &Agent) -> Check<Agent> {
+    let node = portal.namesake()?;
+    if node.token.cluster_id == agent.node.token.cluster_id {
+        return Err(untested(
+            "needs nodes in two clusters; omit --tokens so that --control creates them",
+        ));
+    }
+    precondition("enrollment", portal.enroll(node))
+}
+
+fn result() -> Value {
+    json!({"objects_seen": 41})
+}
+
+/// Reports a step and a result of a new operation, and returns the adapter's view of it.
+fn finished(portal: &mut Session) -> Check<Value> {
+    let (agent, id) = running(portal)?;
+    let look_up = |portal: &Session| portal.control(async |it| it.operation_body(&id).await);
+    look_up(portal)?.ok_or_else(|| untested("the adapter has no GET /operations/{id}"))?;
+    let last = json!({"sequence": 2, "at": portal.now(), "step": null, "state": "succeeded", "result": result()});
+    let requests = [
+        event(portal, &id, 1, "started"),
+        Request::post(
+            &format!("/operations/{id}/events"),
+            json!({"events": [last]}),
+        ),
+    ];
+    for (sequence, request) in (1..).zip(requests) {
+        let response = portal.call(&agent, request)?;
+        precondition(
+            "an event",
+            response.field("/accepted_sequence", &json!(sequence)),
+        )?;
+    }
+    look_up(portal)?
+        .ok_or_else(|| failed(format!("operation {id}"), "HTTP 404; the portal forgot it"))
+}
+
+fn not_shown(field: &str) -> String {
+    format!("the adapter's GET /operations/{{id}} has no `{field}`")
+}
