@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use record::account::Line;
+use record::invariant::UNCHECKED;
 use record::judgement::{Broke, grouped};
 use record::label::Label;
 use record::micros::Micros;
@@ -365,6 +366,9 @@ fn caveats(result: &RunResult, skipped: usize) -> String {
     }
     if result.run.portal.is_some() && fleet.responses.agents_with_document == 0 {
         text.push_str("; no agent received a document");
+    }
+    if result.run.portal.is_some() && result.notes.iter().any(|it| it.starts_with(UNCHECKED)) {
+        text.push_str("; not all content was checked (see the notes)");
     }
     text
 }
