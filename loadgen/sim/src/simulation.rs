@@ -132,7 +132,8 @@ impl Settings {
 pub fn release_keys(portal: &Portal) -> ReleaseKeys {
     let public = portal.settings().release_key.public();
     let key = VerifyingKey::parse(&public).expect("a key that was made from a seed is not weak");
-    ReleaseKeys::new([key]).expect("one key is not too many")
+    let keys = ReleaseKeys::new([key]).expect("one key is not too many");
+    keys.with_dialect(&portal.settings().dialect)
 }
 
 /// A node that comes into a simulation.

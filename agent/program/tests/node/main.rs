@@ -84,6 +84,31 @@ fn the_agent_speaks_the_dialect_that_it_is_given() {
     assert_eq!(agent.stop(), Some(0));
 }
 
+/// Only a lab build can be given a release key.
+#[cfg(feature = "lab")]
+#[test]
+fn a_manifest_in_a_dialect_is_verified_before_and_after_a_restart() {
+    let text = include_str!("../../../../e2e/reference_portal/all-different.toml");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    let lab = Lab::with_dialect(agent_drive::client::read_dialect(file.path()).unwrap());
+    lab.write("dialect.toml", text);
+    lab.install_machine();
+    let real = env!("CARGO_BIN_EXE_pbx-agent");
+    lab.write_program("agent", &lab.program(real, "0.01", "1.4.0", ""));
+    lab.release(real, "0.01", "2026.12.1", "1.4.0", "");
+    for generation in [1, 2] {
+        let agent = lab.start_as(&lab.path("agent"));
+        lab.until("the document to be applied", |lab| {
+            let document = &lab.status()["document"];
+            document["applied_generation"] == generation && document["result"] == "applied"
+        });
+        assert_eq!(agent.stop(), Some(0));
+        assert!(!lab.read("agent.log").contains("not a manifest"));
+        lab.set_document_with("2026.12.1", "1.4.0", false);
+    }
+}
+
 // rule ENR-5: whoever keeps the configuration elsewhere has it there without the token.
 #[test]
 fn enr_5_the_token_goes_behind_a_link_as_well() {
