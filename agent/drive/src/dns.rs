@@ -10,6 +10,7 @@ mod cache;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
 use std::time::Duration;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -39,9 +40,14 @@ async fn resolve(host: &str) -> io::Result<Resolved> {
             addresses: vec![address],
             ttl: None,
         }),
-        // Boxed, so that the state of a lookup does not enlarge every simulated agent.
-        Err(_) => Box::pin(resolve_name(host)).await,
+        Err(_) => resolve_boxed(host).await,
     }
+}
+
+/// The box keeps a lookup's state out of every simulated agent. Erasing its type keeps the proof that an agent's future is `Send`
+/// within the compiler's recursion limit.
+fn resolve_boxed(name: &str) -> Pin<Box<dyn Future<Output = io::Result<Resolved>> + Send + '_>> {
+    Box::pin(resolve_name(name))
 }
 
 #[cfg(not(feature = "builtin-dns"))]
