@@ -226,7 +226,12 @@ fn a_document_is_the_wires_but_for_its_seals_and_its_generation() {
 
 #[test]
 fn a_secret_is_not_printed_nor_kept() {
-    let scenario = steady();
+    let secrets = r#"
+[portal.document.secrets]
+hcloud_token = "canary-token"
+s3 = { endpoint = "e", region = "r", bucket = "b", folder = "f", access_key = "canary-a", secret_key = "canary-s" }
+"#;
+    let scenario = parse(&format!("{}{secrets}", find("steady").unwrap().text));
     assert!(!format!("{:?}", scenario.portal).contains("canary"));
     assert!(!scenario.text.contains("canary"), "{}", scenario.text);
     assert!(scenario.text.contains("hcloud_token = \"redacted\""));

@@ -77,6 +77,8 @@ fn a_lost_answer_of_each_endpoint_ends_well() {
     // The lost responses are a large share of so short a run, and qualify the verdict.
     let mut clauses = last.split("; ");
     assert_eq!(clauses.next(), Some("PASS 4 expectations passed"));
+    let without_control = "not all content was checked (see the notes)";
+    assert_eq!(clauses.next(), Some(without_control));
     assert!(clauses.all(|it| it.contains(" fail")), "{last}");
     let result = place.result();
     adds_up(&result);
