@@ -559,9 +559,10 @@ fn read_params(
             let mut known: Map<String, Value> = serde_json::from_str(read.to_raw().get())
                 .expect("parameters are written as an object");
             if *kind == OperationKind::NodeDrain
-                && let Value::Object(options) = json!(offer.drain_options().ok())
+                && let Value::Object(drain) = json!(offer.drain_options().ok())
+                && let Value::Object(eviction) = json!(offer.eviction_options().ok())
             {
-                known.extend(options);
+                known.extend(drain.into_iter().chain(eviction));
             }
             Ok(known)
         }

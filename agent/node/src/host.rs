@@ -7,6 +7,8 @@
 //! - [`programs`]: the agent's own programs, and the timer that puts the one before back.
 //! - `k3s`: the files that k3s reads.
 //! - `service`: configuring and restarting k3s; `join`: settings that a joining server must share.
+//! - `backups`: the Secret that configures k3s's uploads; `monitor`: snapshots, disk space and certificates.
+//! - `drain`: the tasks of `node.drain`.
 //! - `retention`: which old snapshots and datastores are deleted.
 //! - `operations`: what changes a whole cluster or what a node boots, out of the next three and the API.
 //! - `datastore`: the cluster's state on the node, its snapshots, restores of it.
@@ -18,16 +20,19 @@
 //! - [`download`]: what is fetched that is not the portal's.
 //! - `log`: the logs of operations.
 
+mod backups;
 mod boot;
 mod bucket;
 mod cluster;
 mod datastore;
 mod diagnose;
 pub mod download;
+mod drain;
 mod efi;
 mod join;
 mod k3s;
 mod log;
+mod monitor;
 mod operations;
 pub mod programs;
 mod retention;
@@ -51,7 +56,7 @@ use agent_core::pbx::Agent;
 use agent_core::pbx::diagnostics::without_secret;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Observation;
-use agent_core::pbx::k3s::secrets;
+use agent_core::pbx::k3s::{Value, secrets};
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
 use agent_core::pbx::task::{Done, KeySlot, Secrets, Task};
 use agent_core::port::{self, Clock as _};
@@ -118,6 +123,8 @@ struct Parts<'a> {
     cluster: Cluster,
     /// k3s has gone through its manifests since the last `.skip`.
     manifests_passed: AtomicBool,
+    private_ca: Option<backups::PrivateCa>,
+    monitor: monitor::Monitor,
 }
 
 /// Why a node cannot be taken over.
@@ -178,6 +185,8 @@ impl<'a> Node<'a> {
             datastore: Datastore::of(root),
             cluster: Cluster::of(root),
             manifests_passed: AtomicBool::new(false),
+            private_ca: backups::PrivateCa::of(root, config),
+            monitor: monitor::Monitor::default(),
         })))
     }
 
@@ -298,19 +307,22 @@ impl<'a> Node<'a> {
                 crash_point!("k3s.started");
             }
             Task::RestartK3s => return self.restart_k3s().await,
-            Task::WaitApi => self.wait_for_api(tell).await,
+            Task::WaitApi => {
+                self.wait_for_api(tell).await;
+                k3s.end_join(self.k3s_run().await?.as_deref())?;
+            }
             Task::WriteSecrets(Secrets::Bootstrap) => {
-                self.write_secrets(&self.bootstrap()?.secrets).await?;
+                self.write_secrets(&self.bootstrap()?.secrets, true).await?;
             }
             Task::WriteSecrets(Secrets::Document(secrets)) => {
-                self.write_secrets(secrets).await?;
+                self.write_secrets(secrets, false).await?;
                 // Failed upkeep is reported, but must not hold up the add-ons.
                 let failure = cluster.reconcile_editors().await.err();
                 self.set_problem(
                     "cannot update the edit role",
                     failure.map(|it| it.summary()),
                 );
-                let failure = cluster.retry_exhausted_jobs().await.err();
+                let failure = cluster.supervise_helm_jobs().await.err();
                 self.set_problem("cannot retry Helm jobs", failure.map(|it| it.summary()));
             }
             Task::WriteDropIns(wanted) => {
@@ -375,7 +387,7 @@ impl<'a> Node<'a> {
                 let sealed = seal(recipient, kubeconfig.expose(), &mut chance()?);
                 return Ok(Done::KubeconfigSealed(sealed));
             }
-            Task::ListAccounts => return Ok(Done::Accounts(cluster.accounts().await?)),
+            Task::ListAccounts => return Ok(Done::Accounts(cluster.accounts_and_orphans().await?)),
             Task::DeleteAccounts(accounts) => {
                 for account in accounts {
                     cluster.delete_account(account).await?;
@@ -384,22 +396,20 @@ impl<'a> Node<'a> {
             Task::CollectDiagnostics => {
                 return Ok(Done::Collected(diagnose::collect(&self.0).await));
             }
-            Task::Cordon(node) => {
-                let pods = cluster.cordon(node).await?;
-                return Ok(Done::Cordoned { pods });
-            }
+            Task::Cordon(node) => return self.cordon(task, node).await,
             Task::Evict(node) => {
-                let left = cluster.drain(node, DrainOptions::default()).await?;
+                let left = self
+                    .drain(task, node, DrainOptions::default(), tell)
+                    .await?;
                 return Ok(Done::Evicted {
-                    left: left.into_iter().map(|(pod, _)| pod).collect(),
+                    left: left.into_keys().collect(),
                 });
             }
+            Task::Drain(node, options) if options.uncordon => {
+                return self.preview_drain(node, *options).await;
+            }
             Task::Drain(node, options) => {
-                let left = cluster.drain(node, *options).await?;
-                let left: Vec<String> = left
-                    .iter()
-                    .map(|(pod, reason)| format!("{pod} ({reason})"))
-                    .collect();
+                let left = drain::with_reasons(&self.drain(task, node, *options, tell).await?);
                 left.iter().for_each(|pod| tell(pod));
                 return Ok(Done::Evicted { left });
             }
@@ -477,8 +487,16 @@ impl<'a> Node<'a> {
         }
     }
 
-    async fn write_secrets(&self, of: &BootstrapSecrets) -> Result<(), Undone> {
-        for secret in secrets(&self.0.cluster_id, of) {
+    async fn write_secrets(&self, of: &BootstrapSecrets, is_enrolling: bool) -> Result<(), Undone> {
+        let settings = self.upload_settings(&of.s3, is_enrolling).await?;
+        for mut secret in secrets(&self.0.cluster_id, of) {
+            if secret.name == backups::SECRET {
+                secret.keys.extend(
+                    settings
+                        .iter()
+                        .map(|(key, text)| (*key, Value::Clear(text))),
+                );
+            }
             let open = |sealed: &Sealed| self.records().open_sealed(sealed);
             self.0.cluster.write_secret(&secret, open).await?;
             crash_point!("secrets.written");
@@ -576,6 +594,10 @@ impl port::Host<Agent> for Node<'_> {
         let version = version.ok();
         if !restart_pending {
             self.set_problem(RESTART_WAITS, None);
+        }
+        self.monitor(restart_pending).await;
+        if version.is_some() {
+            cluster.watch_new_helm_jobs().await;
         }
         problems.extend(
             self.current_problems()

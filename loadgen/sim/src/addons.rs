@@ -399,7 +399,9 @@ fn status(object: &SimObject, now: Monotonic, costs: &AddonCosts, obstacles: &Ob
             let is_broken = obstacles.broken_charts.contains(chart);
             Status::Chart {
                 is_deployed: is_over && !is_broken,
-                failed: (is_over && is_broken).then(|| format!("the job of {chart} failed")),
+                // The uninstall Job of a broken chart does not fail.
+                failed: (is_over && is_broken && object.deleting_since.is_none())
+                    .then(|| format!("the job of {chart} failed")),
                 namespace: release.namespace.clone(),
             }
         }

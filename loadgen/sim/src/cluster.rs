@@ -436,6 +436,16 @@ impl SimCluster {
         pods.map(|pod| pod.name.clone()).collect()
     }
 
+    /// The pods of a node that cannot be evicted. None if there is no such Node.
+    pub(crate) fn guarded_pods(&mut self, node: &NodeName) -> Result<Option<Vec<String>>, ApiDown> {
+        let data = self.api()?;
+        if !data.nodes.contains_key(node) {
+            return Ok(None);
+        }
+        let guarded = data.pods_of(node).iter().filter(|pod| pod.guarded);
+        Ok(Some(guarded.map(|pod| pod.name.clone()).collect()))
+    }
+
     /// The next pod of a node that may be moved.
     ///
     /// # Errors

@@ -672,6 +672,7 @@ impl SimHost {
             Task::ClearDatastore(params) => self.clear_datastore(params, record, effects),
             Task::Cordon(node) => self.cordon(node, effects),
             Task::Uncordon(node) => self.uncordon(node, effects),
+            Task::Drain(node, options) if options.uncordon => self.preview_drain(node),
             Task::Evict(node) | Task::Drain(node, _) => self.drain(node, effects),
             Task::ConfirmGone { node, silent_ms } => self.confirm_gone(node, *silent_ms, now),
             Task::InspectNode => self.inspect(now),

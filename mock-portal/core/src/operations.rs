@@ -84,18 +84,7 @@ impl ClearParams {
             params: self.seal(kind, &mut |_| any.clone()),
             consent: None,
         };
-        let read = offer.params()?.to_raw();
-        let read: Value = serde_json::from_str(read.get()).unwrap_or_default();
-        let options = match kind {
-            OperationKind::NodeDrain => serde_json::json!(offer.drain_options().ok()),
-            _ => Value::Null,
-        };
-        let given: Value = serde_json::from_str(self.0.get()).unwrap_or_default();
-        let given = given.as_object().into_iter().flatten();
-        let unknown = given.filter(|(name, value)| {
-            !value.is_null() && read.get(name).or(options.get(name)).is_none()
-        });
-        Ok(unknown.map(|(name, _)| name.clone()).collect())
+        offer.ignored_params()
     }
 
     /// The release that an operation of this kind goes to, if it is one that does.

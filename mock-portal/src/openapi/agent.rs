@@ -378,7 +378,7 @@ fn kinds(generator: &mut SchemaGenerator) -> Value {
                 generator.subschema_for::<ServerRejoinResult>(),
             ),
             OperationKind::NodeDrain => (
-                schemars::json_schema!({"allOf": [generator.subschema_for::<NodeParams>(), generator.subschema_for::<protocol::pbx::operation::DrainOptions>()]}),
+                schemars::json_schema!({"allOf": [generator.subschema_for::<NodeParams>(), generator.subschema_for::<protocol::pbx::operation::DrainOptions>(), generator.subschema_for::<protocol::pbx::operation::EvictionOptions>()]}),
                 generator.subschema_for::<NodeDrainResult>(),
             ),
             OperationKind::NodeForget => (

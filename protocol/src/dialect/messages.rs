@@ -226,7 +226,7 @@ tables! {
     PARAMS {
         name, snapshot, source: Enum("snapshot_source"), token_hash, release, subject, role: Enum("role"), recipient_key: Key,
         lifetime_seconds, everyone, endpoint, region, bucket, folder, access_key: Sealed, secret_key: Sealed, server_url,
-        token: Sealed, node, force, delete_emptydir_data, timeout_seconds, uncordon,
+        token: Sealed, node, force, delete_emptydir_data, timeout_seconds, uncordon, dry_run, grace_period_seconds,
     }
 
     EVENT {
@@ -357,7 +357,8 @@ mod tests {
             enroll::S3Access,
             op::ServerRejoinParams,
             op::NodeParams,
-            op::DrainOptions
+            op::DrainOptions,
+            op::EvictionOptions
         );
         let events = with!(
             op::OperationEvents,

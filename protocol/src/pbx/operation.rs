@@ -252,6 +252,31 @@ impl OperationOffer {
         json::parse(self.params.get().as_bytes())
     }
 
+    /// The optional parameters of a `node.drain` that control its evictions.
+    pub fn eviction_options(&self) -> Result<EvictionOptions, JsonRefusal> {
+        json::parse(self.params.get().as_bytes())
+    }
+
+    /// The names of the parameters that this kind does not have, and that an agent ignores (WIRE-5). A null counts as absent.
+    ///
+    /// # Errors
+    /// As [`OperationOffer::params`].
+    pub fn ignored_params(&self) -> Result<Vec<String>, ParamsRefusal> {
+        let object = |raw: &RawJson| -> serde_json::Map<String, Value> {
+            serde_json::from_str(raw.get()).unwrap_or_default()
+        };
+        let mut known = object(&self.params()?.to_raw());
+        if self.kind == OperationKind::NodeDrain {
+            known.extend(object(&RawJson::of(&DrainOptions::default())));
+            known.extend(object(&RawJson::of(&EvictionOptions::default())));
+        }
+        Ok(object(&self.params)
+            .into_iter()
+            .filter(|(name, value)| !value.is_null() && !known.contains_key(name))
+            .map(|(name, _)| name)
+            .collect())
+    }
+
     /// The second stage: the parameters, by kind. A secret in clear is named as such even where another mistake stands
     /// before it (OPS-10).
     pub fn params(&self) -> Result<Params, ParamsRefusal> {
@@ -268,6 +293,7 @@ impl OperationOffer {
             OperationKind::ServerRejoin => json::parse(bytes).map(Params::ServerRejoin),
             OperationKind::NodeDrain => self
                 .drain_options()
+                .and_then(|_| self.eviction_options())
                 .and_then(|_| json::parse(bytes))
                 .map(Params::NodeDrain),
             OperationKind::NodeForget => json::parse(bytes).map(Params::NodeForget),
@@ -489,6 +515,17 @@ pub struct DrainOptions {
     pub uncordon: bool,
 }
 
+/// Further optional parameters of `node.drain`, sent beside `node`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct EvictionOptions {
+    /// Change nothing, and report the pods that a drain would evict or the obstacles that it would meet.
+    pub dry_run: bool,
+    /// The time that each pod gets to terminate, in place of its own `terminationGracePeriodSeconds`.
+    pub grace_period_seconds: Option<u32>,
+}
+
 /// The result of an operation that succeeded, one type a kind.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum OperationResult {
@@ -699,7 +736,7 @@ pub struct ServerRejoinResult {
 /// Result of `node.drain`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct NodeDrainResult {
-    /// The evicted pods.
+    /// The evicted pods; after a dry run, the pods that would be evicted.
     pub evicted: Vec<String>,
     /// The remaining pods. Empty since a drain fails if any remain; agents of version 0.1.0 may list some.
     pub left: Vec<String>,

@@ -71,6 +71,29 @@ pub(super) fn validate(mut schedule: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// An upper bound on the seconds between two runs. None for an invalid schedule, or one that can pause for months.
+pub(super) fn interval_seconds_max(schedule: &str) -> Option<u64> {
+    const HOUR: u64 = 3600;
+    // The longest day is the one on which daylight saving time ends.
+    const DAY: u64 = 25 * HOUR;
+    validate(schedule).ok()?;
+    let words = schedule.split_whitespace().filter(|it| !it.contains("TZ="));
+    let words: Vec<&str> = words.map(|it| if it == "?" { "*" } else { it }).collect();
+    Some(match words[..] {
+        ["@every", duration] => duration
+            .parse::<jiff::SignedDuration>()
+            .ok()?
+            .unsigned_abs()
+            .as_secs(),
+        ["@hourly"] | [_, "*", "*", "*", "*"] => HOUR,
+        ["@daily" | "@midnight"] | [_, _, "*", "*", "*"] => DAY,
+        ["@weekly"] | [_, _, "*", "*", _] => 7 * DAY,
+        // The 31st can be two months away.
+        ["@monthly"] | [_, _, _, "*", _] => 62 * DAY,
+        _ => return None,
+    })
+}
+
 fn is_duration(text: &str) -> bool {
     const UNITS: [char; 3] = ['h', 'm', 's'];
     let is_number =
@@ -81,6 +104,25 @@ fn is_duration(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bounds_the_interval_of_a_schedule() {
+        for (schedule, hours) in [
+            ("*/5 * * * *", Some(1)),
+            ("@every 2h", Some(2)),
+            ("CRON_TZ=Europe/Berlin 0 */6 ? * *", Some(25)),
+            ("0 3 * * sat", Some(175)),
+            ("0 3 31 * *", Some(1550)),
+            ("0 3 1 1 *", None),
+            ("daily", None),
+        ] {
+            assert_eq!(
+                interval_seconds_max(schedule),
+                hours.map(|it| it * 3600),
+                "{schedule}"
+            );
+        }
+    }
 
     #[test]
     fn accepts_the_dialect_of_k3s_and_no_other() {

@@ -18,6 +18,7 @@ use protocol::pbx::operation::{
     EventState, OperationEvent, OperationOffer, OperationResult, Reason, Step,
 };
 use protocol::pbx::sync::OperationState;
+use protocol::text::escape_controls;
 use protocol::time::Timestamp;
 
 use super::durable::{Durable, FinishedOperation, Outbox, Undeliverable};
@@ -39,10 +40,10 @@ pub(super) struct End {
 }
 
 impl End {
-    pub(super) fn succeeded(result: Option<OperationResult>) -> Self {
+    pub(super) fn succeeded(result: Option<OperationResult>, message: Option<String>) -> Self {
         Self {
             state: EventState::Succeeded,
-            message: None,
+            message,
             reason: None,
             result: result.map(Box::new),
         }
@@ -175,7 +176,20 @@ pub(super) fn end_behind(shared: &mut Shared, operation: &OperationId, stored: u
 }
 
 /// The final event, and what is remembered for 30 days (OPS-7).
-fn write_end(shared: &mut Shared, offer: &OperationOffer, sequence: u64, end: End) {
+fn write_end(shared: &mut Shared, offer: &OperationOffer, sequence: u64, mut end: End) {
+    let ignored = offer.ignored_params().unwrap_or_default();
+    if !ignored.is_empty() {
+        let names: Vec<String> = ignored
+            .iter()
+            .map(|name| escape_controls(&format!("{name:.64}")))
+            .collect();
+        // It comes first, because a long message is cut.
+        let note = format!("ignored parameters: {}", listed(&names, ", "));
+        end.message = Some(match end.message {
+            Some(message) => format!("{note}; {message}"),
+            None => note,
+        });
+    }
     let last = OperationEvent {
         sequence,
         message: end.message.as_deref().map(cut),
@@ -295,6 +309,21 @@ pub(super) fn state_of(state: EventState) -> OperationState {
         EventState::Failed => OperationState::Failed,
         EventState::Unsupported => OperationState::Unsupported,
         EventState::Refused => OperationState::Refused,
+    }
+}
+
+/// Joins as many items as leave room for a second list in a message, and counts the others.
+pub(super) fn listed(items: &[String], separator: &str) -> String {
+    let mut bytes = 0;
+    let fitting = items.iter().take_while(|item| {
+        bytes += item.len() + separator.len();
+        bytes <= MESSAGE_BYTES_MAX * 2 / 5
+    });
+    let count = fitting.count();
+    let text = items[..count].join(separator);
+    match items.len() - count {
+        0 => text,
+        more => format!("{text} and {more} more"),
     }
 }
 

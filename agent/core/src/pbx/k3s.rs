@@ -120,6 +120,11 @@ pub fn secrets<'a>(_cluster: &'a ClusterId, of: &'a BootstrapSecrets) -> [Secret
     ]
 }
 
+/// An upper bound on the seconds between two snapshots of a schedule. None if it is invalid, or can pause for months.
+pub fn snapshot_interval_seconds_max(schedule: &str) -> Option<u64> {
+    cron::interval_seconds_max(schedule)
+}
+
 /// The hash of a token, as k3s writes it beside a snapshot: the first 12 hex digits of SHA-256 of the token's password. A token is
 /// `K10<hash>::<user>:<password>`, or the password alone.
 pub fn token_hash(token: &str) -> String {

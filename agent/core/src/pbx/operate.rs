@@ -393,12 +393,13 @@ impl Operate {
             return;
         };
         let result = steps::result(running, &shared.facts);
+        let remark = steps::remark(&running.offer);
         if let StepData::AgentRotateKey { new: Some(new), .. } = &running.data {
             let key = new.handle.signing.key_id();
             shared.note(Note::KeysRotated { key });
         }
         self.run = None;
-        events::end_running(shared, End::succeeded(result));
+        events::end_running(shared, End::succeeded(result, remark));
     }
 
     /// The step has failed, and with it the operation: its name and the last lines of its log are reported (OPS-3).

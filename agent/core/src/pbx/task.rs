@@ -47,7 +47,7 @@ pub enum Task {
     /// Waits until the Kubernetes API answers, or the deadline.
     WaitApi,
     /// Writes the Secrets `kube-system/hcloud` and `kube-system/pbx-etcd-s3` (FILE-17). For a document, also does the leader's
-    /// periodic upkeep: updates the bindings of the `edit` role and retries exhausted Helm jobs.
+    /// periodic upkeep: updates the bindings of the `edit` role, and paces and retries failing Helm jobs.
     WriteSecrets(Secrets),
     /// Writes k3s's drop-ins where they differ (FILE-16): [`Done::DropIns`].
     WriteDropIns(DropIns),
@@ -144,7 +144,7 @@ pub enum Task {
         /// The key of whoever asked.
         recipient: SealingPublicKey,
     },
-    /// Lists the ServiceAccounts of access: [`Done::Accounts`] (OP-8).
+    /// Lists the ServiceAccounts of access, including deleted ones that still have a binding: [`Done::Accounts`] (OP-8).
     ListAccounts,
     /// Deletes ServiceAccounts of access, as far as they are there; their tokens end with them (OP-8).
     DeleteAccounts(Vec<AccountName>),
@@ -193,6 +193,9 @@ pub enum Task {
     /// Moves what runs on a node elsewhere, as far as it may be moved: [`Done::Evicted`] (OP-12).
     Evict(NodeName),
     /// [`Task::Evict`] with options. Each remaining pod is followed by the reason in parentheses.
+    ///
+    /// With `uncordon`, which means that nothing is evicted, it is a dry run. That returns [`Done::Cordoned`] with the pods that
+    /// a drain would evict, or [`Done::Evicted`] with the pods that would remain.
     Drain(NodeName, DrainOptions),
     /// Undoes [`Task::Cordon`]. Fails if the node was cordoned by other means.
     Uncordon(NodeName),

@@ -711,7 +711,7 @@ fn a_chart_that_fails_is_never_installed_anew_once_it_has_run() {
     world.ten_minutes();
     assert_eq!(
         world.states(),
-        ["a failed: release a is failed, needs retry"]
+        ["a failed: release a is failed, needs retry: job failed"]
     );
 }
 

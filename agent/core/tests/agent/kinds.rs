@@ -398,6 +398,19 @@ fn op_12_a_node_is_drained() {
     }
 }
 
+// rules OP-12, WIRE-5
+#[test]
+fn op_12_the_final_event_names_ignored_parameters() {
+    let mut world = World::enrolled();
+    let mut drain = of_node("op_1", "fsn1-server-2", Params::NodeDrain);
+    let params = json!({"node": "fsn1-server-2", "grace_period_seconds": 5, "other": null, "dryrun\n": true});
+    drain.params = protocol::json::RawJson::of(&params);
+    world.offer(&drain);
+    let last = world.run_operation().pop().unwrap();
+    assert_eq!(last.state, EventState::Succeeded);
+    assert_eq!(last.message.unwrap(), "ignored parameters: dryrun\\n");
+}
+
 // rule OP-12: a Node is deleted only after it was silent, only if it is still the one that was, and never the agent's own.
 #[test]
 fn op_12_a_node_is_forgotten_and_never_the_agents_own() {

@@ -9,6 +9,7 @@ mod drain;
 mod edit_role;
 mod health;
 mod helm;
+mod helm_jobs;
 mod leases;
 mod managed;
 mod nodes;
@@ -16,7 +17,7 @@ mod nodes;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ use protocol::id::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(super) use self::drain::{Obstacles, Pods};
 use super::download::causes;
 use super::k3s::KUBECONFIG;
 
@@ -56,6 +58,8 @@ pub(super) struct Cluster {
     has_peers: AtomicBool,
     /// True at first, because an earlier process may have taken the restart Lease.
     may_hold_restart_lease: AtomicBool,
+    /// When this agent last applied a HelmChart, in Unix seconds.
+    chart_applied_at: AtomicI64,
 }
 
 /// A failed request.
@@ -105,6 +109,7 @@ impl Cluster {
             client: Mutex::new(None),
             has_peers: false.into(),
             may_hold_restart_lease: true.into(),
+            chart_applied_at: 0.into(),
         }
     }
 

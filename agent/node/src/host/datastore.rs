@@ -370,7 +370,7 @@ StandardOutput=append:{}
         }
     }
 
-    /// Has k3s join another server from its next start on, and sets its data aside.
+    /// Has k3s join another server from its next start on, and sets its data, certificates and credentials aside.
     ///
     /// In this order: a k3s that a reboot starts in between must not found a cluster of its own.
     pub(super) fn join(
@@ -394,6 +394,20 @@ StandardOutput=append:{}
         text.push('\n');
         self.write_join(&text)?;
         crash_point!("rejoin.configured");
+        // k3s exits if these are newer than the cluster's, and fetches them if they are missing. The datastore goes last,
+        // because its new name is the evidence.
+        for name in ["tls", "cred"] {
+            let directory = self.0.path(DATA).with_file_name(name);
+            // A k3s that started since an interrupted attempt has made the directory again.
+            let mut aside = directory.with_file_name(format!("{name}-before-{operation}"));
+            while aside.exists() {
+                aside.add_extension("again");
+            }
+            if directory.exists() {
+                files::rename(&directory, &aside, Outlives::PowerLoss)
+                    .map_err(failed(&directory, "setting it aside"))?;
+            }
+        }
         let (data, aside) = (self.0.path(DATA), self.set_aside_for(operation));
         if data.exists() {
             files::rename(&data, &aside, Outlives::PowerLoss)
@@ -603,7 +617,9 @@ mod tests {
         fs::write(datastore.0.path(DATA).join("etcd"), "members").unwrap();
         assert_eq!(datastore.join_evidence(&first), Evidence::NotStarted);
         let token = Secret::from(b"a\"b".to_vec());
+        let tls = datastore.0.path(DATA).with_file_name("tls");
         for _ in 0..2 {
+            fs::create_dir_all(tls.join("etcd")).unwrap();
             datastore
                 .join(&first, "https://n-2:6443", &token, None)
                 .unwrap();
@@ -611,6 +627,10 @@ mod tests {
                 datastore.join_evidence(&first),
                 Evidence::Completed(Done::Plain)
             );
+        }
+        assert!(!tls.exists());
+        for name in ["tls-before-op_1", "tls-before-op_1.again"] {
+            assert!(tls.with_file_name(name).join("etcd").exists(), "{name}");
         }
         let kept = datastore.set_aside_for(&first).join("etcd");
         assert_eq!(fs::read_to_string(kept).unwrap(), "members");

@@ -1,7 +1,8 @@
 //! Reads the settings that a joining server must share with its cluster.
 //!
-//! k3s refuses to join if `secrets-encryption` differs, and clusters enrolled by version 0.1.0 have it off. The server is
-//! authenticated as k3s does it: by the CA hash in a full token, or on first use with a short token.
+//! k3s refuses to join if a critical setting differs, and the agent sets two of them. Clusters enrolled by version 0.1.0 have
+//! `secrets-encryption` off, and `disable: servicelb` follows the ingress mode only after a restart. The server is authenticated
+//! as k3s does it: by the CA hash in a full token, or on first use with a short token.
 
 use std::time::Duration;
 
@@ -17,18 +18,19 @@ use super::{Undone, undone};
 const CA_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerConfig {
-    #[serde(default)]
-    encrypt_secrets: bool,
+pub(super) struct CriticalSettings {
+    #[serde(default, rename = "EncryptSecrets")]
+    pub(super) encrypts_secrets: bool,
+    #[serde(default, rename = "DisableServiceLB")]
+    pub(super) disables_servicelb: bool,
 }
 
-/// Whether the cluster at `server` encrypts Secrets.
-pub(super) async fn encrypts_secrets(
+/// The settings that the k3s at `server` runs with.
+pub(super) async fn critical_settings(
     server: &str,
     token: &str,
     agent_token: &str,
-) -> Result<bool, Undone> {
+) -> Result<CriticalSettings, Undone> {
     let server = server.trim_end_matches('/');
     // The unverified client below uses the process's provider. An error means that one is installed already.
     let _ = CryptoProvider::clone(&provider()).install_default();
@@ -45,22 +47,18 @@ pub(super) async fn encrypts_secrets(
         .tls_backend_preconfigured(client_config(&trust)?)
         .build()?;
     let url = format!("{server}/v1-k3s/config");
-    let password = split(if agent_token.is_empty() {
-        token
-    } else {
-        agent_token
-    })
-    .1;
-    let response = client
-        .get(&url)
-        .basic_auth("node", Some(password))
-        .send()
-        .await?;
-    Ok(good(response, &url)
-        .await?
-        .json::<ServerConfig>()
-        .await?
-        .encrypt_secrets)
+    let request = |token| {
+        client
+            .get(&url)
+            .basic_auth("node", Some(split(token).1))
+            .send()
+    };
+    let mut response = request(agent_token).await?;
+    // A cluster without an agent token accepts the server token in its place.
+    if matches!(response.status().as_u16(), 401 | 403) {
+        response = request(token).await?;
+    }
+    Ok(good(response, &url).await?.json().await?)
 }
 
 /// The CA hash and the password of `K10<hash>::<user>:<password>`, or of a bare password.

@@ -23,7 +23,9 @@ pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 pub(super) const ENCRYPTION: &str = "secrets-encryption";
 
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
-const DROP_INS: &str = "/etc/rancher/k3s/config.yaml.d";
+pub(super) const DROP_INS: &str = "/etc/rancher/k3s/config.yaml.d";
+/// Overrides `disable` for the start at which a server joins.
+const JOINING: &str = "/etc/rancher/k3s/config.yaml.d/99-pbx-joining.yaml";
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests";
 /// Says that drop-ins are newer than a run of k3s, and which. It goes with the power, as that run does.
 const UNREAD: &str = "/run/pbx-agent/drop-ins-unread-by";
@@ -56,6 +58,11 @@ impl K3sFiles {
 
     /// The settings as k3s reads them: the main file, then the drop-ins by name. Unreadable files are left to k3s to report.
     pub(super) fn settings(&self) -> Map<String, Value> {
+        self.entries().into_iter().collect()
+    }
+
+    /// The keys and values of all files, in k3s's order.
+    fn entries(&self) -> Vec<(String, Value)> {
         let drop_ins = fs::read_dir(self.0.path(DROP_INS))
             .into_iter()
             .flatten()
@@ -75,6 +82,52 @@ impl K3sFiles {
                 _ => None,
             };
         files.iter().filter_map(read).flatten().collect()
+    }
+
+    /// The components that k3s is configured to disable. `disable+` appends, and a value may be a list or contain commas.
+    fn disabled(&self) -> Vec<String> {
+        let mut disabled = Vec::new();
+        for (key, value) in self.entries() {
+            match key.as_str() {
+                "disable" => disabled.clear(),
+                "disable+" => {}
+                _ => continue,
+            }
+            let values = value
+                .as_array()
+                .map_or(std::slice::from_ref(&value), Vec::as_slice);
+            let names = values
+                .iter()
+                .filter_map(Value::as_str)
+                .flat_map(|it| it.split(','));
+            disabled.extend(names.map(|it| it.trim().to_owned()));
+        }
+        disabled
+    }
+
+    /// Makes the next start of k3s use the cluster's ServiceLB setting, without which it cannot join.
+    pub(super) fn adopt_servicelb(&self, is_disabled: bool) -> Result<(), FileRefused> {
+        const SERVICELB: &str = "servicelb";
+        let mut disabled = self.disabled();
+        if disabled.iter().any(|it| it == SERVICELB) == is_disabled {
+            return Ok(());
+        }
+        disabled.retain(|it| it != SERVICELB);
+        disabled.extend(is_disabled.then(|| SERVICELB.to_owned()));
+        let text = format!("disable: {}\n", Value::from(disabled));
+        write(&self.0.path(JOINING), text.as_bytes(), Outlives::PowerLoss)
+    }
+
+    /// Returns to the server's own settings, which k3s compares only when it joins. `run` then needs a restart (SYNC-5).
+    pub(super) fn end_join(&self, run: Option<&str>) -> Result<(), FileRefused> {
+        let path = self.0.path(JOINING);
+        if !path.exists() {
+            return Ok(());
+        }
+        if let Some(run) = run {
+            write(&self.0.path(UNREAD), run.as_bytes(), Outlives::ProgramEnd)?;
+        }
+        fs::remove_file(&path).map_err(|error| FileRefused::Io { path, error })
     }
 
     /// The server token that a reset would use. A rejoin or a rotation may have replaced the one from the enrollment.

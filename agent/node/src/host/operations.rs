@@ -37,7 +37,7 @@ impl Node<'_> {
         Ok(Bucket::of(access, open, &self.0.downloads)?)
     }
 
-    fn bucket_of(&self, of: &BucketOf) -> Result<Bucket<'_>, Undone> {
+    pub(super) fn bucket_of(&self, of: &BucketOf) -> Result<Bucket<'_>, Undone> {
         match of {
             BucketOf::Bootstrap => self.bucket(&self.bootstrap()?.secrets.s3),
             BucketOf::Document(access) => self.bucket(access),
@@ -54,7 +54,9 @@ impl Node<'_> {
         name: &SnapshotName,
         tell: Tell<'_>,
     ) -> Result<Done, Undone> {
-        let name = self.0.datastore.save(name, tell).await?;
+        let name = self
+            .without_bucket_retention(self.0.datastore.save(name, tell))
+            .await??;
         crash_point!("snapshot.saved");
         Ok(Done::SnapshotSaved { name })
     }
@@ -215,10 +217,13 @@ impl Node<'_> {
             token: params.token.clone(),
             ..self.bootstrap()?.k3s
         };
-        let encrypts = match self.cluster_encrypts(&params.server_url, &tokens).await {
-            Ok(encrypts) => Some(encrypts),
+        let encrypts = match self.cluster_settings(&params.server_url, &tokens).await {
+            Ok(cluster) => {
+                self.0.k3s.adopt_servicelb(cluster.disables_servicelb)?;
+                Some(cluster.encrypts_secrets)
+            }
             Err(Undone(cause)) => {
-                log(&format!("{cause}; keeping this server's setting"));
+                log(&format!("{cause}; keeping this server's settings"));
                 self.0
                     .k3s
                     .settings()
@@ -324,7 +329,7 @@ impl Node<'_> {
     }
 }
 
-fn operation(task: &Recorded<Task>) -> Result<&OperationId, Undone> {
+pub(super) fn operation(task: &Recorded<Task>) -> Result<&OperationId, Undone> {
     match &task.record().work {
         Work::Operation { operation, .. } => Ok(operation),
         other => Err(Undone(format!(

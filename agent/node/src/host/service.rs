@@ -25,6 +25,7 @@ impl Node<'_> {
                 answer.k3s.config.entry(key).or_insert(value.clone());
             }
         }
+        let mut cluster = None;
         // Neither setting can change on a server that already has data.
         if !self.0.datastore.exists() {
             answer
@@ -32,41 +33,49 @@ impl Node<'_> {
                 .config
                 .entry("node-name")
                 .or_insert(self.0.name.as_str().into());
-            if !answer.k3s.config.contains_key(k3s::ENCRYPTION) {
-                let server = answer.k3s.config.get("server").or(existing.get("server"));
-                let encrypts = match server.and_then(Value::as_str).filter(|it| !it.is_empty()) {
-                    Some(server) => self.cluster_encrypts(server, &answer.k3s).await?,
-                    None => true,
-                };
-                answer
-                    .k3s
-                    .config
-                    .insert(k3s::ENCRYPTION.to_owned(), encrypts.into());
+            let server = answer.k3s.config.get("server").or(existing.get("server"));
+            if let Some(server) = server.and_then(Value::as_str).filter(|it| !it.is_empty()) {
+                match self.cluster_settings(server, &answer.k3s).await {
+                    Ok(settings) => cluster = Some(settings),
+                    Err(Undone(cause)) if answer.k3s.config.contains_key(k3s::ENCRYPTION) => {
+                        tracing::warn!("{cause}; keeping this server's settings");
+                    }
+                    Err(error) => return Err(error),
+                }
             }
+            let encrypts = cluster.as_ref().is_none_or(|it| it.encrypts_secrets);
+            answer
+                .k3s
+                .config
+                .entry(k3s::ENCRYPTION)
+                .or_insert(encrypts.into());
         }
         if let Some(host) = &answer.host {
             self.0
                 .k3s
                 .write_drop_ins(&DropIns::from(host), self.k3s_run().await?.as_deref())?;
         }
-        Ok(self
-            .0
+        self.0
             .k3s
-            .write(&answer, |sealed| self.records().open_sealed(sealed))?)
+            .write(&answer, |sealed| self.records().open_sealed(sealed))?;
+        if let Some(cluster) = cluster {
+            self.0.k3s.adopt_servicelb(cluster.disables_servicelb)?;
+        }
+        Ok(())
     }
 
-    pub(super) async fn cluster_encrypts(
+    pub(super) async fn cluster_settings(
         &self,
         server: &str,
         k3s: &K3sBootstrap,
-    ) -> Result<bool, Undone> {
+    ) -> Result<join::CriticalSettings, Undone> {
         let open = |sealed| {
             self.records()
                 .open_sealed(sealed)
                 .ok_or_else(|| undone("cannot decrypt the k3s tokens"))
         };
         let (token, agent_token) = (open(&k3s.token)?, open(&k3s.agent_token)?);
-        let found = join::encrypts_secrets(
+        let found = join::critical_settings(
             server,
             token.expose_text().unwrap_or_default(),
             agent_token.expose_text().unwrap_or_default(),
@@ -74,7 +83,7 @@ impl Node<'_> {
         .await;
         found.map_err(|Undone(cause)| {
             Undone(format!(
-                "cannot read the cluster's secrets-encryption setting: {cause}"
+                "cannot read the cluster's secrets-encryption and servicelb settings: {cause}"
             ))
         })
     }

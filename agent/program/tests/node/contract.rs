@@ -530,6 +530,12 @@ fn gives_access<H: Host>(story: &mut Story<'_, H>, keys: &KeyHandle, secrets: &B
 
 fn loses_a_server<H: Host>(story: &mut Story<'_, H>) {
     let own: NodeName = NODE.parse().unwrap();
+    let dry_run = protocol::pbx::operation::DrainOptions {
+        uncordon: true,
+        ..Default::default()
+    };
+    story.does(Task::Drain(own.clone(), dry_run));
+    story.refuses(Task::Drain(OTHER.parse().unwrap(), dry_run));
     story.does(Task::Cordon(own.clone()));
     story.does(Task::Evict(own.clone()));
     story.does(Task::Drain(own.clone(), Default::default()));

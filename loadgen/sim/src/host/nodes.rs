@@ -39,6 +39,17 @@ impl SimHost {
         }
     }
 
+    pub(super) fn preview_drain(&mut self, node: &NodeName) -> Result<Done, Undone> {
+        let left = self.cluster().guarded_pods(node)?;
+        let left = left.ok_or_else(|| format!("there is no Node {node}"))?;
+        Ok(match left.is_empty() {
+            true => Done::Cordoned {
+                pods: self.cluster().pods(node),
+            },
+            false => Done::Evicted { left },
+        })
+    }
+
     pub(super) fn drain(&mut self, node: &NodeName, effects: &mut Effects) -> Result<Done, Undone> {
         loop {
             let Some(pod) = self.cluster().next_to_evict(node)? else {

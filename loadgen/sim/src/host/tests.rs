@@ -664,3 +664,31 @@ fn a_drain_evicts_the_other_pods_and_names_the_protected_one() {
     let left = vec![pods[0].clone()];
     assert_eq!(lab.run(Task::Evict(node)), Ok(Done::Evicted { left }));
 }
+
+#[test]
+fn a_dry_run_of_a_drain_changes_nothing() {
+    let mut lab = Lab::enrolled();
+    let node = lab.host.server.node.clone();
+    let pods = lab.cluster.lock().unwrap().pods(&node);
+    let options = protocol::pbx::operation::DrainOptions {
+        uncordon: true,
+        ..Default::default()
+    };
+    let dry_run = Task::Drain(node.clone(), options);
+    assert_eq!(
+        lab.run(dry_run.clone()),
+        Ok(Done::Cordoned { pods: pods.clone() })
+    );
+    lab.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
+    assert_eq!(
+        lab.run(dry_run),
+        Ok(Done::Evicted {
+            left: pods[..1].to_vec()
+        })
+    );
+    let mut cluster = lab.cluster.lock().unwrap();
+    assert_eq!(
+        (cluster.pods(&node), cluster.is_cordoned(&node)),
+        (pods, false)
+    );
+}

@@ -574,11 +574,16 @@ impl Round {
             match (&seen.status, &mut shows.platform) {
                 (
                     Status::Chart {
-                        failed: Some(_), ..
+                        failed: Some(cause),
+                        ..
                     },
                     _,
                 ) => {
-                    shows.failed_release = Some(seen.id.name().to_owned());
+                    let failure = Some((seen.id.name().to_owned(), cause.clone()));
+                    match seen.is_deleting {
+                        true => shows.failed_uninstall = failure,
+                        false => shows.failed_release = failure,
+                    }
                 }
                 (
                     Status::Platform {

@@ -74,7 +74,7 @@ pub enum Status {
     Chart {
         /// The job for what it holds now is complete, and its release is `deployed`.
         is_deployed: bool,
-        /// The job has failed for good, and why.
+        /// Why the release or its Job has failed. While the chart is being deleted: why its uninstall Job has failed.
         failed: Option<String>,
         /// The namespace of its release.
         namespace: String,

@@ -56,8 +56,10 @@ pub(super) struct Shows {
     pub(super) deleting: Option<String>,
     /// That nothing of it is there was seen twice in a row.
     pub(super) is_gone_for_sure: bool,
-    /// A release of it that has failed for good.
-    pub(super) failed_release: Option<String>,
+    /// The name of a failed release, and the cause.
+    pub(super) failed_release: Option<(String, String)>,
+    /// The name of a release that could not be uninstalled, and the cause.
+    pub(super) failed_uninstall: Option<(String, String)>,
     /// Its health check passes, or it has none.
     pub(super) is_healthy: bool,
     /// Its Platform, if it has one.
@@ -147,7 +149,7 @@ fn on(facts: &Facts) -> Verdict {
         return pending(format!("waiting for add-on {}", other.name));
     }
     if let Some(object) = &shows.deleting {
-        return pending(format!("waiting for the deletion of {object}"));
+        return uninstalling(shows, format!("waiting for the deletion of {object}"));
     }
     match &facts.form {
         Form::Unknown => to_do(Act::Compare, pending("checking")),
@@ -157,7 +159,9 @@ fn on(facts: &Facts) -> Verdict {
             None => to_do(Act::Apply, pending("applying")),
         },
         Form::Same => match &shows.failed_release {
-            Some(release) => failed_for_now(format!("release {release} is failed, needs retry")),
+            Some((release, cause)) => {
+                failed_for_now(format!("release {release} is failed, needs retry: {cause}"))
+            }
             None if !shows.is_healthy => pending("health check not passing yet"),
             None => settled(AddonState::Applied),
         },
@@ -206,7 +210,17 @@ fn off(facts: &Facts) -> Verdict {
     }
     match shows.has_deletable {
         true => to_do(Act::Delete, pending(IS_DELETED)),
-        false => pending(IS_DELETED),
+        false => uninstalling(shows, IS_DELETED),
+    }
+}
+
+/// Waits for a deletion, unless its uninstall Job has failed.
+fn uninstalling(shows: &Shows, waiting: impl Into<String>) -> Verdict {
+    match &shows.failed_uninstall {
+        Some((release, cause)) => {
+            failed_for_now(format!("cannot uninstall release {release}: {cause}"))
+        }
+        None => pending(waiting),
     }
 }
 
@@ -566,8 +580,8 @@ mod tests {
             (
                 "a release that is stuck",
                 ON,
-                &|f| f.shows.failed_release = Some("x".into()),
-                "failed: release x is failed, needs retry",
+                &|f| f.shows.failed_release = Some(("x".into(), "timeout".into())),
+                "failed: release x is failed, needs retry: timeout",
                 Nothing,
             ),
             (

@@ -99,10 +99,7 @@ pub(super) fn begin(
         Params::S3Verify(_) => Ok(StepData::S3Verify { objects_seen: None }),
         Params::DiagCollect(_) => diagnose::begin(offer),
         Params::ServerRejoin(_) => Ok(StepData::ServerRejoin),
-        Params::NodeDrain(_) => Ok(StepData::NodeDrain {
-            pods: None,
-            left: None,
-        }),
+        Params::NodeDrain(_) => servers::begin_draining(offer),
         Params::NodeForget(params) => servers::begin_forgetting(params, facts),
         Params::ClusterUpgrade(_) => upgrade::begin(facts),
     }
@@ -130,11 +127,7 @@ pub(super) fn doing(durable: &Durable, running: &RunningOperation, limits: &Limi
         Params::S3Verify(s3) => bucket::doing(step, s3),
         Params::DiagCollect(_) => diagnose::doing(step),
         Params::ServerRejoin(params) => servers::rejoining(step, params),
-        Params::NodeDrain(params) => running
-            .offer
-            .drain_options()
-            .ok()
-            .and_then(|options| servers::draining(step, params, options)),
+        Params::NodeDrain(params) => servers::draining(step, params, &running.offer),
         Params::NodeForget(params) => servers::forgetting(step, params, data, limits),
         Params::ClusterUpgrade(params) => upgrade::doing(durable, step, params, data, limits),
     };
@@ -190,6 +183,13 @@ pub(super) fn result(running: &RunningOperation, facts: &BootFacts) -> Option<Op
         data @ StepData::NodeDrain { .. } => servers::drain_result(data),
         StepData::NodeForget { gone } => gone.as_ref().map(servers::forget_result),
     }
+}
+
+/// The message of a success whose result could be misread.
+pub(super) fn remark(offer: &OperationOffer) -> Option<String> {
+    servers::is_dry_run(offer).then(|| {
+        "dry run: nothing was changed; `evicted` lists the pods that a drain would evict".to_owned()
+    })
 }
 
 /// Access to the bucket: of the document that was taken last, or of the enrollment before the first.

@@ -4,14 +4,14 @@
 //! Node is deleted by UID, so that one that registered again survives.
 
 use protocol::pbx::operation::{
-    DrainOptions, NodeDrainResult, NodeForgetResult, NodeParams, OperationResult, Reason,
-    ServerRejoinParams, ServerRejoinResult, Step,
+    DrainOptions, NodeDrainResult, NodeForgetResult, NodeParams, OperationKind, OperationOffer,
+    OperationResult, Reason, ServerRejoinParams, ServerRejoinResult, Step,
 };
 
 use super::{Doing, Failure, Progress, other_answer};
 use crate::limits::Limits;
 use crate::pbx::durable::{Gone, StepData};
-use crate::pbx::events::End;
+use crate::pbx::events::{End, listed};
 use crate::pbx::facts::BootFacts;
 use crate::pbx::task::{Done, StopFor, Task};
 
@@ -39,12 +39,35 @@ pub(super) fn rejoin_result(facts: &BootFacts) -> OperationResult {
     })
 }
 
-pub(super) fn draining(step: Step, params: NodeParams, options: DrainOptions) -> Option<Doing> {
+pub(super) fn is_dry_run(offer: &OperationOffer) -> bool {
+    offer.kind == OperationKind::NodeDrain && offer.eviction_options().is_ok_and(|it| it.dry_run)
+}
+
+pub(super) fn begin_draining(offer: &OperationOffer) -> Result<StepData, End> {
+    if is_dry_run(offer) && offer.drain_options().is_ok_and(|it| it.uncordon) {
+        let why = "invalid parameters: dry_run cannot be combined with uncordon";
+        return Err(End::failed(why.to_owned(), None));
+    }
+    Ok(StepData::NodeDrain {
+        pods: None,
+        left: None,
+    })
+}
+
+pub(super) fn draining(step: Step, params: NodeParams, offer: &OperationOffer) -> Option<Doing> {
+    let (node, options) = (params.node, offer.drain_options().ok()?);
     match step {
-        Step::Cordon if options.uncordon => Some(Doing::Task(Task::Uncordon(params.node))),
-        Step::Evict if options.uncordon => Some(Doing::Nothing),
-        Step::Cordon => Some(Doing::Task(Task::Cordon(params.node))),
-        Step::Evict => Some(Doing::Task(Task::Drain(params.node, options))),
+        Step::Cordon if is_dry_run(offer) => {
+            let evict_nothing = DrainOptions {
+                uncordon: true,
+                ..options
+            };
+            Some(Doing::Task(Task::Drain(node, evict_nothing)))
+        }
+        Step::Cordon if options.uncordon => Some(Doing::Task(Task::Uncordon(node))),
+        Step::Evict if options.uncordon || is_dry_run(offer) => Some(Doing::Nothing),
+        Step::Cordon => Some(Doing::Task(Task::Cordon(node))),
+        Step::Evict => Some(Doing::Task(Task::Drain(node, options))),
         Step::Report => Some(Doing::Nothing),
         _ => None,
     }
@@ -57,14 +80,13 @@ pub(super) fn drained(step: Step, data: &mut StepData, done: Done) -> Result<Pro
     match (step, done) {
         (Step::Cordon, Done::Cordoned { pods: found }) => *pods = Some(found),
         (Step::Cordon, Done::Plain) => (*pods, *left) = (Some(Vec::new()), Some(Vec::new())),
+        (Step::Cordon, Done::Evicted { left }) => {
+            let (count, named) = (left.len(), listed(&left, "; "));
+            let why = format!("dry run: nothing was changed; {count} pod(s) would remain: {named}");
+            return Err(why.into());
+        }
         (Step::Evict, Done::Evicted { left }) if !left.is_empty() => {
-            const NAMED_MAX: usize = 20;
-            let named = left[..left.len().min(NAMED_MAX)].join("; ");
-            return Err(format!(
-                "{} pod(s) remain, and the node stays cordoned: {named}",
-                left.len()
-            )
-            .into());
+            return Err(incomplete(pods.as_deref().unwrap_or_default(), &left).into());
         }
         (Step::Evict, Done::Evicted { left: stayed }) => *left = Some(stayed),
         (_, done) => return Err(other_answer(&done)),
@@ -72,18 +94,38 @@ pub(super) fn drained(step: Step, data: &mut StepData, done: Done) -> Result<Pro
     Ok(Progress::Over)
 }
 
+/// Names the pods that a failed drain evicted, and those that remain. An entry of `left` may end with a reason.
+fn incomplete(pods: &[String], left: &[String]) -> String {
+    let remains = |pod: &String| left.iter().any(|it| it.split(' ').next() == Some(pod));
+    let evicted: Vec<String> = pods.iter().filter(|pod| !remains(pod)).cloned().collect();
+    let remaining = format!(
+        "{} pod(s) remain, and the node stays cordoned: {}",
+        left.len(),
+        listed(left, "; ")
+    );
+    match evicted.len() {
+        0 => remaining,
+        count => format!(
+            "{remaining}; evicted {count} pod(s): {}",
+            listed(&evicted, ", ")
+        ),
+    }
+}
+
 pub(super) fn drain_result(data: &StepData) -> Option<OperationResult> {
     let StepData::NodeDrain {
         pods: Some(pods),
-        left: Some(left),
+        left,
     } = data
     else {
         return None;
     };
+    // A dry run has no `evict` task.
+    let left = left.clone().unwrap_or_default();
     let evicted = pods.iter().filter(|pod| !left.contains(pod));
     Some(OperationResult::NodeDrain(NodeDrainResult {
         evicted: evicted.cloned().collect(),
-        left: left.clone(),
+        left,
     }))
 }
 

@@ -4,7 +4,7 @@ use agent_core::pbx::task::{Account, AccountName};
 use agent_drive::crash_point;
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccount;
-use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleRef, Subject};
+use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleBinding, RoleRef, Subject};
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 use protocol::id::NodeName;
@@ -160,6 +160,28 @@ impl Cluster {
                 })
             })
             .collect())
+    }
+
+    /// Also the accounts of which only a binding is left. It would give its role to a new ServiceAccount of the same name.
+    pub(in crate::host) async fn accounts_and_orphans(&self) -> Result<Vec<Account>> {
+        let mut accounts = self.accounts().await?;
+        let mut bindings = self
+            .list_metadata::<ClusterRoleBinding>(&self.all().await?, "")
+            .await?;
+        bindings.extend(
+            self.list_metadata::<RoleBinding>(&self.all().await?, LABEL)
+                .await?,
+        );
+        for name in bindings
+            .iter()
+            .filter_map(|it| AccountName::read(it.name.as_deref()?))
+        {
+            if !accounts.iter().any(|it| it.name == name) {
+                let asked_at = Timestamp::from_unix_ms(0);
+                accounts.push(Account { name, asked_at });
+            }
+        }
+        Ok(accounts)
     }
 
     /// Deletes an account, which invalidates its tokens, and then its bindings.

@@ -1,5 +1,7 @@
 //! Reads, applies and deletes the objects of add-ons.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use agent_core::pbx::addon::object::{
     ADDON_LABEL, Content, MANAGED_LABEL, Object, ObjectId, ObjectKind,
 };
@@ -153,6 +155,9 @@ impl Cluster {
         for (kind, object) in &wanted {
             let object = self.overwrite(*kind, object).await?;
             crash_point!("addon.applied");
+            if *kind == ObjectKind::HelmChart {
+                self.chart_applied_at.store(now().as_second(), Relaxed);
+            }
             applied.push(AppliedObject {
                 uid: uid(&object),
                 fingerprint: fingerprint(&object),

@@ -1,36 +1,42 @@
 //! Cordons and drains nodes, with the safeguards of `kubectl drain` (OP-12).
+//!
+//! A drain concerns only the pods that were on the node when it was cordoned, identified by UID. Their replacements may return
+//! to the node if they tolerate the cordon, or have the same name elsewhere, and are left alone.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_drive::crash_point;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt as _;
-use kube::api::{EvictParams, ListParams};
+use kube::api::{DeleteParams, EvictParams, ListParams, Preconditions};
 use protocol::id::NodeName;
 use protocol::pbx::operation::DrainOptions;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{ApiError, Cluster, FIELD_MANAGER, Result, qualified_name};
+use super::{ApiError, Cluster, FIELD_MANAGER, Result, qualified_name, uid};
+use crate::host::datastore::Tell;
 use crate::host::wait;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const TIMEOUT_SECONDS: u64 = 300;
 /// Shorter than the task's deadline, so that the remaining pods are still reported.
 const TIMEOUT_SECONDS_MAX: u64 = 1_500;
+const TERMINATING: &str = "evicted, but still terminating";
+
+/// The UIDs of pods, by `namespace/name`.
+pub(in crate::host) type Pods = BTreeMap<String, String>;
+/// The reason why each pod stays, by `namespace/name`.
+pub(in crate::host) type Obstacles = BTreeMap<String, String>;
 
 impl Cluster {
-    /// Marks a node unschedulable, and returns the pods that a drain has to evict.
-    pub(in crate::host) async fn cordon(&self, node: &NodeName) -> Result<Vec<String>> {
+    /// Marks a node unschedulable.
+    pub(in crate::host) async fn cordon(&self, node: &NodeName) -> Result<()> {
         self.patch_node(node, json!({"spec": {"unschedulable": true}}))
             .await?;
         crash_point!("drain.cordoned");
-        Ok(self
-            .pods_to_evict(node)
-            .await?
-            .iter()
-            .map(qualified_name)
-            .collect())
+        Ok(())
     }
 
     /// Undoes an agent's cordon. The API server records which manager last changed the field.
@@ -54,54 +60,143 @@ impl Cluster {
             .await
     }
 
-    /// Evicts every pod that may be evicted. Returns the remaining pods, each with the reason.
+    /// The pods that a drain has to evict.
+    pub(in crate::host) async fn pods_to_evict(&self, node: &NodeName) -> Result<Pods> {
+        let pods = self.pods_on(node).await?;
+        Ok(pods
+            .iter()
+            .filter(|pod| must_leave(pod))
+            .map(|pod| (qualified_name(pod), uid(pod).0))
+            .collect())
+    }
+
+    /// Those of `pods` that must not be evicted with these options.
+    pub(in crate::host) async fn protected_pods(
+        &self,
+        node: &NodeName,
+        pods: &Pods,
+        options: DrainOptions,
+    ) -> Result<Obstacles> {
+        let present = self.still_on(node, pods).await?;
+        Ok(present
+            .iter()
+            .filter_map(|pod| Some((qualified_name(pod), protection(pod, options)?.to_owned())))
+            .collect())
+    }
+
+    /// Those of `pods` that are protected, or whose eviction the API server would reject now.
+    pub(in crate::host) async fn preview_drain(
+        &self,
+        node: &NodeName,
+        pods: &Pods,
+        options: DrainOptions,
+    ) -> Result<Obstacles> {
+        self.checked(self.all::<Node>().await?.get(node.as_str()).await)?;
+        let mut obstacles = Obstacles::new();
+        for pod in self.still_on(node, pods).await? {
+            let reason = match protection(&pod, options) {
+                Some(reason) => reason.to_owned(),
+                None => match self.evict(&pod, DeleteParams::default().dry_run()).await {
+                    Ok(_) => continue,
+                    Err(error) => rejection(&error),
+                },
+            };
+            obstacles.insert(qualified_name(&pod), reason);
+        }
+        Ok(obstacles)
+    }
+
+    /// Evicts `pods` and waits for them to end. Returns those that remain. Errors are retried until the timeout, so that the
+    /// caller always learns which pods were evicted.
     pub(in crate::host) async fn drain(
         &self,
         node: &NodeName,
-        options: DrainOptions,
-    ) -> Result<Vec<(String, String)>> {
-        let timeout = options
-            .timeout_seconds
+        pods: &Pods,
+        timeout_seconds: Option<u64>,
+        grace_period_seconds: Option<u32>,
+        log: Tell<'_>,
+    ) -> Obstacles {
+        let timeout = timeout_seconds
             .unwrap_or(TIMEOUT_SECONDS)
             .clamp(1, TIMEOUT_SECONDS_MAX);
         let deadline = Instant::now() + Duration::from_secs(timeout);
+        let params = DeleteParams {
+            grace_period_seconds,
+            ..DeleteParams::default()
+        };
+        let mut remaining: Obstacles = pods
+            .keys()
+            .map(|pod| (pod.clone(), String::new()))
+            .collect();
         loop {
             let is_last_round = Instant::now() >= deadline;
-            let pods = self.pods_to_evict(node).await?;
-            let mut remaining = Vec::new();
-            for pod in &pods {
-                let reason = match protection(pod, options) {
-                    Some(reason) => reason.to_owned(),
-                    None => self.evict(pod).await?,
-                };
-                remaining.push((qualified_name(pod), reason));
+            match self.still_on(node, pods).await {
+                Ok(present) => {
+                    remaining.clear();
+                    for pod in &present {
+                        let reason = match self.evict(pod, params.clone()).await {
+                            Ok(is_new) => {
+                                if is_new {
+                                    log(&format!("evicted {}", qualified_name(pod)));
+                                }
+                                TERMINATING.to_owned()
+                            }
+                            Err(error) => rejection(&error),
+                        };
+                        remaining.insert(qualified_name(pod), reason);
+                    }
+                }
+                Err(error) => remaining
+                    .values_mut()
+                    .filter(|reason| *reason != TERMINATING)
+                    .for_each(|reason| *reason = rejection(&error)),
             }
-            if is_last_round || pods.iter().all(|pod| protection(pod, options).is_some()) {
-                return Ok(remaining);
+            if is_last_round || remaining.is_empty() {
+                return remaining;
             }
             wait(POLL_INTERVAL).await;
         }
     }
 
-    /// Requests an eviction, and returns why the pod may still exist.
-    async fn evict(&self, pod: &Pod) -> Result<String> {
-        if pod.metadata.deletion_timestamp.is_none() {
-            let api = self
-                .namespaced::<Pod>(&pod.namespace().unwrap_or_default())
-                .await?;
-            match self.checked(api.evict(&pod.name_any(), &EvictParams::default()).await) {
-                Ok(_) => {}
-                Err(ApiError::Status { message, .. }) => return Ok(format!("{message:.200}")),
-                Err(error) => return Err(error),
-            }
+    /// Requests the eviction of exactly this pod. Returns false if it was already gone or terminating.
+    async fn evict(&self, pod: &Pod, params: DeleteParams) -> Result<bool> {
+        if pod.metadata.deletion_timestamp.is_some() {
+            return Ok(false);
         }
-        Ok("still terminating".to_owned())
+        let params = EvictParams {
+            delete_options: Some(params.preconditions(Preconditions {
+                uid: pod.uid(),
+                resource_version: None,
+            })),
+            ..EvictParams::default()
+        };
+        let api = self
+            .namespaced::<Pod>(&pod.namespace().unwrap_or_default())
+            .await?;
+        match self.checked(api.evict(&pod.name_any(), &params).await) {
+            Err(ApiError::Status { code: 404, .. }) => Ok(false),
+            evicted => evicted.map(|_| true),
+        }
     }
 
-    async fn pods_to_evict(&self, node: &NodeName) -> Result<Vec<Pod>> {
+    async fn pods_on(&self, node: &NodeName) -> Result<Vec<Pod>> {
         let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
-        let pods = self.checked(self.all::<Pod>().await?.list(&on_node).await)?;
-        Ok(pods.into_iter().filter(must_leave).collect())
+        Ok(self
+            .checked(self.all::<Pod>().await?.list(&on_node).await)?
+            .items)
+    }
+
+    async fn still_on(&self, node: &NodeName, pods: &Pods) -> Result<Vec<Pod>> {
+        let mut present = self.pods_on(node).await?;
+        present.retain(|pod| pods.get(&qualified_name(pod)) == Some(&uid(pod).0));
+        Ok(present)
+    }
+}
+
+fn rejection(error: &ApiError) -> String {
+    match error {
+        ApiError::Status { message, .. } => format!("{message:.200}"),
+        other => other.summary(),
     }
 }
 

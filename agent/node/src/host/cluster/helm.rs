@@ -1,6 +1,5 @@
 //! The state of a chart, read from its HelmChart, helm-controller's Job and Helm's release Secrets.
 
-use agent_core::pbx::addon::object::ObjectKind;
 use agent_core::pbx::addon::seen::{Release, Status};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
@@ -10,19 +9,40 @@ use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 
 use super::addons::condition;
+use super::helm_jobs::{Attempts, paused_at};
 use super::managed::applied_at;
-use super::{Cluster, KUBE_SYSTEM, Result, uid};
-use crate::host::now;
+use super::{Cluster, Result};
 
 /// By then helm-controller has seen a change, so a Job that it did not replace is still current.
 const SETTLED_AFTER: SignedDuration = SignedDuration::from_secs(60);
-const RETRY_AFTER: SignedDuration = SignedDuration::from_mins(10);
+/// A revision that is pending for this long is stuck, even though a Job is running.
+const STUCK_AFTER: SignedDuration = SignedDuration::from_hours(1);
 
 /// One revision of a release.
 pub(super) struct Revision {
     pub(super) release: Release,
-    number: u64,
+    pub(super) number: u64,
     pub(super) status: String,
+    changed_at: Timestamp,
+}
+
+impl Revision {
+    /// Whether Helm began an action on it and has not recorded the end.
+    fn is_pending(&self) -> bool {
+        self.status.starts_with("pending-") || self.status == "uninstalling"
+    }
+}
+
+/// The highest finished revision of a release, if it failed. The one before it is still labelled `deployed`.
+pub(super) fn failed_revision<'a>(
+    release: &Release,
+    revisions: &'a [Revision],
+) -> Option<&'a Revision> {
+    revisions
+        .iter()
+        .filter(|it| it.release == *release && !it.is_pending())
+        .max_by_key(|it| it.number)
+        .filter(|it| it.status == "failed")
 }
 
 impl Cluster {
@@ -38,7 +58,12 @@ impl Cluster {
             .into_iter()
             .filter_map(|secret| {
                 let mut labels = secret.labels?;
+                let changed_at = ["modifiedAt", "createdAt"]
+                    .iter()
+                    .find_map(|key| Timestamp::from_second(labels.get(*key)?.parse().ok()?).ok())
+                    .or(secret.creation_timestamp.map(|at| at.0));
                 Some(Revision {
+                    changed_at: changed_at.unwrap_or_default(),
                     release: Release {
                         name: labels.remove("name")?,
                         namespace: secret.namespace?,
@@ -86,28 +111,6 @@ impl Cluster {
             .filter(|job| job.status.as_ref().is_some_and(|it| it.active > Some(0)));
         Ok(active.map(Job::name_any).collect())
     }
-
-    /// Deletes add-on Jobs that ran out of attempts. helm-controller never retries one, but it recreates a deleted Job.
-    pub(in crate::host) async fn retry_exhausted_jobs(&self) -> Result<()> {
-        let jobs = self.namespaced(KUBE_SYSTEM).await?;
-        for chart in self
-            .list(&self.api_of(ObjectKind::HelmChart).await?, "")
-            .await?
-        {
-            if applied_at(&chart).is_some()
-                && let Some(name) = job_name(&chart)
-                && let Some(job) = self.find(&jobs, name).await?
-                && let Some(failed) = job_condition(&job, "Failed")
-                && failed
-                    .last_transition_time
-                    .as_ref()
-                    .is_none_or(|at| now().duration_since(at.0) >= RETRY_AFTER)
-            {
-                self.delete(&jobs, name, &uid(&job)).await?;
-            }
-        }
-        Ok(())
-    }
 }
 
 pub(super) fn release_of(chart: &DynamicObject) -> Release {
@@ -123,13 +126,13 @@ pub(super) fn release_of(chart: &DynamicObject) -> Release {
     }
 }
 
-fn job_name(chart: &DynamicObject) -> Option<&str> {
+pub(super) fn job_name(chart: &DynamicObject) -> Option<&str> {
     chart.data["status"]["jobName"]
         .as_str()
         .filter(|it| !it.is_empty())
 }
 
-fn job_condition<'a>(job: &'a Job, kind: &str) -> Option<&'a JobCondition> {
+pub(super) fn job_condition<'a>(job: &'a Job, kind: &str) -> Option<&'a JobCondition> {
     job.status
         .as_ref()?
         .conditions
@@ -155,25 +158,51 @@ pub(super) fn chart_status(
         job.creation_timestamp().is_some_and(|at| at.0 >= applied)
             || now.duration_since(applied) >= SETTLED_AFTER
     };
-    let job = jobs
+    let any_job = jobs
         .iter()
-        .find(|job| job.metadata.name.as_deref() == job_name(chart))
-        .filter(is_current);
+        .find(|job| job.metadata.name.as_deref() == job_name(chart));
+    let job = any_job.filter(is_current);
     let is_complete = job.is_some_and(|job| job_condition(job, "Complete").is_some());
-    let failed = condition(chart, "Failed", "True")
-        .or_else(|| {
-            Some(
-                job_condition(job?, "Failed")?
-                    .message
-                    .clone()
-                    .unwrap_or_default(),
-            )
-        })
-        .or_else(|| {
-            latest
-                .filter(|it| it.status == "failed")
-                .map(|it| format!("revision {} failed", it.number))
-        });
+    let is_running =
+        any_job.is_some_and(|job| job.status.as_ref().is_some_and(|it| it.active > Some(0)));
+    let exhausted = |job: &Job| {
+        let failed = job_condition(job, "Failed")?;
+        let message = failed
+            .message
+            .as_deref()
+            .unwrap_or("it ran out of attempts");
+        Some(format!("Job {} failed: {message}", job.name_any()))
+    };
+    let cause = if chart.metadata.deletion_timestamp.is_some() {
+        any_job
+            .filter(|job| job.name_any().starts_with("helm-delete-"))
+            .and_then(exhausted)
+    } else {
+        let patience = if is_running {
+            STUCK_AFTER
+        } else {
+            SETTLED_AFTER
+        };
+        let is_stuck = latest
+            .is_some_and(|it| it.is_pending() && now.duration_since(it.changed_at) >= patience);
+        job.and_then(exhausted)
+            .or_else(|| condition(chart, "Failed", "True"))
+            .or_else(|| is_stuck.then(|| "Helm did not finish".to_owned()))
+            .or_else(|| {
+                Some(format!(
+                    "revision {} failed",
+                    failed_revision(&release, revisions)?.number
+                ))
+            })
+    };
+    let failed = cause.map(|cause| {
+        let state = match latest {
+            Some(it) => format!("{} (revision {})", it.status, it.number),
+            None => "not installed".to_owned(),
+        };
+        let attempts = Attempts::of(chart).describe(any_job.and_then(paused_at).is_some());
+        format!("{cause}; release status: {state}{attempts}")
+    });
     Status::Chart {
         is_deployed: is_complete && latest.is_some_and(|it| it.status == "deployed"),
         failed,

@@ -59,6 +59,41 @@ impl Cluster {
         self.overwrite(ObjectKind::Secret, &wanted).await.map(drop)
     }
 
+    /// The text values of a Secret in `kube-system`. Empty if it does not exist.
+    pub(in crate::host) async fn read_secret(
+        &self,
+        name: &str,
+        keys: &[&'static str],
+    ) -> Result<BTreeMap<&'static str, String>> {
+        let secret = self
+            .find(&self.api_of(ObjectKind::Secret).await?, name)
+            .await?;
+        let text = |key: &str| {
+            let bytes = BASE64.decode(secret.as_ref()?.data["data"][key].as_str()?);
+            String::from_utf8(bytes.ok()?).ok()
+        };
+        Ok(keys
+            .iter()
+            .filter_map(|key| Some((*key, text(key)?)))
+            .collect())
+    }
+
+    /// Changes one value of a Secret in `kube-system`.
+    pub(in crate::host) async fn patch_secret(
+        &self,
+        name: &str,
+        key: &str,
+        text: &str,
+    ) -> Result<()> {
+        let patch = Patch::Merge(json!({"data": {key: BASE64.encode(text)}}));
+        let api = self.api_of(ObjectKind::Secret).await?;
+        self.checked(
+            api.patch(name, &PatchParams::apply(FIELD_MANAGER), &patch)
+                .await,
+        )
+        .map(drop)
+    }
+
     /// Checks with a dry run that the API server accepts an object.
     pub(super) async fn validate(&self, kind: ObjectKind, wanted: &DynamicObject) -> Result<()> {
         let mut trial = wanted.clone();
@@ -153,7 +188,7 @@ pub(super) fn applied_at(object: &DynamicObject) -> Option<Timestamp> {
     Some(ours.time.as_ref().map(|time| time.0).unwrap_or_default())
 }
 
-/// Whether a label or annotation belongs to k3s, or to the controller that writes the object's status.
+/// Whether a label or annotation belongs to k3s, to the supervision of Helm Jobs, or to the controller that writes the object's status.
 fn is_from_controller(object: &DynamicObject, key: &str, value: &str) -> bool {
     let entries = object.managed_fields();
     let controllers = entries.iter().filter(|entry| {
@@ -167,6 +202,7 @@ fn is_from_controller(object: &DynamicObject, key: &str, value: &str) -> bool {
     });
     let mut owned = controllers.filter_map(|entry| entry.fields_v1.as_ref()?.0.get("f:metadata"));
     key.starts_with("objectset.rio.cattle.io/")
+        || key == super::helm_jobs::ATTEMPTS
         || (key, value) == ("helmcharts.cattle.io/managed-by", "helm-controller")
         || owned.any(|fields| {
             ["f:labels", "f:annotations"]

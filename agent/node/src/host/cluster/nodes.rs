@@ -52,6 +52,11 @@ impl Cluster {
         Ok(servers)
     }
 
+    /// The number of servers, including this one.
+    pub(in crate::host) async fn server_count(&self, own: &NodeName) -> Result<u64> {
+        Ok(self.peers(own).await?.len() as u64 + 1)
+    }
+
     /// The names of the other servers that are Ready.
     pub(in crate::host) async fn other_servers(&self, own: &NodeName) -> Result<Vec<String>> {
         let peers = promptly(self.peers(own)).await?;

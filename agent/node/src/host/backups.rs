@@ -1,0 +1,145 @@
+//! The settings of k3s's uploads that depend on the node and the cluster: the bucket's CA and its retention (FILE-17).
+
+use std::fs;
+use std::time::Duration;
+
+use agent_core::pbx::k3s::s3_endpoint;
+use agent_drive::files::Root;
+use agent_drive::tls::Trust;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use protocol::pbx::enroll::S3Access;
+use reqwest::Method;
+
+use super::download::Downloads;
+use super::{Node, Undone};
+use crate::config::Config;
+
+pub(super) const SECRET: &str = "pbx-etcd-s3";
+const CA: &str = "etcd-s3-endpoint-ca";
+const RETENTION: &str = "etcd-s3-retention";
+/// The most servers that the cluster has had. k3s ignores this key.
+const SERVERS: &str = "pbx-servers";
+/// k3s's default for `etcd-snapshot-retention`.
+const DEFAULT_RETENTION: u64 = 5;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The certificates of `ca_file`.
+pub(super) struct PrivateCa {
+    pem: String,
+    proxy: Option<String>,
+}
+
+impl PrivateCa {
+    /// Takes only the certificates, because the file may also contain a key.
+    pub(super) fn of(root: &Root, config: &Config) -> Option<Self> {
+        let text = fs::read(root.path(config.ca_file.as_ref()?)).ok()?;
+        let Ok(Trust::Only(certificates)) = Trust::only_pem(&text) else {
+            return None;
+        };
+        let mut pem = String::new();
+        for certificate in certificates {
+            pem.push_str("-----BEGIN CERTIFICATE-----\n");
+            for line in certificate.chunks(48) {
+                BASE64.encode_string(line, &mut pem);
+                pem.push('\n');
+            }
+            pem.push_str("-----END CERTIFICATE-----\n");
+        }
+        Some(Self {
+            pem,
+            proxy: config.proxy.clone(),
+        })
+    }
+
+    /// Whether the system's CAs do not suffice for an endpoint. None if it does not respond.
+    ///
+    /// In k3s, a configured CA replaces the system's. One that is meant for the portal would break uploads to a public service.
+    async fn is_needed_for(&self, endpoint: &str) -> Option<bool> {
+        let Ok((host, false)) = s3_endpoint(endpoint) else {
+            return Some(false);
+        };
+        let Ok(public) = Downloads::new(&Trust::Platform, self.proxy.as_deref()) else {
+            return Some(true);
+        };
+        let request = public.ask(Method::HEAD, format!("https://{host}/").parse().ok()?, host);
+        match tokio::time::timeout(PROBE_TIMEOUT, request).await.ok()? {
+            Ok(_) => Some(false),
+            Err(error) => error
+                .to_string()
+                .contains("invalid peer certificate")
+                .then_some(true),
+        }
+    }
+}
+
+impl Node<'_> {
+    /// The keys to add to the Secret. A server that is enrolling may not know the desired retention yet, and never lowers it.
+    pub(super) async fn upload_settings(
+        &self,
+        s3: &S3Access,
+        is_enrolling: bool,
+    ) -> Result<Vec<(&'static str, String)>, Undone> {
+        let cluster = &self.0.cluster;
+        let mut stored = cluster
+            .read_secret(SECRET, &[CA, RETENTION, SERVERS])
+            .await?;
+        let number = |key| {
+            stored
+                .get(key)
+                .and_then(|it| it.parse::<u64>().ok())
+                .unwrap_or(0)
+        };
+        // k3s counts the snapshots of all servers together. The factor never falls: a restore removes the other servers for
+        // a while, and that must not delete most of the history.
+        let servers = cluster
+            .server_count(&self.0.name)
+            .await?
+            .max(number(SERVERS));
+        let each = self
+            .0
+            .k3s
+            .settings()
+            .get("etcd-snapshot-retention")
+            .and_then(serde_json::Value::as_u64);
+        let mut retention = each.unwrap_or(DEFAULT_RETENTION).saturating_mul(servers);
+        if is_enrolling {
+            retention = retention.max(number(RETENTION));
+        }
+        let ca = match &self.0.private_ca {
+            Some(ca) => match ca.is_needed_for(&s3.endpoint).await {
+                Some(is_needed) => is_needed.then(|| ca.pem.clone()),
+                None => stored.remove(CA),
+            },
+            None => None,
+        };
+        let mut settings = vec![
+            (RETENTION, retention.to_string()),
+            (SERVERS, servers.to_string()),
+        ];
+        settings.extend(ca.map(|pem| (CA, pem)));
+        Ok(settings)
+    }
+
+    /// Switches the bucket's retention off during an on-demand snapshot, or k3s would apply it to all snapshots whose names
+    /// start like the new one's. If this is interrupted, the leader's next write of the Secret switches it on again.
+    pub(super) async fn without_bucket_retention<T>(
+        &self,
+        save: impl Future<Output = T>,
+    ) -> Result<T, Undone> {
+        let cluster = &self.0.cluster;
+        let Some(retention) = cluster
+            .read_secret(SECRET, &[RETENTION])
+            .await?
+            .remove(RETENTION)
+        else {
+            return Ok(save.await);
+        };
+        cluster.patch_secret(SECRET, RETENTION, "0").await?;
+        let saved = save.await;
+        if let Err(error) = cluster.patch_secret(SECRET, RETENTION, &retention).await {
+            tracing::warn!("cannot restore {RETENTION}: {error}");
+        }
+        Ok(saved)
+    }
+}

@@ -1,0 +1,92 @@
+//! The tasks of `node.drain` (OP-12).
+
+use std::fs;
+
+use agent_core::journal::Recorded;
+use agent_core::pbx::task::{Done, Task};
+use agent_drive::files::{Outlives, replace};
+use protocol::id::{NodeName, OperationId};
+use protocol::pbx::operation::DrainOptions;
+
+use super::cluster::{Obstacles, Pods};
+use super::datastore::Tell;
+use super::operations::operation;
+use super::{Node, Undone, in_file};
+use crate::records;
+
+/// The ID of the latest drain and the pods that it found, so that a restarted agent does not evict their replacements.
+const PLAN: &str = "drain.json";
+
+impl Node<'_> {
+    pub(super) async fn cordon(
+        &self,
+        task: &Recorded<Task>,
+        node: &NodeName,
+    ) -> Result<Done, Undone> {
+        self.0.cluster.cordon(node).await?;
+        let pods = self.0.cluster.pods_to_evict(node).await?;
+        let (path, plan) = (
+            self.0.folder.path().join(PLAN),
+            serde_json::to_vec(&(operation(task)?, &pods))?,
+        );
+        replace(&path, 0o600, &plan, Outlives::PowerLoss)
+            .map_err(|error| in_file(&path, &error))?;
+        Ok(Done::Cordoned {
+            pods: pods.into_keys().collect(),
+        })
+    }
+
+    /// Evicts nothing if a pod is protected. Returns the pods that remain.
+    pub(super) async fn drain(
+        &self,
+        task: &Recorded<Task>,
+        node: &NodeName,
+        options: DrainOptions,
+        log: Tell<'_>,
+    ) -> Result<Obstacles, Undone> {
+        let (cluster, id) = (&self.0.cluster, operation(task)?);
+        let plan = fs::read(self.0.folder.path().join(PLAN)).unwrap_or_default();
+        let pods = match serde_json::from_slice::<(OperationId, Pods)>(&plan) {
+            Ok((planned, pods)) if planned == *id => pods,
+            // An earlier agent version began this drain.
+            _ => cluster.pods_to_evict(node).await?,
+        };
+        let protected = with_reasons(&cluster.protected_pods(node, &pods, options).await?);
+        if !protected.is_empty() {
+            return Err(Undone(format!(
+                "{} pod(s) are protected, so nothing was evicted; the node stays cordoned: {}",
+                protected.len(),
+                protected.join("; ")
+            )));
+        }
+        // `Task::Drain` has no field for the grace period, so it is read from the stored operation.
+        let running = records::peek(&self.0.root)?.durable.operation;
+        let grace_period =
+            running.and_then(|it| it.offer.eviction_options().ok()?.grace_period_seconds);
+        Ok(cluster
+            .drain(node, &pods, options.timeout_seconds, grace_period, log)
+            .await)
+    }
+
+    pub(super) async fn preview_drain(
+        &self,
+        node: &NodeName,
+        options: DrainOptions,
+    ) -> Result<Done, Undone> {
+        let pods = self.0.cluster.pods_to_evict(node).await?;
+        let left = with_reasons(&self.0.cluster.preview_drain(node, &pods, options).await?);
+        Ok(match left.is_empty() {
+            true => Done::Cordoned {
+                pods: pods.into_keys().collect(),
+            },
+            false => Done::Evicted { left },
+        })
+    }
+}
+
+pub(super) fn with_reasons(obstacles: &Obstacles) -> Vec<String> {
+    obstacles
+        .iter()
+        .map(|(pod, reason)| format!("{pod} ({reason})"))
+        .collect()
+}

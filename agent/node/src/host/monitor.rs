@@ -1,0 +1,264 @@
+//! Reports failures that k3s only logs: missing snapshots, a disk that fills up and certificates that expire.
+
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use agent_core::pbx::k3s::snapshot_interval_seconds_max;
+use agent_core::pbx::task::Bucket as BucketOf;
+use agent_drive::files::Root;
+use jiff::Timestamp;
+use protocol::id::SnapshotName;
+use protocol::pbx::sync::DesiredState;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, RootCertStore};
+use serde_json::{Map, Value};
+
+use super::datastore::{DATA, SNAPSHOTS};
+use super::k3s::DROP_INS;
+use super::{Node, Undone, now, undone};
+use crate::records;
+
+/// The checks run in every fourth cycle, which is about every two minutes.
+const CYCLES: u32 = 4;
+/// The time allowed for taking and uploading a snapshot. k3s gives up an upload after five minutes.
+const UPLOAD_SECONDS: i64 = 600;
+/// A sync waits for the request to the bucket.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
+const CERTIFICATE_WARNING_SECONDS: u64 = 30 * 24 * 3600;
+const K3S: &str = "/var/lib/rancher/k3s";
+/// Certificates in use. Others can be leftovers of an earlier release, which k3s never renews.
+const CERTIFICATES: [&str; 11] = [
+    "server/tls/server-ca.crt",
+    "server/tls/client-ca.crt",
+    "server/tls/serving-kube-apiserver.crt",
+    "server/tls/client-admin.crt",
+    "server/tls/client-controller.crt",
+    "server/tls/client-scheduler.crt",
+    "server/tls/etcd/client.crt",
+    "server/tls/etcd/server-client.crt",
+    "server/tls/etcd/peer-server-client.crt",
+    "agent/client-kubelet.crt",
+    "agent/serving-kubelet.crt",
+];
+
+#[derive(Default)]
+pub(super) struct Monitor {
+    cycles: AtomicU32,
+    /// The latest snapshot that was found in the bucket. It is not requested again.
+    uploaded: Mutex<Option<SnapshotName>>,
+}
+
+/// A scheduled snapshot on this node.
+struct Snapshot {
+    /// In Unix seconds.
+    taken_at: i64,
+    name: SnapshotName,
+    size: u64,
+}
+
+impl Node<'_> {
+    /// Updates the node's problems. While a restart is pending, k3s may still follow an earlier schedule.
+    pub(super) async fn monitor(&self, restart_pending: bool) {
+        if !self
+            .0
+            .monitor
+            .cycles
+            .fetch_add(1, Relaxed)
+            .is_multiple_of(CYCLES)
+        {
+            return;
+        }
+        let (root, settings) = (&self.0.root, self.0.k3s.settings());
+        self.set_problem("the disk is nearly full", full_disk(root));
+        self.set_problem(
+            "a k3s certificate needs renewal",
+            expiring_certificate(root),
+        );
+        let snapshots = scheduled_snapshots(root, &settings);
+        let overdue = overdue(root, &settings, snapshots.last()).filter(|_| !restart_pending);
+        self.set_problem("k3s takes no scheduled snapshots", overdue);
+
+        // Only the newest can still be uploading.
+        let finished = match &snapshots[..] {
+            [earlier @ .., newest]
+                if now().as_second().saturating_sub(newest.taken_at) < UPLOAD_SECONDS =>
+            {
+                earlier.last()
+            }
+            all => all.last(),
+        };
+        let failure = match finished {
+            Some(snapshot) => self.check_upload(snapshot).await.err(),
+            None => None,
+        };
+        self.set_problem(
+            "scheduled snapshots may not be reaching the bucket",
+            failure.map(|Undone(cause)| cause),
+        );
+    }
+
+    async fn check_upload(&self, snapshot: &Snapshot) -> Result<(), Undone> {
+        let uploaded = || {
+            self.0
+                .monitor
+                .uploaded
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        if uploaded().as_ref() == Some(&snapshot.name) {
+            return Ok(());
+        }
+        let document = records::peek(&self.0.root)?.durable.document;
+        let bucket = self.bucket_of(
+            &match document.and_then(|it| DesiredState::read(&it.raw).ok()) {
+                Some(desired) => BucketOf::Document(Box::new(desired.secrets.s3)),
+                None => BucketOf::Bootstrap,
+            },
+        )?;
+        let size = tokio::time::timeout(BUCKET_TIMEOUT, bucket.size_of(&snapshot.name)).await;
+        if size.map_err(|_| undone("the bucket does not respond"))?? != Some(snapshot.size) {
+            let location = bucket.location(&snapshot.name);
+            return Err(Undone(format!(
+                "{location} is missing or incomplete; see `journalctl -u k3s`"
+            )));
+        }
+        *uploaded() = Some(snapshot.name.clone());
+        Ok(())
+    }
+}
+
+/// Oldest first, by the time that k3s appends to their names.
+fn scheduled_snapshots(root: &Root, settings: &Map<String, Value>) -> Vec<Snapshot> {
+    let setting = |key: &str, default| settings.get(key).and_then(Value::as_str).unwrap_or(default);
+    let prefix = format!("{}-", setting("etcd-snapshot-name", "etcd-snapshot"));
+    let entries = fs::read_dir(root.path(setting("etcd-snapshot-dir", SNAPSHOTS)));
+    let mut snapshots: Vec<Snapshot> = entries
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| {
+            let name = entry.file_name().into_string().ok()?;
+            let (_, time) = name
+                .strip_prefix(&prefix)?
+                .trim_end_matches(".zip")
+                .rsplit_once('-')?;
+            Some(Snapshot {
+                taken_at: time.parse().ok()?,
+                name: name.parse().ok()?,
+                size: entry.metadata().ok()?.len(),
+            })
+        })
+        .collect();
+    snapshots.sort_by_key(|it| it.taken_at);
+    snapshots
+}
+
+/// Counts from the newest snapshot, or from the last change of the schedule if that is later.
+fn overdue(
+    root: &Root,
+    settings: &Map<String, Value>,
+    newest: Option<&Snapshot>,
+) -> Option<String> {
+    if settings.get("etcd-disable-snapshots") == Some(&Value::Bool(true))
+        || !root.path(DATA).join("etcd").exists()
+    {
+        return None;
+    }
+    let schedule = settings.get("etcd-snapshot-schedule-cron")?.as_str()?;
+    let interval = i64::try_from(snapshot_interval_seconds_max(schedule)?).ok()?;
+    let drop_in = fs::metadata(root.path(DROP_INS).join("50-pbx-snapshots.yaml")).ok()?;
+    let configured_at = Timestamp::try_from(drop_in.modified().ok()?)
+        .ok()?
+        .as_second();
+    let since =
+        Timestamp::from_second(configured_at.max(newest.map_or(0, |it| it.taken_at))).ok()?;
+    (now().as_second() - since.as_second() - UPLOAD_SECONDS > interval).then(|| {
+        format!(
+            "none since {since}, although the schedule is {schedule:?}; see `journalctl -u k3s`"
+        )
+    })
+}
+
+/// Checks the file systems of the datastore and of the container images.
+fn full_disk(root: &Root) -> Option<String> {
+    [root.path(DATA), root.path(K3S).join("agent")]
+        .iter()
+        .find_map(|path| {
+            let disk = rustix::fs::statvfs(path).ok()?;
+            let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+            is_nearly_full(free, disk.f_blocks.saturating_mul(disk.f_frsize)).then(|| {
+                format!(
+                    "{} has {} MiB free; free some space, or snapshots will fail",
+                    path.display(),
+                    free >> 20
+                )
+            })
+        })
+}
+
+/// Less than 10% and less than 10 GiB. The kubelet of k3s starts to evict pods at 5%.
+fn is_nearly_full(free: u64, size: u64) -> bool {
+    free < (size / 10).min(10 << 30)
+}
+
+fn expiring_certificate(root: &Root) -> Option<String> {
+    let paths = CERTIFICATES.iter().map(|name| root.path(K3S).join(name));
+    let (expiry, path) = paths
+        .filter_map(|path| Some((near_expiry(&path)?, path)))
+        .min()?;
+    let remedy = match path.to_string_lossy().ends_with("-ca.crt") {
+        true => "see `k3s certificate rotate-ca`",
+        false => "restart k3s to renew it",
+    };
+    Some(format!(
+        "{} is valid until {expiry}; {remedy}",
+        path.display()
+    ))
+}
+
+/// The expiry of a file's first certificate, if it is near or past. The verifier checks the dates before the issuer.
+fn near_expiry(file: &Path) -> Option<Timestamp> {
+    let certificate = CertificateDer::from_pem_slice(&fs::read(file).ok()?).ok()?;
+    let soon = Duration::from_secs(now().as_second().unsigned_abs() + CERTIFICATE_WARNING_SECONDS);
+    let parsed = ParsedCertificate::try_from(&certificate).ok()?;
+    match verify_server_cert_signed_by_trust_anchor(
+        &parsed,
+        &RootCertStore::empty(),
+        &[],
+        UnixTime::since_unix_epoch(soon),
+        &[],
+    ) {
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
+            not_after,
+            ..
+        })) => Timestamp::from_second(not_after.as_secs().try_into().ok()?).ok(),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_disk_is_not_nearly_full_with_ten_gibibytes_free() {
+        for (free, size, expected) in [
+            (3, 40, true),
+            (4, 40, false),
+            (9, 2_000, true),
+            (10, 2_000, false),
+        ] {
+            assert_eq!(
+                is_nearly_full(free << 30, size << 30),
+                expected,
+                "{free} of {size}"
+            );
+        }
+    }
+}
