@@ -1,5 +1,10 @@
 """Stand-ins for the kubelet and for k3s's etcd member and Helm controllers. Each call is one reconciliation."""
 
+import base64
+import gzip
+import hashlib
+import json
+import time
 from datetime import UTC, datetime
 from typing import Any
 
@@ -8,6 +13,7 @@ from kube import CHARTS, JOBS, LEASES, NODES, SECRETS, Kube
 
 ETCD = "etcd.k3s.cattle.io"
 BOOT_ID = "proc/sys/kernel/random/boot_id"
+CONFIG_HASH = "helmcharts.helm.cattle.io/configHash"
 LONG_AGO = "2020-01-01T00:00:00Z"
 
 
@@ -61,41 +67,84 @@ def define_helm(kube: Kube) -> None:
     kube.define("helm.cattle.io", "v1", "HelmChartConfig", config)
 
 
+def revisions(kube: Kube, name: str) -> list[dict[str, str]]:
+    """The labels of a release's revisions, oldest first."""
+    secrets = kube.get(f"{SECRETS}?labelSelector=owner=helm,name={name}")["items"]
+    return sorted((it["metadata"]["labels"] for it in secrets), key=lambda it: int(it["version"]))
+
+
 def helm(kube: Kube) -> None:
-    """Runs a Job for each generation of a chart. Version `broken` fails its revision; version `missing` exhausts its Job."""
+    """As helm-controller does, replaces a Job when the chart changes, or when it completes without a deployed release."""
     for chart in kube.get(CHARTS)["items"]:
-        metadata, version = chart["metadata"], chart["spec"].get("version")
-        name, generation = metadata["name"], str(metadata["generation"])
-        job, releases = f"helm-install-{name}", f"{SECRETS}?labelSelector=owner=helm,name={name}"
-        if "deletionTimestamp" in metadata:
-            kube.delete(releases)
-            kube.delete(f"{JOBS}/{job}")
-            kube.patch(f"{CHARTS}/{name}", metadata={"finalizers": None})
-            continue
-        if kube.get(f"{JOBS}/{job}").get("metadata", {}).get("labels", {}).get("generation") == generation:
-            continue
+        name, is_deleting = chart["metadata"]["name"], "deletionTimestamp" in chart["metadata"]
+        config = hashlib.sha256(json.dumps(chart["spec"]).encode()).hexdigest()[:63]
+        job_name = f"helm-{'delete' if is_deleting else 'install'}-{name}"
+        job = kube.get(f"{JOBS}/{job_name}")
+        if job and job["spec"]["template"]["metadata"]["annotations"][CONFIG_HASH] == config:
+            if not job["status"].get("conditions"):
+                run_helm_job(kube, chart, job)
+                continue
+            if "completionTime" not in job["status"]:
+                continue
+            if is_deleting:
+                kube.delete(f"{JOBS}/{job_name}")
+                kube.patch(f"{CHARTS}/{name}", metadata={"finalizers": None})
+                continue
+            if [it["status"] for it in revisions(kube, name)[-1:]] == ["deployed"]:
+                continue
         claim = {
             "finalizers": ["wrangler.cattle.io/on-helm-chart-remove"],
             "annotations": {"helmcharts.cattle.io/managed-by": "helm-controller"},
         }
         kube.patch(f"{CHARTS}/{name}?fieldManager=k3s", metadata=claim)
-        kube.patch(f"{CHARTS}/{name}/status?fieldManager=k3s", status={"jobName": job})
-        kube.delete(f"{JOBS}/{job}")
-        pod = {"spec": {"restartPolicy": "OnFailure", "containers": [{"name": "helm", "image": "helm"}]}}
-        kube.create(
-            JOBS, job, {"labels": {"generation": generation, "helmcharts.helm.cattle.io/chart": name}}, spec={"template": pod}
-        )
-        status: dict[str, Any] = {"startTime": LONG_AGO}
-        conditions = ["FailureTarget", "Failed"]
-        if version != "missing":
-            revision = str(len(kube.get(releases)["items"]) + 1)
-            labels = {
-                "owner": "helm",
-                "name": name,
-                "version": revision,
-                "status": "failed" if version == "broken" else "deployed",
-            }
-            kube.create(SECRETS, f"sh.helm.release.v1.{name}.v{revision}", {"labels": labels})
-            conditions, status["completionTime"] = ["SuccessCriteriaMet", "Complete"], LONG_AGO
-        status["conditions"] = [{"type": kind, "status": "True", "lastTransitionTime": now()} for kind in conditions]
-        kube.patch(f"{JOBS}/{job}/status", status=status)
+        kube.patch(f"{CHARTS}/{name}/status?fieldManager=k3s", status={"jobName": job_name})
+        for old in {job_name, f"helm-install-{name}"}:
+            kube.delete(f"{JOBS}/{old}")
+        pod = {
+            "metadata": {"annotations": {CONFIG_HASH: config}},
+            "spec": {"restartPolicy": "OnFailure", "containers": [{"name": "helm", "image": "helm"}]},
+        }
+        kube.create(JOBS, job_name, {"labels": {"helmcharts.helm.cattle.io/chart": name}}, spec={"template": pod})
+        kube.patch(f"{JOBS}/{job_name}/status", status={"startTime": LONG_AGO, "active": 1})
+
+
+def run_helm_job(kube: Kube, chart: Any, job: Any) -> None:
+    """The Job controller and klipper-helm. The chart's version decides what happens:
+
+    `broken` fails a revision after two seconds, and exits 0 as the policy `retry` does. `missing` exhausts the Job without a
+    revision. `hanging` has been upgrading for years. `permanent` exhausts the uninstall Job.
+    """
+    name, version = chart["metadata"]["name"], chart["spec"].get("version")
+    path, history = f"{JOBS}/{job['metadata']['name']}/status", revisions(kube, name)
+
+    def finish(*conditions: str, **status: str) -> None:
+        message = "Job has reached the specified backoff limit" if "Failed" in conditions else ""
+        listed = [{"type": it, "status": "True", "message": message, "lastTransitionTime": now()} for it in conditions]
+        kube.patch(path, status={"active": 0, "conditions": listed, **status})
+
+    def add_revision(status: str, description: str, at: float) -> None:
+        number = str(len(history) + 1)
+        labels = {"owner": "helm", "name": name, "version": number, "status": status, "modifiedAt": str(int(at))}
+        release = gzip.compress(json.dumps({"name": name, "info": {"description": description, "status": status}}).encode())
+        content = {"release": base64.b64encode(release).decode()}
+        kube.create(SECRETS, f"sh.helm.release.v1.{name}.v{number}", {"labels": labels}, stringData=content)
+
+    if job["spec"]["suspend"]:
+        kube.patch(path, status={"active": 0})
+        return
+    if version == ("permanent" if "deletionTimestamp" in chart["metadata"] else "missing"):
+        finish("FailureTarget", "Failed")
+        return
+    if "deletionTimestamp" in chart["metadata"]:
+        kube.delete(f"{SECRETS}?labelSelector=owner=helm,name={name}")
+    elif version == "hanging":
+        if history[-1]["status"] != "pending-upgrade":
+            add_revision("pending-upgrade", "Preparing upgrade", datetime.fromisoformat(LONG_AGO).timestamp())
+        return
+    elif version == "broken":
+        if time.time() - datetime.fromisoformat(job["metadata"]["creationTimestamp"]).timestamp() < 2:
+            return
+        add_revision("failed", f'Upgrade "{name}" failed: pre-upgrade hooks failed', time.time())
+    else:
+        add_revision("deployed", "Upgrade complete", time.time())
+    finish("SuccessCriteriaMet", "Complete", completionTime=LONG_AGO)

@@ -7,6 +7,7 @@ the datastore has been replaced (pkg/cli/server/server.go, pkg/etcd and pkg/clus
 import fcntl
 import hashlib
 import json
+import ssl
 import sys
 import time
 import uuid
@@ -15,8 +16,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import urllib3
 import yaml
-from minio import Minio
+from minio import Minio, S3Error
 
 from kube import Kube
 from processes import daemon, run, until, write
@@ -79,22 +81,47 @@ class K3s:
         with daemon(self.root / "etcd.log", "etcd", *self.member_flags((self.db / "name").read_text()), *urls, *flags):
             yield
 
-    def save(self, base: str) -> None:
+    def critical_settings(self, config: dict[str, Any]) -> dict[str, bool]:
+        """What a joining server must share with its cluster."""
+        return {
+            "EncryptSecrets": config.get("secrets-encryption", False),
+            "DisableServiceLB": "servicelb" in config.get("disable", []),
+        }
+
+    def save(self, base: str = "etcd-snapshot", at: int | None = None) -> Path:
+        """Takes a snapshot, by default a scheduled one. A failed upload is only logged.
+
+        The bucket's retention is that of releases from mid-2025: 5 unless the Secret sets it. It counts the snapshots of all
+        servers by the prefix of their names, on-demand ones too.
+        """
         s3 = self.kube.secret(self.config()["etcd-s3-config-secret"])
         if "/" in s3["etcd-s3-endpoint"]:
             sys.exit("failed to initialize S3 client: Endpoint url cannot have fully qualified paths.")
+        # A configured CA replaces the system's.
+        trust = ssl.create_default_context(cadata=s3.get("etcd-s3-endpoint-ca"))
         client = Minio(
             s3["etcd-s3-endpoint"],
             s3["etcd-s3-access-key"],
             s3["etcd-s3-secret-key"],
             region=s3["etcd-s3-region"],
             secure=s3.get("etcd-s3-insecure") != "true",
+            http_client=urllib3.PoolManager(ssl_context=trust, retries=False),
         )
-        file = self.db / "snapshots" / f"{base}-{self.config()['node-name']}-{int(time.time())}"
+        file = self.db / "snapshots" / f"{base}-{self.config()['node-name']}-{at or int(time.time())}"
         file.parent.mkdir(exist_ok=True)
         self.etcdctl("snapshot", "save", file)
-        client.fput_object(s3["etcd-s3-bucket"], f"{s3['etcd-s3-folder']}/{file.name}", str(file))
         print(f'level=info msg="Snapshot {file.name} saved."', file=sys.stderr)
+        bucket, folder = s3["etcd-s3-bucket"], s3["etcd-s3-folder"]
+        try:
+            client.fput_object(bucket, f"{folder}/{file.name}", str(file))
+        except (S3Error, urllib3.exceptions.HTTPError) as error:
+            write(self.root / "last-upload-error.log", repr(error))
+            return file
+        if retention := int(s3.get("etcd-s3-retention", 5)):
+            keys = [str(it.object_name) for it in client.list_objects(bucket, f"{folder}/{base}")]
+            for key in sorted(keys, key=lambda it: int(it.rsplit("-", 1)[1]))[:-retention]:
+                client.remove_object(bucket, key)
+        return file
 
     def reset(self, flags: list[str]) -> None:
         config = self.config() | dict(flag.removeprefix("--").split("=", 1) for flag in flags)

@@ -17,16 +17,20 @@ NODES = "/api/v1/nodes"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/{}/leases"
 
 
+def issue_certificate(pki: Path, name: str, subject: str, is_ca: bool = False, days: int = 365) -> Path:
+    new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", days]
+    leaf: list[object] = ["-CA", pki / "ca.crt", "-CAkey", pki / "ca.key", "-addext", "basicConstraints=CA:FALSE"]
+    leaf += ["-addext", "subjectAltName=IP:127.0.0.1,IP:10.96.0.1,DNS:localhost"]
+    extensions = ["-addext", "keyUsage=keyCertSign,digitalSignature"] if is_ca else leaf
+    run("openssl", *new, "-subj", subject, "-keyout", pki / f"{name}.key", "-out", pki / f"{name}.crt", *extensions)
+    return pki / f"{name}.crt"
+
+
 def make_pki(pki: Path) -> None:
     """A CA, three certificates that it signs, and `stranger`, which it does not."""
     pki.mkdir()
-    leaf: list[object] = ["-CA", pki / "ca.crt", "-CAkey", pki / "ca.key", "-addext", "basicConstraints=CA:FALSE"]
-    leaf += ["-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost"]
-    new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
     for name in ["ca", "stranger", "server", "agent", "test"]:
-        files = ["-keyout", pki / f"{name}.key", "-out", pki / f"{name}.crt"]
-        extensions = ["-addext", "keyUsage=keyCertSign,digitalSignature"] if name in ("ca", "stranger") else leaf
-        run("openssl", *new, "-subj", f"/O=system:masters/CN={name}", *files, *extensions)
+        issue_certificate(pki, name, f"/O=system:masters/CN={name}", is_ca=name in ("ca", "stranger"))
 
 
 class Kube:

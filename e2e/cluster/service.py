@@ -9,6 +9,7 @@ import re
 import ssl
 import threading
 import time
+import uuid
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
@@ -18,9 +19,13 @@ from k3s import K3s
 from processes import daemon, write
 
 UNIT = "run/pbx-agent/units/k3s.service"
+# Files under `server` that all servers of a cluster share.
+SHARED = ("tls/service.key", "cred/ipsec.psk")
 
 
 class Service:
+    api_port: int | None = None
+
     def __init__(self, k3s: K3s, peers: dict[str, "Service"]) -> None:
         self.k3s, self.peers = k3s, peers
         # The configuration that each start has read.
@@ -60,10 +65,17 @@ class Service:
         """Names a new etcd member, and adds it to the cluster of `server` if one is set."""
         name = write(self.k3s.db / "name", self.k3s.new_member_name()).read_text()
         if not config.get("server"):
+            for file in SHARED:
+                write(self.k3s.db.parent / file, uuid.uuid4().hex)
             return []
-        peer = self.peers[config["server"]]
-        if any(config.get(key, False) != peer.starts[-1].get(key, False) for key in ("token", "secrets-encryption")):
+        peer, critical = self.peers[config["server"]], self.k3s.critical_settings
+        if (config["token"], critical(config)) != (peer.starts[-1]["token"], critical(peer.starts[-1])):
             raise OSError("critical configuration value mismatch between servers")
+        for file in SHARED:
+            own, shared = self.k3s.db.parent / file, peer.k3s.db.parent / file
+            if own.exists() and own.read_text() != shared.read_text() and own.stat().st_mtime - shared.stat().st_mtime >= 3:
+                raise OSError(f"{own} newer than datastore and could cause a cluster outage")
+            write(own, shared.read_text())
         if name[:-8] in (member[:-8] for member in peer.k3s.members()):
             raise OSError("duplicate node name found, please use a unique name for this node")
         added = peer.k3s.etcdctl("member", "add", name, f"--peer-urls={self.k3s.peer}")
@@ -82,7 +94,7 @@ class Service:
             "rules": [{"level": "Metadata", "users": ["agent"]}],
         }
         flags = k3s.kube.server_flags(k3s.client, k3s.layout["api"]) | {
-            "disable-admission-plugins": "ServiceAccount",
+            **self.api_flags(),
             "audit-policy-file": write(root / "audit.json", json.dumps(audit)),
             "audit-log-path": root / "audit.log",
         }
@@ -95,6 +107,26 @@ class Service:
         )
         processes.callback(stopped.set)
 
+    def api_flags(self) -> dict[str, Any]:
+        return {"disable-admission-plugins": "ServiceAccount"}
+
+    def start_node(self, node: str, processes: ExitStack) -> None:
+        k3s = self.k3s
+        controllers.register_node(k3s, node)
+        if not self.starts[-1].get("server"):
+            flags = [
+                f"--kubeconfig={k3s.kube.write_kubeconfig(k3s.root / 'admin.yaml', 'test')}",
+                "--leader-elect=false",
+                "--secure-port=0",
+                "--controllers=clusterrole-aggregation,disruption,namespace,serviceaccount",
+            ]
+            processes.enter_context(daemon(k3s.root / "controllers.log", "kube-controller-manager", *flags))
+
+    def reconcile_node(self, node: str) -> None:
+        controllers.kubelet(self.k3s.kube, node)
+        controllers.remove_members(self.k3s, node)
+        controllers.helm(self.k3s.kube)
+
     def reconcile(self, node: str, stopped: threading.Event) -> None:
         k3s, kube = self.k3s, self.k3s.kube
         with ExitStack() as processes:
@@ -103,21 +135,11 @@ class Service:
                     if not self.ready:
                         if not kube.request("GET", "/readyz").ok:
                             continue
-                        controllers.register_node(k3s, node)
                         controllers.define_helm(kube)
                         k3s.etcdctl("put", k3s.bootstrap_key(), "certificates")
-                        if not self.starts[-1].get("server"):
-                            flags = [
-                                f"--kubeconfig={kube.write_kubeconfig(k3s.root / 'admin.yaml', 'test')}",
-                                "--leader-elect=false",
-                                "--secure-port=0",
-                            ]
-                            flags.append("--controllers=clusterrole-aggregation,disruption,namespace,serviceaccount")
-                            processes.enter_context(daemon(k3s.root / "controllers.log", "kube-controller-manager", *flags))
+                        self.start_node(node, processes)
                         self.ready = True
-                    controllers.kubelet(kube, node)
-                    controllers.remove_members(k3s, node)
-                    controllers.helm(kube)
+                    self.reconcile_node(node)
                 except (OSError, LookupError) as error:
                     write(k3s.root / "last-controller-error.log", repr(error))
         self.ready = False
@@ -133,7 +155,7 @@ class Service:
                 if self.path == "/cacerts":
                     status, body = 200, (kube.pki / "ca.crt").read_bytes()
                 elif self.path == "/v1-k3s/config" and self.headers["Authorization"] == f"Basic {login}":
-                    status, body = 200, json.dumps({"EncryptSecrets": config.get("secrets-encryption", False)}).encode()
+                    status, body = 200, json.dumps(service.k3s.critical_settings(config)).encode()
                 elif self.request.getpeercert():
                     sent = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "null")
                     response = kube.request(self.command, self.path, sent, "merge-patch+json")

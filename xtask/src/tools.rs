@@ -2,7 +2,7 @@
 //! own folder of tools, and found there the next time; nothing else on the machine is touched.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
@@ -173,11 +173,44 @@ pub(crate) fn kubernetes(project: &Project) -> Result<String> {
     if let Ok(assets) = std::env::var("KUBEBUILDER_ASSETS") {
         path = format!("{assets}:{path}");
     }
-    let find = format!("PATH=$0:$PATH; for name in {BINARIES}; do command -v $name || exit; done");
+    conda(project, &home, &PACKAGES, BINARIES, &path)?;
+    Ok(path)
+}
+
+/// The search path of [`kubernetes`], with a kubelet.
+///
+/// # Errors
+/// When the container runtime is missing, or the kubelet cannot be installed.
+pub(crate) fn kubelet(project: &Project) -> Result<String> {
+    let find = "PATH=$PATH:/usr/sbin; for name in containerd ctr runc busybox ip /usr/lib/cni/bridge; do command -v $name || exit; done";
+    project
+        .run("find containerd", Command::new("sh").args(["-c", find]))?
+        .ok("install containerd, runc, containernetworking-plugins, busybox-static and iproute2")?;
+    let home = project.tools.join("kubelet-1.34.3");
+    let path = format!("{}:{}", kubernetes(project)?, home.join("bin").display());
+    conda(
+        project,
+        &home,
+        &["kubernetes-node=1.34.3"],
+        "kubelet",
+        &path,
+    )?;
+    Ok(path)
+}
+
+/// Installs packages of conda-forge into `home`, unless `path` already has all of `binaries`.
+fn conda(
+    project: &Project,
+    home: &Path,
+    packages: &[&str],
+    binaries: &str,
+    path: &str,
+) -> Result<()> {
+    let find = format!("PATH=$0:$PATH; for name in {binaries}; do command -v $name || exit; done");
     if !project
         .run(
             "find kubernetes",
-            Command::new("sh").args(["-c", &find, &path]),
+            Command::new("sh").args(["-c", &find, path]),
         )?
         .success
     {
@@ -191,18 +224,18 @@ pub(crate) fn kubernetes(project: &Project) -> Result<String> {
                 "--channel=conda-forge",
                 "--prefix",
             ])
-            .arg(&home)
-            .args(PACKAGES)
+            .arg(home)
+            .args(packages)
             .env("MAMBA_ROOT_PREFIX", project.tools.join("mamba"))
             .env("MAMBA_REGISTER_ENVS", "false");
         project
             .run("install kubernetes", &mut install)
             .and_then(|done| done.ok("micromamba failed"))
             .with_context(|| {
-                format!("install micromamba, or put these into KUBEBUILDER_ASSETS: {BINARIES}")
+                format!("install micromamba, or put these into KUBEBUILDER_ASSETS: {binaries}")
             })?;
     }
-    Ok(path)
+    Ok(())
 }
 
 /// Checks that container tests can run. Nothing is installed or started.

@@ -6,6 +6,7 @@ import pytest
 from lab import Lab, Server
 from minio import Minio
 
+from kube import make_pki
 from processes import daemon, free_port, until, write
 
 
@@ -21,7 +22,15 @@ def pytest_configure(config):
 
 
 @pytest.fixture(scope="session")
-def seaweedfs(tmp_path_factory):
+def private_s3(tmp_path_factory):
+    """The HTTPS port of SeaweedFS, and the directory with its private CA."""
+    pki = tmp_path_factory.mktemp("s3-tls") / "pki"
+    make_pki(pki)
+    return free_port(), pki
+
+
+@pytest.fixture(scope="session")
+def seaweedfs(tmp_path_factory, private_s3):
     directory = tmp_path_factory.mktemp("s3")
     identity = {"name": "test", "credentials": [{"accessKey": "key-id", "secretKey": "secret-key"}], "actions": ["Admin"]}
     ports = {f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
@@ -32,6 +41,9 @@ def seaweedfs(tmp_path_factory):
         "master.telemetry": "false",
         "master.volumeSizeLimitMB": 64,
         "volume.max": 32,
+        "s3.port.https": private_s3[0],
+        "s3.cert.file": private_s3[1] / "server.crt",
+        "s3.key.file": private_s3[1] / "server.key",
         "s3.port.iceberg": 0,
         "s3.config": write(directory / "s3.json", json.dumps({"identities": [identity]})),
     }

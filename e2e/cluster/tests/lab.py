@@ -89,10 +89,11 @@ class Lab(ExitStack):
 
 
 class Server:
-    def __init__(self, lab, number, image_config):
+    def __init__(self, lab, number, image_config, service=Service, ca=None):
         self.lab, self.name = lab, f"n-{number}"
         self.root = root = lab.directory / self.name
         layout = {key: free_port() for key in ("api", "etcd", "peer")} | {"pki": str(lab.directory / "pki")}
+        layout["api"] = service.api_port or layout["api"]
         write(root / "standin.json", json.dumps(layout))
         command = shlex.join(["env", f"PATH={os.environ['PATH']}", sys.executable, k3s.__file__, str(root)])
         write(root / "usr/local/bin/k3s", f'#!/bin/sh\nexec {command} "$@"\n').chmod(0o755)
@@ -110,10 +111,13 @@ class Server:
             "metadata_url": f"{lab.files}/{self.name}",
             "enrollment_token": token,
         }
+        if ca:
+            config["ca_file"] = "/etc/pbx-agent/ca.pem"
+            write(root / "etc/pbx-agent/ca.pem", ca)
         write(root / "etc/pbx-agent/config.yaml", "\ufeff" + json.dumps(config, indent=2))
         self.k3s = k3s.K3s(root)
         self.kube = self.k3s.kube
-        self.service = Service(self.k3s, lab.peers)
+        self.service = service(self.k3s, lab.peers)
         lab.callback(self.service.close)
         self.running = lab.enter_context(ExitStack())
         self.restart_agent()
@@ -122,9 +126,9 @@ class Server:
     def variable(self, name):
         return self.root / f"sys/firmware/efi/efivars/Loader{name}-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f"
 
-    def restart_agent(self):
+    def restart_agent(self, **env):
         self.running.close()
-        env = {
+        env |= {
             "PBX_AGENT_TEMPO": self.lab.tempo,
             "PBX_AGENT_VERSION": "1.4.0",
             "PBX_RELEASE_KEYS": self.lab.portal["release_keys"][0]["public"],
@@ -186,6 +190,15 @@ class Server:
 
     def fails(self, kind, **params):
         return self.outcome(self.post(kind, **params), "failed")
+
+    def final_message(self, operation):
+        return self.lab.control("GET", f"/operations/{operation}")["events"][-1]["message"]
+
+    def addon_reaches(self, name, state, message=""):
+        def matches(addon):
+            return (addon["name"], addon["state"]) == (name, state) and message in (addon["message"] or "")
+
+        return until(lambda: [it for it in self.report()["addons"] if matches(it)])[0]["message"]
 
     def kubectl(self, command, kubeconfig=None):
         kubeconfig = kubeconfig or self.root / "admin.yaml"

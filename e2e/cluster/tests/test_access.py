@@ -72,6 +72,15 @@ def test_editor_from_0_1_0_is_narrowed_and_can_be_revoked(server):
     assert server.succeeds("access.revoke", subject="Old@example.org")["deleted"] == [account]
 
 
+def test_revoking_everyone_removes_bindings_without_an_account(server):
+    for role in ("admin", "edit"):
+        issue(server, "gone@example.org", role)
+    server.kubectl("-n pbx-system delete serviceaccounts --selector=pbx.io/access")
+    assert "pbx-access-" in server.kubectl("get rolebindings -A")
+    server.succeeds("access.revoke", everyone=True)
+    assert "pbx-access-" not in server.kubectl("get rolebindings,clusterrolebindings -A")
+
+
 def test_restore_does_not_bring_revoked_access_back(server):
     kubeconfig = issue(server, "leaver@example.org", "admin")
     snapshot = server.succeeds("snapshot.save", name="access")["name"]

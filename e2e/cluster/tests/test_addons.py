@@ -2,7 +2,7 @@
 
 import pytest
 
-from controllers import LONG_AGO
+from controllers import LONG_AGO, revisions
 from kube import CHARTS, JOBS, SECRETS
 from processes import until
 
@@ -58,11 +58,7 @@ def want(server, **versions):
 
 
 def reaches(server, name, state, message=""):
-    until(
-        lambda: any(
-            (it["name"], it["state"]) == (name, state) and message in (it["message"] or "") for it in server.report()["addons"]
-        )
-    )
+    return server.addon_reaches(name, state, message)
 
 
 def test_first_addon_is_applied_with_a_safe_failure_policy(server):
@@ -133,6 +129,47 @@ def test_failed_upgrade_is_reported_and_an_exhausted_job_is_retried(server):
         f"{path}/status", status={"conditions": [it | {"lastTransitionTime": LONG_AGO} for it in job["status"]["conditions"]]}
     )
     until(lambda: server.kube.get(path)["metadata"]["uid"] != job["metadata"]["uid"])
+
+
+def test_retries_of_a_broken_chart_are_paced_and_bounded(server):
+    kube, path = server.kube, f"{JOBS}/helm-install-web"
+
+    def let_ten_minutes_pass():
+        kube.patch(path, metadata={"annotations": {"pbx.io/paused-at": LONG_AGO}})
+
+    def stays_paused():
+        until(lambda: not kube.get(path)["status"].get("active"))
+        before = revisions(kube, "web")
+        server.wait_for_syncs(4)
+        return revisions(kube, "web") == before and kube.get(path)["spec"]["suspend"]
+
+    want(server, web="broken")
+    message = reaches(server, "web", "failed", "waiting for retry 1 of 5")
+    assert "release status: failed (revision" in message
+    assert message.endswith('last error: Upgrade "web" failed: pre-upgrade hooks failed')
+    assert stays_paused()
+    server.restart_agent()
+    for expected in [*(f"waiting for retry {it} of 5" for it in range(2, 6)), "gave up after 5 retries"]:
+        before = len(revisions(kube, "web"))
+        let_ten_minutes_pass()
+        reaches(server, "web", "failed", expected)
+        assert len(revisions(kube, "web")) > before
+    let_ten_minutes_pass()
+    assert stays_paused()
+    want(server, web="3")
+    reaches(server, "web", "applied")
+    until(lambda: "pbx.io/helm-attempts" not in kube.get(WEB)["metadata"]["annotations"])
+
+
+def test_stuck_upgrade_and_exhausted_uninstall_are_failures(server):
+    want(server, web="hanging")
+    reaches(server, "web", "failed", "Helm did not finish; release status: pending-upgrade")
+    want(server, web="permanent")
+    until(lambda: revisions(server.kube, "web")[-1]["status"] == "deployed")
+    want(server, web=None)
+    reaches(server, "web", "failed", "cannot uninstall release web: Job helm-delete-web failed: Job has reached")
+    server.kube.patch(WEB, spec={"version": "4"})
+    reaches(server, "web", "removed")
 
 
 def test_platform_needs_its_crd_and_is_removed_in_two_steps(server):

@@ -66,11 +66,17 @@ def test_drain_continues_past_obstacles_and_names_them(server):
             server.kubectl(f"create pdb {app}-{index} --selector=app={app} --min-available=1")
     server.kube.delete("/api/v1/namespaces/closing")
     message = server.fails("node.drain", node="n-1", timeout_seconds=4)
-    for part in ["bare (no controller", "cache (its emptyDir", "doubled (This pod has more than one", "guarded (Cannot evict"]:
+    for part in ["nothing was evicted", "bare (no controller", "cache (its emptyDir"]:
         assert part in message
-    assert "default/web" not in message
+    assert "deletionTimestamp" not in server.kube.get("/api/v1/namespaces/default/pods/web")["metadata"]
+    consent = {"force": True, "delete_emptydir_data": True}
+    remaining, evicted = server.fails("node.drain", node="n-1", timeout_seconds=4, **consent).split("; evicted ")
+    for part in ["doubled (This pod has more than one", "guarded (Cannot evict"]:
+        assert part in remaining
+    assert "default/web" not in remaining
+    assert evicted.endswith("default/bare, default/cache, default/web")
     server.kubectl("delete pdb --all")
-    assert "default/bare" in server.succeeds("node.drain", node="n-1", force=True, delete_emptydir_data=True)["evicted"]
+    assert "default/guarded" in server.succeeds("node.drain", node="n-1")["evicted"]
     assert server.kubectl("get pods -A -o name") == "pod/daemon\n"
 
     server.succeeds("node.drain", node="n-1", uncordon=True)
@@ -78,6 +84,32 @@ def test_drain_continues_past_obstacles_and_names_them(server):
     server.kubectl("cordon n-1")
     server.succeeds("node.drain", node="n-1")
     assert "kubectl uncordon" in server.fails("node.drain", node="n-1", uncordon=True)
+
+
+def test_drain_leaves_a_pod_that_has_moved_under_its_name(server):
+    """A budget holds the eviction back, and the pod moves meanwhile."""
+    pod = "/api/v1/namespaces/default/pods/moving"
+    server.create_pod("default", "moving", {"labels": {"app": "moving"}})
+    server.kubectl("create pdb moving --selector=app=moving --min-available=1")
+    operation = server.post("node.drain", node="n-1", force=True)
+    until(lambda: "/moving/eviction" in (server.root / "audit.log").read_text())
+    server.kube.delete(pod)
+    server.create_pod("default", "moving", nodeName="n-2")
+    server.outcome(operation, "succeeded")
+    assert "deletionTimestamp" not in server.kube.get(pod)["metadata"]
+
+
+def test_dry_run_and_ignored_parameters_are_named(server):
+    server.kubectl("uncordon n-1")
+    operation = server.post("node.drain", node="n-1", dry_run=True, selector="app=web")
+    server.outcome(operation, "succeeded")
+    assert server.final_message(operation).startswith("ignored parameters: selector; dry run: nothing was changed")
+    assert "unschedulable" not in server.kube.get(f"{NODES}/n-1")["spec"]
+    assert "not found" in server.fails("node.drain", node="absent", dry_run=True)
+    assert "cannot be combined" in server.fails("node.drain", node="n-1", dry_run=True, uncordon=True)
+    assert server.fails("cluster.restore", snapshot="none", source="local", force=True).startswith(
+        "ignored parameters: force; "
+    )
 
 
 def test_forget_rotate_and_diagnose(server):

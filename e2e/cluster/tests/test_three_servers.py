@@ -1,10 +1,13 @@
 """Three servers, each with its own etcd member and API server."""
 
+import time
+
 import pytest
 from lab import Server
 
 from kube import NODES
-from processes import until
+from processes import until, write
+from service import SHARED
 
 TEMPO = "0.1"
 
@@ -44,6 +47,29 @@ def test_servers_restart_one_at_a_time(servers, lab):
     lab.desire(host=lab.document["host"] | {"snapshot_retention": 7})
     until(all_restarted)
     assert [len(it.service.starts) for it in servers] == [2, 2, 2]
+
+
+def test_bucket_keeps_the_promised_snapshots_of_every_server(servers, seaweedfs):
+    until(lambda: servers[0].kube.secret("pbx-etcd-s3")["etcd-s3-retention"] == "21")
+    taken = [it.k3s.save(at=int(time.time()) - 100 + turn).name for turn in range(8) for it in servers]
+    kept = {it.object_name for it in seaweedfs[0].list_objects("snapshots", "c-1/etcd-snapshot")}
+    assert kept == {f"c-1/{name}" for name in taken[3:]}
+
+
+def test_rejoin_with_the_credentials_and_settings_of_another_cluster(servers):
+    first, _, third = servers
+    directory = third.k3s.db.parent
+    for file in SHARED:
+        write(directory / file, "of another cluster")
+    own = write(third.root / "etc/rancher/k3s/config.yaml.d/70-own.yaml", "disable: [traefik]")
+    starts = len(third.service.starts)
+    rejoin(third, first)
+    assert [it.read_text() for it in directory.glob("*-before-*/*.*")] == ["of another cluster"] * 2
+    assert third.service.starts[starts]["disable"] == ["traefik", "servicelb"]
+    # Once it has joined, it returns to its own setting in the maintenance window.
+    until(lambda: third.service.starts[-1]["disable"] == ["traefik"] and third.service.ready)
+    own.unlink()
+    third.wait_for_syncs(2)
 
 
 def test_rejoin_replaces_the_etcd_member(servers):

@@ -102,13 +102,52 @@ fn with_loadgen(
 }
 
 pub(super) fn cluster(project: &Project) -> Result<Ending> {
-    let assets = match tools::kubernetes(project) {
+    with_cluster(
+        project,
+        "cluster",
+        tools::kubernetes,
+        &["-m", "pytest", CLUSTER],
+    )
+}
+
+pub(super) fn kubelet(project: &Project) -> Result<Ending> {
+    with_kubelet(project, "kubelet", "")
+}
+
+pub(super) fn kubelet_smoke(project: &Project) -> Result<Ending> {
+    with_kubelet(project, "kubelet-smoke", "test_drain_evicts_each_pod_once")
+}
+
+fn with_kubelet(project: &Project, tier: &str, filter: &str) -> Result<Ending> {
+    let python = tools::python(project, &tools::CLUSTER)?
+        .display()
+        .to_string();
+    let (isolate, tests) = (
+        format!("{CLUSTER}/isolate.py"),
+        format!("{CLUSTER}/tests/kubelet"),
+    );
+    with_cluster(
+        project,
+        tier,
+        tools::kubelet,
+        &[&isolate, &python, "-m", "pytest", &tests, "-k", filter],
+    )
+}
+
+fn with_cluster(
+    project: &Project,
+    tier: &str,
+    assets: fn(&Project) -> Result<String>,
+    arguments: &[&str],
+) -> Result<Ending> {
+    let assets = match assets(project) {
         Ok(assets) => assets,
         Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
     };
     let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
     pytest
-        .args(["-m", "pytest", "--quiet", "--tb=short", CLUSTER])
+        .args(arguments)
+        .args(["--quiet", "--tb=short"])
         .arg(format!("--assets={assets}"))
         .arg(format!(
             "--agent={}",
@@ -122,7 +161,7 @@ pub(super) fn cluster(project: &Project) -> Result<Ending> {
             "--portal={}",
             Build::Plain.program(project, "mock-portal")?.display()
         ));
-    run(project, "cluster", &mut pytest)
+    run(project, tier, &mut pytest)
 }
 
 fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Ending> {

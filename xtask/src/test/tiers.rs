@@ -24,7 +24,7 @@ pub(super) struct Tier {
 }
 
 /// Tiers that need root or Docker. They run only when they are named.
-pub(super) const PRIVILEGED: [&str; 2] = ["real-node", "recordings"];
+pub(super) const PRIVILEGED: [&str; 4] = ["kubelet", "kubelet-smoke", "real-node", "recordings"];
 
 /// All tiers, quick ones first.
 pub(super) const TIERS: &[Tier] = &[
@@ -121,8 +121,20 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "cluster",
         proves: "pbx-agent and `loadgen kubernetes` work against real Kubernetes, etcd and S3",
-        at_least: 39,
+        at_least: 50,
         run: pytest::cluster,
+    },
+    Tier {
+        name: "kubelet",
+        proves: "drains, Helm errors and `loadgen kubernetes` work with a real kubelet and scheduler (needs root)",
+        at_least: 7,
+        run: pytest::kubelet,
+    },
+    Tier {
+        name: "kubelet-smoke",
+        proves: "one drain of the `kubelet` tier (needs root)",
+        at_least: 1,
+        run: pytest::kubelet_smoke,
     },
     Tier {
         name: "real-node",

@@ -1,0 +1,203 @@
+"""Drains, Helm Jobs and a load run on a node with a real kubelet, container runtime and scheduler."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+from lab import Lab, Server
+
+from isolate import NODE_IP
+from kube import CHARTS, JOBS, NODES
+from processes import daemon, run, until, write
+from real_kubelet import BUSYBOX, RealKubelet, import_image
+
+PODS = "/api/v1/namespaces/default/pods"
+APPS = "/apis/apps/v1/namespaces/default"
+EVERY_TAINT = [{"operator": "Exists"}]
+# As process 1, a container ignores SIGTERM unless it has a handler.
+POLITE = ["busybox", "sh", "-c", "trap exit TERM; busybox sleep 9999 & wait"]
+STUBBORN = ["busybox", "sleep", "9999"]
+
+
+@pytest.fixture(scope="module")
+def lab(request, tmp_path_factory):
+    """No test here takes a snapshot, so the bucket is never contacted."""
+    s3 = {"endpoint": "http://127.0.0.1:1", "region": "r", "bucket": "b", "folder": "f", "access_key": "a", "secret_key": "s"}
+    with Lab(tmp_path_factory.mktemp("kubelet"), request.config.option, s3, "0.05") as lab:
+        yield lab
+
+
+@pytest.fixture(scope="module")
+def server(lab):
+    return Server(lab, 1, {}, RealKubelet)
+
+
+@pytest.fixture(autouse=True)
+def empty_node(server):
+    yield
+    server.kubectl("delete deployments,statefulsets,daemonsets,pdb --all")
+    server.kubectl("delete pods --all --wait=false")
+    until(lambda: not pods(server))
+    server.kubectl("uncordon n-1")
+
+
+def pod_spec(command=POLITE, **more):
+    return {"containers": [{"name": "c", "image": BUSYBOX, "command": command}], "terminationGracePeriodSeconds": 3} | more
+
+
+def pods(server):
+    return {it["metadata"]["name"]: it for it in server.kube.get(PODS)["items"]}
+
+
+def running(server, app):
+    """The UIDs of an application's ready pods, by name."""
+
+    def is_ready(pod):
+        return "deletionTimestamp" not in pod["metadata"] and pod["status"].get("containerStatuses", [{}])[0].get("ready")
+
+    return {name: it["metadata"]["uid"] for name, it in pods(server).items() if name.startswith(app) and is_ready(it)}
+
+
+def deploy(server, kind, app, **spec):
+    template = {"metadata": {"labels": {"app": app}}, "spec": pod_spec(**spec)}
+    server.kube.create(f"{APPS}/{kind}", app, spec={"selector": {"matchLabels": {"app": app}}, "template": template})
+    [name] = until(lambda: running(server, app))
+    return name
+
+
+def evictions(server, pod):
+    """The number of the agent's evictions of a pod that the API server carried out."""
+    calls = [json.loads(line) for line in (server.root / "audit.log").read_text().split("\n")[:-1]]
+    return sum(it["requestURI"].rstrip("?") == f"{PODS}/{pod}/eviction" and it["responseStatus"]["code"] == 201 for it in calls)
+
+
+def is_cordoned(server):
+    return server.kube.get(f"{NODES}/n-1")["spec"].get("unschedulable", False)
+
+
+def test_drain_evicts_each_pod_once(server):
+    """The pods that tolerate the cordon return at once, one of them under its old name."""
+    names = [
+        deploy(server, "deployments", "web"),
+        deploy(server, "deployments", "tolerant", tolerations=EVERY_TAINT),
+        deploy(server, "statefulsets", "named", tolerations=EVERY_TAINT),
+        deploy(server, "deployments", "slow", command=STUBBORN, terminationGracePeriodSeconds=600),
+    ]
+    deploy(server, "daemonsets", "daemon")
+    before = running(server, "")
+    result = server.succeeds("node.drain", node="n-1", grace_period_seconds=8, timeout_seconds=60)
+    assert result == {"evicted": sorted(f"default/{it}" for it in names), "left": []}
+    assert [evictions(server, it) for it in names] == [1] * 4
+    until(lambda: running(server, "tolerant") and running(server, "named"))
+    assert set(before.values()) & {it["metadata"]["uid"] for it in pods(server).values()} == {
+        *running(server, "daemon").values()
+    }
+    assert is_cordoned(server) and not running(server, "web")
+    server.kubectl("delete deployment slow --cascade=foreground")
+    server.succeeds("node.drain", node="n-1", uncordon=True)
+    until(lambda: running(server, "web"))
+
+
+def test_protected_pod_stops_the_drain_before_any_eviction(server):
+    deploy(server, "deployments", "app")
+    deploy(server, "deployments", "cache", volumes=[{"name": "v", "emptyDir": {}}])
+    server.kube.create(PODS, "bare", spec=pod_spec())
+    until(lambda: running(server, "bare"))
+    before = running(server, "")
+    message = server.fails("node.drain", node="n-1")
+    assert "nothing was evicted" in message and "bare (no controller" in message and "(its emptyDir" in message
+    assert running(server, "") == before
+    assert len(server.succeeds("node.drain", node="n-1", force=True, delete_emptydir_data=True)["evicted"]) == 3
+
+
+def test_dry_run_predicts_a_drain_that_a_budget_blocks(server):
+    free, guarded = (deploy(server, "deployments", it) for it in ("free", "guarded"))
+    before = running(server, "")
+    assert server.succeeds("node.drain", node="n-1", dry_run=True)["evicted"] == [f"default/{free}", f"default/{guarded}"]
+    server.kubectl("create pdb guarded --selector=app=guarded --min-available=1")
+    assert f"{guarded} (Cannot evict" in server.fails("node.drain", node="n-1", dry_run=True)
+    assert running(server, "") == before and not is_cordoned(server)
+    message = server.fails("node.drain", node="n-1", timeout_seconds=20)
+    assert f"evicted 1 pod(s): default/{free}" in message and f"{guarded} (Cannot evict" in message
+    assert running(server, "") == {guarded: before[guarded]}
+
+
+def test_restarted_agent_leaves_a_replacement_alone(server):
+    name = deploy(server, "statefulsets", "resumed", tolerations=EVERY_TAINT)
+    deploy(server, "deployments", "held")
+    server.kubectl("create pdb held --selector=app=held --min-available=1")
+    original = running(server, name)
+    operation = server.post("node.drain", node="n-1")
+    until(lambda: running(server, name) not in ({}, original))
+    replacement = running(server, name)
+    server.restart_agent()
+    server.kubectl("delete pdb held")
+    assert len(server.outcome(operation, "succeeded")["evicted"]) == 2
+    assert running(server, name) == replacement and evictions(server, name) == 1
+
+
+def test_error_of_a_helm_job_outlives_its_pod(server, lab):
+    """The test creates the Job in place of helm-controller. Kubernetes deletes the pod, and its log, when the Job fails."""
+    chart = (
+        "{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: web, namespace: kube-system}, spec: {chart: web}}"
+    )
+    server.converge(release=lab.publish([{"name": "web", "template": chart}]), addons=[{"name": "web", "enabled": True}])
+    until(lambda: server.kube.get(f"{CHARTS}/web"))
+    script = "echo 'Error: INSTALLATION FAILED: chart web not found'; echo '+ exit'; exit 1"
+    pod = pod_spec(["busybox", "sh", "-c", script], restartPolicy="OnFailure")
+    server.kube.create(JOBS, "helm-install-web", spec={"backoffLimit": 2, "template": {"spec": pod}})
+    server.kube.patch(f"{CHARTS}/web/status", status={"jobName": "helm-install-web"})
+    server.addon_reaches("web", "failed")
+    until(lambda: not server.kube.get("/api/v1/namespaces/kube-system/pods")["items"])
+    server.restart_agent()
+    server.wait_for_syncs(3)
+    assert "Error: INSTALLATION FAILED: chart web not found" in server.addon_reaches("web", "failed", "backoff limit")
+
+
+def test_nearly_full_disk_is_reported(server):
+    """It is here because a small file system needs root."""
+    state = server.root / "var/lib/rancher/k3s/agent"
+    state.mkdir(parents=True, exist_ok=True)
+    run("mount", "-t", "tmpfs", "-o", "size=10m", "tmpfs", state)
+    filler = write(state / "filler", bytes(9_700_000))
+    until(lambda: f"the disk is nearly full: {state} has" in str(server.report()["problems"]))
+    filler.unlink()
+    until(lambda: server.report()["problems"] == [])
+
+
+def test_loadgen_runs_in_real_pods(server, tmp_path, pytestconfig):
+    loadgen, image = Path(pytestconfig.option.loadgen).resolve(), "localhost/loadgen:test"
+    import_image(image, loadgen, ["loadgen"], ("/etc/ssl/certs/ca-certificates.crt",))
+    server.kube.create("/api/v1/namespaces", "load", {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}})
+    scenario = """
+        name = "pods"
+        duration = "10s"
+        referees = []
+        generator = { lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }
+        population = [{ name = "nodes", count = 8, tempo = 0.02 }]
+        expect = [{ enrolled = { exactly = "all" } }]
+    """
+    write(tmp_path / "s.toml", scenario)
+    ready = tmp_path / "ready.json"
+    serve = ["serve", f"--listen={NODE_IP}:0", "--tls=self-signed", "--lab=127.0.0.1:0", "--log=off"]
+    with daemon(ready, pytestconfig.option.portal, *serve):
+        portal = json.loads(until(lambda: [it for it in ready.read_text().splitlines() if it.startswith("{")])[0])
+        request = {"cluster_id": "c", "node_name": "n", "count": 8, "servers_per_cluster": 1}
+        tokens = server.lab.http.post(portal["lab_url"] + "/tokens", json=request).json()["tokens"]
+        write(tmp_path / "tokens.json", json.dumps(tokens))
+        target = [
+            f"--portal={portal['agents_url']}",
+            f"--ca-file={portal['ca_pem_file']}",
+            "--tokens=tokens.json",
+            "--i-own-this-target",
+        ]
+        job = ["--shards=2", "--cpu=0.2", f"--image={image}", "--namespace=load", "--out=out"]
+        environment = {"KUBECONFIG": str(server.root / "admin.yaml"), "PATH": os.environ["PATH"]}
+        command = [loadgen, "kubernetes", "run", "s.toml", *job, *target]
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=300)
+        assert done.returncode == 0 and done.stdout.splitlines()[-1].startswith("PASS"), done.stderr + done.stdout
+        assert len(server.lab.http.get(portal["lab_url"] + "/agents").json()["agents"]) == 8
+    assert json.loads((tmp_path / "out/result.json").read_text())["fleet"]["enrolled"] == 8
+    until(lambda: not server.kubectl("-n load get jobs,pods,secrets -o name"))

@@ -1,0 +1,78 @@
+"""Uploads to a bucket with a private CA, and the failures that k3s only logs."""
+
+import os
+import shutil
+import time
+
+import pytest
+from lab import Server
+
+from kube import issue_certificate
+from processes import until
+
+
+@pytest.fixture(scope="module")
+def server(lab, private_s3):
+    port, pki = private_s3
+    secrets = lab.document["secrets"]
+    lab.desire(secrets=secrets | {"s3": secrets["s3"] | {"endpoint": f"https://127.0.0.1:{port}", "folder": "private"}})
+    return Server(lab, 1, {}, ca=(pki / "ca.crt").read_text() + (pki / "ca.key").read_text())
+
+
+def has_problem(server, text):
+    return until(lambda: [it for it in server.report()["problems"] if text in it])[0]
+
+
+def recovers(server):
+    until(lambda: server.report()["problems"] == [])
+
+
+def test_k3s_gets_the_private_ca_only_if_the_bucket_needs_it(server, lab, private_s3):
+    ca = private_s3[1] / "ca.crt"
+    assert server.succeeds("s3.verify", **lab.document["secrets"]["s3"]) == {"objects_seen": 0}
+    server.succeeds("snapshot.save", name="private")
+    assert server.kube.secret("pbx-etcd-s3")["etcd-s3-endpoint-ca"] == ca.read_text()
+    server.restart_agent(SSL_CERT_FILE=str(ca))
+    until(lambda: "etcd-s3-endpoint-ca" not in server.kube.secret("pbx-etcd-s3"))
+    server.restart_agent()
+    until(lambda: "etcd-s3-endpoint-ca" in server.kube.secret("pbx-etcd-s3"))
+
+
+def test_bucket_retention_spares_on_demand_snapshots(server, seaweedfs):
+    for at in range(15):
+        seaweedfs[0].fput_object("snapshots", f"private/manual-n-1-{at}", __file__)
+    server.succeeds("snapshot.save", name="manual")
+    assert len(list(seaweedfs[0].list_objects("snapshots", "private/manual"))) == 16
+    assert server.kube.secret("pbx-etcd-s3")["etcd-s3-retention"] == "14"
+
+
+def test_missing_snapshots_are_reported(server, seaweedfs):
+    now = int(time.time())
+    os.utime(server.root / "etc/rancher/k3s/config.yaml.d/50-pbx-snapshots.yaml", (0, now - 3 * 86400))
+    has_problem(server, "k3s takes no scheduled snapshots: none since")
+    server.k3s.save(at=now - 7200)
+    recovers(server)
+
+    # The new keys are rejected, which k3s only logs.
+    secrets = server.lab.document["secrets"]
+    server.converge(secrets=secrets | {"s3": secrets["s3"] | {"secret_key": "revoked"}})
+    lost = server.k3s.save(at=now - 3600)
+    assert "403" in has_problem(server, "may not be reaching the bucket")
+    server.converge(secrets=secrets)
+    has_problem(server, f"s3://snapshots/private/{lost.name} is missing")
+    server.k3s.save(at=now - 1800)
+    recovers(server)
+
+
+@pytest.mark.parametrize(
+    "name, remedy", [("server/tls/client-admin.crt", "restart k3s"), ("server/tls/server-ca.crt", "rotate-ca")]
+)
+def test_certificate_close_to_expiry_is_reported(server, name, remedy):
+    def install(days):
+        issued = issue_certificate(server.kube.pki, "dated", "/CN=dated", is_ca=name.endswith("-ca.crt"), days=days)
+        shutil.copy(issued, server.root / "var/lib/rancher/k3s" / name)
+
+    install(29)
+    assert remedy in has_problem(server, f"{name} is valid until")
+    install(31)
+    recovers(server)
