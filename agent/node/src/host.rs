@@ -575,6 +575,9 @@ impl port::Host<Agent> for Node<'_> {
             ..
         } = &*self.0;
         let mut problems = self.0.problems.clone();
+        if let Err(error) = slots::remove_failed_image(&self.0.root) {
+            problems.push(format!("cannot clean up after an upgrade: {error}"));
+        }
         let unit = units.state(k3s::UNIT).await;
         let run = self.k3s_run().await.unwrap_or_default();
         let unit = unit.unwrap_or_else(|refused| {
@@ -646,6 +649,11 @@ impl port::Host<Agent> for Node<'_> {
         // What k3s says may hold a token.
         let mut tell = |line: &str| log.tell(&without_secret(LogLine::new(line)));
         let done = self.done(task, &mut tell).await;
+        // D-Bus, k3s and the network may stop before the agent does. The task then resumes after the reboot.
+        if done.is_err() && systemd::is_shutting_down(&self.0.root).await {
+            log.tell("interrupted by a shutdown");
+            return std::future::pending().await;
+        }
         log.tell(match &done {
             Ok(_) => "done",
             Err(Undone(why)) => why,

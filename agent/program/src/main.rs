@@ -132,6 +132,10 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
         AgentCommand::Return => {
             needs_root("return", root)?;
             let goes = runtime()?.block_on(async {
+                // Before connecting to D-Bus, which does not run in emergency mode.
+                if slots::reboot_if_uncommitted(root).await? {
+                    return Ok(true);
+                }
                 let units = Units::of(root).await.map_err(anyhow::Error::from)?;
                 let goes = slots::go_back(root, &units).await;
                 goes.map_err(anyhow::Error::from)

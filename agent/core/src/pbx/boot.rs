@@ -8,6 +8,9 @@ use protocol::hash::Sha256Hex;
 use protocol::id::EntryName;
 use serde::{Deserialize, Serialize};
 
+/// The entry that a node reports when it cannot identify the image that it booted.
+pub const UNKNOWN_ENTRY: &str = "unknown";
+
 /// An image of a release whose manifest was verified.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Image {

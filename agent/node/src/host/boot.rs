@@ -4,7 +4,9 @@
 //! `unknown` and the hash of no bytes, and says so among its problems.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
+use agent_core::pbx::boot::UNKNOWN_ENTRY;
 use agent_drive::files::Root;
 use protocol::hash::Sha256Hex;
 use protocol::id::EntryName;
@@ -13,8 +15,34 @@ use protocol::pbx::sync::BootReport;
 use super::efi::{Variable, Variables};
 use super::hash_of;
 
-/// Where images lie, each an entry.
-pub(super) const IMAGES: &str = "/efi/EFI/Linux";
+/// The directory of the ESP that holds the images.
+pub(super) const IMAGES: &str = "EFI/Linux";
+/// The mount points that `bootctl` searches, in its order.
+const ESP_MOUNT_POINTS: [&str; 3] = ["/efi", "/boot", "/boot/efi"];
+
+/// The partition with the booted image, or else the first with a directory of images. Looking triggers an automount.
+pub(super) fn esp(root: &Root) -> PathBuf {
+    let selected = Variables::of(root).text(Variable::Selected).ok().flatten();
+    let candidates = ESP_MOUNT_POINTS.map(|path| root.path(path));
+    let has_booted_image = |esp: &&PathBuf| {
+        (selected.as_deref()).is_some_and(|entry| find_image(&esp.join(IMAGES), entry).is_some())
+    };
+    let found = (candidates.iter().find(has_booted_image))
+        .or_else(|| candidates.iter().find(|esp| esp.join(IMAGES).is_dir()));
+    found.unwrap_or(&candidates[0]).clone()
+}
+
+/// The file name of an entry's image.
+pub(super) fn find_image(directory: &Path, entry: &str) -> Option<String> {
+    let files = fs::read_dir(directory).ok()?.flatten();
+    let mut names = files.filter_map(|file| file.file_name().into_string().ok());
+    names.find(|name| without_counter(name).eq_ignore_ascii_case(&without_counter(entry)))
+}
+
+/// Whether a file name or a variable names this entry. Case and boot counters do not matter.
+pub(super) fn is_entry(name: &str, entry: &EntryName) -> bool {
+    without_counter(name).eq_ignore_ascii_case(entry.as_str())
+}
 
 /// What was booted, and what is not known of it.
 pub(super) fn report(root: &Root) -> (BootReport, Option<String>) {
@@ -23,7 +51,7 @@ pub(super) fn report(root: &Root) -> (BootReport, Option<String>) {
         Err(why) => {
             let nothing = BootReport {
                 image_sha256: Sha256Hex::of(b""),
-                entry: "unknown".parse().expect("a word is a name"),
+                entry: UNKNOWN_ENTRY.parse().expect("a word is a name"),
             };
             let problem = format!("cannot identify the booted image: {why}");
             (nothing, Some(problem))
@@ -36,15 +64,11 @@ fn booted(root: &Root) -> Result<BootReport, String> {
     let selected =
         selected.map_err(|error| format!("cannot read LoaderEntrySelected ({error})"))?;
     let selected = selected.ok_or("the boot loader did not set LoaderEntrySelected")?;
-    let folder = root.path(IMAGES);
-    let files = fs::read_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let mut names = files
-        .flatten()
-        .filter_map(|file| file.file_name().into_string().ok());
-    // FAT keeps no case, and a counter of tries goes as the boot goes well.
-    let name = names
-        .find(|name| without_counter(name).eq_ignore_ascii_case(&without_counter(&selected)))
-        .ok_or_else(|| format!("{} has no {selected:.80}", folder.display()))?;
+    let folder = esp(root).join(IMAGES);
+    let name = find_image(&folder, &selected).ok_or_else(|| {
+        let searched = ESP_MOUNT_POINTS.join(", ");
+        format!("{IMAGES} has no {selected:.80} under any of {searched}; mount the ESP there")
+    })?;
     let entry: EntryName = without_counter(&name)
         .parse()
         .map_err(|refused| format!("{refused}"))?;
@@ -82,8 +106,8 @@ mod tests {
         let variables = Variables::of(&root);
         fs::create_dir_all(variables.path(Variable::Selected).parent().unwrap()).unwrap();
         variables.set(Variable::Selected, selected).unwrap();
-        fs::create_dir_all(root.path(IMAGES)).unwrap();
-        fs::write(root.path(IMAGES).join(image), "an image").unwrap();
+        fs::create_dir_all(root.path("/efi").join(IMAGES)).unwrap();
+        fs::write(root.path("/efi").join(IMAGES).join(image), "an image").unwrap();
         (folder, root)
     }
 
@@ -100,6 +124,19 @@ mod tests {
             assert_eq!(problem, None);
             assert_eq!(report.entry.as_str(), "pbx-1-amd64.efi");
             assert_eq!(report.image_sha256, Sha256Hex::of(b"an image"));
+        }
+    }
+
+    #[test]
+    fn the_esp_is_the_partition_with_the_booted_image() {
+        for mount_point in ["/boot", "/boot/efi"] {
+            let (_folder, root) = node("pbx-2-amd64.efi", "pbx-1-amd64.efi");
+            assert_eq!(esp(&root), root.path("/efi"));
+            let images = root.path(mount_point).join(IMAGES);
+            fs::create_dir_all(&images).unwrap();
+            fs::write(images.join("pbx-2-amd64.efi"), "an image").unwrap();
+            assert_eq!(esp(&root), root.path(mount_point));
+            assert_eq!(report(&root).0.entry.as_str(), "pbx-2-amd64.efi");
         }
     }
 

@@ -1,7 +1,7 @@
 //! The agent's own programs: the one that runs, the one before it, and one that was fetched; and the timer that puts the one
 //! before back (FILE-4, UPD-1, UPD-2).
 //!
-//! The timer is a unit on disk and is enabled: after a start of the node it counts anew. What it starts is the previous
+//! The timer is a unit on disk and is enabled: after a start of the node a second timer counts anew. What it starts is the previous
 //! program, so that a new one that does not run at all is put back, too. Whether a version is on trial is a record of the
 //! host's own (`trial.json`), since the program that reads it then may be older than the agent's.
 
@@ -30,6 +30,8 @@ pub const AGENT_UNIT: &str = "pbx-agent.service";
 pub const ROLLBACK_TIMER: &str = "pbx-agent-rollback.timer";
 /// What it starts.
 pub const ROLLBACK_UNIT: &str = "pbx-agent-rollback.service";
+/// The deadline in later boots. It is enabled, disabled and stopped together with the timer, also by an older agent.
+const BOOT_TIMER: &str = "pbx-agent-rollback.boot.timer";
 const WAY_BACK: [&str; 2] = [ROLLBACK_TIMER, ROLLBACK_UNIT];
 
 /// Where the programs are.
@@ -195,12 +197,13 @@ impl Programs {
         crash_point!("update.arm.noted");
         let seconds = after_ms.div_ceil(1_000);
         let previous = self.path(PREVIOUS);
-        for (unit, text) in [
-            (ROLLBACK_UNIT, rollback_unit(&previous)),
-            (ROLLBACK_TIMER, rollback_timer(seconds)),
-        ] {
-            units.put(&self.units, unit, &text).await?;
-        }
+        // After a reboot it holds the deadline of an earlier attempt.
+        units.stop(BOOT_TIMER).await?;
+        let service = rollback_unit(&previous);
+        units.put(&self.units, ROLLBACK_UNIT, &service).await?;
+        (units.put(&self.units, BOOT_TIMER, &boot_timer(seconds))).await?;
+        let timer = rollback_timer(units.since_startup().await?.as_secs() + seconds);
+        units.put(&self.units, ROLLBACK_TIMER, &timer).await?;
         units.enable(ROLLBACK_TIMER).await?;
         units.restart(ROLLBACK_TIMER).await?;
         crash_point!("update.arm.armed");
@@ -235,7 +238,14 @@ impl Programs {
         };
         note(state, &committed)?;
         crash_point!("update.commit.noted");
-        Ok((units.take_away(&self.units, WAY_BACK)).await?)
+        self.disarm(units).await
+    }
+
+    async fn disarm(&self, units: &Units) -> Result<(), ProgramRefused> {
+        units.take_away(&self.units, WAY_BACK).await?;
+        // It does nothing without the other timer.
+        let _ = fs::remove_file(self.units.join(BOOT_TIMER));
+        Ok(())
     }
 
     /// The timer has fired: the previous program comes back, unless the new one was to stay (UPD-2). Whether it has.
@@ -270,7 +280,7 @@ impl Programs {
         };
         let done: Result<bool, ProgramRefused> = done.await;
         if done.is_ok() {
-            units.take_away(&self.units, WAY_BACK).await?;
+            self.disarm(units).await?;
         }
         units.start(AGENT_UNIT).await?;
         done
@@ -322,15 +332,35 @@ ExecStart={} rollback
     )
 }
 
-/// `OnActiveSec` counts from the timer's start, which is at each boot as well, since it is enabled.
-fn rollback_timer(seconds: u64) -> String {
+/// The deadline counts from systemd's start, because each `daemon-reload` would restart the count of `OnActiveSec`.
+fn rollback_timer(seconds_after_startup: u64) -> String {
     format!(
         "\
 [Unit]
 Description=Deadline for committing a pbx-agent update
 
 [Timer]
-OnActiveSec={seconds}s
+OnStartupSec={seconds_after_startup}s
+AccuracySec=1s
+
+[Install]
+WantedBy=timers.target
+Also={BOOT_TIMER}
+"
+    )
+}
+
+fn boot_timer(seconds: u64) -> String {
+    format!(
+        "\
+[Unit]
+Description=Deadline for committing a pbx-agent update after a reboot
+BindsTo={ROLLBACK_TIMER}
+After={ROLLBACK_TIMER}
+
+[Timer]
+Unit={ROLLBACK_UNIT}
+OnStartupSec={seconds}s
 AccuracySec=1s
 
 [Install]

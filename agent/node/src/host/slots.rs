@@ -4,6 +4,8 @@
 //! ends a trial has only to start it. What is noted on disk before the new entry is set for one boot is the boot in which that was
 //! done; the next boot is another one, and that is the evidence.
 
+mod fallback;
+
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
@@ -20,26 +22,27 @@ use rustix::fs::{Advice, fadvise, statvfs, syncfs};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::boot::{self, IMAGES, without_counter};
+use self::fallback::Uncommitted;
+pub(super) use self::fallback::remove_failed_image;
+pub use self::fallback::{go_back, reboot_if_uncommitted};
+use super::boot::{self, IMAGES, is_entry, without_counter};
 use super::download::{DownloadRefused, Downloads, Fetched};
 use super::efi::{Variable, Variables};
 use super::hash_of;
 use super::programs::FOLDER as PROGRAMS;
-use super::systemd::{UNITS, UnitRefused, Units};
+use super::systemd::{self, UNITS, UnitRefused, Units};
 use crate::state::{self, StateFolder, Unusable};
 
 /// The timer of the way back.
 const RETURN_TIMER: &str = "pbx-upgrade-return.timer";
 /// What it starts.
 const RETURN_UNIT: &str = "pbx-upgrade-return.service";
-const WAY_BACK: [&str; 2] = [RETURN_TIMER, RETURN_UNIT];
-/// What starts the node anew, in order.
-const REBOOT: &str = "reboot.target";
+const RETURN_UNITS: [&str; 2] = [RETURN_TIMER, RETURN_UNIT];
 
 /// Where the kernel names this boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// Where an image lies until it is whole: no boot loader looks there.
-const STAGING: &str = "/efi/EFI/pbx-staging";
+/// The directory of the ESP that holds an image until it is complete. No boot loader looks there.
+const STAGING: &str = "EFI/pbx-staging";
 /// Where it is fetched to: not onto the boot partition, which is small and knows no journal.
 const FETCHED: &str = "/var/lib/pbx-agent/image";
 const TRIAL: &str = "boot.json";
@@ -123,6 +126,7 @@ impl Slots {
         let text = self.variables.text(Variable::Default);
         match text.map_err(failed(&path, "reading it"))? {
             None => Ok(self.runs.clone()),
+            Some(text) if is_entry(&text, &self.runs) => Ok(self.runs.clone()),
             Some(text) => {
                 (without_counter(&text).parse()).map_err(|_| SlotRefused::NoDefault(text))
             }
@@ -143,7 +147,7 @@ impl Slots {
 
     /// What is free for another image, in bytes, once all are gone but the one that runs and the one before.
     pub(super) fn bytes_free(&self) -> Result<u64, SlotRefused> {
-        let folder = self.root.path(IMAGES);
+        let folder = self.images();
         let room = statvfs(&folder)
             .map_err(|error| failed(&folder, "checking free space")(error.into()))?;
         let surplus = self.others()?.into_iter().skip(1);
@@ -153,7 +157,7 @@ impl Slots {
 
     /// The agents' images beside the one that runs, the newest first.
     fn others(&self) -> Result<Vec<Other>, SlotRefused> {
-        let folder = self.root.path(IMAGES);
+        let folder = self.images();
         let files = fs::read_dir(&folder).map_err(failed(&folder, "reading it"))?;
         let mut others = Vec::new();
         for file in files.flatten() {
@@ -174,8 +178,12 @@ impl Slots {
         Ok(others)
     }
 
+    fn images(&self) -> PathBuf {
+        boot::esp(&self.root).join(IMAGES)
+    }
+
     fn place_of(&self, entry: &EntryName) -> PathBuf {
-        self.root.path(IMAGES).join(entry.as_str())
+        self.images().join(entry.as_str())
     }
 
     fn fetched(&self, image: &Image) -> PathBuf {
@@ -220,6 +228,7 @@ impl Slots {
         // First: a loader that was told nothing takes the newest, as soon as it lies there.
         (self.variables.set(Variable::Default, keep.as_str()))
             .map_err(failed(&variable, "setting it"))?;
+        Uncommitted::new(&image.entry, Some(keep)).write(&self.root)?;
         crash_point!("upgrade.default");
         let place = self.place_of(&image.entry);
         if hash_of(&place).ok() != Some(image.sha256) {
@@ -246,7 +255,7 @@ impl Slots {
 
     /// FAT has no journal: each step is on the disk before the next begins, and what the disk has is read back.
     fn copy(&self, image: &Image, place: &Path) -> Result<(), SlotRefused> {
-        let staging = self.root.path(STAGING);
+        let staging = boot::esp(&self.root).join(STAGING);
         fs::create_dir_all(&staging).map_err(failed(&staging, "creating it"))?;
         let part = staging.join(image.entry.as_str());
         let fetched = self.fetched(image);
@@ -267,12 +276,7 @@ impl Slots {
         }
         crash_point!("upgrade.copied");
         // Nothing is replaced: what lies there is a part of another try.
-        match fs::remove_file(place) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(failed(place, "removing it")(error));
-            }
-            _ => {}
-        }
+        remove(place)?;
         files::rename(&part, place, Outlives::PowerLoss).map_err(failed(place, "renaming it"))?;
         let folder = File::open(&staging).and_then(|folder| Ok(syncfs(&folder)?));
         folder.map_err(failed(&staging, "syncing it"))?;
@@ -288,7 +292,8 @@ impl Slots {
         state: &StateFolder,
         units: &Units,
     ) -> Result<std::convert::Infallible, SlotRefused> {
-        self.arm(return_after_ms.div_ceil(1_000), units).await?;
+        self.arm(entry, return_after_ms.div_ceil(1_000), units)
+            .await?;
         crash_point!("upgrade.armed");
         let trial = Trial {
             operation: operation.clone(),
@@ -301,7 +306,7 @@ impl Slots {
         (self.variables.set(Variable::OneShot, entry.as_str()))
             .map_err(failed(&variable, "setting it"))?;
         crash_point!("upgrade.set");
-        units.start(REBOOT).await?;
+        systemd::reboot(&self.root).await?;
         std::future::pending().await
     }
 
@@ -342,59 +347,23 @@ impl Slots {
         (self.variables.set(Variable::Default, entry.as_str()))
             .map_err(failed(&variable, "setting it"))?;
         crash_point!("upgrade.kept");
-        let _ = units.take_away(&self.root.path(UNITS), WAY_BACK).await;
+        // A record that is left is cleared after the operation.
+        let _ = Uncommitted::clear(&self.root);
+        let _ = units.take_away(&self.root.path(UNITS), RETURN_UNITS).await;
         crash_point!("upgrade.disarmed");
         Ok(booted)
     }
 
     /// The timer counts from each boot, so it is enabled and not started: this boot may be an old one.
-    async fn arm(&self, after_seconds: u64, units: &Units) -> Result<(), SlotRefused> {
-        let program = self.root.path(PROGRAMS).join("pbx-agent");
-        let service = format!(
-            "\
-[Unit]
-Description=Reboot into the previous image after an uncommitted upgrade
-
-[Service]
-Type=oneshot
-ExecStart={} return
-",
-            program.display()
-        );
-        let timer = format!(
-            "\
-[Unit]
-Description=Deadline for committing an image upgrade
-
-[Timer]
-OnBootSec={after_seconds}s
-AccuracySec=1s
-
-[Install]
-WantedBy=timers.target
-"
-        );
+    async fn arm(&self, entry: &EntryName, seconds: u64, units: &Units) -> Result<(), SlotRefused> {
+        let agent = self.root.path(PROGRAMS).join("pbx-agent");
+        let service = fallback::return_service(&agent, &self.variables, entry);
+        let timer = fallback::return_timer(seconds);
         for (unit, text) in [(RETURN_UNIT, service), (RETURN_TIMER, timer)] {
             units.put(&self.root.path(UNITS), unit, &text).await?;
         }
         Ok(units.enable(RETURN_TIMER).await?)
     }
-}
-
-/// The time of a trial is over: the node starts anew, if the image on trial runs and is not the default. Whether it does.
-///
-/// # Errors
-/// When nobody knows what is the default, or systemd does not start it.
-pub async fn go_back(root: &Root, units: &Units) -> Result<bool, SlotRefused> {
-    let (booted, _) = boot::report(root);
-    let slots = Slots::of(root, booted.entry);
-    let is_tried = noted(root).is_some_and(|trial| trial.entry == slots.runs);
-    if is_tried && slots.default_entry()? != slots.runs {
-        units.start(REBOOT).await?;
-        return Ok(true);
-    }
-    units.take_away(&root.path(UNITS), WAY_BACK).await?;
-    Ok(false)
 }
 
 /// An image beside the one that runs; ordered by age.
@@ -407,7 +376,7 @@ struct Other {
 
 /// Whether a file is an entry's image: FAT keeps no case, and a counter of tries comes and goes.
 fn is_named(file: &OsStr, entry: &EntryName) -> bool {
-    without_counter(&file.to_string_lossy()).eq_ignore_ascii_case(entry.as_str())
+    is_entry(&file.to_string_lossy(), entry)
 }
 
 /// It is read without the state directory's lock: the timer's program has it not.
@@ -420,6 +389,16 @@ fn note(state: &StateFolder, trial: &Trial) -> Result<(), Unusable> {
     let text = serde_json::to_string(trial).expect("names and a word are JSON");
     let record = RawValue::from_string(text).expect("it was written as JSON");
     file.write(&record)
+}
+
+/// Removes a file if it exists.
+fn remove(path: &Path) -> Result<(), SlotRefused> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(failed(path, "removing it")(error))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn failed(path: &Path, what: &'static str) -> impl FnOnce(io::Error) -> SlotRefused + use<> {

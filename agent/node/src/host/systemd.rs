@@ -9,19 +9,33 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use agent_drive::crash_point;
 use agent_drive::files::{Outlives, Root, replace};
 use futures_util::StreamExt as _;
 use protocol::pbx::sync::UnitState;
+use rustix::time::{ClockId, clock_gettime};
+use tokio::process::Command;
 use zbus::proxy::CacheProperties;
 use zbus::{ObjectPath, OwnedObjectPath};
+
+use crate::child;
 
 /// The folder of units that an administrator or an agent has written.
 pub const UNITS: &str = "/etc/systemd/system";
 
 /// Where units are noted that no systemd looks after.
 const NOTED: &str = "/run/pbx-agent/units";
+
+const REBOOT: &str = "reboot.target";
+/// With the mode `replace`, any unit that starts during the shutdown would cancel the reboot and leave the node half stopped.
+pub(super) const REBOOT_ARGUMENTS: [&str; 4] = [
+    "start",
+    "--no-block",
+    "--job-mode=replace-irreversibly",
+    REBOOT,
+];
 
 /// Whoever looks after the units of a node.
 #[derive(Debug, Clone)]
@@ -108,6 +122,8 @@ trait Manager {
     ) -> zbus::Result<Vec<(String, String, String)>>;
     fn reload(&self) -> zbus::Result<()>;
     fn subscribe(&self) -> zbus::Result<()>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn userspace_timestamp_monotonic(&self) -> zbus::Result<u64>;
     #[zbus(signal)]
     fn job_removed(
         &self,
@@ -168,12 +184,15 @@ impl Units {
         self.job(Verb::Start, unit).await
     }
 
-    /// Stops a unit, and waits until it is down.
+    /// Stops a unit, if it exists, and waits until it is down.
     ///
     /// # Errors
     /// When it does not end.
     pub async fn stop(&self, unit: &str) -> Result<(), UnitRefused> {
-        self.job(Verb::Stop, unit).await
+        match self.job(Verb::Stop, unit).await {
+            Err(UnitRefused::Bus(error)) if is_missing(&error) => Ok(()),
+            stopped => stopped,
+        }
     }
 
     /// Stops a unit, if it runs, and starts it.
@@ -250,7 +269,10 @@ impl Units {
     pub async fn disable(&self, unit: &str) -> Result<(), UnitRefused> {
         if let Self::Systemd(bus) = self {
             let manager = ManagerProxy::new(bus).await?;
-            manager.disable_unit_files(&[unit], false).await?;
+            match manager.disable_unit_files(&[unit], false).await {
+                Err(error) if !is_missing(&error) => return Err(error.into()),
+                _ => {}
+            }
             manager.reload().await?;
         }
         Ok(())
@@ -348,6 +370,21 @@ impl Units {
         }
     }
 
+    /// The time since systemd started, from which `OnStartupSec` counts.
+    pub(super) async fn since_startup(&self) -> Result<Duration, UnitRefused> {
+        let Self::Systemd(bus) = self else {
+            return Ok(Duration::ZERO);
+        };
+        let manager = ManagerProxy::builder(bus).cache_properties(CacheProperties::No);
+        let started = manager
+            .build()
+            .await?
+            .userspace_timestamp_monotonic()
+            .await?;
+        let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
+        Ok(now.saturating_sub(Duration::from_micros(started)))
+    }
+
     async fn job(&self, verb: Verb, unit: &str) -> Result<(), UnitRefused> {
         match self {
             Self::Systemd(bus) => job(bus, verb, unit).await,
@@ -357,6 +394,43 @@ impl Units {
             }),
         }
     }
+}
+
+/// Queues a reboot. `systemctl` uses systemd's private socket, which also works in emergency mode and after D-Bus has stopped.
+pub(super) async fn reboot(root: &Root) -> Result<(), UnitRefused> {
+    if !root.is_of_node() {
+        return Units::Noted(root.path(NOTED)).start(REBOOT).await;
+    }
+    let result = match systemctl(&REBOOT_ARGUMENTS).await {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => format!("cannot run systemctl: {error}"),
+    };
+    Err(UnitRefused::Job {
+        unit: REBOOT.to_owned(),
+        verb: Verb::Start.name(),
+        result,
+    })
+}
+
+pub(super) async fn is_shutting_down(root: &Root) -> bool {
+    root.is_of_node()
+        && (systemctl(&["is-system-running"]).await)
+            .is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
+}
+
+async fn systemctl(arguments: &[&str]) -> io::Result<std::process::Output> {
+    child::output(Command::new("systemctl").args(arguments), child::LINES_MAX).await
+}
+
+/// Whether systemd rejected a request because the unit does not exist or is masked.
+fn is_missing(error: &zbus::Error) -> bool {
+    const NAMES: [&str; 3] = [
+        "org.freedesktop.systemd1.NoSuchUnit",
+        "org.freedesktop.systemd1.UnitMasked",
+        "org.freedesktop.DBus.Error.FileNotFound",
+    ];
+    matches!(error, zbus::Error::MethodError(name, ..) if NAMES.contains(&name.as_str()))
 }
 
 async fn job(bus: &zbus::Connection, verb: Verb, unit: &str) -> Result<(), UnitRefused> {

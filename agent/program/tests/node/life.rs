@@ -347,6 +347,9 @@ fn an_image_that_does_not_do_well_is_gone_back_from() {
         "{returned}"
     );
     assert_eq!(node.lab.runs(), FIRST_ENTRY);
+    node.until("the failed image is removed", |lab| {
+        lab.images() == [FIRST_ENTRY]
+    });
     // Another time it finds nothing on trial, and takes itself away.
     node.call(PROGRAM, &["return"]);
     assert!(!node.lab.goes_down());

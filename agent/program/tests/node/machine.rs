@@ -135,7 +135,7 @@ impl Lab {
         fs::write(path, [&[7, 0, 0, 0], value].concat()).unwrap();
     }
 
-    /// The power comes back: the entry for one boot, or the default one.
+    /// The power comes back. Like systemd-boot, it takes the one-shot entry, the default or the highest version, whichever exists.
     pub(crate) fn boot(&self) {
         let set = |name: &str| {
             let value = fs::read(self.variable(name)).ok()?;
@@ -145,8 +145,15 @@ impl Lab {
             let text: Vec<u16> = units.take_while(|it| *it != 0).collect();
             Some(String::from_utf16(&text).unwrap())
         };
-        let entry = set("LoaderEntryOneShot").or_else(|| set("LoaderEntryDefault"));
-        let entry = entry.unwrap_or_else(|| FIRST_ENTRY.to_owned());
+        let images = self.images();
+        let existing = |name| set(name).filter(|entry| images.contains(entry));
+        let version = |name: &&String| -> Vec<u64> {
+            let numbers = name.split(['-', '.']);
+            numbers.filter_map(|it| it.parse().ok()).collect()
+        };
+        let entry = existing("LoaderEntryOneShot")
+            .or_else(|| existing("LoaderEntryDefault"))
+            .unwrap_or_else(|| images.iter().max_by_key(version).unwrap().clone());
         let _ = fs::remove_file(self.variable("LoaderEntryOneShot"));
         let value: Vec<u8> = entry
             .encode_utf16()

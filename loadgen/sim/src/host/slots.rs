@@ -71,7 +71,15 @@ impl Slots {
     pub(super) fn boot(&mut self, now: Monotonic) {
         let one_shot = self.one_shot.take();
         let wanted = one_shot.filter(|entry| self.entries.contains_key(entry));
+        let was_tried = self.is_on_trial() || self.issued.values().any(|it| *it == self.boot_id());
         self.selected = wanted.unwrap_or_else(|| self.default.clone());
+        // The agent removes an image that it tried and did not commit.
+        if let Some(WayBack { from, .. }) = &self.way_back
+            && was_tried
+            && ![&self.selected, &self.default].contains(&from)
+        {
+            self.entries.remove(from);
+        }
         self.boots += 1;
         self.booted_at = now;
     }
@@ -103,9 +111,9 @@ impl Slots {
         &self.slot().k3s_version
     }
 
-    /// What is free, once all entries are gone but the one that runs.
+    /// The free space. The previous image stays until the new one is complete.
     pub(super) fn bytes_free(&self) -> u64 {
-        PARTITION_BYTES - self.slot().bytes
+        PARTITION_BYTES.saturating_sub(self.entries.values().map(|slot| slot.bytes).sum())
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = &EntryName> {

@@ -502,6 +502,7 @@ fn an_entry_is_tried_for_one_boot_and_kept_once_it_is_committed() {
     assert_eq!(lab.host.goes_back_at(), Some(back_at));
     lab.host.fall(Fall::Power, lab.now);
     assert_eq!(lab.host.entries().2, old, "it was for one boot");
+    assert_eq!(lab.host.entries().0, [old], "the failed image is removed");
     assert_eq!(
         lab.host.goes_back_at(),
         None,

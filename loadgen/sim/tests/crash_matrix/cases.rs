@@ -127,7 +127,12 @@ pub(crate) const CASES: &[Case] = &[
             };
             assert_eq!((default.as_str(), selected.as_str()), (stays, stays));
             let names: Vec<&str> = all.iter().map(|entry| entry.as_str()).collect();
-            assert_eq!(names, [OLD, NEW], "two entries are kept");
+            match End::of(view) {
+                End::Succeeded => assert_eq!(names, [OLD, NEW], "two entries are kept"),
+                end if end == End::returned() => assert_eq!(names, [OLD], "it is removed"),
+                // The simulated node removes an untried image only at its next boot.
+                _ => assert!(names == [OLD, NEW] || names == [OLD], "{names:?}"),
+            }
             assert_eq!(host.goes_back_at(), None, "nothing is on trial any more");
         },
     },

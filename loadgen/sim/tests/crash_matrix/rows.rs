@@ -47,7 +47,7 @@ impl End {
         Self::Failed(Some(Reason::Unclear))
     }
 
-    fn returned() -> Self {
+    pub(crate) fn returned() -> Self {
         Self::Failed(Some(Reason::Returned))
     }
 }

@@ -21,7 +21,7 @@ use protocol::verified::ManifestRejected;
 
 use super::{Doing, Failure, Progress, bucket, other_answer, snapshot};
 use crate::limits::{HEALTH_PASSES, Limits, PREFLIGHT_LOOKS_MAX};
-use crate::pbx::boot::{Booted, Health, Image, NodeFacts};
+use crate::pbx::boot::{Booted, Health, Image, NodeFacts, UNKNOWN_ENTRY};
 use crate::pbx::durable::{CameFrom, Durable, RunningOperation, StepData, Upgrade};
 use crate::pbx::events::End;
 use crate::pbx::facts::BootFacts;
@@ -188,7 +188,7 @@ pub(in crate::pbx) fn is_wrong_image(durable: &Durable, boot: &BootReport) -> bo
         .is_some_and(|image| image.entry == boot.entry && image.image_sha256 != boot.image_sha256)
 }
 
-/// Whether the new entry runs. If not, the node went back, and that is the end of it (OP-6).
+/// Fails unless the new entry runs. Only the entry from before the upgrade means that the node returned (OP-6).
 fn is_new(booted: &Booted, upgrade: &Upgrade) -> Result<(), Failure> {
     let (Some(image), Some(from)) = (&upgrade.image, &upgrade.from) else {
         return Ok(());
@@ -197,6 +197,15 @@ fn is_new(booted: &Booted, upgrade: &Upgrade) -> Result<(), Failure> {
         return Ok(());
     }
     let mut why = format!("the node runs {}, not {}", booted.entry, image.entry);
+    if booted.entry != from.booted.entry {
+        return Err(Failure {
+            why: format!(
+                "{why} or {}; the default entry is unchanged, and an uncommitted image reboots at its deadline",
+                from.booted.entry
+            ),
+            reason: Some(Reason::Unclear),
+        });
+    }
     if let Some(unwell) = &upgrade.unwell {
         why = format!("{why}; last health check: {unwell}");
     }
@@ -222,6 +231,9 @@ fn can_be(facts: &NodeFacts, image: &Image) -> Result<(), Failure> {
     let needed = image.size.saturating_add(image.size / 10);
     let why = if !facts.knows_one_shot {
         "the boot loader does not support one-shot entries".to_owned()
+    } else if facts.booted.entry.as_str() == UNKNOWN_ENTRY {
+        "cannot identify the booted image, so there is none to return to; see the node's problems"
+            .to_owned()
     } else if [&facts.booted.entry, &facts.default_entry] == [&image.entry; 2] {
         format!("{} is already running", image.entry)
     } else if facts.boot_bytes_free < needed {
@@ -394,8 +406,12 @@ mod tests {
     #[test]
     fn op_5_an_upgrade_begins_only_on_a_node_that_can_come_back() {
         type Row = (fn(&mut NodeFacts), Option<&'static str>);
-        let rows: [Row; 9] = [
+        let rows: [Row; 10] = [
             (|_| (), None),
+            (
+                |it| it.booted.entry = entry(UNKNOWN_ENTRY),
+                Some("cannot identify"),
+            ),
             (|it| it.k3s_version = "v1.35.9+k3s1".into(), None),
             (|it| it.variables_persist = false, Some("does not persist")),
             (|it| it.knows_one_shot = false, Some("one-shot entries")),
@@ -542,6 +558,19 @@ mod tests {
             assert_eq!(look(&mut upgrade, health()), later);
             assert_eq!(look(&mut upgrade, health()), later);
             assert_eq!(look(&mut upgrade, health()), Progress::Over);
+        }
+    }
+
+    // rule OP-6
+    #[test]
+    fn an_unknown_entry_is_not_a_return() {
+        for name in [UNKNOWN_ENTRY, "debian.efi"] {
+            let booted = Done::Booted(Booted {
+                entry: entry(name),
+                ..health().booted
+            });
+            let failure = done(Step::Reboot, &mut upgrade(), booted, &Limits::REAL).unwrap_err();
+            assert_eq!(failure.reason, Some(Reason::Unclear), "{name}");
         }
     }
 
