@@ -76,7 +76,7 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
     let mut units: Vec<Leftover> = units
         .map(|file| file.path())
         .filter(|path| is_ours(path))
-        .map(Leftover::Unit)
+        .map(classify)
         .collect();
     units.sort();
     // The program lies in the last one: until then it can be called again.
@@ -91,6 +91,15 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         .chain(report.map(Leftover::File))
         .chain(folders.map(Leftover::Folder))
         .collect()
+}
+
+/// Drop-in directories and backup copies are named after a unit, but systemd rejects their names.
+fn classify(path: PathBuf) -> Leftover {
+    match path.extension().and_then(|it| it.to_str()) {
+        _ if path.is_dir() => Leftover::Folder(path),
+        Some("service" | "timer") => Leftover::Unit(path),
+        _ => Leftover::File(path),
+    }
 }
 
 /// Whether the agent has written a unit. Others may have restores of their own.
@@ -130,33 +139,39 @@ pub async fn uninstall(root: &Root, units: &Units) -> Result<Vec<Leftover>, Refu
         }
         return Err(refused);
     }
+    // One failure must not leave the keys on the node. The binary then stays, so that the command can be repeated.
+    let mut result = Ok(());
     for leftover in &leftovers {
-        let (path, removed) = match leftover {
-            Leftover::Unit(path) => {
-                let name = path.file_name().unwrap_or_default().to_string_lossy();
-                units.stop(&name).await?;
-                units.disable(&name).await?;
-                (path.clone(), fs::remove_file(path))
-            }
-            // A link in the place of a folder goes itself; what it leads to stays.
-            Leftover::File(path) => (path.clone(), fs::remove_file(path)),
-            Leftover::Folder(path) if path.is_symlink() => (path.clone(), fs::remove_file(path)),
-            Leftover::Folder(path) => (path.clone(), remove_folder(path)),
-        };
-        match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(Refused::Io { path, error });
-            }
-            _ => {}
-        }
+        let removed = remove(leftover, units, result.is_err()).await;
+        result = result.and(removed);
         crash_point!("uninstall.removed");
     }
+    result?;
     units.reload().await?;
     Ok(leftovers)
 }
 
+async fn remove(leftover: &Leftover, units: &Units, keep_binaries: bool) -> Result<(), Refused> {
+    let (path, removed) = match leftover {
+        Leftover::Unit(path) => {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            units.stop(&name).await?;
+            units.disable(&name).await?;
+            (path.clone(), fs::remove_file(path))
+        }
+        // A link in the place of a folder goes itself; what it leads to stays.
+        Leftover::File(path) => (path.clone(), fs::remove_file(path)),
+        Leftover::Folder(path) if path.is_symlink() => (path.clone(), fs::remove_file(path)),
+        Leftover::Folder(path) => (path.clone(), remove_folder(path, keep_binaries)),
+    };
+    match removed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Refused::Io { path, error }),
+        _ => Ok(()),
+    }
+}
+
 /// Removes a folder, and the programs in it last.
-fn remove_folder(path: &Path) -> io::Result<()> {
+fn remove_folder(path: &Path, keep_binaries: bool) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
         match path.symlink_metadata()?.is_dir() {
@@ -165,7 +180,10 @@ fn remove_folder(path: &Path) -> io::Result<()> {
             false => fs::remove_file(path)?,
         }
     }
-    fs::remove_dir_all(path)
+    match keep_binaries {
+        true => Ok(()),
+        false => fs::remove_dir_all(path),
+    }
 }
 
 #[cfg(test)]
@@ -218,6 +236,32 @@ mod tests {
         assert!(is_there(&root, of_others));
         assert!(!ours.iter().any(|file| is_there(&root, file)));
         assert_eq!(uninstall(&root, &units).await.unwrap(), []);
+    }
+
+    // rule RM-1
+    #[tokio::test]
+    async fn drop_ins_are_removed_and_a_failure_leaves_no_keys() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = Root::new(folder.path());
+        let drop_in = "/etc/systemd/system/pbx-agent.service.d/override.conf";
+        let backup = "/etc/systemd/system/pbx-agent.service.bak";
+        let (keys, binary) = (
+            "/var/lib/pbx-agent/identity.json",
+            "/var/lib/pbx-agent/bin/pbx-agent",
+        );
+        make(&root, &[drop_in, backup, keys, binary]);
+        let listed = leftovers(&root);
+        assert!(!listed.iter().any(|it| matches!(it, Leftover::Unit(_))));
+        // A directory in the place of this file cannot be removed.
+        fs::create_dir_all(root.path(REPORT)).unwrap();
+        let units = Units::of(&root).await.unwrap();
+        uninstall(&root, &units).await.unwrap_err();
+        let left = [drop_in, backup, keys, binary].map(|file| is_there(&root, file));
+        assert_eq!(left, [false, false, false, true]);
+
+        fs::remove_dir(root.path(REPORT)).unwrap();
+        uninstall(&root, &units).await.unwrap();
+        assert_eq!(leftovers(&root), []);
     }
 
     // rule RM-1
