@@ -42,6 +42,8 @@ fn debian_arch(target: &str) -> &'static str {
 fn cross_cpu(target: &str) -> Option<&str> {
     target.split('-').next().filter(|_| target != TARGET)
 }
+/// Debian requires an address, and the project has none.
+const MAINTAINER: &str = "pbx-lab <maintainers@pbx-lab.invalid>";
 /// The largest program that a node is asked to take, in bytes.
 const PROGRAM_BYTES_MAX: u64 = 20_000_000;
 
@@ -86,7 +88,7 @@ pub(crate) const PBX_AGENT: Agent = Agent {
     scripts: "deb",
     epoch: "",
     needs: "",
-    about: "Agent for k3s servers\n Enrolls the node with its portal, applies the desired state, and updates itself.",
+    about: "Agent for k3s servers\n Enrolls the node with its portal, applies the desired state, and updates\n itself.",
 };
 
 /// The agent of a site's host.
@@ -290,14 +292,30 @@ fn pack(
 ) -> Result<[String; 2]> {
     let name = agent.name;
     let program = build_agents(project, target)?.join(name);
-    let arch = debian_arch(target);
     let size = fs::metadata(&program)?.len();
     ensure!(
         size <= PROGRAM_BYTES_MAX,
         "{name} has {size} bytes, more than {PROGRAM_BYTES_MAX}"
     );
     let told = says(&program, target, agent.version)?;
-    let version = version(&told)?;
+    writeln!(out, "{}\n{size} bytes, static", told.trim_end())?;
+    pack_binary(project, agent, &program, version(&told)?, target, folder)
+}
+
+/// In Debian's order `1.4.0-rc.1` is later than `1.4.0`, and `1.4.0~rc.1` is earlier.
+fn debian_version(version: &str) -> String {
+    version.replace('-', "~")
+}
+
+fn pack_binary(
+    project: &Project,
+    agent: &Agent,
+    program: &Path,
+    version: &str,
+    target: &str,
+    folder: &Path,
+) -> Result<[String; 2]> {
+    let (name, arch) = (agent.name, debian_arch(target));
 
     let tree = folder.join("tree").join(name);
     if tree.is_dir() {
@@ -311,7 +329,7 @@ fn pack(
         fs::set_permissions(&file, Permissions::from_mode(mode))
             .with_context(|| format!("write {}", file.display()))
     };
-    put(Path::new(agent.program), 0o755, &fs::read(&program)?)?;
+    put(Path::new(agent.program), 0o755, &fs::read(program)?)?;
     let packaging = project.root.join("agent/packaging");
     for (from, place, mode) in agent.files {
         for file in files(&packaging.join(from))? {
@@ -328,17 +346,32 @@ fn pack(
         put(
             Path::new(&place.replace('@', name)),
             0o644,
-            says(&program, target, words)?.as_bytes(),
+            says(program, target, words)?.as_bytes(),
         )?;
     }
 
     let tarball = format!("{name}-{version}-linux-{arch}.tar.gz");
     tar(project, &folder.join(&tarball), &tree, "usr")?;
 
+    let (epoch, version) = (agent.epoch, debian_version(version));
+    let documents = Path::new("usr/share/doc").join(name);
+    let copyright = fs::read(packaging.join("copyright"))?;
+    put(&documents.join("copyright"), 0o644, &copyright)?;
+    let date = project.run("date", Command::new("date").args(["--utc", "--rfc-email"]))?;
+    let changelog = format!(
+        "{name} ({epoch}{version}) unstable; urgency=medium\n\n  * See CHANGELOG.md in the source.\n\n -- {MAINTAINER}  {}\n",
+        date.ok("date failed")?.text.trim()
+    );
+    put(&documents.join("changelog"), 0o644, changelog.as_bytes())?;
+    let mut gzip = Command::new("gzip");
+    gzip.args(["--best", "--no-name"])
+        .arg(tree.join(documents).join("changelog"))
+        .arg(tree.join(format!("usr/share/man/man1/{name}.1")));
+    project.run("gzip", &mut gzip)?.ok("gzip failed")?;
     let control = format!(
-        "Package: {name}\nVersion: {}{version}\nArchitecture: {arch}\nMaintainer: pbx-lab\nSection: admin\nPriority: optional\n\
-         {}Description: {}\n",
-        agent.epoch, agent.needs, agent.about
+        "Package: {name}\nVersion: {epoch}{version}\nArchitecture: {arch}\nMaintainer: {MAINTAINER}\nSection: admin\n\
+         Priority: optional\n{}Description: {}\n",
+        agent.needs, agent.about
     );
     put(Path::new("DEBIAN/control"), 0o644, control.as_bytes())?;
     let scripts = packaging.join(agent.scripts);
@@ -351,7 +384,6 @@ fn pack(
     deb.args(["--build", "--root-owner-group"])
         .args([&tree, &folder.join(&package)]);
     project.run("package", &mut deb)?.ok("dpkg-deb failed")?;
-    writeln!(out, "{}\n{size} bytes, static", told.trim_end())?;
     Ok([tarball, package])
 }
 
@@ -365,4 +397,15 @@ fn files(path: &Path) -> Result<Vec<PathBuf>> {
         all.extend(files(&entry?.path())?);
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pre_release_sorts_before_its_release() {
+        assert_eq!(debian_version("1.4.0"), "1.4.0");
+        assert_eq!(debian_version("1.4.0-rc-1.2"), "1.4.0~rc~1.2");
+    }
 }
