@@ -87,7 +87,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     if options.tiers.is_empty() {
         writeln!(
             out,
-            "left out, because they need root and Docker: cargo xtask test {}",
+            "left out, because they need root: cargo xtask test {}",
             PRIVILEGED.join(" ")
         )?;
     }

@@ -1,4 +1,4 @@
-//! The tiers that are written in Python: the reference portal, the dashboards and the real cluster.
+//! The tiers that are written in Python: the reference portal, the dashboards, the real cluster and the virtual firmware.
 
 use std::process::Command;
 
@@ -12,6 +12,7 @@ use crate::tools;
 
 const DIRECTORY: &str = "e2e/reference_portal";
 
+const FIRMWARE: &str = "e2e/firmware";
 const DASHBOARDS: &str = "e2e/dashboards";
 const CLUSTER: &str = "e2e/cluster";
 
@@ -20,6 +21,7 @@ pub(super) fn lint(project: &Project) -> Result<Ending> {
         (DIRECTORY, &tools::REFERENCE_PORTAL),
         (CLUSTER, &tools::CLUSTER),
         (DASHBOARDS, &tools::DASHBOARDS),
+        (FIRMWARE, &tools::CLUSTER),
     ];
     let checks: [&[&str]; 3] = [
         &["ruff", "check"],
@@ -71,6 +73,44 @@ pub(super) fn dashboards(project: &Project) -> Result<Ending> {
         &tools::DASHBOARDS,
         &[DASHBOARDS],
     )
+}
+
+pub(super) fn firmware(project: &Project) -> Result<Ending> {
+    in_virtual_machine(project, "firmware", FIRMWARE)
+}
+
+pub(super) fn firmware_smoke(project: &Project) -> Result<Ending> {
+    let test = format!("{FIRMWARE}/tests/test_firmware.py::test_good_upgrade");
+    in_virtual_machine(project, "firmware-smoke", &test)
+}
+
+fn in_virtual_machine(project: &Project, tier: &str, tests: &str) -> Result<Ending> {
+    const PACKAGES: &str = "qemu-system-x86 ovmf mmdebstrap debian-archive-keyring erofs-utils mtools dosfstools gdisk e2fsprogs \
+                            cpio kmod xz-utils binutils iproute2";
+    let check = format!("[ $(id -u) = 0 ] && dpkg --status {PACKAGES}");
+    let found = project.run("find qemu", Command::new("sh").args(["-c", &check]))?;
+    if !found.success {
+        return Ok(Ending::NotRun(format!(
+            "run as root, and install {PACKAGES}"
+        )));
+    }
+    let agent = Build::Lab.program(project, "pbx-agent")?;
+    let portal = Build::Plain.program(project, "mock-portal")?;
+    let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
+    // The tests share one machine, so a failure would spoil the rest.
+    pytest
+        .args([
+            "-m",
+            "pytest",
+            "--quiet",
+            "--tb=short",
+            "--exitfirst",
+            tests,
+        ])
+        .arg(format!("--agent={}", agent.display()))
+        .arg(format!("--portal={}", portal.display()))
+        .arg(format!("--cache={}", project.tools.display()));
+    run(project, tier, &mut pytest)
 }
 
 fn with_loadgen(

@@ -24,7 +24,14 @@ pub(super) struct Tier {
 }
 
 /// Tiers that need root or Docker. They run only when they are named.
-pub(super) const PRIVILEGED: [&str; 4] = ["kubelet", "kubelet-smoke", "real-node", "recordings"];
+pub(super) const PRIVILEGED: [&str; 6] = [
+    "kubelet",
+    "kubelet-smoke",
+    "firmware-smoke",
+    "firmware",
+    "real-node",
+    "recordings",
+];
 
 /// All tiers, quick ones first.
 pub(super) const TIERS: &[Tier] = &[
@@ -135,6 +142,18 @@ pub(super) const TIERS: &[Tier] = &[
         proves: "one drain of the `kubelet` tier (needs root)",
         at_least: 1,
         run: pytest::kubelet_smoke,
+    },
+    Tier {
+        name: "firmware-smoke",
+        proves: "pbx-agent upgrades a virtual machine with OVMF and systemd-boot (needs root)",
+        at_least: 1,
+        run: pytest::firmware_smoke,
+    },
+    Tier {
+        name: "firmware",
+        proves: "that machine returns from broken images and agents, and survives power cuts (needs root)",
+        at_least: 9,
+        run: pytest::firmware,
     },
     Tier {
         name: "real-node",

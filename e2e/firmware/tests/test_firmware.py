@@ -1,0 +1,127 @@
+"""Upgrades, self-updates and uninstall on OVMF, systemd-boot and systemd. The tests share one machine and run in this order."""
+
+from node import AGENT, ESP_AT_EFI, PACKAGE, UNITS, until
+
+RETURN_TIMER = "pbx-upgrade-return.timer"
+ROLLBACK_TIMER = "pbx-agent-rollback.timer"
+BOOT_TIMER = "pbx-agent-rollback.boot.timer"
+
+
+def assert_committed(node, operation, entry):
+    assert node.outcome(operation) == ("succeeded", None)
+    assert (node.variable("Selected"), node.variable("Default")) == (entry, entry)
+    assert sorted(node.images()) == sorted([node.committed, entry])
+    assert node.show(RETURN_TIMER, "LoadState") == "not-found"
+    node.committed = entry
+
+
+def assert_returned(node, operation):
+    assert node.outcome(operation) == ("failed", "returned")
+    assert node.variable("Selected") == node.committed
+    until(lambda: node.images() == [node.committed])
+
+
+def test_good_upgrade(node):
+    assert "Read-only file system" in node.run("touch /usr/probe || true")
+    assert "dbus.service" in node.show("pbx-agent", "After").split()
+    assert_committed(node, *node.start_upgrade())
+    assert node.report()["boot"]["entry"] == node.committed
+
+
+def test_upgrade_with_the_old_unit_a_start_during_shutdown_and_the_esp_at_boot(node):
+    # The agent outlives D-Bus, and another unit tries to start a service while the machine shuts down.
+    node.run(f"""
+        sed -i '/^After=/s/ dbus.service//' {UNITS}/pbx-agent.service
+        cat > /run/systemd/system/late.service <<END
+[Unit]
+After=pbx-agent.service
+[Service]
+RemainAfterExit=yes
+ExecStart=/bin/true
+ExecStop=/bin/sh -c 'systemctl start --no-block k3s.service 2> /var/late.log; sleep 5'
+END
+        systemctl daemon-reload
+        systemctl start late.service
+    """)
+    assert "dbus.service" not in node.show("pbx-agent", "After").split()
+    assert_committed(node, *node.start_upgrade(command_line=""))
+    assert "destructive" in node.run("cat /var/late.log")
+    assert node.run("ls /efi") == ""
+
+
+def test_panic_returns_and_removes_the_image(node):
+    operation, _ = node.start_upgrade("fault=panic")
+    assert_returned(node, operation)
+    assert "Kernel panic" in (node.directory / "console.log").read_text(errors="replace")
+
+
+def test_emergency_mode_without_var_returns(node):
+    operation, entry = node.start_upgrade(f"{ESP_AT_EFI} fault=no-var systemd.mount-extra=none:/mnt:nosuchfs")
+    until(lambda: node.show("emergency.target", "ActiveState") == "active")
+    assert node.variable("Selected") == entry
+    assert node.show("dbus.service", "ActiveState") == "inactive"
+    node.run(f"test ! -e {AGENT}")
+    assert node.deadline_survives_reload(RETURN_TIMER)
+    node.expire(RETURN_TIMER)
+    assert_returned(node, operation)
+
+
+def test_unhealthy_image_returns_without_dbus_even_after_the_variables_are_lost(node):
+    operation, entry = node.start_upgrade("fault=no-k3s")
+    until(lambda: node.variable("Selected") == entry)
+    # Without variables, systemd-boot starts the highest version.
+    node.power_cycle(lose_variables=True)
+    until(lambda: node.report()["boot"]["entry"] == entry)
+    assert node.variable("Selected") == entry
+    assert not node.operation(operation)["ended_at"]
+    node.run("systemctl stop dbus.socket dbus.service")
+    node.expire(RETURN_TIMER)
+    assert_returned(node, operation)
+    assert "rebooting into the previous image" in node.run("journalctl --boot=-1 --unit=pbx-upgrade-return")
+
+
+def test_power_cut_during_the_trial_returns(node):
+    operation, entry = node.start_upgrade(f"{ESP_AT_EFI} fault=no-k3s")
+    until(lambda: node.report()["boot"]["entry"] == entry)
+    node.power_cycle()
+    assert_returned(node, operation)
+
+
+def test_self_update_commits_and_a_broken_one_rolls_back_after_a_power_cut(node):
+    def update(version, prelude=""):
+        script = f'#!/bin/sh\n{prelude}\nPBX_AGENT_VERSION={version} PBX_AGENT_TEMPO=0.2 exec {PACKAGE}/pbx-agent "$@"\n'
+        node.desire(node.publish(agent_version=version, agent=script.encode())[0], version)
+
+    update("1.5.0")
+    until(lambda: node.report()["agent_version"] == "1.5.0")
+    until(lambda: "rollback" not in node.run(f"ls -R {UNITS}"))
+
+    update("1.6.0", '[ "$1" != run ] || exit 1')
+    until(lambda: "1.6.0" in node.run(f"cat {AGENT}"))
+    assert node.deadline_survives_reload(ROLLBACK_TIMER)
+    # No failed image is left that could boot now.
+    node.power_cycle(lose_variables=True)
+    assert until(lambda: node.variable("Selected")) == node.committed
+    until(lambda: (node.report()["update"] or {})["rolled_back_from"] == "1.6.0")
+    assert node.report()["agent_version"] == "1.5.0"
+    assert "Started" in node.run(f"journalctl --boot --unit={BOOT_TIMER}")
+    until(lambda: "rollback" not in node.run(f"ls -R {UNITS}"))
+
+
+def test_install_replaces_the_released_unit_but_not_an_edited_or_masked_one(node):
+    unit = f"{UNITS}/pbx-agent.service"
+    node.run(f"sed -i '/^#/d; /^After=/s/ dbus.service//' {unit}; {PACKAGE}/install")
+    assert "dbus.service" in node.show("pbx-agent", "After").split()
+    assert "was edited" in node.run(f"echo '# mine' >> {unit}; {PACKAGE}/install")
+    assert node.run(f"tail -n 1 {unit}") == "# mine"
+    assert "is masked" in node.run(f"mv {unit} {unit}.bak; systemctl mask --now pbx-agent; {PACKAGE}/install")
+    assert (node.show("pbx-agent", "LoadState"), node.show("pbx-agent", "ActiveState")) == ("masked", "inactive")
+
+
+def test_uninstall_with_a_drop_in(node):
+    images = node.images()
+    assert f"{UNITS}/pbx-agent.service.d/" in node.run(f"{AGENT} uninstall").split()
+    node.run(f"{AGENT} uninstall --yes")
+    assert node.run("find /etc /var/lib -name 'pbx-agent*' -o -name 'pbx-upgrade*'") == ""
+    assert node.show("k3s", "ActiveState") == "active"
+    assert node.images() == images
