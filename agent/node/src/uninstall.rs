@@ -157,6 +157,9 @@ async fn remove(leftover: &Leftover, units: &Units, keep_binaries: bool) -> Resu
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             units.stop(&name).await?;
             units.disable(&name).await?;
+            // systemd does not disable a masked unit.
+            let link = path.with_file_name("multi-user.target.wants").join(&*name);
+            let _ = fs::remove_file(link);
             (path.clone(), fs::remove_file(path))
         }
         // A link in the place of a folder goes itself; what it leads to stays.

@@ -72,7 +72,7 @@ def test_unhealthy_image_returns_without_dbus_even_after_the_variables_are_lost(
     # Without variables, systemd-boot starts the highest version.
     node.power_cycle(lose_variables=True)
     until(lambda: node.report()["boot"]["entry"] == entry)
-    assert node.variable("Selected") == entry
+    assert until(lambda: node.variable("Selected")) == entry
     assert not node.operation(operation)["ended_at"]
     node.run("systemctl stop dbus.socket dbus.service")
     node.expire(RETURN_TIMER)
