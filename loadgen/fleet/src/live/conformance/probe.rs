@@ -1,6 +1,6 @@
 //! Takes one agent through enroll, sync and manifest, and finds the dialect that the portal accepts.
 //!
-//! This module sends the requests. [`variants`] lists the ways to send them, [`responses`] reads the responses, and [`mask`]
+//! This module sends the requests. `variants` lists the ways to send them, `responses` reads the responses, and `mask`
 //! decides what may be printed. Only the enrollment changes settings that all messages share, so a later step cannot invalidate
 //! an earlier one.
 
