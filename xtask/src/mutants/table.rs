@@ -467,7 +467,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Portal,
         scenario: "two-servers",
         judge: OPERATIONS,
-        also: &[RESULTS],
+        also: &[RESULTS, Referee(16), Referee(17)],
         elsewhere: &[],
     },
     Mutant {
@@ -475,7 +475,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Portal,
         scenario: "steady",
         judge: Referee(11),
-        also: &[OPERATIONS],
+        also: &[OPERATIONS, Referee(17)],
         elsewhere: &[RESULTS],
     },
     Mutant {
@@ -491,7 +491,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Portal,
         scenario: "steady",
         judge: OPERATIONS,
-        also: &[],
+        also: &[Referee(17)],
         elsewhere: &[RESULTS],
     },
     Mutant {
@@ -499,7 +499,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         whose: Portal,
         scenario: "rotation-wave",
         judge: CONVERGENCE,
-        also: &[],
+        also: &[Referee(14)],
         elsewhere: &[CONVERGED],
     },
     Mutant {

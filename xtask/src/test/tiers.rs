@@ -80,7 +80,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "unit+behaviour",
         proves: "all tests of the workspace",
-        at_least: 1100,
+        at_least: 1400,
         run: unit_and_behaviour,
     },
     Tier {
@@ -104,7 +104,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "own-portal",
         proves: "loadgen passes an independent portal behind nginx and fails its wrong variants",
-        at_least: 113,
+        at_least: 190,
         run: pytest::own_portal,
     },
     Tier {
