@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from email.message import Message
+from functools import lru_cache
 from typing import Any
 
 from nacl.signing import SigningKey
@@ -78,6 +79,16 @@ def one_header(headers: Message, name: str, pattern: str) -> str:
     raise ValueError(name)
 
 
+@lru_cache(maxsize=1024)
+def snake_case(name: str) -> str:
+    return re.sub("[A-Z]", lambda upper: "_" + upper[0].lower(), name)
+
+
+@lru_cache(maxsize=1024)
+def camel_case(name: str) -> str:
+    return re.sub("_(.)", lambda lower: lower[1].upper(), name)
+
+
 class Variant:
     """camelCase field names and hex signatures. Everything else is as in the default format."""
 
@@ -92,8 +103,7 @@ class Variant:
         default_path = self.default_path(path)
         endpoint = default_path.rpartition("/")[2]
         headers = Headers()
-        for name, value in received.items():
-            headers[name] = value
+        headers["Content-Type"] = received.get("Content-Type", "")
         headers.claim = lambda: self.claim(method, path, received, body)
         try:
             request = json.dumps(self.read_request(endpoint, parse(body))).encode()
@@ -119,8 +129,7 @@ class Variant:
         if isinstance(value, list):
             return [self.read(item, name) for item in value]
         if isinstance(value, dict):
-            names = {key: re.sub("[A-Z]", lambda upper: "_" + upper[0].lower(), key) for key in value if "_" not in key}
-            return {snake: self.read(value[key], snake) for key, snake in names.items()}
+            return {snake_case(key): self.read(item, snake_case(key)) for key, item in value.items() if "_" not in key}
         return None if value is None else self.read_value(name, value)
 
     def read_value(self, name: str, value: Any) -> Any:
@@ -135,7 +144,7 @@ class Variant:
         if isinstance(value, list):
             return [self.write(item, name) for item in value]
         if isinstance(value, dict) and list(value) != ["sealed"]:
-            return {re.sub("_(.)", lambda lower: lower[1].upper(), key): self.write(item, key) for key, item in value.items()}
+            return {camel_case(key): self.write(item, key) for key, item in value.items()}
         return self.write_value(name, value)
 
     def write_value(self, name: str, value: Any) -> Any:
@@ -198,6 +207,7 @@ class AllDifferent(Variant):
         ("code", "protocol_too_old", "UPGRADE_REQUIRED"),
         ("code", "revoked", "NODE_DISABLED"),
     )
+    CONVERTED = frozenset({*TIMES, *HASHES, *KEYS, "bundle", "sealed_kubeconfig", "proof", *(row[0] for row in VALUES)})
 
     def default_path(self, path: str) -> str:
         route, mark, query = path.partition("?")
@@ -218,6 +228,8 @@ class AllDifferent(Variant):
         return Claim(node, int(parse_time(time)), store.encode(signature), signed.encode())
 
     def read_value(self, name: str, value: Any) -> Any:
+        if name not in self.CONVERTED:
+            return value
         if name in self.TIMES:
             return (datetime(1970, 1, 1) + timedelta(milliseconds=value)).isoformat(timespec="milliseconds") + "Z"
         if name in self.HASHES:
@@ -236,6 +248,8 @@ class AllDifferent(Variant):
     def write_value(self, name: str, value: Any) -> Any:
         if isinstance(value, dict):
             return to_base64url(base64.b64decode(value["sealed"]))
+        if name not in self.CONVERTED:
+            return value
         if name in self.TIMES:
             return round(parse_time(value) * 1000)
         if name in self.HASHES:

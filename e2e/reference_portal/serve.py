@@ -7,6 +7,7 @@ import argparse
 import json
 import os
 import resource
+import selectors
 import shutil
 import signal
 import socket
@@ -33,7 +34,7 @@ http {{
     log_format agents '$remote_addr $status $uri "$http_user_agent"';
     access_log access.log agents;
     client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; scgi_temp_path tmp; uwsgi_temp_path tmp;
-    upstream portal {{ server 127.0.0.1:{upstream}; keepalive 64; }}
+    upstream portal {{ server 127.0.0.1:{upstream}; keepalive 1024; }}
     server {{
         listen 127.0.0.1:{port} ssl backlog=4096;
         ssl_protocols TLSv1.2 TLSv1.3;
@@ -50,17 +51,54 @@ http {{
 
 
 class Server(ThreadingHTTPServer):
+    """A thread for each connection, which lets the defects with races show."""
+
     request_queue_size = 4096
 
 
+class SerialServer(Server):
+    """Serves all connections from one thread. In a burst, hundreds of threads would mostly contend for the GIL."""
+
+    def serve_forever(self, poll_interval: float = 0.5) -> None:
+        selector = selectors.DefaultSelector()
+        selector.register(self.socket, selectors.EVENT_READ)
+        while True:
+            for key, _ in selector.select():
+                if key.data is None:
+                    connection, address = self.get_request()
+                    selector.register(connection, selectors.EVENT_READ, (connection, address))
+                elif not self.serve_one(*key.data):
+                    selector.unregister(key.fileobj)
+                    self.shutdown_request(key.data[0])
+
+    def serve_one(self, connection: socket.socket, address: Any) -> bool:
+        """Handles one request, and returns whether the connection stays open."""
+        try:
+            handler: Any = self.RequestHandlerClass(connection, address, self)
+        except Exception:
+            self.handle_error(connection, address)
+            return False
+        return not handler.close_connection
+
+
 def serve_json(
-    port: int, respond: Callable[[str, str, Message, bytes], tuple[int, Any]], variant: Variant | None = None
+    port: int,
+    respond: Callable[[str, str, Message, bytes], tuple[int, Any]],
+    variant: Variant | None = None,
+    threads: bool = False,
 ) -> int:
     """Serves `respond` on a background thread and returns the port."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
         disable_nagle_algorithm = True
+        wbufsize = -1  # One write for each response.
+
+        def handle(self) -> None:
+            if threads:
+                super().handle()
+            else:
+                self.handle_one_request()
 
         def reply(self) -> None:
             request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -82,7 +120,7 @@ def serve_json(
 
         do_GET = do_POST = do_PUT = reply
 
-    server = Server(("127.0.0.1", port), Handler)
+    server = (Server if threads else SerialServer)(("127.0.0.1", port), Handler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     return server.server_port
 
@@ -139,7 +177,8 @@ def main() -> None:
 
     control = f"http://127.0.0.1:{serve_json(options.control_port, control_api)}"
     listener = socket.create_server(("127.0.0.1", options.port), backlog=4096)
-    nginx = start_nginx(options.directory, listener, serve_json(0, agent_api, variant), options.nginx_directives, variant)
+    upstream = serve_json(0, agent_api, variant, threads=options.defect is not None)
+    nginx = start_nginx(options.directory, listener, upstream, options.nginx_directives, variant)
     for stop in (signal.SIGTERM, signal.SIGINT):
         signal.signal(stop, lambda *_: nginx.terminate())
     print(json.dumps({"portal": f"https://127.0.0.1:{listener.getsockname()[1]}", "control": control}), flush=True)
