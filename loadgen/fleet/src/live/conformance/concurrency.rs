@@ -83,14 +83,15 @@ pub(super) const CASES: &[Case] = &[
                 "receiving a document",
                 super::state::document(portal, &agent),
             )?;
-            for _ in 0..ROUNDS {
+            // A sync that starts after the rotation can write it back, and so hide that an earlier one undid it.
+            for position in [AT_ONCE - 1, AT_ONCE / 2, 1] {
                 let new = agent.with_other_keys();
                 let mut requests: Vec<_> = (1..AT_ONCE)
                     .map(|_| portal.signed_sync(&agent, 0))
                     .collect();
-                requests.insert(AT_ONCE / 2, portal.sign(&agent, rotation(&agent, &new), 0));
+                requests.insert(position, portal.sign(&agent, rotation(&agent, &new), 0));
                 let mut responses = portal.send_together(&requests)?;
-                precondition("the rotation", responses.remove(AT_ONCE / 2).accepted())?;
+                precondition("the rotation", responses.remove(position).accepted())?;
                 // A portal may resolve a conflict with a 5xx, which agents retry.
                 for sync in responses.iter().filter(|it| it.raw.status < 500) {
                     sync.accepted()?;
