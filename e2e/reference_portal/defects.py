@@ -188,10 +188,10 @@ class ForgetsOperations(Portal):
         self.db.execute("DELETE FROM operations WHERE result IS NOT NULL")
 
 
-def let_others_run() -> None:
+def let_others_run(seconds: float = 0.3) -> None:
     """Waits as for a remote database, without a transaction."""
     store.LOCK.release()
-    time.sleep(0.3)
+    time.sleep(seconds)
     store.LOCK.acquire()
 
 
@@ -225,9 +225,13 @@ class SyncUndoesRotation(Portal):
     """Saves the whole row that it loaded at the start of a sync, as an ORM does."""
 
     def sync(self, agent: sqlite3.Row, report: Json) -> Json:
-        let_others_run()
+        let_others_run(1)
         self.db.execute(f"REPLACE INTO agents VALUES ({', '.join('?' * len(agent))})", tuple(agent))
         return super().sync(agent, report)
+
+    def rotate(self, agent: sqlite3.Row, request: Json) -> Json:
+        let_others_run()
+        return super().rotate(agent, request)
 
 
 DEFECTS: dict[str, type[Portal]] = {variant.__name__: variant for variant in [*Portal.__subclasses__(), RacesOnIdentities]}

@@ -74,7 +74,8 @@ class SerialServer(Server):
     def serve_one(self, connection: socket.socket, address: Any) -> bool:
         """Handles one request, and returns whether the connection stays open."""
         try:
-            handler: Any = self.RequestHandlerClass(connection, address, self)
+            handler_type: Any = self.RequestHandlerClass
+            handler = handler_type(connection, address, self)
         except Exception:
             self.handle_error(connection, address)
             return False

@@ -85,7 +85,7 @@ def test_other_dialects_are_found(lab, dialect):
 
 def test_a_naming_that_only_the_response_shows_is_confirmed_with_another_enrollment(lab):
     for path in SOURCES.glob("*.py"):
-        lab.write(path.name, path.read_text().replace(' for key in value if "_" not in key}', " for key in value}"))
+        lab.write(path.name, path.read_text().replace(' if "_" not in key}', "}"))
     done = probe(lab, *lab.reference("--variant=camel-hex", sources=lab.directory).controlled, exits=1)
     assert re.findall(r"< HTTP (\d+)", done.stdout) == ["200", "200", "401", "200", "200"]
     assert proposal(lab) == {"field_naming": "camelCase", "signature_encoding": "hex"}
