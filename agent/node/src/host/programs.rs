@@ -1,8 +1,8 @@
 //! The agent's own programs: the one that runs, the one before it, and one that was fetched; and the timer that puts the one
 //! before back (FILE-4, UPD-1, UPD-2).
 //!
-//! The timer is a unit on disk and is enabled: after a start of the node a second timer counts anew. What it starts is the previous
-//! program, so that a new one that does not run at all is put back, too. Whether a version is on trial is a record of the
+//! The timer is an enabled unit on disk; after a reboot, a second timer restarts the countdown. Both run the previous
+//! binary, so that a new one that does not run at all is put back, too. Whether a version is on trial is a record of the
 //! host's own (`trial.json`), since the program that reads it then may be older than the agent's.
 
 use std::fs;
