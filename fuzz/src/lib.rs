@@ -19,8 +19,8 @@ use protocol::checkin::snapshot::Volume;
 use protocol::checkin::{self as site, Group, SiteId, VolumeId};
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
-use protocol::pbx::again::ReplyReader;
-use protocol::pbx::call::{AnswerBody, Reply, read_reply};
+use protocol::pbx::cache::ReplyReader;
+use protocol::pbx::call::{Reply, ResponseBody, read_reply};
 use protocol::pbx::sync::DesiredState;
 use protocol::sign::{SigningKey, VerifyingKey};
 use protocol::time::Timestamp;
@@ -53,7 +53,7 @@ fn sync_answer(body: &[u8]) {
         let again = reader.read(&Dialect::default(), Endpoint::Sync, 200, &headers, body);
         assert_eq!(again, reply, "whatever came before");
     }
-    if let Reply::Done(AnswerBody::Sync(answer)) = reply
+    if let Reply::Done(ResponseBody::Sync(answer)) = reply
         && let Some(raw) = &answer.desired
         && let Ok(document) = DesiredState::read(raw)
     {
@@ -95,7 +95,7 @@ fn manifest(text: &[u8]) {
 
     let headers = [("content-type", &b"application/json"[..])];
     let reply = read_reply(&Dialect::default(), Endpoint::Manifest, 200, &headers, text);
-    if let Reply::Done(AnswerBody::Manifest(signed)) = reply {
+    if let Reply::Done(ResponseBody::Manifest(signed)) = reply {
         assert!(
             keys.verify(&signed, &release).is_err(),
             "nobody has signed it"

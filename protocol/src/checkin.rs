@@ -1,12 +1,13 @@
-//! The check-in protocol: one call, `POST /api/v1/agents`, which tells a Manager how a site's host is and brings back what the
-//! host should serve, unless that is what it has.
+//! The check-in protocol. Its only request, `POST /api/v1/agents`, reports a host's state to the
+//! Manager. The response is the host's desired configuration, unless the host already has it.
 //!
-//! Its other side is a program of others, so what it can see is kept to the byte: the order of members, the tag as it came. And
-//! since that program says more with every version, and leaves out what it has no row for, a snapshot is read part by part: a
-//! part that cannot be read ends the service that needs it and no other (CHK-8).
+//! The Manager is third-party software, so field order and entity tags are preserved byte for byte.
+//! New Manager versions add fields, and a Manager omits data that its database lacks. A snapshot is
+//! therefore parsed section by section, and an invalid section fails only the service that needs it
+//! (CHK-8).
 //!
-//! - [`snapshot`]: what a site should have.
-//! - [`reply`]: what an answer says.
+//! - [`snapshot`]: a site's desired configuration.
+//! - [`reply`]: response parsing.
 
 pub mod reply;
 pub mod snapshot;
@@ -19,55 +20,54 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use reply::{Refusal, Reply, read_reply};
-pub use snapshot::{MailStatus, PartRefused, RawSnapshot, Snapshot};
+pub use reply::{CheckInErrorResponse, Reply, read_reply};
+pub use snapshot::{MailStatus, RawSnapshot, Snapshot, SnapshotPartError};
 
 use crate::hash::Sha256Hex;
 pub use crate::pbx::sync::UnitState;
+use crate::string_enum::{closed_enum, serde_as_string};
 use crate::time::UnixSeconds;
-use crate::words::{closed_words, serde_by_text};
 
-/// The path of a check-in. It hangs off the Manager's root, not off the portal's base path (CHK-2).
+/// The check-in path, relative to the Manager's root URL. The portal's base path does not apply
+/// (CHK-2).
 pub const PATH: &str = "/api/v1/agents";
-/// Bytes of an answer (CHK-10).
-pub const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Bytes of a check-in's body; the Manager reads no more.
+/// Maximum size of a response body (CHK-10).
+pub const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum size of a request body that the Manager accepts.
 pub const REPORT_BYTES_MAX: usize = 100 * 1024;
-/// Bytes of a tag that is kept; the Manager's have 66.
+/// Maximum length of a stored entity tag. The Manager's tags are 66 bytes long.
 const TAG_BYTES_MAX: usize = 1024;
 
-closed_words! {
+closed_enum! {
     /// Services that are enabled together (ENV-1).
     pub enum Group ("service group") {
         /// The web server.
         Nginx = "nginx",
-        /// Names and addresses of the site.
+        /// DNS and DHCP for the site.
         Dnsmasq = "dnsmasq",
-        /// The mail server, on the one host that holds the claim.
+        /// The mail server, which runs only on the host that holds the mail claim.
         Mail = "mail",
     }
 }
 
-closed_words! {
-    /// A service that is looked after, in the order in which it is reported.
+closed_enum! {
+    /// A managed service. Reports list services in this order.
     pub enum Service ("service") {
-        /// nginx.
         Nginx = "nginx",
-        /// dnsmasq.
         Dnsmasq = "dnsmasq",
         /// OpenDKIM, which signs mail.
         Opendkim = "opendkim",
-        /// Dovecot, which keeps mail.
+        /// Dovecot, which stores mail.
         Dovecot = "dovecot",
-        /// Postfix, which moves mail.
+        /// Postfix, which transfers mail.
         Postfix = "postfix",
-        /// What adds the headers of unsubscription to mail.
+        /// The helper that adds unsubscribe headers to mail.
         MailHelper = "opensource-mail-helper",
     }
 }
 
 impl Service {
-    /// The group that it is enabled with.
+    /// The group that enables this service.
     pub const fn group(self) -> Group {
         match self {
             Self::Nginx => Group::Nginx,
@@ -77,19 +77,18 @@ impl Service {
     }
 }
 
-closed_words! {
-    /// What came of the last try to put a service's configuration into force (SVC-3).
+closed_enum! {
+    /// The result of the last attempt to apply a service's configuration (SVC-3).
     pub enum LastApply ("result of an apply") {
-        /// It is in force.
         Success = "success",
-        /// It is not, or not all of it.
+        /// The configuration was not applied, or only partly.
         Failure = "failure",
-        /// There was none, or nobody knows how it ended.
+        /// No attempt was made, or its result is unknown.
         Unknown = "unknown",
     }
 }
 
-/// A site's number.
+/// The Manager's ID of a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SiteId(pub u64);
@@ -100,7 +99,7 @@ impl fmt::Display for SiteId {
     }
 }
 
-/// A volume's number.
+/// The Manager's ID of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VolumeId(pub u64);
@@ -111,46 +110,44 @@ impl fmt::Display for VolumeId {
     }
 }
 
-/// A check-in: the body, and the tag of what the host has.
+/// A check-in request: the report and the entity tag of the host's current snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckIn {
-    /// What stands in `If-None-Match`; without one a snapshot comes (CHK-3).
+    /// The value of `If-None-Match`. Without it, the Manager always sends a snapshot (CHK-3).
     pub tag: Option<EntityTag>,
-    /// The body.
     pub report: Arc<Report>,
 }
 
-/// The body of a check-in. The order of its members is that of the original (CHK-2).
+/// The body of a check-in. Fields are in the same order as in the original agent (CHK-2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
-    /// The site that the host serves.
     pub site_id: SiteId,
-    /// The host's name, as its kernel has it.
+    /// The kernel's host name.
     pub hostname: String,
     /// The host's clock.
     pub current_time: Seconds,
-    /// Its address; null while it has none.
+    /// Null until the host has an address.
     pub ipv4_address: Option<Ipv4Addr>,
-    /// How each service of the enabled groups is.
+    /// The status of each service in the enabled groups.
     pub services: BTreeMap<Service, ServiceReport>,
-    /// What is enabled there, in the order of its settings.
+    /// The enabled groups, in the order of the host's settings.
     pub enabled_services: Vec<Group>,
-    /// Programs of these groups that the host does not have.
+    /// Binaries that the enabled groups need but that are not installed.
     pub missing_binaries: Vec<String>,
-    /// What came of volumes since the last check-in that was answered (VOL-3).
+    /// Volume results since the last successful check-in (VOL-3).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeId, VolumeResult>,
 }
 
 impl Report {
-    /// Its bytes: compact JSON, the same for the same report.
+    /// Serializes the report as compact, deterministic JSON.
     pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a report's keys are words and numbers")
+        serde_json::to_vec(self).expect("a report's map keys are strings or integers")
     }
 }
 
-/// Seconds since 1970, as a number.
+/// A Unix timestamp in seconds, serialized as a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Seconds(pub u64);
@@ -161,16 +158,16 @@ impl From<UnixSeconds> for Seconds {
     }
 }
 
-/// How a service is.
+/// The status of one service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceReport {
-    /// The state of its systemd unit; `unknown` while systemd does not say.
+    /// The state of the systemd unit. `None` is sent as `unknown`.
     #[serde(with = "state_or_unknown")]
     pub state: Option<UnitState>,
-    /// What came of its configuration.
     pub last_apply: LastApply,
-    /// What is missing, or why it failed. The original has no such member, and its Manager keeps it as it comes.
+    /// The missing prerequisite or the cause of a failure. The original agent does not send this
+    /// field, but the Manager stores it unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
@@ -192,55 +189,55 @@ mod state_or_unknown {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<UnitState>, D::Error> {
-        let word = String::deserialize(deserializer)?;
-        match word.as_str() {
+        let text = String::deserialize(deserializer)?;
+        match text.as_str() {
             UNKNOWN => Ok(None),
-            word => word.parse().map(Some).map_err(serde::de::Error::custom),
+            text => text.parse().map(Some).map_err(serde::de::Error::custom),
         }
     }
 }
 
-/// What came of a volume's directory (VOL-3).
+/// The result of creating a volume's directory (VOL-3).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeResult {
-    /// Whether it is there as it was wanted.
+    /// Whether the directory exists as specified.
     pub applied: bool,
-    /// Why not.
+    /// The cause of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
 
-/// A snapshot's tag, as the Manager wrote it: sent back byte for byte (CHK-3).
+/// A snapshot's `ETag`, which the agent sends back byte for byte (CHK-3).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct EntityTag(String);
 
-/// Bytes that cannot stand in a header again.
+/// An entity tag that cannot be sent back in a header.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a tag must have 1 to {TAG_BYTES_MAX} printable ASCII characters")]
-pub struct TagRefused;
+pub struct InvalidEntityTag;
 
 impl EntityTag {
-    /// The Manager's tag of a snapshot: a strong one over its bytes (MGR-2).
+    /// Computes the strong entity tag of a serialized snapshot, as the Manager does (MGR-2).
     pub fn of(snapshot: &[u8]) -> Self {
         Self(format!("\"{}\"", Sha256Hex::of(snapshot)))
     }
 
-    /// As it stands in a header.
+    /// The header value.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
 impl FromStr for EntityTag {
-    type Err = TagRefused;
+    type Err = InvalidEntityTag;
 
-    fn from_str(text: &str) -> Result<Self, TagRefused> {
+    fn from_str(text: &str) -> Result<Self, InvalidEntityTag> {
         let is_printable = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-        // Space around it is not the header's value.
-        let is_whole = text.trim() == text && (1..=TAG_BYTES_MAX).contains(&text.len());
-        (is_printable && is_whole)
+        // Surrounding whitespace is not part of a header value.
+        let is_well_formed = text.trim() == text && (1..=TAG_BYTES_MAX).contains(&text.len());
+        (is_printable && is_well_formed)
             .then(|| Self(text.to_owned()))
-            .ok_or(TagRefused)
+            .ok_or(InvalidEntityTag)
     }
 }
 
@@ -250,7 +247,7 @@ impl fmt::Display for EntityTag {
     }
 }
 
-serde_by_text!(EntityTag, "an entity tag");
+serde_as_string!(EntityTag, "an entity tag");
 
 #[cfg(test)]
 mod tests {
@@ -281,13 +278,13 @@ mod tests {
 
     // rule CHK-2
     #[test]
-    fn chk_2_a_report_has_its_members_in_the_order_of_the_original() {
+    fn chk_2_report_field_order_matches_original_agent() {
         let mut report = report();
         assert_eq!(
             String::from_utf8(report.to_json()).unwrap(),
             r#"{"siteId":1,"hostname":"agent-a","currentTime":1771234560,"ipv4Address":"10.254.1.5","services":{"nginx":{"state":"active","lastApply":"success"},"dnsmasq":{"state":"unknown","lastApply":"unknown"}},"enabledServices":["nginx","dnsmasq"],"missingBinaries":[]}"#
         );
-        let refused = VolumeResult {
+        let failed = VolumeResult {
             applied: false,
             message: Some("no room".to_owned()),
         };
@@ -295,7 +292,7 @@ mod tests {
             applied: true,
             message: None,
         };
-        report.volumes = BTreeMap::from([(VolumeId(43), refused), (VolumeId(42), applied)]);
+        report.volumes = BTreeMap::from([(VolumeId(43), failed), (VolumeId(42), applied)]);
         let text = String::from_utf8(report.to_json()).unwrap();
         let volumes =
             r#""volumes":{"42":{"applied":true},"43":{"applied":false,"message":"no room"}}}"#;
@@ -303,28 +300,28 @@ mod tests {
         assert_eq!(serde_json::from_str::<Report>(&text).unwrap(), report);
     }
 
-    // rule MGR-2: the original's tag of a site that nobody has made yet.
+    // rule MGR-2: the original Manager's tag for a site that does not exist yet.
     #[test]
-    fn mgr_2_a_tag_is_the_hash_of_the_snapshots_bytes() {
-        let nothing = Snapshot::default().to_json();
+    fn mgr_2_tag_is_hash_of_snapshot_bytes() {
+        let empty_snapshot = Snapshot::default().to_json();
         assert_eq!(
-            String::from_utf8(nothing.clone()).unwrap(),
+            String::from_utf8(empty_snapshot.clone()).unwrap(),
             r#"{"site":null,"nginx":{"httpServices":[],"streamServices":[],"externalDomains":[]}}"#
         );
         assert_eq!(
-            EntityTag::of(&nothing).as_str(),
+            EntityTag::of(&empty_snapshot).as_str(),
             "\"62cbc55442fbf0a477c09061ca318652a9f55564b7b4fa646d7764de7c3ad3b9\""
         );
     }
 
-    // rule CHK-3: whatever a header may hold comes back as it was; what it may not is no tag.
+    // rule CHK-3: any valid header value is preserved, and anything else is rejected.
     #[test]
-    fn chk_3_a_tag_is_kept_as_it_came() {
+    fn chk_3_tag_is_preserved_verbatim() {
         for text in ["\"e1\"", "W/\"e1\"", "e1", "\"a b\", \"c\""] {
             assert_eq!(text.parse::<EntityTag>().unwrap().as_str(), text);
         }
         for text in ["", " \"e1\"", "a\nb", "é", &"x".repeat(1025)] {
-            assert_eq!(text.parse::<EntityTag>(), Err(TagRefused), "{text:?}");
+            assert_eq!(text.parse::<EntityTag>(), Err(InvalidEntityTag), "{text:?}");
         }
     }
 }

@@ -34,7 +34,7 @@ pub use self::signed::SignedRequest;
 use self::signed::SignedString;
 use self::translate::{Mode, translate};
 use crate::endpoint::Endpoint;
-use crate::json::{self, JsonRefusal};
+use crate::json::{self, JsonError};
 use crate::limits::BODY_BYTES_MAX;
 use crate::sign::Signature;
 use crate::time::{Timestamp, UnixSeconds};
@@ -53,20 +53,20 @@ struct Compiled {
     plans: Vec<Option<plan::Scope>>,
 }
 
-/// A dialect that no portal can speak; says which member and why.
+/// An invalid dialect setting, with its key and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {member} = {value:?}: {why}")]
-pub struct DialectRefused {
-    /// The member of the dialect.
+pub struct InvalidDialectSetting {
+    /// The key in the dialect file.
     pub member: &'static str,
-    /// Its value.
     pub value: String,
-    /// What it must be.
+    /// The requirement that the value violates.
     pub why: &'static str,
 }
 
 impl Dialect {
-    /// What every path begins with (SIGN-2): `/agent/v1`. Empty, or begins with `/` and does not end with one.
+    /// The prefix of every path, `/agent/v1` by default (SIGN-2). It is either empty, or begins
+    /// with `/` and does not end with one.
     pub fn base_path(&self) -> &str {
         &self.0.file.base_path
     }
@@ -86,22 +86,22 @@ impl Dialect {
         &self.0.file.header_signature
     }
 
-    /// What stands before the method in the signed bytes: nothing here (SIGN-2).
+    /// The literal prefix of the signed bytes, empty by default (SIGN-2).
     pub fn signed_prefix(&self) -> &str {
         &self.0.file.signed_prefix
     }
 
-    /// The member of a problem with its code: `code` (WIRE-4).
+    /// The error field that holds the error code: `code` (WIRE-4).
     pub fn member_code(&self) -> &str {
         &self.0.file.member_code
     }
 
-    /// The member of a problem with the portal's time: `portal_time` (WIRE-4).
+    /// The error field that holds the portal's time: `portal_time` (WIRE-4).
     pub fn member_portal_time(&self) -> &str {
         &self.0.file.member_portal_time
     }
 
-    /// The member of a problem with the seconds to wait: `retry_after_seconds` (WIRE-4).
+    /// The error field that holds the retry delay: `retry_after_seconds` (WIRE-4).
     pub fn member_retry_after_seconds(&self) -> &str {
         &self.0.file.member_retry_after_seconds
     }
@@ -122,8 +122,8 @@ impl Dialect {
 
     /// The statuses that mean success; at least one. A portal sends the first.
     pub fn success_statuses(&self, endpoint: Endpoint) -> &[u16] {
-        let listed = self.0.file.success_statuses.get(endpoint);
-        listed.map_or(&[200], Vec::as_slice)
+        let statuses = self.0.file.success_statuses.get(endpoint);
+        statuses.map_or(&[200], Vec::as_slice)
     }
 
     /// The JSON Schema of a dialect file.
@@ -183,7 +183,7 @@ impl Dialect {
                 .try_into()
                 .ok()?,
         };
-        // The same range in every format (KEY-2).
+        // Every format has the same valid range (KEY-2).
         UnixSeconds::parse(&seconds.to_string())
     }
 
@@ -197,7 +197,7 @@ impl Dialect {
         self.0.file.signature_encoding.encode(&signature.0)
     }
 
-    /// Parses the signature header. Each signature has one valid spelling.
+    /// Parses the signature header. Each signature has only one valid encoding.
     pub fn parse_signature(&self, text: &str) -> Option<Signature> {
         let bytes = Encoding::decode(self.0.file.signature_encoding, text)?;
         bytes.try_into().ok().map(Signature)
@@ -215,7 +215,8 @@ impl Dialect {
         self.plan(message).is_some()
     }
 
-    /// Translates a canonical message. Invalid parts, such as duplicate fields or secrets in clear, stay invalid.
+    /// Translates a canonical message. Invalid parts, such as duplicate fields or plaintext
+    /// secrets, stay invalid.
     pub fn to_wire(&self, message: Message, canonical: Vec<u8>) -> Vec<u8> {
         let translated = self.plan(message).and_then(|plan| {
             translate(plan, std::str::from_utf8(&canonical).ok()?, Mode::Write).ok()?
@@ -232,12 +233,12 @@ impl Dialect {
         &self,
         message: Message,
         wire: &'a [u8],
-    ) -> Result<Cow<'a, [u8]>, JsonRefusal> {
+    ) -> Result<Cow<'a, [u8]>, JsonError> {
         let Some(plan) = self.plan(message) else {
             return Ok(wire.into());
         };
         if wire.len() > BODY_BYTES_MAX {
-            return Err(JsonRefusal::Shape {
+            return Err(JsonError::Shape {
                 path: String::new(),
                 why: format!("{} bytes; the limit is {BODY_BYTES_MAX}", wire.len()),
             });
@@ -266,7 +267,7 @@ impl Dialect {
         &self,
         endpoint: Endpoint,
         wire: &'a [u8],
-    ) -> Result<Cow<'a, [u8]>, JsonRefusal> {
+    ) -> Result<Cow<'a, [u8]>, JsonError> {
         Message::request(endpoint)
             .map_or(Ok(wire.into()), |message| self.to_canonical(message, wire))
     }
@@ -281,14 +282,14 @@ impl Dialect {
         endpoint: Endpoint,
         status: u16,
         wire: &'a [u8],
-    ) -> Result<(u16, Cow<'a, [u8]>), JsonRefusal> {
+    ) -> Result<(u16, Cow<'a, [u8]>), JsonError> {
         let expected = self.success_statuses(endpoint);
         match Message::response(endpoint) {
             None => Ok((status, wire.into())),
             Some(message) if expected.contains(&status) => {
                 Ok((200, self.to_canonical(message, wire)?))
             }
-            Some(_) if status == 200 => Err(JsonRefusal::Shape {
+            Some(_) if status == 200 => Err(JsonError::Shape {
                 path: String::new(),
                 why: format!(
                     "it came with HTTP 200, but the dialect's success_statuses are {expected:?}"
@@ -309,8 +310,8 @@ impl TryFrom<DialectFile> for Dialect {
     fn try_from(file: DialectFile) -> Result<Self, DialectError> {
         file.check()?;
         file.check_endpoints()?;
-        let signed_string =
-            SignedString::parse(&file).map_err(|why| DialectError::new(&["signed_string"], why))?;
+        let signed_string = SignedString::parse(&file)
+            .map_err(|reason| DialectError::new(&["signed_string"], reason))?;
         Ok(Self(Arc::new(Compiled {
             plans: plan::compile(&file)?,
             signed_string,
@@ -357,25 +358,25 @@ impl std::fmt::Debug for Dialect {
 mod tests {
     use super::*;
 
-    fn read(json: &str) -> Result<Dialect, String> {
+    fn parse(json: &str) -> Result<Dialect, String> {
         serde_json::from_str(json).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn what_a_file_leaves_out_is_this_protocol() {
-        assert_eq!(read("{}").unwrap(), Dialect::default());
-        let other = read(r#"{"base_path": "", "header_signature": "X-Sig"}"#).unwrap();
+    fn omitted_keys_use_defaults() {
+        assert_eq!(parse("{}").unwrap(), Dialect::default());
+        let other = parse(r#"{"base_path": "", "header_signature": "X-Sig"}"#).unwrap();
         assert_eq!((other.base_path(), other.header_signature()), ("", "X-Sig"));
         assert_eq!(other.header_timestamp(), "Pbx-Timestamp");
         assert_eq!(
-            read(&serde_json::to_string(&other).unwrap()).unwrap(),
+            parse(&serde_json::to_string(&other).unwrap()).unwrap(),
             other
         );
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_by_name() {
-        for (json, says) in [
+    fn invalid_settings_are_rejected_by_name() {
+        for (json, expected) in [
             (r#"{"base_pth": "/x"}"#, "base_pth"),
             (r#"{"base_path": "agent"}"#, "base_path"),
             (r#"{"base_path": "/agent/"}"#, "base_path"),
@@ -388,8 +389,8 @@ mod tests {
             (r#"{"member_code": "detail"}"#, "member_code"),
             (r#"{"member_code": "portal_time"}"#, "another field"),
         ] {
-            let error = read(json).unwrap_err();
-            assert!(error.contains(says), "{json}: {error}");
+            let error = parse(json).unwrap_err();
+            assert!(error.contains(expected), "{json}: {error}");
         }
     }
 }

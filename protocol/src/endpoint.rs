@@ -1,20 +1,21 @@
-//! The one table of endpoints, closed over both protocols.
+//! The endpoints of both protocols.
 //!
-//! The client builds its paths from it, the portal routes by it, matchers and results name endpoints by it. It decides
-//! the route and the method of a request (the first two steps of SIGN-6) and nothing after them.
+//! Clients build paths from this table, the portal routes by it, and matchers and results use its
+//! labels. It covers only the first two checks of SIGN-6: the path and the method.
 
 use std::str::FromStr;
 
 use crate::dialect::Dialect;
 use crate::id::{OperationId, ReleaseVersion};
-use crate::words::closed_words;
+use crate::string_enum::closed_enum;
 
-closed_words! {
-    /// An endpoint of either protocol; the words are the labels of metrics, matchers and results.
+closed_enum! {
+    /// An endpoint of either protocol. Its string form is the label used in metrics, matchers and
+    /// results.
     pub enum Endpoint ("endpoint") {
-        /// `POST …/enroll`: an enrollment token for an identity.
+        /// `POST …/enroll`: exchanges an enrollment token for an identity.
         Enroll = "enroll",
-        /// `POST …/sync`: a report for the desired state and at most one operation.
+        /// `POST …/sync`: sends a report, and returns the desired state and at most one operation.
         Sync = "sync",
         /// `POST …/operations/{id}/events`: progress and result of an operation.
         Events = "events",
@@ -22,29 +23,29 @@ closed_words! {
         Manifest = "manifest",
         /// `POST …/rotate-key`: new public keys, signed with the old one.
         RotateKey = "rotate-key",
-        /// `POST /api/v1/agents`: the check-in protocol's only call.
+        /// `POST /api/v1/agents`: the check-in protocol's only endpoint.
         CheckIn = "check-in",
     }
 }
 
-/// What a request of an endpoint proves itself with.
+/// How requests to an endpoint are authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Authentication {
     /// The enrollment token in the body.
     Token,
     /// The agent's signature (SIGN-1).
     Signature,
-    /// An API key in a header, or none from the Manager's own machine.
+    /// An API key in a header. Requests from the Manager's own machine need none.
     ApiKey,
 }
 
 impl Endpoint {
-    /// The label: `rotate-key`.
+    /// The endpoint's label, such as `rotate-key`.
     pub const fn label(self) -> &'static str {
         self.as_str()
     }
 
-    /// The one method that it takes.
+    /// The only HTTP method that the endpoint accepts.
     pub const fn method(self) -> &'static str {
         match self {
             Self::Manifest => "GET",
@@ -52,7 +53,6 @@ impl Endpoint {
         }
     }
 
-    /// What its requests prove themselves with.
     pub const fn authentication(self) -> Authentication {
         match self {
             Self::Enroll => Authentication::Token,
@@ -63,7 +63,7 @@ impl Endpoint {
         }
     }
 
-    /// What stands before the template: a check-in hangs off the root.
+    /// The prefix of the path template. The check-in path is relative to the root.
     fn base(self, dialect: &Dialect) -> &str {
         match self {
             Self::CheckIn => "",
@@ -72,22 +72,21 @@ impl Endpoint {
     }
 }
 
-/// Where a request goes: an endpoint with what its path names.
+/// An endpoint with the parameters from its path.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Route {
-    /// The endpoint.
     pub endpoint: Endpoint,
-    /// The operation, of [`Endpoint::Events`] only.
+    /// Set only for [`Endpoint::Events`].
     pub operation: Option<OperationId>,
-    /// The release, of [`Endpoint::Manifest`] only.
+    /// Set only for [`Endpoint::Manifest`].
     pub release: Option<ReleaseVersion>,
-    /// Whether a query followed the path, a bare `?` included. This protocol has none: the portal answers
-    /// `invalid_request` in the place of the JSON syntax, not here (SIGN-2, SIGN-6).
+    /// Whether the path had a query, even a bare `?`. The protocol allows none. The portal responds
+    /// with `invalid_request` later, when it checks the JSON syntax (SIGN-2, SIGN-6).
     pub has_query: bool,
 }
 
 impl Route {
-    /// A route to an endpoint whose path names nothing.
+    /// A route to an endpoint without path parameters.
     pub fn plain(endpoint: Endpoint) -> Self {
         Self {
             endpoint,
@@ -113,34 +112,36 @@ impl Route {
         }
     }
 
-    /// The path to ask for and to sign: what follows the configured base URL (SIGN-2), without a query.
+    /// The path to request and sign, relative to the configured base URL and without a query
+    /// (SIGN-2).
     pub fn path(&self, dialect: &Dialect) -> String {
         let base = self.endpoint.base(dialect);
-        let named = match self.endpoint {
+        let parameter = match self.endpoint {
             Endpoint::Events => self.operation.as_ref().map_or("", OperationId::as_str),
             Endpoint::Manifest => self.release.as_ref().map_or("", ReleaseVersion::as_str),
             Endpoint::Enroll | Endpoint::Sync | Endpoint::RotateKey | Endpoint::CheckIn => "",
         };
         let (before, after) = dialect.split_path(self.endpoint);
-        [base, before, named, after.unwrap_or_default()].concat()
+        [base, before, parameter, after.unwrap_or_default()].concat()
     }
 }
 
-/// Why a request has no route: the first two steps of SIGN-6.
+/// A failure in the first two checks of SIGN-6: the path or the method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum RouteRefusal {
+pub enum RouteError {
     /// 404 `not_found`: no endpoint has that path.
     NotFound,
-    /// 405 `method_not_allowed`: the path has an endpoint, but of another method.
+    /// 405 `method_not_allowed`: the path's endpoint uses another method.
     MethodNotAllowed {
-        /// What the `Allow` header says.
+        /// The value of the `Allow` header.
         allow: &'static str,
     },
 }
 
-/// Finds the route of a request. `path` is what follows the configured base URL, query included, as it came: nothing is
-/// decoded, and an ID or a version outside its alphabet names no path (FILE-8, FILE-18).
-pub fn route(dialect: &Dialect, method: &str, path: &str) -> Result<Route, RouteRefusal> {
+/// Routes a request. `path` is the raw path and query after the configured base URL. It is not
+/// percent-decoded, and an ID or version with invalid characters matches no route (FILE-8,
+/// FILE-18).
+pub fn route(dialect: &Dialect, method: &str, path: &str) -> Result<Route, RouteError> {
     let (path, has_query) = match path.split_once('?') {
         Some((path, _)) => (path, true),
         None => (path, false),
@@ -148,11 +149,11 @@ pub fn route(dialect: &Dialect, method: &str, path: &str) -> Result<Route, Route
     let mut route = Endpoint::ALL
         .iter()
         .find_map(|endpoint| endpoint.matches(dialect, path.strip_prefix(endpoint.base(dialect))?))
-        .ok_or(RouteRefusal::NotFound)?;
+        .ok_or(RouteError::NotFound)?;
     route.has_query = has_query;
     match route.endpoint.method() {
         allowed if allowed == method => Ok(route),
-        allow => Err(RouteRefusal::MethodNotAllowed { allow }),
+        allow => Err(RouteError::MethodNotAllowed { allow }),
     }
 }
 
@@ -162,10 +163,12 @@ impl Endpoint {
         let Some(after) = after else {
             return (path == before).then(|| Route::plain(self));
         };
-        let named = path.strip_prefix(before)?.strip_suffix(after)?;
+        let parameter = path.strip_prefix(before)?.strip_suffix(after)?;
         match self {
-            Self::Events => OperationId::from_str(named).ok().map(Route::events),
-            Self::Manifest => ReleaseVersion::from_str(named).ok().map(Route::manifest),
+            Self::Events => OperationId::from_str(parameter).ok().map(Route::events),
+            Self::Manifest => ReleaseVersion::from_str(parameter)
+                .ok()
+                .map(Route::manifest),
             Self::Enroll | Self::Sync | Self::RotateKey | Self::CheckIn => None,
         }
     }
@@ -182,32 +185,32 @@ mod tests {
             r#"{"base_path": "/x/agents/v9"}"#,
             r#"{"paths": {"sync": "/enroll", "enroll": "/a/", "events": "/j/{id}:log", "manifest": "/m/{version}/x"}}"#,
         ]
-        .map(|json| serde_json::from_str(json).expect("a dialect"))
+        .map(|json| serde_json::from_str(json).expect("a valid dialect"))
     }
 
     #[test]
-    fn every_path_leads_back_to_its_endpoint() {
+    fn every_path_routes_to_its_endpoint() {
         for dialect in dialects() {
             for endpoint in Endpoint::ALL {
-                let to = match endpoint {
+                let expected = match endpoint {
                     Endpoint::Events => Route::events("op_1".parse().unwrap()),
                     Endpoint::Manifest => Route::manifest("2026.11.1".parse().unwrap()),
                     _ => Route::plain(*endpoint),
                 };
-                let path = to.path(&dialect);
+                let path = expected.path(&dialect);
                 assert_eq!(
                     route(&dialect, endpoint.method(), &path),
-                    Ok(to.clone()),
+                    Ok(expected.clone()),
                     "{path}"
                 );
-                // A query does not lose the route: the portal refuses it later (SIGN-2, SIGN-6).
-                let queried = Route {
+                // A path with a query still routes. The portal rejects it later (SIGN-2, SIGN-6).
+                let with_query = Route {
                     has_query: true,
-                    ..to
+                    ..expected
                 };
                 assert_eq!(
                     route(&dialect, endpoint.method(), &format!("{path}?")),
-                    Ok(queried),
+                    Ok(with_query),
                     "{path}?"
                 );
                 let allow = endpoint.method();
@@ -215,7 +218,7 @@ mod tests {
                 for method in [other, "HEAD", "post", ""] {
                     assert_eq!(
                         route(&dialect, method, &path),
-                        Err(RouteRefusal::MethodNotAllowed { allow })
+                        Err(RouteError::MethodNotAllowed { allow })
                     );
                 }
             }
@@ -223,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_path_has_no_route_sign_6_file_8_file_18() {
+    fn unknown_paths_have_no_route_sign_6_file_8_file_18() {
         for path in [
             "",
             "/",
@@ -248,21 +251,21 @@ mod tests {
         ] {
             assert_eq!(
                 route(&Dialect::default(), "POST", path),
-                Err(RouteRefusal::NotFound),
+                Err(RouteError::NotFound),
                 "{path}"
             );
         }
     }
 
     #[test]
-    fn each_endpoint_proves_itself_in_its_way() {
-        let proofs: Vec<_> = Endpoint::ALL
+    fn each_endpoint_has_expected_authentication() {
+        let authentications: Vec<_> = Endpoint::ALL
             .iter()
             .map(|endpoint| (endpoint.label(), endpoint.authentication()))
             .collect();
         use Authentication::{ApiKey, Signature, Token};
         assert_eq!(
-            proofs,
+            authentications,
             [
                 ("enroll", Token),
                 ("sync", Signature),

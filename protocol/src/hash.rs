@@ -1,33 +1,32 @@
-//! SHA-256 and its spelling: exactly 64 lower-case hex digits (WIRE-6, KEY-2).
+//! SHA-256 hashes, encoded as exactly 64 lower-case hex digits (WIRE-6, KEY-2).
 
 use std::fmt;
 use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
 
-use crate::words::{schema, serde_by_text};
+use crate::string_enum::{schema, serde_as_string};
 
-/// A SHA-256, spelled as 64 lower-case hex digits.
+/// A SHA-256 hash that serializes as 64 lower-case hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sha256Hex([u8; 32]);
 
-/// A text that is not 64 lower-case hex digits.
+/// A string that is not 64 lower-case hex digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a SHA-256: it must be exactly 64 lower-case hex digits")]
-pub struct HashRefused(pub String);
+pub struct InvalidHash(pub String);
 
 impl Sha256Hex {
-    /// The hash of these bytes.
+    /// Hashes `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }
 
-    /// Takes a hash computed elsewhere.
+    /// Wraps a precomputed hash.
     pub const fn from_bytes(hash: [u8; 32]) -> Self {
         Self(hash)
     }
 
-    /// The 32 bytes of the hash.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
@@ -41,13 +40,13 @@ impl Sha256Hex {
 }
 
 impl FromStr for Sha256Hex {
-    type Err = HashRefused;
+    type Err = InvalidHash;
 
-    fn from_str(text: &str) -> Result<Self, HashRefused> {
+    fn from_str(text: &str) -> Result<Self, InvalidHash> {
         let mut hash = [0; 32];
         match read_hex(text, &mut hash) {
             true => Ok(Self(hash)),
-            false => Err(HashRefused(crate::id::shown(text).to_owned())),
+            false => Err(InvalidHash(crate::id::truncate_for_error(text).to_owned())),
         }
     }
 }
@@ -64,7 +63,7 @@ impl fmt::Debug for Sha256Hex {
     }
 }
 
-serde_by_text!(Sha256Hex, "a SHA-256 as 64 lower-case hex digits");
+serde_as_string!(Sha256Hex, "a SHA-256 as 64 lower-case hex digits");
 schema!(
     Sha256Hex,
     schemars::json_schema!({
@@ -72,7 +71,7 @@ schema!(
     })
 );
 
-/// Writes bytes as lower-case hex, two digits a byte.
+/// Writes bytes as lower-case hex, two digits per byte.
 pub(crate) fn write_hex(bytes: &[u8], hex: &mut [u8]) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     for (byte, pair) in bytes.iter().zip(hex.chunks_exact_mut(2)) {
@@ -81,23 +80,24 @@ pub(crate) fn write_hex(bytes: &[u8], hex: &mut [u8]) {
     }
 }
 
-/// What was written byte by byte, as text.
+/// Converts a buffer of ASCII bytes to a string.
 pub(crate) fn ascii(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("digits and punctuation are UTF-8")
 }
 
-/// Reads exactly `into.len()` bytes of lower-case hex; false when the text is anything else (KEY-2).
-pub(crate) fn read_hex(text: &str, into: &mut [u8]) -> bool {
+/// Decodes lower-case hex into exactly `output.len()` bytes. Returns false for any other input
+/// (KEY-2).
+pub(crate) fn read_hex(text: &str, output: &mut [u8]) -> bool {
     let digit = |b: u8| match b {
         b'0'..=b'9' => Some(b - b'0'),
         b'a'..=b'f' => Some(b - b'a' + 10),
         _ => None,
     };
-    text.len() == 2 * into.len()
+    text.len() == 2 * output.len()
         && text
             .as_bytes()
             .chunks_exact(2)
-            .zip(into)
+            .zip(output)
             .all(|(pair, byte)| match (digit(pair[0]), digit(pair[1])) {
                 (Some(high), Some(low)) => {
                     *byte = high << 4 | low;
@@ -111,19 +111,19 @@ pub(crate) fn read_hex(text: &str, into: &mut [u8]) -> bool {
 mod tests {
     use super::*;
 
-    const OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+    const EMPTY_HASH: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
     #[test]
-    fn a_hash_has_one_spelling_wire_6_key_2() {
+    fn hash_has_one_valid_encoding_wire_6_key_2() {
         let hash = Sha256Hex::of(b"");
-        assert_eq!(hash.to_string(), OF_NOTHING);
-        assert_eq!(hash.hex(), OF_NOTHING.as_bytes());
-        assert_eq!(OF_NOTHING.parse(), Ok(hash));
+        assert_eq!(hash.to_string(), EMPTY_HASH);
+        assert_eq!(hash.hex(), EMPTY_HASH.as_bytes());
+        assert_eq!(EMPTY_HASH.parse(), Ok(hash));
         for text in [
-            &OF_NOTHING.to_uppercase(),
-            &OF_NOTHING[1..],
-            &format!("{OF_NOTHING}0"),
-            &OF_NOTHING.replace('e', "g"),
+            &EMPTY_HASH.to_uppercase(),
+            &EMPTY_HASH[1..],
+            &format!("{EMPTY_HASH}0"),
+            &EMPTY_HASH.replace('e', "g"),
         ] {
             assert!(text.parse::<Sha256Hex>().is_err(), "{text}");
         }

@@ -1,7 +1,8 @@
-//! Names and numbers that identify things; each is checked when it is made and needs no check afterwards.
+//! Identifier types that are validated on construction.
 //!
-//! Two alphabets: IDs that the portal gives (`[A-Za-z0-9_-]{1,64}`, FILE-8, SIGN-7), and names that become a path or
-//! an object's name (`[A-Za-z0-9][A-Za-z0-9._-]{0,62}` without `..`, FILE-18). Cloning one costs a counter, not a copy.
+//! IDs assigned by the portal match `[A-Za-z0-9_-]{1,64}` (FILE-8, SIGN-7). Names that are used in
+//! paths or as object names match `[A-Za-z0-9][A-Za-z0-9._-]{0,62}` and do not contain `..`
+//! (FILE-18). Both are reference-counted, so cloning is cheap.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -14,33 +15,35 @@ use schemars::{JsonSchema, json_schema};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::words::{closed_words, schema, serde_by_text};
+use crate::string_enum::{closed_enum, schema, serde_as_string};
 
-/// A text that is no ID or name of its kind. Names the value (at most 80 characters of it) and what is allowed.
+/// An invalid ID or name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} {value:?} is invalid: it must be {alphabet}")]
-pub struct IdRefused {
-    /// What the text was to name: `agent ID`, `release version` …
+pub struct InvalidId {
+    /// The kind of identifier, such as `agent ID` or `release version`.
     pub what: &'static str,
-    /// The text, cut at 80 characters.
+    /// The input, truncated to 80 characters.
     pub value: String,
-    /// What is allowed.
+    /// A description of the valid format.
     pub alphabet: &'static str,
 }
 
-/// The alphabet of IDs that the portal gives (FILE-8, SIGN-7).
+/// The format of IDs assigned by the portal (FILE-8, SIGN-7).
 const ID_ALPHABET: &str = "1 to 64 of A-Z a-z 0-9 _ -";
-/// The alphabet of names that become a path or an object's name (FILE-18).
+/// The format of names that are used in paths or as object names (FILE-18).
 const NAME_ALPHABET: &str =
     "1 to 63 of A-Z a-z 0-9 . _ -, beginning with a letter or digit, without \"..\"";
-/// The alphabet of a first-start manifest's name: beside it lie k3s's own, which stay as they are (FILE-11).
+/// The format of a bootstrap manifest's name. The prefix protects k3s's own manifests in the same
+/// directory (FILE-11).
 const MANIFEST_ALPHABET: &str = "pbx-….yaml, 63 at most of A-Z a-z 0-9 . _ -, without \"..\"";
-/// The alphabet of a snapshot's name: FILE-18's, but longer, because k3s appends node and time to the name it is given.
+/// The format of a snapshot name. It is longer than FILE-18 allows, because k3s appends the node
+/// name and a timestamp.
 const SNAPSHOT_ALPHABET: &str =
     "1 to 200 of A-Z a-z 0-9 . _ -, beginning with a letter or digit, without \"..\"";
 
-/// The first 80 characters of a value, for an error's text.
-pub(crate) fn shown(value: &str) -> &str {
+/// Truncates a value to 80 characters for use in an error message.
+pub(crate) fn truncate_for_error(value: &str) -> &str {
     match value.char_indices().nth(80) {
         Some((end, _)) => &value[..end],
         None => value,
@@ -49,11 +52,11 @@ pub(crate) fn shown(value: &str) -> &str {
 
 /// [`ID_ALPHABET`] as a regular expression.
 const ID_PATTERN: &str = "^[A-Za-z0-9_-]{1,64}$";
-/// [`NAME_ALPHABET`] as a regular expression, but for `..`.
+/// [`NAME_ALPHABET`] as a regular expression, without the `..` check.
 const NAME_PATTERN: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$";
-/// [`MANIFEST_ALPHABET`] as a regular expression, but for `..`.
+/// [`MANIFEST_ALPHABET`] as a regular expression, without the `..` check.
 const MANIFEST_PATTERN: &str = "^pbx-[A-Za-z0-9._-]{0,54}[.]yaml$";
-/// [`SNAPSHOT_ALPHABET`] as a regular expression, but for `..`.
+/// [`SNAPSHOT_ALPHABET`] as a regular expression, without the `..` check.
 const SNAPSHOT_PATTERN: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,199}$";
 
 fn is_id(text: &str) -> bool {
@@ -63,7 +66,7 @@ fn is_id(text: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
 }
 
-fn is_name_of(text: &str, length_max: usize) -> bool {
+fn is_name_within(text: &str, length_max: usize) -> bool {
     (1..=length_max).contains(&text.len())
         && text.as_bytes()[0].is_ascii_alphanumeric()
         && text
@@ -73,7 +76,7 @@ fn is_name_of(text: &str, length_max: usize) -> bool {
 }
 
 pub(crate) fn is_name(text: &str) -> bool {
-    is_name_of(text, 63)
+    is_name_within(text, 63)
 }
 
 fn is_manifest_name(text: &str) -> bool {
@@ -81,7 +84,7 @@ fn is_manifest_name(text: &str) -> bool {
 }
 
 fn is_snapshot_name(text: &str) -> bool {
-    is_name_of(text, 200)
+    is_name_within(text, 200)
 }
 
 macro_rules! text_newtype {
@@ -91,7 +94,8 @@ macro_rules! text_newtype {
         pub struct $Name(Arc<str>);
 
         impl Ord for $Name {
-            /// By the text; one that is looked up is mostly a copy of the one that is found, and is not read then.
+            /// Compares the strings. A lookup key is usually a clone of the stored key, so pointer
+            /// equality is checked first.
             fn cmp(&self, other: &Self) -> Ordering {
                 if Arc::ptr_eq(&self.0, &other.0) {
                     Ordering::Equal
@@ -108,26 +112,25 @@ macro_rules! text_newtype {
         }
 
         impl $Name {
-            /// Checks and takes a text; an error names it and what is allowed.
-            pub fn new(text: impl AsRef<str>) -> Result<Self, IdRefused> {
+            /// Validates `text`. The error includes the value and the valid format.
+            pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidId> {
                 let text = text.as_ref();
                 if $check(text) {
                     Ok(Self(Arc::from(text)))
                 } else {
-                    Err(IdRefused { what: $what, value: shown(text).to_owned(), alphabet: $alphabet })
+                    Err(InvalidId { what: $what, value: truncate_for_error(text).to_owned(), alphabet: $alphabet })
                 }
             }
 
-            /// The text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
         }
 
         impl FromStr for $Name {
-            type Err = IdRefused;
+            type Err = InvalidId;
 
-            fn from_str(text: &str) -> Result<Self, IdRefused> {
+            fn from_str(text: &str) -> Result<Self, InvalidId> {
                 Self::new(text)
             }
         }
@@ -165,7 +168,7 @@ macro_rules! text_newtype {
         impl<'de> Deserialize<'de> for $Name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 deserializer
-                    .deserialize_str(crate::words::WordVisitor { expecting: $what, read: |text: &str| Self::new(text) })
+                    .deserialize_str(crate::string_enum::StrVisitor { expecting: $what, read: |text: &str| Self::new(text) })
             }
         }
 
@@ -177,11 +180,11 @@ macro_rules! text_newtype {
 }
 
 text_newtype!(
-    /// The ID that the portal gave an agent at its enrollment (SIGN-7).
+    /// The ID that the portal assigned to an agent at enrollment (SIGN-7).
     AgentId, "agent ID", is_id, ID_ALPHABET, ID_PATTERN
 );
 text_newtype!(
-    /// The ID of an operation; it names a log file, so its alphabet is checked here (FILE-8).
+    /// The ID of an operation. It is validated because it is used as a log file name (FILE-8).
     OperationId, "operation ID", is_id, ID_ALPHABET, ID_PATTERN
 );
 text_newtype!(
@@ -189,7 +192,7 @@ text_newtype!(
     ClusterId, "cluster ID", is_id, ID_ALPHABET, ID_PATTERN
 );
 text_newtype!(
-    /// The name of a node, as Kubernetes and the portal know it (FILE-18).
+    /// The name of a node in Kubernetes and in the portal (FILE-18).
     NodeName, "node name", is_name, NAME_ALPHABET, NAME_PATTERN
 );
 text_newtype!(
@@ -197,7 +200,7 @@ text_newtype!(
     ReleaseVersion, "release version", is_name, NAME_ALPHABET, NAME_PATTERN
 );
 text_newtype!(
-    /// The version of an agent program: `1.4.0` (FILE-18).
+    /// The version of an agent binary: `1.4.0` (FILE-18).
     AgentVersion, "agent version", is_name, NAME_ALPHABET, NAME_PATTERN
 );
 text_newtype!(
@@ -209,17 +212,17 @@ text_newtype!(
     EntryName, "boot entry name", is_name, NAME_ALPHABET, NAME_PATTERN
 );
 text_newtype!(
-    /// The name of a first-start manifest: `pbx-hcloud-ccm.yaml` (FILE-11, FILE-18).
+    /// The name of a bootstrap manifest: `pbx-hcloud-ccm.yaml` (FILE-11, FILE-18).
     ManifestName, "manifest name", is_manifest_name, MANIFEST_ALPHABET, MANIFEST_PATTERN
 );
 text_newtype!(
-    /// The name of a snapshot. FILE-18's alphabet, but up to 200 characters: k3s appends node and time to the name it
-    /// is given, and the longer one comes back in `cluster.restore`.
+    /// The name of a snapshot. It follows FILE-18 but may have up to 200 characters, because k3s
+    /// appends the node name and a timestamp, and `cluster.restore` uses the full name.
     SnapshotName, "snapshot name", is_snapshot_name, SNAPSHOT_ALPHABET, SNAPSHOT_PATTERN
 );
 
-closed_words! {
-    /// A processor architecture that programs and images are built for.
+closed_enum! {
+    /// A CPU architecture for which binaries and images are built.
     pub enum Arch ("architecture") {
         /// 64-bit x86.
         Amd64 = "amd64",
@@ -269,15 +272,15 @@ impl KeyId {
 }
 
 impl FromStr for KeyId {
-    type Err = IdRefused;
+    type Err = InvalidId;
 
-    fn from_str(text: &str) -> Result<Self, IdRefused> {
+    fn from_str(text: &str) -> Result<Self, InvalidId> {
         let mut id = [0; 8];
         match crate::hash::read_hex(text, &mut id) {
             true => Ok(Self(id)),
-            false => Err(IdRefused {
+            false => Err(InvalidId {
                 what: "key ID",
-                value: shown(text).to_owned(),
+                value: truncate_for_error(text).to_owned(),
                 alphabet: "16 lower-case hex digits",
             }),
         }
@@ -298,7 +301,7 @@ impl fmt::Debug for KeyId {
     }
 }
 
-serde_by_text!(KeyId, "a key ID");
+serde_as_string!(KeyId, "a key ID");
 schema!(
     KeyId,
     json_schema!({
@@ -307,31 +310,35 @@ schema!(
     })
 );
 
-/// The token that lets a node enroll once. A secret: `Debug` shows nothing of it; it is written to the wire only, and
-/// wiped when dropped. 1 to 512 characters, none of them a control character; what it says is the portal's affair.
+/// A single-use enrollment token: 1 to 512 characters without control characters, opaque to the
+/// agent.
+///
+/// The token is secret. `Debug` redacts it, it is serialized only for the wire, and it is zeroized
+/// on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EnrollmentToken(Zeroizing<String>);
 
-/// A text that cannot be an enrollment token. Does not repeat it.
+/// An invalid enrollment token. The error does not include the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the enrollment token is invalid: it must be 1 to 512 characters without control characters"
 )]
-pub struct TokenRefused;
+pub struct InvalidEnrollmentToken;
 
 impl EnrollmentToken {
-    /// Checks and takes a text; the error does not repeat it.
-    pub fn new(text: impl Into<String>) -> Result<Self, TokenRefused> {
+    /// Validates `text`. The error does not include it.
+    pub fn new(text: impl Into<String>) -> Result<Self, InvalidEnrollmentToken> {
         let text = Zeroizing::new(text.into());
-        let fits = (1..=512).contains(&text.chars().count()) && !text.chars().any(char::is_control);
-        if fits {
+        let is_valid =
+            (1..=512).contains(&text.chars().count()) && !text.chars().any(char::is_control);
+        if is_valid {
             Ok(Self(text))
         } else {
-            Err(TokenRefused)
+            Err(InvalidEnrollmentToken)
         }
     }
 
-    /// The token itself, for the wire and for the portal's look-up.
+    /// The secret value, for sending it and for the portal's lookup.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -344,9 +351,9 @@ impl Hash for EnrollmentToken {
 }
 
 impl FromStr for EnrollmentToken {
-    type Err = TokenRefused;
+    type Err = InvalidEnrollmentToken;
 
-    fn from_str(text: &str) -> Result<Self, TokenRefused> {
+    fn from_str(text: &str) -> Result<Self, InvalidEnrollmentToken> {
         Self::new(text)
     }
 }
@@ -365,7 +372,7 @@ impl Serialize for EnrollmentToken {
 
 impl<'de> Deserialize<'de> for EnrollmentToken {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(crate::words::WordVisitor {
+        deserializer.deserialize_str(crate::string_enum::StrVisitor {
             expecting: "a token",
             read: |text: &str| Self::new(text),
         })
@@ -385,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_the_portal_have_their_alphabet_file_8_sign_7() {
+    fn validates_portal_ids_file_8_sign_7() {
         let longest = "x".repeat(64);
         let too_long = "x".repeat(65);
         for (text, is_id) in [
@@ -404,18 +411,14 @@ mod tests {
             assert_eq!(
                 OperationId::new(text).is_ok(),
                 is_id,
-                "{text:?} as an operation's ID"
+                "{text:?} as an operation ID"
             );
-            assert_eq!(
-                AgentId::new(text).is_ok(),
-                is_id,
-                "{text:?} as an agent's ID"
-            );
+            assert_eq!(AgentId::new(text).is_ok(), is_id, "{text:?} as an agent ID");
         }
     }
 
     #[test]
-    fn names_that_become_paths_have_theirs_file_18() {
+    fn validates_names_used_in_paths_file_18() {
         let longest = "x".repeat(63);
         let too_long = "x".repeat(64);
         for (text, is_name) in [
@@ -432,7 +435,7 @@ mod tests {
             ("a\0", false),
             ("ä", false),
         ] {
-            let found = [
+            let results = [
                 ReleaseVersion::new(text).is_ok(),
                 AgentVersion::new(text).is_ok(),
                 NodeName::new(text).is_ok(),
@@ -440,15 +443,15 @@ mod tests {
                 EntryName::new(text).is_ok(),
                 SnapshotName::new(text).is_ok() && text.len() <= 63,
             ];
-            assert_eq!(found, [is_name; 6], "{text:?}");
+            assert_eq!(results, [is_name; 6], "{text:?}");
         }
         assert!(SnapshotName::new("x".repeat(200)).is_ok());
         assert!(SnapshotName::new("x".repeat(201)).is_err());
     }
 
-    // rule FILE-11: k3s keeps its own manifests in the same folder.
+    // rule FILE-11: k3s stores its own manifests in the same directory.
     #[test]
-    fn file_11_a_first_start_manifest_has_a_name_of_the_agents_own() {
+    fn file_11_bootstrap_manifest_name_requires_agent_prefix() {
         for (text, is_name) in [
             ("pbx-hcloud-ccm.yaml", true),
             ("traefik.yaml", false),
@@ -461,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_shows_the_name_and_not_all_of_a_long_one() {
+    fn error_truncates_long_values() {
         let error = AddonName::new("../".repeat(1000)).unwrap_err();
         assert_eq!(error.value.len(), 80);
         let text = error.to_string();
@@ -472,9 +475,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_id_is_the_beginning_of_a_hash() {
+    fn key_id_is_hash_prefix() {
         let id = KeyId::of(&[0; 32]);
-        assert_eq!(id.to_string(), "66687aadf862bd77"); // of SHA-256 of 32 zero bytes
+        assert_eq!(id.to_string(), "66687aadf862bd77"); // prefix of the SHA-256 of 32 zero bytes
         assert_eq!("66687aadf862bd77".parse(), Ok(id));
         for text in [
             "66687AADF862BD77",
@@ -487,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_written_to_the_wire_and_nowhere_else() {
+    fn token_is_serialized_but_never_printed() {
         let token = EnrollmentToken::new("pbxe_geheim").unwrap();
         assert!(!format!("{token:?}").contains("geheim"));
         assert_eq!(serde_json::to_string(&token).unwrap(), r#""pbxe_geheim""#);

@@ -1,9 +1,10 @@
-//! Strict reading of JSON in two steps: syntax, then shape (SIGN-6 puts the protocol check between them).
+//! Strict JSON parsing in two steps: syntax, then shape. SIGN-6 checks the protocol version between
+//! them.
 //!
-//! [`scan`] is the syntax step of KEY-2: UTF-8 without a byte order mark, nothing after the value, no member twice in
-//! one object (members that nobody asked for included), at most 32 levels. What it returns is the proof, and only that can
-//! be given a shape. serde_json alone would take the last of two members, and an array where an object is due; the shape
-//! step takes neither.
+//! [`scan`] checks the syntax (KEY-2): UTF-8 without a byte order mark, no trailing data, no
+//! duplicate fields (even unknown ones) and at most 32 levels of nesting. It returns a [`Json`],
+//! which the shape step requires. serde_json alone would accept the last of two duplicate fields,
+//! or an array in place of an object. This module rejects both.
 
 mod scan;
 mod shape;
@@ -19,54 +20,59 @@ use serde_json::value::RawValue;
 
 pub use scan::{Json, Syntax, SyntaxFault, scan};
 
-/// Why JSON was refused.
+/// A JSON syntax or shape error.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum JsonRefusal {
-    /// Not JSON as KEY-2 wants it.
+pub enum JsonError {
+    /// The input violates the syntax rules of KEY-2.
     #[error("{0}")]
     Syntax(#[from] Syntax),
-    /// JSON, but of another shape than its place asks for.
-    #[error("{}: {why}", Place(path))]
+    /// The input is valid JSON but does not match the expected type.
+    #[error("{}: {why}", DisplayPath(path))]
     Shape {
-        /// The member, as `addons[0].name`; empty for the outermost value.
+        /// The field's path, such as `addons[0].name`. Empty for the top-level value.
         path: String,
-        /// What was wrong with it. Values of the wrong type are not repeated: they may be secrets.
+        /// A description of the error. It omits values of the wrong type, because they may be
+        /// secrets.
         why: String,
     },
 }
 
-/// Both steps: what comes of it is what comes of [`scan`] and then [`Json::read`]. A text that is right, and has no members that
-/// nobody asked for, is gone through only once.
-pub fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, JsonRefusal> {
-    let read = std::str::from_utf8(bytes).ok().and_then(shape::read_first);
-    match read {
+/// Runs both steps, with the same result as [`scan`] followed by [`Json::read`]. Valid input
+/// without unknown fields is parsed in a single pass.
+pub fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, JsonError> {
+    let single_pass = std::str::from_utf8(bytes)
+        .ok()
+        .and_then(shape::read_single_pass);
+    match single_pass {
         Some((value, true)) => Ok(value),
-        Some((value, false)) => scan(bytes).map(|_| value).map_err(JsonRefusal::from),
+        Some((value, false)) => scan(bytes).map(|_| value).map_err(JsonError::from),
         None => scan(bytes)?.read(),
     }
 }
 
 impl<'a> Json<'a> {
-    /// The shape step: an object where an object is due at every level, all members that must be there, right types.
-    pub fn read<T: Deserialize<'a>>(&self) -> Result<T, JsonRefusal> {
+    /// Runs the shape step, which checks types and required fields at every level. An array is not
+    /// accepted as an object.
+    pub fn read<T: Deserialize<'a>>(&self) -> Result<T, JsonError> {
         shape::read(self.as_str())
     }
 
-    /// Whether the outermost object names a `protocol` that is a whole number below `lowest`: 426 `protocol_too_old`, in
-    /// SIGN-6's place between syntax and shape. Missing, of another type, or too high is the shape's affair.
+    /// Whether the top-level `protocol` field is an integer below `lowest`, which results in 426
+    /// `protocol_too_old`. SIGN-6 places this check between syntax and shape. The shape step
+    /// rejects a version that is missing, mistyped or too high.
     pub fn protocol_below(&self, lowest: u32) -> bool {
         shape::outer_number(self.as_str(), "protocol")
             .is_some_and(|protocol| protocol < i128::from(lowest))
     }
 }
 
-/// Where texts of right JSON hold U+0000: the places of its escape, `\u0000`, the only way in which it can be there.
+/// Returns the offset of each `\u0000` escape. Valid JSON cannot contain U+0000 in any other form.
 pub fn nuls(json: &[u8]) -> impl Iterator<Item = usize> {
-    let mut at = 0;
+    let mut offset = 0;
     std::iter::from_fn(move || {
         loop {
-            let escape = at + json.get(at..)?.iter().position(|byte| *byte == b'\\')?;
-            at = escape + 2; // what is escaped may be a backslash itself
+            let escape = offset + json.get(offset..)?.iter().position(|byte| *byte == b'\\')?;
+            offset = escape + 2; // the escaped character may itself be a backslash
             if json[escape..].starts_with(br"\u0000") {
                 return Some(escape);
             }
@@ -74,22 +80,21 @@ pub fn nuls(json: &[u8]) -> impl Iterator<Item = usize> {
     })
 }
 
-/// JSON that is kept as the text that it came as, for whoever reads it later. A clone is a counter; two are equal if they are
-/// so byte for byte.
+/// Unparsed JSON text, retained for later parsing. Cloning is cheap, and equality is byte for byte.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]
 pub struct RawJson(Arc<RawValue>);
 
 impl RawJson {
-    /// A value of the wire as JSON.
+    /// Serializes a wire type.
     pub fn of<T: Serialize>(value: &T) -> Self {
         serde_json::value::to_raw_value(value)
             .map(Self::from)
-            .expect("the types of the wire always encode")
+            .expect("wire types always serialize")
     }
 
-    /// Whether both are one text in memory, and not only equal.
+    /// Whether both values share the same allocation.
     pub fn is_same_as(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -129,10 +134,10 @@ impl fmt::Debug for RawJson {
     }
 }
 
-/// A path in an error's text.
-struct Place<'a>(&'a str);
+/// Formats a field path for an error message.
+struct DisplayPath<'a>(&'a str);
 
-impl fmt::Display for Place<'_> {
+impl fmt::Display for DisplayPath<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(if self.0.is_empty() {
             "the top-level value"
@@ -142,18 +147,18 @@ impl fmt::Display for Place<'_> {
     }
 }
 
-/// Appends `.name` to a path, `name` to an empty one.
-pub(crate) fn push_member(path: &mut String, name: &str) {
+/// Appends `.name` to a path, or `name` if the path is empty.
+pub(crate) fn push_field(path: &mut String, name: &str) {
     if !path.is_empty() {
         path.push('.');
     }
-    path.push_str(crate::id::shown(name));
+    path.push_str(crate::id::truncate_for_error(name));
 }
 
-/// Appends `[at]` to a path.
-pub(crate) fn push_index(path: &mut String, at: usize) {
+/// Appends `[index]` to a path.
+pub(crate) fn push_index(path: &mut String, index: usize) {
     use fmt::Write as _;
-    write!(path, "[{at}]").expect("a string takes everything");
+    write!(path, "[{index}]").expect("writing to a String cannot fail");
 }
 
 #[cfg(test)]
@@ -178,9 +183,9 @@ mod tests {
     }
 
     #[test]
-    fn syntax_is_what_key_2_says() {
+    fn enforces_syntax_rules_key_2() {
         let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
-        let many = |last: &str| {
+        let large_object = |last: &str| {
             let names: Vec<_> = (0..40).map(|n| format!("\"n{n}\":{n}")).collect();
             format!("{{{},{last}}}", names.join(","))
         };
@@ -190,7 +195,7 @@ mod tests {
             (r#"{"a":{"a":[{"a":1},{"a":2}]},"b":null}"#, None),
             (r#""\ud83d\ude00 \/\b\f\n\r\t\"\\""#, None),
             (nested(32).as_str(), None),
-            (many(r#""x":1"#).as_str(), None),
+            (large_object(r#""x":1"#).as_str(), None),
             ("\u{feff}{}", Some(SyntaxFault::ByteOrderMark)),
             ("", Some(SyntaxFault::Ended)),
             ("{} {}", Some(SyntaxFault::Trailing)),
@@ -206,7 +211,7 @@ mod tests {
                 Some(SyntaxFault::Doubled("b".into())),
             ),
             (
-                many(r#""n17":1"#).as_str(),
+                large_object(r#""n17":1"#).as_str(),
                 Some(SyntaxFault::Doubled("n17".into())),
             ),
             (r#"{"a":1,}"#, Some(SyntaxFault::Expected("a field name"))),
@@ -255,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_a_plain_run_is_found_at_every_offset() {
+    fn finds_special_string_bytes_at_every_offset() {
         for length in 0..40 {
             for filler in ['x', ' ', '\u{7f}', '\u{80}', 'ÿ', '!', '#', '[', ']'] {
                 let run = String::from_iter(std::iter::repeat_n(filler, length));
@@ -284,19 +289,19 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_placed() {
+    fn syntax_error_has_position() {
         let syntax = scan(b"{\n  \"a\": 1,\n  \"b\": ?\n}").unwrap_err();
         assert_eq!((syntax.line, syntax.column, syntax.offset), (3, 8, 19));
         assert_eq!(syntax.to_string(), "line 3, column 8: expected a value");
     }
 
     #[test]
-    fn shape_takes_an_object_for_an_object_only_key_2() {
-        let shape = |path: &str, why: &str| JsonRefusal::Shape {
+    fn shape_rejects_arrays_for_objects_key_2() {
+        let shape = |path: &str, reason: &str| JsonError::Shape {
             path: path.into(),
-            why: why.into(),
+            why: reason.into(),
         };
-        for (text, refusal) in [
+        for (text, expected) in [
             (r#"{"inner":{"number":1,"text":"x","unknown":[1]}}"#, None),
             (r#"{"inner":null}"#, None),
             ("{}", None),
@@ -337,13 +342,13 @@ mod tests {
                 )),
             ),
         ] {
-            assert_eq!(parse::<Outer>(text.as_bytes()).err(), refusal, "{text}");
+            assert_eq!(parse::<Outer>(text.as_bytes()).err(), expected, "{text}");
         }
     }
 
     #[test]
-    fn a_protocol_that_is_too_low_is_found_between_the_steps_sign_6() {
-        for (text, below) in [
+    fn detects_old_protocol_before_shape_sign_6() {
+        for (text, expected) in [
             (r#"{"protocol":0}"#, true),
             (r#"{"x":{"protocol":1},"protocol":0,"y":1}"#, true),
             (r#"{"protocol":-5}"#, true),
@@ -368,14 +373,14 @@ mod tests {
         ] {
             assert_eq!(
                 scan(text.as_bytes()).unwrap().protocol_below(1),
-                below,
+                expected,
                 "{text}"
             );
         }
     }
 
     #[test]
-    fn raw_text_stays_as_it_was() {
+    fn raw_text_is_preserved() {
         #[derive(Deserialize)]
         struct Envelope {
             raw: Box<RawValue>,
@@ -384,7 +389,7 @@ mod tests {
         assert_eq!(envelope.raw.get(), r#"{ "b" : [1,  2] }"#);
     }
 
-    /// Any JSON, no member twice, at most 32 levels.
+    /// Generates JSON without duplicate fields and with at most 32 levels.
     fn any_json() -> impl Strategy<Value = Value> {
         let leaf = prop_oneof![
             Just(Value::Null),
@@ -404,26 +409,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn valid_json_is_valid_here(value in any_json(), pretty in any::<bool>()) {
+        fn accepts_valid_json(value in any_json(), pretty in any::<bool>()) {
             let text = if pretty { serde_json::to_string_pretty(&value) } else { serde_json::to_string(&value) }.unwrap();
             prop_assert_eq!(scan(text.as_bytes()).map(|json| json.as_str().to_owned()), Ok(text.clone()));
             prop_assert_eq!(parse::<Value>(text.as_bytes()), Ok(serde_json::from_str(&text).unwrap()));
         }
 
-        /// One byte of valid JSON is changed: both refuse it, or both take it, but for what only KEY-2 refuses.
+        /// After one byte is corrupted, both parsers must agree, except for the additional rules of
+        /// KEY-2.
         #[test]
-        fn damaged_json_is_refused_as_serde_json_does(
+        fn agrees_with_serde_json_on_corrupted_input(
             value in any_json(),
-            at in any::<proptest::sample::Index>(),
+            index in any::<proptest::sample::Index>(),
             byte in proptest::sample::select(&b"{}[]\",:\\u0-.eE+tn \x00\xff"[..]),
         ) {
             let mut bytes = serde_json::to_vec(&value).unwrap();
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
+            let index = index.index(bytes.len());
+            bytes[index] = byte;
             let (ours, theirs) = (scan(&bytes), serde_json::from_slice::<Value>(&bytes));
             match ours {
                 Ok(_) => {
-                    // A number that no f64 holds is a number all the same.
+                    // A number outside the range of f64 is still valid syntax.
                     let out_of_range = theirs.as_ref().is_err_and(|error| error.to_string().contains("out of range"));
                     prop_assert!(theirs.is_ok() || out_of_range, "{:?} on {:?}", theirs, bytes);
                 }
@@ -432,10 +438,10 @@ mod tests {
             }
         }
 
-        /// Members that are doubled, unknown, of another type or no JSON at all, anywhere.
+        /// Covers duplicate, unknown, mistyped and malformed fields in any position.
         #[test]
-        fn one_reading_finds_what_the_two_steps_find(
-            members in proptest::collection::vec(
+        fn single_pass_matches_two_steps(
+            fields in proptest::collection::vec(
                 (
                     proptest::sample::select(vec!["inner", "list", "number", "text", "x", "\\u0078"]),
                     proptest::sample::select(vec![
@@ -446,24 +452,24 @@ mod tests {
                 ),
                 0..4,
             ),
-            behind in proptest::sample::select(vec!["", " ", "{}"]),
+            trailing in proptest::sample::select(vec!["", " ", "{}"]),
         ) {
-            let members: Vec<_> = members.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
-            let text = format!("{{{}}}{behind}", members.join(","));
-            let two_steps = scan(text.as_bytes()).map_err(JsonRefusal::from).and_then(|json| json.read::<Outer>());
+            let fields: Vec<_> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+            let text = format!("{{{}}}{trailing}", fields.join(","));
+            let two_steps = scan(text.as_bytes()).map_err(JsonError::from).and_then(|json| json.read::<Outer>());
             prop_assert_eq!(parse::<Outer>(text.as_bytes()), two_steps, "{}", text);
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _ = parse::<Outer>(&bytes);
             let _ = scan(&bytes).map(|json| json.protocol_below(1));
         }
     }
 
-    /// Forty thousand members cost a sort, not a square: the test would take minutes.
+    /// With a quadratic duplicate check, 40,000 fields would take minutes.
     #[test]
-    fn many_members_cost_no_square() {
+    fn duplicate_check_is_not_quadratic() {
         let names: Vec<_> = (0..40_000).map(|n| format!("\"{n}\":0")).collect();
         assert!(scan(format!("{{{}}}", names.join(",")).as_bytes()).is_ok());
     }

@@ -33,7 +33,7 @@ pub mod pbx;
 pub mod problem;
 pub mod seal;
 pub mod sign;
+mod string_enum;
 pub mod text;
 pub mod time;
 pub mod verified;
-mod words;

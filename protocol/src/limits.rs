@@ -1,48 +1,51 @@
-//! Every number that both sides of the wire rely on, with its unit and its rule.
+//! Limits that both sides of the protocol rely on, each with its rule ID.
 //!
-//! What an agent does by itself (pace, backoff) stands in its own crate; here stands what the other side can see.
+//! Values that concern only the agent, such as request scheduling and backoff, are defined in the
+//! agent's crate.
 
-/// Bytes of a body, in both directions (WIRE-2).
+/// Maximum size of a request or response body (WIRE-2).
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
-/// Seconds for which a portal drains a body that is too large, so that the client can read the 413 (SIGN-6).
+/// How long a portal drains an oversized body, so that the client can read the 413 (SIGN-6).
 pub const DRAIN_SECONDS_MAX: u64 = 1;
-/// Seconds until a connection must stand (WIRE-7).
+/// The connection timeout (WIRE-7).
 pub const CONNECT_SECONDS_MAX: u64 = 10;
-/// Seconds for a whole request (WIRE-7).
+/// The timeout for a whole request (WIRE-7).
 pub const REQUEST_SECONDS_MAX: u64 = 30;
 
-/// Whole seconds by which a signature's timestamp may lie off the portal's clock; exactly so many pass (SIGN-4).
+/// Maximum difference, inclusive, between a signature's timestamp and the portal's clock (SIGN-4).
 pub const CLOCK_SKEW_SECONDS_MAX: u64 = 60;
-/// Seconds for which a signature seen is remembered (SIGN-5).
+/// How long the portal remembers a signature to detect replays (SIGN-5).
 pub const REPLAY_SECONDS: u64 = 120;
-/// Seconds after which a timestamp at the far end of the skew can no longer pass: 2 · 60 + 1 (SIGN-5).
+/// The time after which even a timestamp with maximum skew has expired: 2 · 60 + 1 seconds
+/// (SIGN-5).
 pub const REPLAY_WHOLE_SECONDS: u64 = 2 * CLOCK_SKEW_SECONDS_MAX + 1;
 
-/// Nesting of JSON; the outermost value counts 1 (KEY-2).
+/// Maximum JSON nesting depth. The top-level value has depth 1 (KEY-2).
 pub const JSON_DEPTH_MAX: usize = 32;
 
-/// Events in one call.
+/// Maximum number of events in one request.
 pub const EVENTS_PER_CALL_MAX: usize = 100;
-/// Lines of log in one event (OPS-3).
+/// Maximum number of log lines in one event (OPS-3).
 pub const LOG_TAIL_LINES_MAX: usize = 200;
-/// Bytes of one line of log (OPS-8).
+/// Maximum length of a log line (OPS-8).
 pub const LOG_LINE_BYTES_MAX: usize = 1024;
-/// Bytes of log in one call (OPS-8).
+/// Maximum total size of the log lines in one request (OPS-8).
 pub const LOG_CALL_BYTES_MAX: usize = 128 * 1024;
-/// Bytes of a diagnostic bundle, before base64.
+/// Maximum size of a diagnostic bundle before base64 encoding.
 pub const DIAGNOSTICS_BYTES_MAX: usize = 128 * 1024;
 
-/// Seconds that a portal may ask an agent to wait; more is read as this (ANS-7).
+/// Longer retry delays are capped at this value (ANS-7).
 pub const RETRY_AFTER_SECONDS_MAX: u64 = 24 * 60 * 60;
-/// Seconds that an agent waits at least when it is told to wait (ANS-7).
+/// Shorter retry delays are raised to this value (ANS-7).
 pub const RETRY_AFTER_SECONDS_MIN: u64 = 1;
-/// How often the same request is sent when it is answered 400 (ANS-2).
+/// Maximum number of attempts for a request that is rejected with 400 (ANS-2).
 pub const SAME_REQUEST_SENT_MAX: u32 = 3;
 
-/// Seconds for which a key that is being replaced stays valid (rotation).
+/// How long the old key remains valid during a key rotation.
 pub const KEY_OVERLAP_SECONDS_MAX: u64 = 24 * 60 * 60;
 
-/// Release keys built into an agent (UPD-4).
+/// Maximum number of release keys compiled into an agent (UPD-4).
 pub const RELEASE_KEYS_MAX: usize = 2;
-/// Signatures of a manifest that are looked at; an envelope with more is refused, so that nobody buys CPU time with one.
+/// Maximum number of signatures in a manifest's envelope. Larger envelopes are rejected, to bound
+/// the CPU time for verification.
 pub const MANIFEST_SIGNATURES_MAX: usize = 16;

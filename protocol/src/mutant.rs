@@ -1,10 +1,11 @@
-//! Mutants: agents and portals that are wrong in one line, so that it can be seen whether anybody notices.
+//! Mutation testing: agents and portals with one deliberate defect, used to verify that the checks
+//! detect it.
 //!
-//! Where one may differ stands [`mutant!`](crate::mutant!) with its name. That is `false`, and nothing of it is in a program, but
-//! in a build of its own (`--cfg mutants`), where a program chooses one when it starts and is that one to its end. What each does
-//! wrong, and who has to say so, is a table of the project's chores.
+//! Each defect is guarded by [`mutant!`](crate::mutant!) with its name. In normal builds the macro
+//! is `false` and the defect is compiled out. With `--cfg mutants`, a process selects one mutant at
+//! startup. A table in `xtask` lists each defect and the check that must detect it.
 
-/// Whether this program is the mutant of that name.
+/// Whether the named mutant is active.
 #[cfg(not(mutants))]
 #[macro_export]
 macro_rules! mutant {
@@ -13,7 +14,7 @@ macro_rules! mutant {
     };
 }
 
-/// Whether this program is the mutant of that name.
+/// Whether the named mutant is active.
 #[cfg(mutants)]
 #[macro_export]
 macro_rules! mutant {
@@ -25,13 +26,13 @@ macro_rules! mutant {
 #[cfg(mutants)]
 static CHOSEN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
-/// From here on this program is that mutant. Once: it cannot become another.
+/// Activates a mutant for the rest of the process. Only the first call has an effect.
 #[cfg(mutants)]
 pub fn choose(name: String) {
     CHOSEN.get_or_init(|| name);
 }
 
-/// Whether this program is the mutant of that name.
+/// Whether the named mutant is active.
 #[cfg(mutants)]
 pub fn is(name: &str) -> bool {
     CHOSEN.get().is_some_and(|chosen| chosen == name)

@@ -1,19 +1,19 @@
 //! The messages of the portal protocol, version 1.
 //!
-//! | Module | What it says |
+//! | Module | Contents |
 //! |---|---|
-//! | [`enroll`] | a token and public keys for an identity and the node's configuration |
-//! | [`sync`] | a report for the desired state, whose raw text is read in a second stage |
-//! | [`operation`] | what a portal can ask of a node, step by step, and the events that answer it |
-//! | [`release`] | what a release manifest says |
-//! | [`rotate`] | new keys for old |
-//! | [`call`] | all requests and answers, both ways, and reading what came back |
-//! | [`again`] | the same for whoever remembers the last sync, with less work |
+//! | [`enroll`] | Exchanges a token and public keys for an identity and the node's configuration |
+//! | [`sync`] | The status report and the desired state, which is parsed in a second stage |
+//! | [`operation`] | Operations that a portal can request, their steps and their events |
+//! | [`release`] | Release manifests |
+//! | [`rotate`] | Key rotation |
+//! | [`call`] | Enums of all requests and responses, and response parsing |
+//! | [`cache`] | Faster parsing and serialization of repeated sync messages |
 //!
-//! Members that are unknown are ignored (WIRE-5), after the syntax step has looked at them. A member that may be null may
-//! be left out when read and is written as null; every other one must be there.
+//! Unknown fields are ignored (WIRE-5), but must pass the syntax step. A nullable field may be
+//! absent on input and is written as null. All other fields are required.
 
-pub mod again;
+pub mod cache;
 pub mod call;
 pub mod enroll;
 pub mod operation;
@@ -23,14 +23,13 @@ pub mod sync;
 
 use serde::{Deserialize, Serialize};
 
-/// The version of the protocol that a message speaks. Only versions that this crate speaks are values of it; one that is
-/// too low is found before the shape ([`crate::json::Json::protocol_below`]), one that is too high is of the wrong shape
-/// (SIGN-6).
+/// A supported protocol version. A version that is too low is detected before the shape step by
+/// [`crate::json::Json::protocol_below`]. A version that is too high is a shape error (SIGN-6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u32")]
 pub struct ProtocolVersion(u32);
 
-crate::words::schema!(
+crate::string_enum::schema!(
     ProtocolVersion,
     schemars::json_schema!({
         "description": "The version of the protocol.", "type": "integer",
@@ -39,12 +38,11 @@ crate::words::schema!(
 );
 
 impl ProtocolVersion {
-    /// The lowest version that is spoken here.
+    /// The lowest supported version.
     pub const LOWEST: Self = Self(1);
-    /// The version that is spoken here.
+    /// The version that this crate sends.
     pub const CURRENT: Self = Self(1);
 
-    /// The number.
     pub const fn number(self) -> u32 {
         self.0
     }
@@ -56,20 +54,20 @@ impl Default for ProtocolVersion {
     }
 }
 
-/// A version of the protocol that is not spoken here.
+/// A protocol version outside the supported range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("protocol {0} is not supported; use {current}", current = ProtocolVersion::CURRENT.0)]
-pub struct UnspokenProtocol(pub u64);
+pub struct UnsupportedProtocol(pub u64);
 
 impl TryFrom<u64> for ProtocolVersion {
-    type Error = UnspokenProtocol;
+    type Error = UnsupportedProtocol;
 
-    fn try_from(number: u64) -> Result<Self, UnspokenProtocol> {
+    fn try_from(number: u64) -> Result<Self, UnsupportedProtocol> {
         match u32::try_from(number) {
             Ok(version) if (Self::LOWEST.0..=Self::CURRENT.0).contains(&version) => {
                 Ok(Self(version))
             }
-            _ => Err(UnspokenProtocol(number)),
+            _ => Err(UnsupportedProtocol(number)),
         }
     }
 }

@@ -1,62 +1,65 @@
-//! A refusal as the portal writes it: RFC 9457 with the extension member `code` (WIRE-4).
+//! Error responses as the portal writes them: RFC 9457 problem details with the extension field
+//! `code` (WIRE-4).
 //!
-//! How an agent reads one stands in [`crate::pbx::call`].
+//! [`crate::pbx::call`] parses them for the agent.
 
 use serde_json::{Map, Value};
 
 use crate::dialect::{Dialect, Message};
 use crate::id::ReleaseVersion;
+use crate::string_enum::closed_enum;
 use crate::time::Timestamp;
-use crate::words::closed_words;
 
-closed_words! {
-    /// Every code of the protocol's table. Each has one status.
+closed_enum! {
+    /// The protocol's error codes. Each has one HTTP status.
     pub enum ProblemCode ("problem code") {
-        /// 400: syntax or shape of the request.
+        /// 400: the request has a syntax or shape error.
         InvalidRequest = "invalid_request",
-        /// 400: a signature that was seen before (SIGN-5).
+        /// 400: the signature has already been used (SIGN-5).
         Replayed = "replayed",
-        /// 400: a weak or doubled key, or a wrong proof (KEY-1).
+        /// 400: a weak or duplicate key, or an invalid proof (KEY-1).
         InvalidKey = "invalid_key",
-        /// 401: headers or signature (SIGN-3, SIGN-6).
+        /// 401: invalid signature or signature headers (SIGN-3, SIGN-6).
         BadSignature = "bad_signature",
-        /// 401: no agent of that ID (SIGN-6).
+        /// 401: no agent has this ID (SIGN-6).
         UnknownAgent = "unknown_agent",
         /// 401: the identity was revoked.
         Revoked = "revoked",
         /// 401 at enrollment: no such token, or it is bound to another cluster or node.
         InvalidToken = "invalid_token",
-        /// 401 at enrollment: used by other keys or another server (ENR-10).
+        /// 401 at enrollment: the token was already used with other keys or by another server
+        /// (ENR-10).
         TokenUsed = "token_used",
-        /// 401 at enrollment: too old.
+        /// 401 at enrollment: the token has expired.
         TokenExpired = "token_expired",
         /// 401 at enrollment: the token is for another cluster, node or server.
         ServerMismatch = "server_mismatch",
         /// 404: no such path, release or operation.
         NotFound = "not_found",
-        /// 405: another method; `Allow` names it.
+        /// 405: wrong method. The `Allow` header names the correct one.
         MethodNotAllowed = "method_not_allowed",
         /// 413: more than 256 KiB (WIRE-2).
         BodyTooLarge = "body_too_large",
-        /// 415: not exactly one `Content-Type` of JSON (SIGN-6).
+        /// 415: the request does not have exactly one JSON `Content-Type` (SIGN-6).
         UnsupportedMediaType = "unsupported_media_type",
-        /// 409: the timestamp is more than 60 s off; `portal_time` helps (SIGN-4).
+        /// 409: the timestamp is off by more than 60 s. `portal_time` lets the agent correct it
+        /// (SIGN-4).
         ClockSkew = "clock_skew",
-        /// 409 at enrollment: the node booted another image than its release's.
+        /// 409 at enrollment: the booted image does not match the node's release.
         ImageMismatch = "image_mismatch",
         /// 409 at enrollment: the configuration cannot be built yet.
         Conflict = "conflict",
-        /// 426: the agent is too old; `release` names the one to go to (ANS-6).
+        /// 426: the agent is too old. `release` names the release to upgrade to (ANS-6).
         ProtocolTooOld = "protocol_too_old",
         /// 429: `Retry-After` and `retry_after_seconds` (ANS-7).
         TooManyRequests = "too_many_requests",
-        /// 503: the portal cannot decide (KEY-4).
+        /// 503: the portal cannot process the request (KEY-4).
         Internal = "internal",
     }
 }
 
 impl ProblemCode {
-    /// The HTTP status that goes with the code.
+    /// The HTTP status for this code.
     pub const fn status(self) -> u16 {
         match self {
             Self::InvalidRequest | Self::Replayed | Self::InvalidKey => 400,
@@ -73,8 +76,9 @@ impl ProblemCode {
         }
     }
 
-    /// Whether a signed request is held against this only once its agent is known not to be revoked (SIGN-6). `not_found` is
-    /// said of a path as well, and that comes first.
+    /// Whether the portal checks for this error only after it has checked that the agent is not
+    /// revoked (SIGN-6). `not_found` is excluded because it also applies to unknown paths, which
+    /// are checked first.
     pub const fn is_behind_revocation(self) -> bool {
         matches!(
             self,
@@ -86,7 +90,7 @@ impl ProblemCode {
         )
     }
 
-    /// The title that people read.
+    /// The human-readable title.
     pub const fn title(self) -> &'static str {
         match self {
             Self::InvalidRequest => "Invalid request",
@@ -113,22 +117,22 @@ impl ProblemCode {
     }
 }
 
-/// A refusal, ready to be written.
+/// An error response that is ready to be serialized.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Problem {
-    /// The HTTP status; the code's own unless a fault says otherwise.
+    /// The HTTP status. It matches the code unless an injected fault overrides it.
     pub status: u16,
     /// The code (WIRE-4).
     pub code: ProblemCode,
-    /// The code's words for people.
+    /// A human-readable summary of the code.
     pub title: String,
-    /// What was wrong with this very request, and what to do.
+    /// The specific problem with this request, and how to fix it.
     pub detail: String,
-    /// The portal's time; with `clock_skew` always (SIGN-4).
+    /// The portal's time. Always set for `clock_skew` (SIGN-4).
     pub portal_time: Option<Timestamp>,
-    /// The release to go to; with `protocol_too_old` always (ANS-6).
+    /// The release to upgrade to. Always set for `protocol_too_old` (ANS-6).
     pub release: Option<ReleaseVersion>,
-    /// Seconds to wait; with `too_many_requests` always (ANS-7).
+    /// The retry delay. Always set for `too_many_requests` (ANS-7).
     pub retry_after_seconds: Option<u64>,
 }
 
@@ -136,7 +140,7 @@ impl Problem {
     /// The content type of a problem (RFC 9457).
     pub const CONTENT_TYPE: &'static str = "application/problem+json";
 
-    /// A refusal with this code, its status and its title; members are added by the caller.
+    /// Creates a problem with the code's status and title. The caller sets the optional fields.
     pub fn new(code: ProblemCode, detail: impl Into<String>) -> Self {
         Self {
             status: code.status(),
@@ -151,8 +155,8 @@ impl Problem {
 
     /// The body in the dialect's form.
     pub fn encode(&self, dialect: &Dialect) -> Vec<u8> {
-        let mut members = Map::new();
-        let mut put = |name: &str, value: Value| members.insert(name.to_owned(), value);
+        let mut fields = Map::new();
+        let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
         put("type", "about:blank".into());
         put("title", self.title.as_str().into());
         put("status", self.status.into());
@@ -168,12 +172,13 @@ impl Problem {
             put("retry_after_seconds", seconds.into());
         }
         let body =
-            serde_json::to_vec(&members).expect("a map of strings and numbers always encodes");
+            serde_json::to_vec(&fields).expect("a map of strings and numbers always encodes");
         dialect.to_wire(Message::Error, body)
     }
 
-    /// The headers that the protocol's table puts beside this refusal, but for `Allow`, which the router knows
-    /// ([`crate::endpoint::RouteRefusal`]): `WWW-Authenticate` (401), `Upgrade` (426), `Retry-After` (429, 503).
+    /// The headers that the protocol requires with this error: `WWW-Authenticate` (401), `Upgrade`
+    /// (426) and `Retry-After` (429, 503). `Allow` comes from [`crate::endpoint::RouteError`]
+    /// instead.
     pub fn headers(&self) -> Vec<(&'static str, String)> {
         let mut headers = Vec::new();
         match self.status {
@@ -193,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_has_the_status_of_the_table_wire_4() {
+    fn every_code_has_documented_status_wire_4() {
         let mut by_status = std::collections::BTreeMap::<u16, Vec<&str>>::new();
         for code in ProblemCode::ALL {
             by_status
@@ -202,7 +207,7 @@ mod tests {
                 .push(code.as_str());
             assert_eq!(code.as_str().parse(), Ok(*code));
         }
-        let found: Vec<_> = by_status
+        let actual: Vec<_> = by_status
             .into_iter()
             .map(|(status, codes)| (status, codes.join(" ")))
             .collect();
@@ -222,13 +227,13 @@ mod tests {
             (503, "internal"),
         ];
         assert_eq!(
-            found,
+            actual,
             table.map(|(status, codes)| (status, codes.to_owned()))
         );
     }
 
     #[test]
-    fn a_problem_is_rfc_9457_with_its_members_wire_4() {
+    fn encodes_rfc_9457_with_extension_fields_wire_4() {
         let problem = Problem {
             portal_time: Some("2026-11-30T01:02:03Z".parse().unwrap()),
             ..Problem::new(ProblemCode::ClockSkew, "61 s behind")
@@ -237,8 +242,8 @@ mod tests {
             "type": "about:blank", "title": "Clock skew", "status": 409, "code": "clock_skew", "detail": "61 s behind",
             "portal_time": "2026-11-30T01:02:03Z",
         });
-        let written: Value = serde_json::from_slice(&problem.encode(&Dialect::default())).unwrap();
-        assert_eq!(written, expected);
+        let body: Value = serde_json::from_slice(&problem.encode(&Dialect::default())).unwrap();
+        assert_eq!(body, expected);
 
         let dialect =
             serde_json::from_str(r#"{"member_code": "err", "member_retry_after_seconds": "wait"}"#)
@@ -247,16 +252,16 @@ mod tests {
             retry_after_seconds: Some(7),
             ..Problem::new(ProblemCode::TooManyRequests, "too fast")
         };
-        let written: Value = serde_json::from_slice(&problem.encode(&dialect)).unwrap();
+        let body: Value = serde_json::from_slice(&problem.encode(&dialect)).unwrap();
         assert_eq!(
-            (&written["err"], &written["wait"]),
+            (&body["err"], &body["wait"]),
             (&"too_many_requests".into(), &7.into())
         );
         assert_eq!(problem.headers(), [("Retry-After", "7".to_owned())]);
     }
 
     #[test]
-    fn a_status_brings_its_header() {
+    fn status_determines_headers() {
         for code in ProblemCode::ALL {
             let names: Vec<_> = Problem::new(*code, "")
                 .headers()

@@ -1,8 +1,9 @@
-//! Sealing: a secret travels as a libsodium sealed box, on the wire `{"sealed": "<base64>"}` (SEAL-1).
+//! Secrets are sent as libsodium sealed boxes, in the form `{"sealed": "<base64>"}` (SEAL-1).
 //!
-//! A secret field has the type [`Sealed`], and that type cannot be read from anything but the wrapper, so a secret in
-//! clear never becomes a value (SEAL-2); who reads a document is told which field it was.
-//! An opened secret is a [`Secret`]: wiped when dropped, without `Serialize`, without a telling `Debug` (SEAL-4).
+//! A secret field has the type [`Sealed`], which deserializes only from that wrapper. A plaintext
+//! secret is therefore always rejected, with an error that names the field (SEAL-2). A decrypted
+//! [`Secret`] is zeroized on drop, does not implement `Serialize` and is redacted in `Debug`
+//! (SEAL-4).
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -20,84 +21,85 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::sign::{Base64Refused, WeakKey, base64_bytes, is_canonical, read_base64};
-use crate::words::serde_by_text;
+use crate::sign::{InvalidBase64, WeakKey, base64_bytes, is_canonical, read_base64};
+use crate::string_enum::serde_as_string;
 
-/// What is in a box: a text for the agent itself.
+/// Marks a box that contains a secret for the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SecretText {}
 
-/// What is in a box: a kubeconfig for whoever asked for access (OP-7). Nobody but they opens it.
+/// Marks a box that contains a kubeconfig, which only the requester can decrypt (OP-7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kubeconfig {}
 
-/// A sealed box, unopened; may be printed, stored and passed on. `T` says what is inside.
+/// An encrypted sealed box, which is safe to print, store and forward. `T` marks the kind of
+/// content.
 pub struct Sealed<T = SecretText> {
     ciphertext: Arc<[u8]>,
-    inside: PhantomData<fn() -> T>,
+    content: PhantomData<fn() -> T>,
 }
 
 impl<T> Sealed<T> {
-    /// Takes the bytes of a box: ephemeral public key, tag, ciphertext.
+    /// Wraps the bytes of a box: the ephemeral public key, the tag and the ciphertext.
     pub fn from_bytes(ciphertext: impl Into<Arc<[u8]>>) -> Self {
         Self {
             ciphertext: ciphertext.into(),
-            inside: PhantomData,
+            content: PhantomData,
         }
     }
 
-    /// The bytes of the box.
     pub fn as_bytes(&self) -> &[u8] {
         &self.ciphertext
     }
 }
 
-/// Bytes by which a box is longer than what is in it: an ephemeral key of 32 and a tag of 16.
+/// The size that a box adds to its plaintext: a 32-byte ephemeral key and a 16-byte tag.
 pub const OVERHEAD_BYTES: usize = 48;
 
-/// Seals to a public key that was checked; the caller brings the random source.
+/// Encrypts `secret` for `recipient`, whose key must have passed [`SealingPublicKey::checked`].
 pub fn seal<T>(recipient: &SealingPublicKey, secret: &[u8], rng: &mut impl CryptoRng) -> Sealed<T> {
     let ciphertext = crypto_box::PublicKey::from_bytes(recipient.0)
-        .seal(&mut Draw(rng), secret)
-        .expect("the cipher takes every length that fits into memory");
+        .seal(&mut RngAdapter(rng), secret)
+        .expect("the cipher accepts any length that fits in memory");
     Sealed::from_bytes(ciphertext)
 }
 
-/// An X25519 private key. Wiped when dropped; `Debug` shows the ID of its public key and nothing else.
+/// An X25519 private key. It is zeroized on drop, and `Debug` shows only the ID of its public key.
 #[derive(Clone)]
 pub struct SealingSecretKey(Zeroizing<[u8; 32]>);
 
-/// A box that does not open (SEAL-3), with the reason.
+/// The reason that a box could not be decrypted (SEAL-3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Unopenable {
     /// Shorter than an empty box.
     #[error("the box is shorter than an empty one")]
     TooShort,
-    /// Its ephemeral key is of low order, so everybody knows the shared secret (SEAL-6).
+    /// The ephemeral key has low order, so the shared secret is predictable (SEAL-6).
     #[error("the box's ephemeral key is of low order")]
     LowOrder,
-    /// Sealed to another key, or changed on the way.
+    /// The box was sealed to another key or was modified.
     #[error("the box was sealed to another key or was changed")]
     Authentication,
 }
 
 impl SealingSecretKey {
-    /// The key of 32 secret bytes, as libsodium and PyNaCl keep them (clamped when used, not before).
+    /// Creates a key from 32 secret bytes. As in libsodium and PyNaCl, they are stored unclamped
+    /// and clamped on use.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self(Zeroizing::new(seed))
     }
 
-    /// The 32 secret bytes, for the file that keeps them (FILE-5).
+    /// The 32 secret bytes, for writing the key file (FILE-5).
     pub fn seed(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// The public half.
+    /// The corresponding public key.
     pub fn public(&self) -> SealingPublicKey {
         SealingPublicKey(self.secret().public_key().to_bytes())
     }
 
-    /// Opens a box that was sealed to this key.
+    /// Decrypts a box that was sealed to this key.
     pub fn open<T>(&self, sealed: &Sealed<T>) -> Result<Secret, Unopenable> {
         let ciphertext = sealed.as_bytes();
         if ciphertext.len() < OVERHEAD_BYTES {
@@ -128,14 +130,14 @@ impl fmt::Debug for SealingSecretKey {
     }
 }
 
-/// The 32 bytes of an X25519 public key as they travel; a portal asks [`SealingPublicKey::checked`] before it registers
-/// one.
+/// An unvalidated X25519 public key. A portal calls [`SealingPublicKey::checked`] before it
+/// registers one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SealingPublicKey(pub [u8; 32]);
 
 impl SealingPublicKey {
-    /// Refuses a weak key (KEY-1): of low order, where the shared secret is zero and the box open to everybody; not the
-    /// canonical encoding; no point of the curve (but of its twist).
+    /// Rejects weak keys (KEY-1): non-canonical encodings, points on the twist, and low-order
+    /// points. With a low-order point the shared secret is zero, so anyone could decrypt the box.
     pub fn checked(self) -> Result<Self, WeakKey> {
         if is_low_order(&self.0) {
             return Err(WeakKey::SmallOrder);
@@ -149,7 +151,6 @@ impl SealingPublicKey {
         }
     }
 
-    /// The key's ID.
     pub fn key_id(&self) -> crate::id::KeyId {
         crate::id::KeyId::of(&self.0)
     }
@@ -162,11 +163,11 @@ base64_bytes!(
     "^[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=$"
 );
 
-/// An opened secret (SEAL-4).
+/// A decrypted secret (SEAL-4).
 pub struct Secret(Zeroizing<Vec<u8>>);
 
 impl Secret {
-    /// The secret bytes, for the one place that needs them.
+    /// The plaintext. Call this only where the value is needed.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
@@ -199,7 +200,7 @@ impl<T> Clone for Sealed<T> {
     fn clone(&self) -> Self {
         Self {
             ciphertext: Arc::clone(&self.ciphertext),
-            inside: PhantomData,
+            content: PhantomData,
         }
     }
 }
@@ -224,20 +225,22 @@ impl<T> fmt::Debug for Sealed<T> {
     }
 }
 
-/// The wrapper's only member.
-const MEMBER: &str = "sealed";
+/// The name of the wrapper's only field.
+const WRAPPER_FIELD: &str = "sealed";
 
 impl<T> Serialize for Sealed<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut wrapper = serializer.serialize_map(Some(1))?;
-        wrapper.serialize_entry(MEMBER, &BASE64.encode(&self.ciphertext))?;
+        wrapper.serialize_entry(WRAPPER_FIELD, &BASE64.encode(&self.ciphertext))?;
         wrapper.end()
     }
 }
 
 impl<'de, T> Deserialize<'de> for Sealed<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Wrapper).map(Self::from_bytes)
+        deserializer
+            .deserialize_any(WrapperVisitor)
+            .map(Self::from_bytes)
     }
 }
 
@@ -249,54 +252,56 @@ impl<T> JsonSchema for Sealed<T> {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "description": "A secret, sealed to an X25519 key (SEAL-1).", "type": "object",
-            "properties": {MEMBER: {"type": "string", "pattern": crate::words::BASE64_PATTERN}},
-            "required": [MEMBER], "additionalProperties": false,
+            "properties": {WRAPPER_FIELD: {"type": "string", "pattern": crate::string_enum::BASE64_PATTERN}},
+            "required": [WRAPPER_FIELD], "additionalProperties": false,
         })
     }
 }
 
-/// The one text of this refusal. It repeats neither name nor value: what came may be the secret itself.
-fn in_clear<E: serde::de::Error>() -> E {
+/// The error for every malformed wrapper. It includes neither field names nor values, because the
+/// input may be the secret itself.
+fn unsealed_error<E: serde::de::Error>() -> E {
     E::custom(r#"a secret that is not exactly {"sealed": "<base64>"}"#)
 }
 
-/// Visitors' answers to what is no object (or no text): refused without repeating it, as serde's own would.
-macro_rules! repeat_nothing {
+/// Implements visitor methods that reject a value of the wrong type. serde's default errors would
+/// include the value.
+macro_rules! reject_without_value {
     ($($visit:ident: $Kind:ty),+) => {
         $(fn $visit<E: serde::de::Error>(self, _: $Kind) -> Result<Self::Value, E> {
-            Err(in_clear())
+            Err(unsealed_error())
         })+
     };
 }
 
-/// Reads the wrapper.
-struct Wrapper;
+/// Deserializes `{"sealed": "<base64>"}`.
+struct WrapperVisitor;
 
-impl<'de> Visitor<'de> for Wrapper {
+impl<'de> Visitor<'de> for WrapperVisitor {
     type Value = Vec<u8>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(r#"exactly {"sealed": "<base64>"}"#)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Vec<u8>, A::Error> {
-        if members.next_key_seed(IsMember)? != Some(true) {
-            return Err(in_clear());
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Vec<u8>, A::Error> {
+        if fields.next_key_seed(IsWrapperField)? != Some(true) {
+            return Err(unsealed_error());
         }
-        let ciphertext = members.next_value_seed(Base64Text)?;
-        match members.next_key_seed(IsMember)? {
+        let ciphertext = fields.next_value_seed(Base64Text)?;
+        match fields.next_key_seed(IsWrapperField)? {
             None => Ok(ciphertext),
-            Some(_) => Err(in_clear()),
+            Some(_) => Err(unsealed_error()),
         }
     }
 
-    repeat_nothing!(visit_str: &str, visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f64: f64);
+    reject_without_value!(visit_str: &str, visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f64: f64);
 }
 
-/// Reads a member's name: is it the wrapper's?
-struct IsMember;
+/// Reads a field name and returns whether it is `sealed`.
+struct IsWrapperField;
 
-impl<'de> DeserializeSeed<'de> for IsMember {
+impl<'de> DeserializeSeed<'de> for IsWrapperField {
     type Value = bool;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
@@ -304,7 +309,7 @@ impl<'de> DeserializeSeed<'de> for IsMember {
     }
 }
 
-impl Visitor<'_> for IsMember {
+impl Visitor<'_> for IsWrapperField {
     type Value = bool;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -312,11 +317,11 @@ impl Visitor<'_> for IsMember {
     }
 
     fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<bool, E> {
-        Ok(name == MEMBER)
+        Ok(name == WRAPPER_FIELD)
     }
 }
 
-/// Reads the wrapper's value.
+/// Decodes the wrapper's base64 value.
 struct Base64Text;
 
 impl<'de> DeserializeSeed<'de> for Base64Text {
@@ -335,25 +340,25 @@ impl Visitor<'_> for Base64Text {
     }
 
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Vec<u8>, E> {
-        BASE64.decode(text).map_err(|_| in_clear())
+        BASE64.decode(text).map_err(|_| unsealed_error())
     }
 
-    repeat_nothing!(visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f64: f64);
+    reject_without_value!(visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f64: f64);
 }
 
-/// Where a document keeps its secrets: member names, `*` for every item or member.
-pub(crate) type SecretPlaces = &'static [&'static [&'static str]];
+/// The paths of a document's secret fields. `*` matches every array item or object field.
+pub(crate) type SecretPaths = &'static [&'static [&'static str]];
 
-/// The path of the first secret that is there and not sealed (SEAL-2), for saying why a document was refused: the typed
-/// reading has refused it already, but perhaps at another, earlier mistake.
-pub(crate) fn first_in_clear(document: &Value, places: SecretPlaces) -> Option<String> {
-    fn search(value: &Value, place: &[&str], path: &mut String) -> bool {
-        let Some((name, rest)) = place.split_first() else {
+/// Returns the path of the first secret that is present but not sealed (SEAL-2). It is called after
+/// deserialization has failed, because that may have stopped at an earlier, unrelated error.
+pub(crate) fn find_unsealed_secret(document: &Value, patterns: SecretPaths) -> Option<String> {
+    fn search(value: &Value, pattern: &[&str], path: &mut String) -> bool {
+        let Some((name, rest)) = pattern.split_first() else {
             return Sealed::<SecretText>::deserialize(value).is_err();
         };
-        let mut below = |name: &str, value: &Value| {
+        let mut search_field = |name: &str, value: &Value| {
             let length = path.len();
-            crate::json::push_member(path, name);
+            crate::json::push_field(path, name);
             let found = search(value, rest, path);
             if !found {
                 path.truncate(length);
@@ -361,13 +366,15 @@ pub(crate) fn first_in_clear(document: &Value, places: SecretPlaces) -> Option<S
             found
         };
         match (value, *name) {
-            (Value::Object(members), "*") => members.iter().any(|(name, value)| below(name, value)),
-            (Value::Object(members), name) => {
-                members.get(name).is_some_and(|value| below(name, value))
+            (Value::Object(fields), "*") => {
+                fields.iter().any(|(name, value)| search_field(name, value))
             }
-            (Value::Array(items), "*") => items.iter().enumerate().any(|(at, item)| {
+            (Value::Object(fields), name) => fields
+                .get(name)
+                .is_some_and(|value| search_field(name, value)),
+            (Value::Array(items), "*") => items.iter().enumerate().any(|(index, item)| {
                 let length = path.len();
-                crate::json::push_index(path, at);
+                crate::json::push_index(path, index);
                 let found = search(item, rest, path);
                 if !found {
                     path.truncate(length);
@@ -377,14 +384,15 @@ pub(crate) fn first_in_clear(document: &Value, places: SecretPlaces) -> Option<S
             _ => false,
         }
     }
-    places.iter().find_map(|place| {
+    patterns.iter().find_map(|pattern| {
         let mut path = String::new();
-        search(document, place, &mut path).then_some(path)
+        search(document, pattern, &mut path).then_some(path)
     })
 }
 
-/// Whether the key is of low order, on the curve or its twist, in any spelling: eight times such a point is nothing, so
-/// every shared secret with it is zero. What libsodium keeps a list of encodings for.
+/// Whether the key is a low-order point on the curve or its twist, in any encoding. Multiplying
+/// such a point by 8 gives the identity, so every shared secret is zero. libsodium uses a list of
+/// encodings for the same check.
 fn is_low_order(public: &[u8; 32]) -> bool {
     MontgomeryPoint(*public)
         .mul_bits_be([true, false, false, false].into_iter())
@@ -392,10 +400,10 @@ fn is_low_order(public: &[u8; 32]) -> bool {
         == [0; 32]
 }
 
-/// The caller's random source in the words of the older `rand_core` that the cipher speaks.
-struct Draw<'a, R>(&'a mut R);
+/// Adapts the caller's RNG to the older `rand_core` version that `crypto_box` uses.
+struct RngAdapter<'a, R>(&'a mut R);
 
-impl<R: CryptoRng> crypto_box::aead::rand_core::RngCore for Draw<'_, R> {
+impl<R: CryptoRng> crypto_box::aead::rand_core::RngCore for RngAdapter<'_, R> {
     fn next_u32(&mut self) -> u32 {
         self.0.next_u32()
     }
@@ -404,20 +412,20 @@ impl<R: CryptoRng> crypto_box::aead::rand_core::RngCore for Draw<'_, R> {
         self.0.next_u64()
     }
 
-    fn fill_bytes(&mut self, into: &mut [u8]) {
-        self.0.fill_bytes(into);
+    fn fill_bytes(&mut self, buffer: &mut [u8]) {
+        self.0.fill_bytes(buffer);
     }
 
     fn try_fill_bytes(
         &mut self,
-        into: &mut [u8],
+        buffer: &mut [u8],
     ) -> Result<(), crypto_box::aead::rand_core::Error> {
-        self.0.fill_bytes(into);
+        self.0.fill_bytes(buffer);
         Ok(())
     }
 }
 
-impl<R: CryptoRng> crypto_box::aead::rand_core::CryptoRng for Draw<'_, R> {}
+impl<R: CryptoRng> crypto_box::aead::rand_core::CryptoRng for RngAdapter<'_, R> {}
 
 #[cfg(test)]
 mod tests {
@@ -440,31 +448,31 @@ mod tests {
     }
 
     #[test]
-    fn only_the_recipient_opens_and_only_what_was_sealed_seal_3() {
+    fn only_recipient_opens_unmodified_box_seal_3() {
         let sealed = sealed_to(&key(1));
         assert_eq!(key(1).open(&sealed).unwrap().expose_text(), Some(SECRET));
         assert_eq!(
             key(2).open(&sealed).unwrap_err(),
             Unopenable::Authentication
         );
-        for at in 0..sealed.as_bytes().len() {
-            let mut changed = sealed.as_bytes().to_vec();
-            changed[at] ^= 1;
+        for index in 0..sealed.as_bytes().len() {
+            let mut tampered = sealed.as_bytes().to_vec();
+            tampered[index] ^= 1;
             assert!(
                 key(1)
-                    .open(&Sealed::<SecretText>::from_bytes(changed))
+                    .open(&Sealed::<SecretText>::from_bytes(tampered))
                     .is_err(),
-                "byte {at}"
+                "byte {index}"
             );
         }
         for length in 0..OVERHEAD_BYTES {
-            let cut = Sealed::<SecretText>::from_bytes(&sealed.as_bytes()[..length]);
-            assert_eq!(key(1).open(&cut).unwrap_err(), Unopenable::TooShort);
+            let truncated = Sealed::<SecretText>::from_bytes(&sealed.as_bytes()[..length]);
+            assert_eq!(key(1).open(&truncated).unwrap_err(), Unopenable::TooShort);
         }
     }
 
     #[test]
-    fn chance_is_the_callers() {
+    fn sealing_uses_callers_rng() {
         assert_eq!(sealed_to(&key(1)), sealed_to(&key(1)));
         let other: Sealed = seal(
             &key(1).public(),
@@ -475,16 +483,16 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_the_wrapper_and_nothing_else_seal_2() {
-        let right = serde_json::to_string(&sealed_to(&key(1))).unwrap();
-        assert!(right.starts_with(r#"{"sealed":""#), "{right}");
+    fn accepts_only_exact_wrapper_seal_2() {
+        let valid = serde_json::to_string(&sealed_to(&key(1))).unwrap();
+        assert!(valid.starts_with(r#"{"sealed":""#), "{valid}");
         assert_eq!(
-            serde_json::from_str::<Sealed>(&right).unwrap(),
+            serde_json::from_str::<Sealed>(&valid).unwrap(),
             sealed_to(&key(1))
         );
         assert!(
             serde_json::from_str::<Sealed>(r#"{"sealed":""}"#).is_ok(),
-            "the right shape that cannot be decrypted"
+            "a well-formed box parses even if it cannot be decrypted"
         );
         for text in [
             r#""canary-7f3a""#,
@@ -518,15 +526,15 @@ mod tests {
             ] {
                 assert!(
                     !error.contains("7f3a") && !error.contains("737"),
-                    "{text} is repeated: {error}"
+                    "the error leaks {text}: {error}"
                 );
             }
         }
     }
 
     #[test]
-    fn a_secret_in_clear_is_found_behind_another_mistake_seal_2() {
-        const PLACES: SecretPlaces = &[&["a", "b"], &["list", "*", "secrets", "*"]];
+    fn finds_unsealed_secret_despite_other_errors_seal_2() {
+        const PATTERNS: SecretPaths = &[&["a", "b"], &["list", "*", "secrets", "*"]];
         for (document, field) in [
             (r#"{"a":{"b":"clear"}}"#, Some("a.b")),
             (r#"{"a":{"b":null}}"#, Some("a.b")),
@@ -543,8 +551,8 @@ mod tests {
             ("{}", None),
             ("[]", None),
         ] {
-            let found = first_in_clear(&serde_json::from_str(document).unwrap(), PLACES);
-            assert_eq!(found.as_deref(), field, "{document}");
+            let actual = find_unsealed_secret(&serde_json::from_str(document).unwrap(), PATTERNS);
+            assert_eq!(actual.as_deref(), field, "{document}");
         }
     }
 
@@ -562,7 +570,7 @@ mod tests {
         };
         let mut one = [0; 32];
         one[0] = 1;
-        let listed = [
+        let encodings = [
             [0; 32],
             one,
             order_8("e0eb7a7c3b41b8ae1656e3faf19fc46ada098deb9c32b1fd866205165f49b800"),
@@ -571,7 +579,7 @@ mod tests {
             near_p(0xed),
             near_p(0xee),
         ];
-        listed
+        encodings
             .into_iter()
             .flat_map(|bytes| {
                 let mut with_bit = bytes;
@@ -582,9 +590,9 @@ mod tests {
     }
 
     #[test]
-    fn a_low_order_ephemeral_key_is_refused_before_opening_seal_6() {
+    fn rejects_low_order_ephemeral_key_before_opening_seal_6() {
         for ephemeral in low_order() {
-            // What such a box would be if its shared secret, zero, were taken: everybody can make it.
+            // The shared secret would be zero, so anyone could forge such a box.
             let mut ciphertext = ephemeral.to_vec();
             ciphertext.extend([0; 32]);
             let sealed = Sealed::<SecretText>::from_bytes(ciphertext);
@@ -597,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn weak_sealing_keys_are_refused_key_1() {
+    fn rejects_weak_sealing_keys_key_1() {
         for public in low_order() {
             assert_eq!(
                 SealingPublicKey(public).checked(),
@@ -616,7 +624,7 @@ mod tests {
         assert_eq!(
             SealingPublicKey(two).checked(),
             Err(WeakKey::NotOnCurve),
-            "u = 2 lies on the twist"
+            "u = 2 is on the twist"
         );
         for seed in 0..50 {
             assert_eq!(key(seed).public().checked(), Ok(key(seed).public()));
@@ -624,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_secret_prints_seal_4() {
+    fn debug_redacts_secrets_seal_4() {
         let opened = key(1).open(&sealed_to(&key(1))).unwrap();
         assert_eq!(format!("{opened:?}"), "Secret(redacted)");
         assert_eq!(format!("{:?}", sealed_to(&key(1))), "sealed, 59 bytes");

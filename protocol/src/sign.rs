@@ -1,7 +1,8 @@
-//! Signing: who says it (SIGN-2, SIGN-7, SIGN-8), and which keys are too weak to say anything (KEY-1).
+//! Ed25519 request signatures (SIGN-2, SIGN-7, SIGN-8) and the rejection of weak keys (KEY-1).
 //!
-//! [`Dialect::signed_bytes`] builds the signed bytes. A key is parsed once, when it is registered or read, and kept as [`VerifyingKey`];
-//! a weak one does not become one. Which request needs a signature, and when a timestamp is too old, is not decided here.
+//! [`Dialect::signed_bytes`] builds the signed bytes. A public key is parsed once into a
+//! [`VerifyingKey`], which is never weak. The portal, not this module, decides which requests need
+//! a signature and when a timestamp is too old.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,16 +17,17 @@ use zeroize::Zeroizing;
 use crate::dialect::Dialect;
 use crate::hash::Sha256Hex;
 use crate::id::KeyId;
+use crate::string_enum::serde_as_string;
 use crate::time::UnixSeconds;
-use crate::words::serde_by_text;
 
-/// The bytes that a request's signature is over (SIGN-2):
-/// `METHOD "\n" PATH "\n" TIMESTAMP "\n" HEX(SHA256(BODY))`, no newline at the end, after the dialect's prefix.
+/// The bytes that a request's signature covers (SIGN-2): the dialect's prefix, then `METHOD "\n"
+/// PATH "\n" TIMESTAMP "\n" HEX(SHA256(BODY))` without a trailing newline.
 ///
-/// `path` is what follows the configured base URL, with its query if there is one; a prefix inside the base URL is not
-/// part of it.
+/// `path` is relative to the configured base URL and includes any query. It excludes a path prefix
+/// within the base URL.
 ///
-/// This is the default layout. [`Dialect::signed_bytes`] also applies a dialect's template and formats.
+/// This is the default layout. [`Dialect::signed_bytes`] also applies a dialect's template and
+/// formats.
 pub fn canonical(
     dialect: &Dialect,
     method: &str,
@@ -46,8 +48,8 @@ pub fn canonical(
     bytes
 }
 
-/// What the new key signs at a rotation, so that nobody registers a key that they do not hold: the old signing public
-/// key and then the new one.
+/// The bytes that the new key signs during a rotation to prove possession: the old public signing
+/// key followed by the new one.
 pub fn rotation_proof_bytes(old: &SigningPublicKey, new: &SigningPublicKey) -> [u8; 64] {
     let mut bytes = [0; 64];
     bytes[..32].copy_from_slice(&old.0);
@@ -55,28 +57,28 @@ pub fn rotation_proof_bytes(old: &SigningPublicKey, new: &SigningPublicKey) -> [
     bytes
 }
 
-/// An Ed25519 private key. Wiped when dropped; `Debug` shows the ID of its public key and nothing else.
+/// An Ed25519 private key. It is zeroized on drop, and `Debug` shows only the ID of its public key.
 #[derive(Clone)]
 pub struct SigningKey(ed25519_dalek::SigningKey);
 
 impl SigningKey {
-    /// The key of a 32-byte seed (RFC 8032, 5.1.5).
+    /// Derives the key from a 32-byte seed (RFC 8032, section 5.1.5).
     pub fn from_seed(seed: [u8; 32]) -> Self {
         let seed = Zeroizing::new(seed);
         Self(ed25519_dalek::SigningKey::from_bytes(&seed))
     }
 
-    /// The seed, for the file that keeps it (FILE-5).
+    /// The seed, for writing the key file (FILE-5).
     pub fn seed(&self) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(self.0.to_bytes())
     }
 
-    /// The public half.
+    /// The corresponding public key.
     pub fn public(&self) -> SigningPublicKey {
         SigningPublicKey(self.0.verifying_key().to_bytes())
     }
 
-    /// Signs; the same bytes always get the same signature (RFC 8032).
+    /// Signs `bytes`. Signatures are deterministic (RFC 8032).
     pub fn sign(&self, bytes: &[u8]) -> Signature {
         Signature(self.0.sign(bytes).to_bytes())
     }
@@ -92,45 +94,46 @@ impl fmt::Debug for SigningKey {
     }
 }
 
-/// The 32 bytes of an Ed25519 public key as they travel; whether they are a key is [`VerifyingKey::parse`]'s question.
+/// An unvalidated Ed25519 public key. [`VerifyingKey::parse`] validates it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SigningPublicKey(pub [u8; 32]);
 
 impl SigningPublicKey {
-    /// The key's ID.
     pub fn key_id(&self) -> KeyId {
         KeyId::of(&self.0)
     }
 }
 
-/// A public key that must not count (KEY-1), with the reason.
+/// The reason that a public key is rejected (KEY-1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum WeakKey {
-    /// No point of the curve has this encoding.
+    /// The bytes do not encode a point on the curve.
     #[error("the 32 bytes are not a point on the curve")]
     NotOnCurve,
-    /// The point has another, shorter spelling; accepting both would make one key look like two.
+    /// The encoding is not canonical. Accepting it would let one key appear as two.
     #[error("the 32 bytes are not the canonical encoding of their point")]
     NotCanonical,
-    /// A point of small order: a signature or a shared secret of such a key proves nothing and hides nothing.
+    /// The point has small order, so its signatures can be forged and its shared secrets are
+    /// predictable.
     #[error("the key is of small order")]
     SmallOrder,
 }
 
-/// A public key that was found canonical, on the curve and not of small order (KEY-1, SIGN-7). Keep it parsed: a
-/// request should pay for its verification only.
+/// A public key that is canonical, on the curve and not of small order (KEY-1, SIGN-7). Store it in
+/// this form to avoid parsing it for every request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct VerifyingKey(ed25519_dalek::VerifyingKey);
 
 impl VerifyingKey {
-    /// Parses a public key and refuses a weak one (KEY-1).
+    /// Parses a public key, and rejects weak keys (KEY-1).
     pub fn parse(public: &SigningPublicKey) -> Result<Self, WeakKey> {
         let key =
             ed25519_dalek::VerifyingKey::from_bytes(&public.0).map_err(|_| WeakKey::NotOnCurve)?;
         if key.is_weak() {
             return Err(WeakKey::SmallOrder);
         }
-        // The sign of x has its own bit. Only points of small order have an x of 0, whose sign could be spelled in two ways.
+        // The top bit is the sign of x. It is ambiguous only if x is 0, and such points have small
+        // order.
         let mut y = public.0;
         y[31] &= 0x7f;
         if !is_canonical(&y) {
@@ -139,35 +142,35 @@ impl VerifyingKey {
         Ok(Self(key))
     }
 
-    /// Whether the signature is this key's over these bytes, strictly (SIGN-7): s < L, R canonical and not of small
-    /// order, the equation without the cofactor.
+    /// Verifies a signature strictly (SIGN-7): s < L, R is canonical and not of small order, and
+    /// the cofactorless equation holds.
     pub fn verify(&self, bytes: &[u8], signature: &Signature) -> bool {
-        // What `verify_strict` does, but for two points that it would find out about anew: this key is not weak, and R, which is
-        // compared in its canonical spelling, is of small order if it is one of eight.
+        // Equivalent to `verify_strict`, but without its two order computations. The key is already
+        // known not to be weak. R is compared in its canonical encoding, so it has small order only
+        // if it is one of eight known values.
         let signature = ed25519_dalek::Signature::from_bytes(&signature.0);
         !SMALL_ORDER.contains(signature.r_bytes()) && self.0.verify(bytes, &signature).is_ok()
     }
 
-    /// The key as it travels.
+    /// The key in its wire form.
     pub fn public(&self) -> SigningPublicKey {
         SigningPublicKey(self.0.to_bytes())
     }
 
-    /// The key's ID.
     pub fn key_id(&self) -> KeyId {
         self.public().key_id()
     }
 }
 
-/// The points of small order in their canonical spelling.
+/// The canonical encodings of the small-order points.
 static SMALL_ORDER: LazyLock<[[u8; 32]; 8]> =
     LazyLock::new(|| EIGHT_TORSION.map(|point| point.compress().0));
 
-/// Whether the little-endian number is below p = 2²⁵⁵ − 19, that is, the only spelling of its coordinate (KEY-1).
+/// Whether a little-endian coordinate is canonical, that is, less than p = 2²⁵⁵ − 19 (KEY-1).
 pub(crate) fn is_canonical(coordinate: &[u8; 32]) -> bool {
-    let ones_above_the_lowest_byte =
+    let upper_bytes_are_max =
         coordinate[31] == 0x7f && coordinate[1..31].iter().all(|byte| *byte == 0xff);
-    coordinate[31] <= 0x7f && !(ones_above_the_lowest_byte && coordinate[0] >= 0xed)
+    coordinate[31] <= 0x7f && !(upper_bytes_are_max && coordinate[0] >= 0xed)
 }
 
 impl fmt::Debug for VerifyingKey {
@@ -176,28 +179,28 @@ impl fmt::Debug for VerifyingKey {
     }
 }
 
-/// The 64 bytes of a signature, spelled as canonical base64 with padding (SIGN-3).
+/// A 64-byte signature that serializes as canonical base64 with padding (SIGN-3).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Signature(pub [u8; 64]);
 
-/// A text that is not the canonical base64 of so many bytes (WIRE-6, KEY-2).
+/// A string that is not canonical base64 of the expected length (WIRE-6, KEY-2).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{value:?} is invalid: it must be {length} bytes in standard base64 with padding")]
-pub struct Base64Refused {
-    /// The text, cut at 80 characters.
+pub struct InvalidBase64 {
+    /// The input, truncated to 80 characters.
     pub value: String,
-    /// How many bytes were due.
+    /// The expected number of bytes.
     pub length: usize,
 }
 
 /// Decodes canonical base64 of exactly `N` bytes.
-pub(crate) fn read_base64<const N: usize>(text: &str) -> Result<[u8; N], Base64Refused> {
+pub(crate) fn read_base64<const N: usize>(text: &str) -> Result<[u8; N], InvalidBase64> {
     BASE64
         .decode(text)
         .ok()
         .and_then(|bytes| <[u8; N]>::try_from(bytes).ok())
-        .ok_or_else(|| Base64Refused {
-            value: crate::id::shown(text).to_owned(),
+        .ok_or_else(|| InvalidBase64 {
+            value: crate::id::truncate_for_error(text).to_owned(),
             length: N,
         })
 }
@@ -205,9 +208,9 @@ pub(crate) fn read_base64<const N: usize>(text: &str) -> Result<[u8; N], Base64R
 macro_rules! base64_bytes {
     ($Name:ident, $length:literal, $expecting:literal, $pattern:literal) => {
         impl FromStr for $Name {
-            type Err = Base64Refused;
+            type Err = InvalidBase64;
 
-            fn from_str(text: &str) -> Result<Self, Base64Refused> {
+            fn from_str(text: &str) -> Result<Self, InvalidBase64> {
                 read_base64::<$length>(text).map(Self)
             }
         }
@@ -224,8 +227,8 @@ macro_rules! base64_bytes {
             }
         }
 
-        serde_by_text!($Name, $expecting);
-        crate::words::schema!($Name, schemars::json_schema!({
+        serde_as_string!($Name, $expecting);
+        crate::string_enum::schema!($Name, schemars::json_schema!({
             "description": concat!("Base64 of ", $length, " bytes."), "type": "string", "pattern": $pattern,
         }));
     };
@@ -253,13 +256,13 @@ mod tests {
         SigningKey::from_seed([seed; 32])
     }
 
-    fn read<T: FromStr<Err: fmt::Debug>>(text: &str) -> T {
+    fn parse<T: FromStr<Err: fmt::Debug>>(text: &str) -> T {
         text.parse().expect("base64")
     }
 
     #[test]
-    fn the_signed_bytes_are_four_lines_sign_2() {
-        let of_nothing = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+    fn signed_bytes_have_four_lines_sign_2() {
+        let empty_hash = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
         let at = UnixSeconds(1_796_000_523);
         let signed = canonical(
             &Dialect::default(),
@@ -268,29 +271,29 @@ mod tests {
             at,
             &Sha256Hex::of(b""),
         );
-        let expected = format!("GET\n/agent/v1/releases/1/manifest?\n1796000523\n{of_nothing}");
+        let expected = format!("GET\n/agent/v1/releases/1/manifest?\n1796000523\n{empty_hash}");
         assert_eq!(String::from_utf8(signed).unwrap(), expected);
 
         let dialect = serde_json::from_str(r#"{"signed_prefix": "pbx-v1\n"}"#).unwrap();
         let signed = canonical(&dialect, "POST", "/x", UnixSeconds(0), &Sha256Hex::of(b""));
         assert_eq!(
             String::from_utf8(signed).unwrap(),
-            format!("pbx-v1\nPOST\n/x\n0\n{of_nothing}")
+            format!("pbx-v1\nPOST\n/x\n0\n{empty_hash}")
         );
     }
 
     #[test]
-    fn a_signature_is_of_its_key_and_its_bytes_only() {
-        let (mine, other) = (key(1), key(2));
-        let signature = mine.sign(b"hello");
-        let verify = |by: &SigningKey, bytes: &[u8]| {
-            VerifyingKey::parse(&by.public())
+    fn signature_is_bound_to_key_and_message() {
+        let (signer, other) = (key(1), key(2));
+        let signature = signer.sign(b"hello");
+        let verify = |signing_key: &SigningKey, bytes: &[u8]| {
+            VerifyingKey::parse(&signing_key.public())
                 .unwrap()
                 .verify(bytes, &signature)
         };
-        assert!(verify(&mine, b"hello"));
+        assert!(verify(&signer, b"hello"));
         assert!(!verify(&other, b"hello"));
-        assert!(!verify(&mine, b"hello "));
+        assert!(!verify(&signer, b"hello "));
     }
 
     /// L, the order of the group, little-endian.
@@ -302,9 +305,9 @@ mod tests {
     #[test]
     fn verification_is_strict_sign_7() {
         let verifying = VerifyingKey::parse(&key(1).public()).unwrap();
-        let right = key(1).sign(b"hello");
+        let valid = key(1).sign(b"hello");
 
-        let mut s_plus_l = right;
+        let mut s_plus_l = valid;
         let mut carry = 0;
         for (byte, l) in s_plus_l.0[32..].iter_mut().zip(L) {
             let sum = u16::from(*byte) + u16::from(l) + carry;
@@ -313,11 +316,12 @@ mod tests {
         }
         assert!(!verifying.verify(b"hello", &s_plus_l), "s of L or more");
 
-        // A signature by hand with R the neutral element: s = k·a satisfies the equation, and only strictness refuses it.
+        // Forge a signature with R as the identity. s = k·a satisfies the equation, so only strict
+        // verification rejects it.
         use curve25519_dalek::scalar::Scalar;
         use sha2::Digest as _;
         let a = Scalar::from_canonical_bytes(key(1).0.to_scalar().to_bytes()).unwrap();
-        let by_hand = |r: [u8; 32]| {
+        let forge = |r: [u8; 32]| {
             let mut hash = sha2::Sha512::new();
             hash.update(r);
             hash.update(key(1).public().0);
@@ -328,57 +332,57 @@ mod tests {
             signature[32..].copy_from_slice(s.as_bytes());
             signature
         };
-        let mut neutral = [0; 32];
-        neutral[0] = 1;
-        let small_order_r = by_hand(neutral);
-        let loose = ed25519_dalek::Verifier::verify(
+        let mut identity = [0; 32];
+        identity[0] = 1;
+        let small_order_r = forge(identity);
+        let non_strict = ed25519_dalek::Verifier::verify(
             &verifying.0,
             b"hello",
             &ed25519_dalek::Signature::from_bytes(&small_order_r),
         );
-        assert!(loose.is_ok(), "the equation itself holds");
+        assert!(non_strict.is_ok(), "the equation itself holds");
         assert!(
             !verifying.verify(b"hello", &Signature(small_order_r)),
             "R of small order"
         );
 
-        let mut not_canonical = [0xff; 32]; // y = p + 1 spells the neutral element once more
+        let mut not_canonical = [0xff; 32]; // y = p + 1 is a second encoding of the identity
         (not_canonical[0], not_canonical[31]) = (0xee, 0x7f);
         assert!(
-            !verifying.verify(b"hello", &Signature(by_hand(not_canonical))),
+            !verifying.verify(b"hello", &Signature(forge(not_canonical))),
             "R not canonical"
         );
     }
 
     #[test]
-    fn weak_keys_are_refused_key_1_sign_7() {
-        let spelled = |first: u8, middle: u8, last: u8| {
+    fn rejects_weak_keys_key_1_sign_7() {
+        let key_from = |first: u8, middle: u8, last: u8| {
             let mut bytes = [middle; 32];
             (bytes[0], bytes[31]) = (first, last);
             SigningPublicKey(bytes)
         };
-        for (public, weak) in [
-            (spelled(1, 0, 0), Some(WeakKey::SmallOrder)), // order 1
-            (spelled(0xec, 0xff, 0x7f), Some(WeakKey::SmallOrder)), // order 2
-            (spelled(0, 0, 0), Some(WeakKey::SmallOrder)), // order 4
-            (spelled(0, 0, 0x80), Some(WeakKey::SmallOrder)), // order 4
-            (spelled(0xee, 0xff, 0x7f), Some(WeakKey::SmallOrder)), // order 1, y = p + 1
-            (spelled(2, 0, 0), Some(WeakKey::NotOnCurve)),
-            (spelled(0xf0, 0xff, 0x7f), Some(WeakKey::NotCanonical)), // y = p + 3
+        for (public, expected) in [
+            (key_from(1, 0, 0), Some(WeakKey::SmallOrder)), // order 1
+            (key_from(0xec, 0xff, 0x7f), Some(WeakKey::SmallOrder)), // order 2
+            (key_from(0, 0, 0), Some(WeakKey::SmallOrder)), // order 4
+            (key_from(0, 0, 0x80), Some(WeakKey::SmallOrder)), // order 4
+            (key_from(0xee, 0xff, 0x7f), Some(WeakKey::SmallOrder)), // order 1, y = p + 1
+            (key_from(2, 0, 0), Some(WeakKey::NotOnCurve)),
+            (key_from(0xf0, 0xff, 0x7f), Some(WeakKey::NotCanonical)), // y = p + 3
             (key(1).public(), None),
         ] {
-            assert_eq!(VerifyingKey::parse(&public).err(), weak, "{public}");
+            assert_eq!(VerifyingKey::parse(&public).err(), expected, "{public}");
         }
     }
 
     #[test]
-    fn base64_has_one_spelling_wire_6_key_2() {
-        let right = "eF7G5TfdBrKgq2QmI+yRyE/HFa05L4Uk7tU7RKoe9Ac=";
-        assert_eq!(read::<SigningPublicKey>(right).to_string(), right);
+    fn base64_has_one_valid_encoding_wire_6_key_2() {
+        let valid = "eF7G5TfdBrKgq2QmI+yRyE/HFa05L4Uk7tU7RKoe9Ac=";
+        assert_eq!(parse::<SigningPublicKey>(valid).to_string(), valid);
         for text in [
-            &right[..43],                                   // no padding
+            &valid[..43],                                   // no padding
             "eF7G5TfdBrKgq2QmI+yRyE/HFa05L4Uk7tU7RKoe9Ad=", // bits beyond the last byte
-            "eF7G5TfdBrKgq2QmI-yRyE_HFa05L4Uk7tU7RKoe9Ac=", // the URL's alphabet
+            "eF7G5TfdBrKgq2QmI-yRyE_HFa05L4Uk7tU7RKoe9Ac=", // URL-safe alphabet
             " eF7G5TfdBrKgq2QmI+yRyE/HFa05L4Uk7tU7RKoe9Ac=",
             "eF7G5TfdBrKgq2QmI+yRyE/HFa05L4Uk7tU7RKoe9AcA", // 33 bytes
             "eF7G5TfdBrKgq2QmI+yRyE/HFa05L4Uk7tU7RKoe9A==", // 31 bytes
@@ -389,14 +393,14 @@ mod tests {
     }
 
     #[test]
-    fn a_rotations_proof_is_over_the_old_key_and_then_the_new() {
+    fn rotation_proof_covers_old_then_new_key() {
         let bytes = rotation_proof_bytes(&key(1).public(), &key(2).public());
         assert_eq!(bytes[..32], key(1).public().0);
         assert_eq!(bytes[32..], key(2).public().0);
     }
 
     #[test]
-    fn a_private_key_does_not_print() {
+    fn debug_redacts_private_key() {
         let seed_as_text = format!("{:?}", [7_u8; 32]);
         let printed = format!("{:?}", key(7));
         assert!(printed.contains(&key(7).public().key_id().to_string()));

@@ -38,7 +38,7 @@ pub fn mask_url(url: &str) -> String {
         _ => ("", url),
     };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    // What looks like an invalid port is the start of a password with an unescaped `/`, `?` or `#`.
+    // An apparently invalid port is the start of a password with an unescaped `/`, `?` or `#`.
     let has_invalid_port = authority
         .rsplit_once(':')
         .is_some_and(|(_, port)| !port.contains([']', '@']) && port.parse::<u16>().is_err());
@@ -48,7 +48,7 @@ pub fn mask_url(url: &str) -> String {
     };
     let (credentials, rest) = credentials_end.map_or(("", rest), |at| ("…", &rest[at..]));
     match rest.split_once('?') {
-        Some((place, query)) if !query.is_empty() => format!("{scheme}{credentials}{place}?…"),
+        Some((path, query)) if !query.is_empty() => format!("{scheme}{credentials}{path}?…"),
         _ => format!("{scheme}{credentials}{rest}"),
     }
 }

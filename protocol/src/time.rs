@@ -1,23 +1,24 @@
-//! The two spellings of a moment on the wire: a signature's Unix seconds, and RFC 3339 UTC for all else (WIRE-6).
+//! The two time formats on the wire: Unix seconds in signatures, and RFC 3339 UTC everywhere else
+//! (WIRE-6).
 //!
-//! Nobody's clock is read here.
+//! This module does not read the clock.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::hash::ascii;
-use crate::words::{schema, serde_by_text};
+use crate::string_enum::{schema, serde_as_string};
 
 /// The timestamp of a signature: whole seconds since 1970 (SIGN-3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixSeconds(pub u64);
 
 impl UnixSeconds {
-    /// Reads 1 to 10 decimal digits without sign or leading zero (KEY-2); `0` itself is one digit. `None` otherwise.
+    /// Parses 1 to 10 decimal digits without a sign or leading zeros (KEY-2). `0` itself is valid.
     pub fn parse(text: &str) -> Option<Self> {
-        let digits = (1..=10).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit());
-        let spelled_once = text == "0" || !text.starts_with('0');
-        if digits && spelled_once {
+        let is_digits = (1..=10).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit());
+        let is_canonical = text == "0" || !text.starts_with('0');
+        if is_digits && is_canonical {
             text.parse().ok().map(Self)
         } else {
             None
@@ -31,15 +32,17 @@ impl fmt::Display for UnixSeconds {
     }
 }
 
-/// A moment as RFC 3339 UTC, to the millisecond; years 0000 to 9999. Written with `Z`, and with a fraction only where
-/// there is one; read with `Z` or `+00:00`, digits beyond the millisecond cut off (WIRE-6).
+/// A UTC timestamp with millisecond precision, in the years 0000 to 9999 (WIRE-6).
+///
+/// It is written as RFC 3339 with `Z`, and with a fraction only if that is non-zero. Parsing
+/// accepts `Z` or `+00:00` and truncates to milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(i64);
 
-/// A text that is no moment in RFC 3339 UTC.
+/// A string that is not an RFC 3339 timestamp in UTC.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a timestamp: it must be RFC 3339 in UTC, such as 2026-11-30T01:02:03Z")]
-pub struct TimeRefused(pub String);
+pub struct InvalidTimestamp(pub String);
 
 impl Timestamp {
     /// 0000-01-01T00:00:00Z.
@@ -49,7 +52,7 @@ impl Timestamp {
     const FIRST_MS: i64 = -62_167_219_200_000;
     const LAST_MS: i64 = 253_402_300_799_999;
 
-    /// A moment from milliseconds since 1970; what lies outside the years 0000 to 9999 becomes the nearest end.
+    /// Converts milliseconds since 1970, clamping to the years 0000 to 9999.
     pub const fn from_unix_ms(unix_ms: i64) -> Self {
         match unix_ms {
             ..=Self::FIRST_MS => Self::MIN,
@@ -70,21 +73,22 @@ impl Timestamp {
 }
 
 impl FromStr for Timestamp {
-    type Err = TimeRefused;
+    type Err = InvalidTimestamp;
 
-    fn from_str(text: &str) -> Result<Self, TimeRefused> {
+    fn from_str(text: &str) -> Result<Self, InvalidTimestamp> {
         read_rfc3339(text.as_bytes())
             .map(Self)
-            .ok_or_else(|| TimeRefused(crate::id::shown(text).to_owned()))
+            .ok_or_else(|| InvalidTimestamp(crate::id::truncate_for_error(text).to_owned()))
     }
 }
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Digit by digit: every report and every answer carries times, and general formatting shows in their cost.
+        // Write the digits directly. Every report and response contains timestamps, and `write!` is
+        // measurably slower.
         let seconds = self.unix_seconds();
-        let (year, month, day) = date_of(seconds.div_euclid(86_400));
-        let of_day = seconds.rem_euclid(86_400);
+        let (year, month, day) = date_from_days(seconds.div_euclid(86_400));
+        let second_of_day = seconds.rem_euclid(86_400);
         let mut text = *b"0000-00-00T00:00:00.000Z";
         let mut put = |end: usize, mut number: i64| {
             for digit in text[..end]
@@ -99,9 +103,9 @@ impl fmt::Display for Timestamp {
         put(4, year);
         put(7, month);
         put(10, day);
-        put(13, of_day / 3600);
-        put(16, of_day / 60 % 60);
-        put(19, of_day % 60);
+        put(13, second_of_day / 3600);
+        put(16, second_of_day / 60 % 60);
+        put(19, second_of_day % 60);
         let ms = self.0.rem_euclid(1000);
         put(23, ms);
         if ms == 0 {
@@ -117,7 +121,7 @@ impl fmt::Debug for Timestamp {
     }
 }
 
-serde_by_text!(Timestamp, "a time as RFC 3339 UTC");
+serde_as_string!(Timestamp, "a time as RFC 3339 UTC");
 schema!(
     Timestamp,
     schemars::json_schema!({
@@ -125,16 +129,22 @@ schema!(
     })
 );
 
-/// Unix milliseconds of `YYYY-MM-DDTHH:MM:SS[.fraction](Z|+00:00)`. A leap second (`23:59:60`) is the second after.
+/// Parses `YYYY-MM-DDTHH:MM:SS[.fraction](Z|+00:00)` into Unix milliseconds. A leap second
+/// (`23:59:60`) maps to the next second.
 fn read_rfc3339(text: &[u8]) -> Option<i64> {
-    let number = |at: usize, length: usize| {
-        let digits = text.get(at..at + length)?;
+    let number = |index: usize, length: usize| {
+        let digits = text.get(index..index + length)?;
         digits.iter().try_fold(0_i64, |sum, b| {
             b.is_ascii_digit().then(|| sum * 10 + i64::from(b - b'0'))
         })
     };
-    let is = |at: usize, byte: u8| text.get(at) == Some(&byte);
-    if !(is(4, b'-') && is(7, b'-') && is(10, b'T') && is(13, b':') && is(16, b':')) {
+    let has_byte = |index: usize, byte: u8| text.get(index) == Some(&byte);
+    if !(has_byte(4, b'-')
+        && has_byte(7, b'-')
+        && has_byte(10, b'T')
+        && has_byte(13, b':')
+        && has_byte(16, b':'))
+    {
         return None;
     }
     let (year, month, day) = (number(0, 4)?, number(5, 2)?, number(8, 2)?);
@@ -151,15 +161,15 @@ fn read_rfc3339(text: &[u8]) -> Option<i64> {
     in_range.then(|| (seconds * 1000 + ms).min(Timestamp::MAX.0))
 }
 
-/// Milliseconds of an optional `.digits`, and what follows it.
+/// Parses an optional `.digits` into milliseconds, and returns the remaining input.
 fn read_fraction(text: &[u8]) -> Option<(i64, &[u8])> {
     let Some(text) = text.strip_prefix(b".") else {
         return Some((0, text));
     };
     let length = text.iter().take_while(|b| b.is_ascii_digit()).count();
-    let digit = |at: usize| {
-        if at < length {
-            i64::from(text[at] - b'0')
+    let digit = |index: usize| {
+        if index < length {
+            i64::from(text[index] - b'0')
         } else {
             0
         }
@@ -177,25 +187,25 @@ fn days_in_month(year: i64, month: i64) -> i64 {
     }
 }
 
-/// Days since 1970 of a date of the proleptic Gregorian calendar; years begin in March, so a leap day ends one
-/// (Howard Hinnant, "chrono-compatible low-level date algorithms").
+/// Converts a proleptic Gregorian date to days since 1970. Years start in March, so that a leap day
+/// is the last day of a year (Howard Hinnant, "chrono-compatible low-level date algorithms").
 fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
-    let of_era = year.rem_euclid(400);
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
+    let year_of_era = year.rem_euclid(400);
+    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
+    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
 }
 
-/// The reverse of [`days_since_1970`].
-fn date_of(days: i64) -> (i64, i64, i64) {
+/// The inverse of [`days_since_1970`].
+fn date_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
-    let of_era = days.rem_euclid(146_097);
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month + 2) / 5 + 1;
+    let day_of_era = days.rem_euclid(146_097);
+    let year = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
+    let month = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * month + 2) / 5 + 1;
     let month = if month < 10 { month + 3 } else { month - 9 };
     (era * 400 + year + i64::from(month <= 2), month, day)
 }
@@ -206,7 +216,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_signatures_timestamp_is_digits_only_key_2() {
+    fn signature_timestamp_accepts_only_digits_key_2() {
         for (text, seconds) in [
             ("0", Some(0)),
             ("9", Some(9)),
@@ -231,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn every_other_time_is_rfc_3339_utc_wire_6() {
-        for (text, written) in [
+    fn timestamp_accepts_only_rfc_3339_utc_wire_6() {
+        for (text, expected) in [
             ("2026-11-30T01:02:03Z", Some("2026-11-30T01:02:03Z")),
             ("2026-11-30T01:02:03+00:00", Some("2026-11-30T01:02:03Z")),
             ("2026-11-30T01:02:03.5Z", Some("2026-11-30T01:02:03.500Z")),
@@ -254,24 +264,23 @@ mod tests {
             ("+2026-11-30T01:02:03Z", None),
             ("2026-11-30T01:02:03é", None),
         ] {
-            let read = text.parse::<Timestamp>().ok().map(|time| time.to_string());
-            assert_eq!(read.as_deref(), written, "{text:?}");
+            let actual = text.parse::<Timestamp>().ok().map(|time| time.to_string());
+            assert_eq!(actual.as_deref(), expected, "{text:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn a_time_is_read_as_it_was_written(ms in Timestamp::MIN.0..=Timestamp::MAX.0) {
+        fn timestamp_round_trips(ms in Timestamp::MIN.0..=Timestamp::MAX.0) {
             let time = Timestamp::from_unix_ms(ms);
             prop_assert_eq!(time.to_string().parse(), Ok(time));
         }
 
-        /// Another library's calendar says the same.
         #[test]
-        fn a_time_is_what_jiff_says(ms in -62_000_000_000_000_i64..=253_000_000_000_000) {
-            let theirs = jiff::Timestamp::from_millisecond(ms).unwrap();
-            prop_assert_eq!(theirs.to_string().parse(), Ok(Timestamp(ms)));
-            prop_assert_eq!(Timestamp(ms).to_string().parse::<jiff::Timestamp>().unwrap(), theirs);
+        fn timestamp_matches_jiff(ms in -62_000_000_000_000_i64..=253_000_000_000_000) {
+            let reference = jiff::Timestamp::from_millisecond(ms).unwrap();
+            prop_assert_eq!(reference.to_string().parse(), Ok(Timestamp(ms)));
+            prop_assert_eq!(Timestamp(ms).to_string().parse::<jiff::Timestamp>().unwrap(), reference);
         }
     }
 }

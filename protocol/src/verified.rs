@@ -1,8 +1,9 @@
-//! Release manifests: a DSSE envelope (SYNC-4, UPD-4), and the proof that a release key signed what is inside.
+//! Signed release manifests in a DSSE envelope, and their verification (SYNC-4, UPD-4).
 //!
-//! DSSE is the public "Dead Simple Signing Envelope" v1; what is signed is its pre-authentication encoding ([`pae`]).
-//! [`Verified`] has no constructor but [`ReleaseKeys::verify`], so code that takes one cannot be given anything else.
-//! The floor and the agent's version (the rest of UPD-6) need to know what came before, and are the agent's.
+//! DSSE is the Dead Simple Signing Envelope, version 1. Signatures cover its pre-authentication
+//! encoding ([`pae`]). Only [`ReleaseKeys::verify`] can construct a [`Verified`], so code that
+//! takes one cannot receive an unverified manifest. The agent checks the rollback floor and the
+//! agent version (the rest of UPD-6), because those checks need stored state.
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::dialect::{Dialect, Message};
 use crate::id::{KeyId, ReleaseVersion};
-use crate::json::{self, JsonRefusal};
+use crate::json::{self, JsonError};
 use crate::limits::{MANIFEST_SIGNATURES_MAX, RELEASE_KEYS_MAX};
 use crate::pbx::release::Manifest;
 use crate::sign::{Signature, SigningKey, VerifyingKey};
@@ -27,9 +28,9 @@ pub const PAYLOAD_TYPE: &str = "application/vnd.pbx.release+json";
 pub struct SignedManifest {
     /// The manifest's bytes, in base64 on the wire.
     #[serde(with = "base64_text")]
-    #[schemars(schema_with = "crate::words::base64_schema")]
+    #[schemars(schema_with = "crate::string_enum::base64_schema")]
     pub payload: Arc<[u8]>,
-    /// What the payload claims to be.
+    /// The payload's declared media type.
     #[serde(rename = "payloadType")]
     pub payload_type: String,
     /// The signatures. One valid signature is enough.
@@ -44,18 +45,19 @@ pub struct ManifestSignature {
     pub keyid: Option<String>,
     /// The signature. Any length other than 64 bytes is ignored.
     #[serde(with = "base64_text")]
-    #[schemars(schema_with = "crate::words::base64_schema")]
+    #[schemars(schema_with = "crate::string_enum::base64_schema")]
     pub sig: Arc<[u8]>,
 }
 
-/// The release keys built into an agent: none, one or two (UPD-4). Built without, it refuses every manifest.
+/// The release keys compiled into an agent, at most two (UPD-4). Without keys, every manifest is
+/// rejected.
 #[derive(Debug, Default)]
 pub struct ReleaseKeys {
     keys: Vec<VerifyingKey>,
     /// Set if payloads need translating.
     dialect: Option<Dialect>,
-    /// The last envelope that one of them was found to have signed, and what is in it: the same one is looked at again and
-    /// again.
+    /// Caches the last verified envelope and its manifest, because the same envelope is verified
+    /// repeatedly.
     last: Mutex<Option<(SignedManifest, Verified<Manifest>)>>,
 }
 
@@ -64,28 +66,29 @@ pub struct ReleaseKeys {
 #[error("{0} release keys; an agent has at most {RELEASE_KEYS_MAX}")]
 pub struct TooManyKeys(pub usize);
 
-/// Why a manifest counts for nothing: `manifest_rejected` (SYNC-4, UPD-4, UPD-6).
+/// The reason that a manifest failed verification. Reported as `manifest_rejected` (SYNC-4, UPD-4,
+/// UPD-6).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestRejected {
     /// No release key is built in.
     #[error("no release key is built into this agent, so it rejects every manifest")]
     NoReleaseKeys,
-    /// The envelope says that it holds something else.
+    /// The envelope declares a different payload type.
     #[error("the envelope's payload type is {0:?}, not {PAYLOAD_TYPE}")]
     PayloadType(String),
-    /// More signatures than are looked at.
+    /// The envelope exceeds the signature limit.
     #[error("the envelope has {0} signatures; the limit is {MANIFEST_SIGNATURES_MAX}")]
     TooManySignatures(usize),
-    /// No signature is a release key's.
+    /// No signature matches a release key.
     #[error("no signature matches a release key built into this agent")]
     Signature,
-    /// Signed, but not a manifest.
+    /// The signature is valid, but the payload is not a manifest.
     #[error("the signed payload is not a manifest: {0}")]
-    Payload(JsonRefusal),
-    /// Signed, but of another release (UPD-6).
+    Payload(JsonError),
+    /// The signature is valid, but the manifest is for another release (UPD-6).
     #[error("the manifest of release {expected} names release {named}")]
     OtherRelease {
-        /// The release that was asked for.
+        /// The requested release.
         expected: ReleaseVersion,
         /// The release that the manifest names.
         named: ReleaseVersion,
@@ -93,12 +96,12 @@ pub enum ManifestRejected {
 }
 
 impl ReleaseKeys {
-    /// No keys: every manifest is refused.
+    /// An empty key set, which rejects every manifest.
     pub const fn none() -> Self {
-        Self::of(Vec::new())
+        Self::from_keys(Vec::new())
     }
 
-    const fn of(keys: Vec<VerifyingKey>) -> Self {
+    const fn from_keys(keys: Vec<VerifyingKey>) -> Self {
         Self {
             keys,
             dialect: None,
@@ -106,13 +109,13 @@ impl ReleaseKeys {
         }
     }
 
-    /// These keys, at most [`RELEASE_KEYS_MAX`].
+    /// Creates a key set. Fails with more than [`RELEASE_KEYS_MAX`] keys.
     pub fn new(keys: impl IntoIterator<Item = VerifyingKey>) -> Result<Self, TooManyKeys> {
         let keys: Vec<_> = keys.into_iter().collect();
         if keys.len() > RELEASE_KEYS_MAX {
             Err(TooManyKeys(keys.len()))
         } else {
-            Ok(Self::of(keys))
+            Ok(Self::from_keys(keys))
         }
     }
 
@@ -124,22 +127,21 @@ impl ReleaseKeys {
             dialect: dialect
                 .translates(Message::Manifest)
                 .then(|| dialect.clone()),
-            ..Self::of(self.keys)
+            ..Self::from_keys(self.keys)
         }
     }
 
-    /// The IDs of the keys, in their order (CMD-4).
+    /// The key IDs, in order (CMD-4).
     pub fn ids(&self) -> impl Iterator<Item = KeyId> + '_ {
         self.keys.iter().map(VerifyingKey::key_id)
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// The manifest in an envelope, if a release key signed it and it names the release that was asked for. Nothing of
-    /// the payload is looked at before its signature.
+    /// Returns the manifest if a release key signed it and it is for the `expected` release. The
+    /// payload is parsed only after its signature has been verified.
     pub fn verify(
         &self,
         signed: &SignedManifest,
@@ -147,7 +149,7 @@ impl ReleaseKeys {
     ) -> Result<Verified<Manifest>, ManifestRejected> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let manifest = match &*last {
-            Some((known, manifest)) if known == signed => manifest.clone(),
+            Some((cached, manifest)) if cached == signed => manifest.clone(),
             _ => {
                 let manifest = self.open(signed)?;
                 last.insert((signed.clone(), manifest)).1.clone()
@@ -162,14 +164,14 @@ impl ReleaseKeys {
         Ok(manifest)
     }
 
-    /// The manifest in an envelope that one of the keys has signed.
+    /// Verifies the envelope's signature and parses its payload.
     fn open(&self, signed: &SignedManifest) -> Result<Verified<Manifest>, ManifestRejected> {
         if self.is_empty() {
             return Err(ManifestRejected::NoReleaseKeys);
         }
         if signed.payload_type != PAYLOAD_TYPE {
             return Err(ManifestRejected::PayloadType(
-                crate::id::shown(&signed.payload_type).to_owned(),
+                crate::id::truncate_for_error(&signed.payload_type).to_owned(),
             ));
         }
         if signed.signatures.len() > MANIFEST_SIGNATURES_MAX {
@@ -201,7 +203,7 @@ impl Clone for ReleaseKeys {
     fn clone(&self) -> Self {
         Self {
             dialect: self.dialect.clone(),
-            ..Self::of(self.keys.clone())
+            ..Self::from_keys(self.keys.clone())
         }
     }
 }
@@ -214,7 +216,7 @@ impl PartialEq for ReleaseKeys {
 
 impl Eq for ReleaseKeys {}
 
-/// Something that a release key has signed. Only [`ReleaseKeys::verify`] makes one; a clone is a counter.
+/// A value signed by a release key. Only [`ReleaseKeys::verify`] creates one. Cloning is cheap.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Verified<T>(Arc<T>);
 
@@ -232,8 +234,8 @@ impl<T> Clone for Verified<T> {
     }
 }
 
-/// Puts a payload into an envelope with one signature. What the payload says is not looked at: a portal under test also
-/// signs what it should not.
+/// Wraps a payload in an envelope with one signature. The payload is not validated, so that tests
+/// can sign invalid manifests.
 pub fn sign_manifest(key: &SigningKey, payload: impl Into<Arc<[u8]>>) -> SignedManifest {
     let payload = payload.into();
     let signature = key.sign(&pae(PAYLOAD_TYPE, &payload));
@@ -247,8 +249,8 @@ pub fn sign_manifest(key: &SigningKey, payload: impl Into<Arc<[u8]>>) -> SignedM
     }
 }
 
-/// DSSE's pre-authentication encoding: `DSSEv1 SP len(type) SP type SP len(payload) SP payload`, lengths in bytes as
-/// decimal.
+/// DSSE's pre-authentication encoding: `DSSEv1 SP len(type) SP type SP len(payload) SP payload`.
+/// Lengths are decimal byte counts.
 pub fn pae(payload_type: &str, payload: &[u8]) -> Vec<u8> {
     let mut bytes = format!(
         "DSSEv1 {} {payload_type} {} ",
@@ -260,7 +262,7 @@ pub fn pae(payload_type: &str, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Bytes as standard base64 with padding, canonical (WIRE-6, KEY-2).
+/// Serializes bytes as canonical standard base64 with padding (WIRE-6, KEY-2).
 pub(crate) mod base64_text {
     use super::*;
 
@@ -274,7 +276,7 @@ pub(crate) mod base64_text {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Arc<[u8]>, D::Error> {
-        deserializer.deserialize_str(crate::words::WordVisitor {
+        deserializer.deserialize_str(crate::string_enum::StrVisitor {
             expecting: "standard base64 with padding",
             read: |text: &str| {
                 BASE64
@@ -316,10 +318,10 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_counts_only_as_a_release_keys_word_upd_4_upd_6_sync_4() {
-        let right = sign_manifest(&key(1), payload("2026.11.1"));
+    fn accepts_only_manifests_signed_by_release_key_upd_4_upd_6_sync_4() {
+        let valid = sign_manifest(&key(1), payload("2026.11.1"));
         let changed = |change: fn(&mut SignedManifest)| {
-            let mut signed = right.clone();
+            let mut signed = valid.clone();
             change(&mut signed);
             signed
         };
@@ -327,23 +329,23 @@ mod tests {
             NoReleaseKeys, OtherRelease, Payload, PayloadType, Signature, TooManySignatures,
         };
         type Rejected = fn(&ManifestRejected) -> bool;
-        let rows: &[(&str, &[u8], SignedManifest, Option<Rejected>)] = &[
-            ("by the first key", &[1, 2], right.clone(), None),
-            ("by the second key", &[2, 1], right.clone(), None),
+        let cases: &[(&str, &[u8], SignedManifest, Option<Rejected>)] = &[
+            ("by the first key", &[1, 2], valid.clone(), None),
+            ("by the second key", &[2, 1], valid.clone(), None),
             (
                 "no key built in",
                 &[],
-                right.clone(),
-                Some(|why| *why == NoReleaseKeys),
+                valid.clone(),
+                Some(|error| *error == NoReleaseKeys),
             ),
             (
                 "by another key",
                 &[2, 3],
-                right.clone(),
-                Some(|why| *why == Signature),
+                valid.clone(),
+                Some(|error| *error == Signature),
             ),
             (
-                "the hint names nobody",
+                "an unknown key hint",
                 &[1],
                 changed(|signed| signed.signatures[0].keyid = Some("0000000000000000".into())),
                 None,
@@ -355,7 +357,7 @@ mod tests {
                 None,
             ),
             (
-                "a signature of another algorithm beside it",
+                "an additional signature of another algorithm",
                 &[1],
                 changed(|signed| {
                     signed.signatures.insert(
@@ -372,60 +374,60 @@ mod tests {
                 "no signature",
                 &[1],
                 changed(|signed| signed.signatures.clear()),
-                Some(|why| *why == Signature),
+                Some(|error| *error == Signature),
             ),
             (
                 "too many signatures",
                 &[1],
                 changed(|signed| signed.signatures = vec![signed.signatures[0].clone(); 17]),
-                Some(|why| *why == TooManySignatures(17)),
+                Some(|error| *error == TooManySignatures(17)),
             ),
             (
                 "another payload type",
                 &[1],
                 changed(|signed| signed.payload_type = "application/json".into()),
-                Some(|why| matches!(why, PayloadType(_))),
+                Some(|error| matches!(error, PayloadType(_))),
             ),
             (
-                "one byte of the payload",
+                "a modified payload",
                 &[1],
                 changed(|signed| {
                     let mut payload = signed.payload.to_vec();
                     payload.push(b' ');
                     signed.payload = payload.into();
                 }),
-                Some(|why| *why == Signature),
+                Some(|error| *error == Signature),
             ),
             (
-                "signed nonsense",
+                "a signed payload that is not a manifest",
                 &[1],
                 sign_manifest(&key(1), *b"{\"version\": \"2026.11.1\"}"),
-                Some(|why| matches!(why, Payload(JsonRefusal::Shape { .. }))),
+                Some(|error| matches!(error, Payload(JsonError::Shape { .. }))),
             ),
             (
-                "a signed member twice",
+                "a signed payload with a duplicate field",
                 &[1],
                 sign_manifest(&key(1), *b"{\"floor\": 1, \"floor\": 2}"),
-                Some(|why| matches!(why, Payload(JsonRefusal::Syntax(_)))),
+                Some(|error| matches!(error, Payload(JsonError::Syntax(_)))),
             ),
             (
-                "signed, of another release",
+                "a signed manifest for another release",
                 &[1],
                 sign_manifest(&key(1), payload("2026.10.9")),
-                Some(|why| matches!(why, OtherRelease { .. })),
+                Some(|error| matches!(error, OtherRelease { .. })),
             ),
         ];
-        for (row, built_in, signed, rejected) in rows {
-            match (keys(built_in).verify(signed, &release()), rejected) {
-                (Ok(manifest), None) => assert_eq!(manifest.floor, 12, "{row}"),
-                (Err(why), Some(is)) => assert!(is(&why), "{row}: {why}"),
-                (found, _) => panic!("{row}: {found:?}"),
+        for (label, key_seeds, signed, rejected) in cases {
+            match (keys(key_seeds).verify(signed, &release()), rejected) {
+                (Ok(manifest), None) => assert_eq!(manifest.floor, 12, "{label}"),
+                (Err(error), Some(is_expected)) => assert!(is_expected(&error), "{label}: {error}"),
+                (result, _) => panic!("{label}: {result:?}"),
             }
         }
     }
 
     #[test]
-    fn a_signature_is_over_the_type_too() {
+    fn signature_covers_payload_type() {
         let bare = key(1).sign(&payload("2026.11.1"));
         let mut signed = sign_manifest(&key(1), payload("2026.11.1"));
         signed.signatures[0].sig = Arc::from(bare.0);
@@ -433,7 +435,7 @@ mod tests {
             keys(&[1]).verify(&signed, &release()),
             Err(ManifestRejected::Signature)
         );
-        // The example of DSSE's own specification.
+        // The example from the DSSE specification.
         assert_eq!(
             pae("http://example.com/HelloWorld", b"hello world"),
             b"DSSEv1 29 http://example.com/HelloWorld 11 hello world"
@@ -441,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_has_at_most_two_release_keys_upd_4() {
+    fn at_most_two_release_keys_upd_4() {
         let three = [1, 2, 3].map(|seed| VerifyingKey::parse(&key(seed).public()).unwrap());
         assert_eq!(ReleaseKeys::new(three), Err(TooManyKeys(3)));
         let ids: Vec<_> = keys(&[2, 1]).ids().collect();

@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap reports the offending line"
 )]
 
 use std::borrow::Cow;
@@ -12,7 +12,7 @@ use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::json::RawJson;
 use protocol::pbx::call::{Reply, read_reply};
-use protocol::pbx::sync::{DesiredState, DocumentRefusal};
+use protocol::pbx::sync::{DesiredState, DocumentError};
 use protocol::problem::ProblemCode;
 use protocol::sign::{SigningKey, VerifyingKey, canonical};
 use protocol::time::UnixSeconds;
@@ -25,7 +25,7 @@ fn dialect(file: Value) -> Dialect {
 
 fn read(dialect: &Dialect, message: Message, wire: &str) -> Result<Value, String> {
     let canonical = dialect.to_canonical(message, wire.as_bytes());
-    Ok(serde_json::from_slice(&canonical.map_err(|why| why.to_string())?).unwrap())
+    Ok(serde_json::from_slice(&canonical.map_err(|error| error.to_string())?).unwrap())
 }
 
 fn write(dialect: &Dialect, message: Message, canonical: &Value) -> Value {
@@ -41,7 +41,7 @@ const REQUEST: SignedRequest<'_> = SignedRequest {
 };
 
 #[test]
-fn the_default_dialect_does_not_parse_or_copy() {
+fn default_dialect_does_not_parse_or_copy() {
     for dialect in [
         Dialect::default(),
         dialect(json!({"signature_encoding": "base64", "base_path": "/x"})),
@@ -157,7 +157,7 @@ fn json_stays_strict_key_2() {
 }
 
 #[test]
-fn a_secret_in_another_form_is_unsealed_seal_2() {
+fn secret_in_wrong_form_is_unsealed_seal_2() {
     let box_text = "A".repeat(64);
     for (form, secret) in [
         (json!("{box}"), json!("in clear")),
@@ -181,16 +181,16 @@ fn a_secret_in_another_form_is_unsealed_seal_2() {
             &wire,
         )
         .unwrap();
-        let refusal = DesiredState::read(&RawJson::of(&response["desired"])).unwrap_err();
+        let error = DesiredState::read(&RawJson::of(&response["desired"])).unwrap_err();
         assert!(
-            matches!(&refusal, DocumentRefusal::UnsealedSecret { field, .. } if field == "secrets.hcloud_token"),
-            "{wire}: {refusal}"
+            matches!(&error, DocumentError::UnsealedSecret { field, .. } if field == "secrets.hcloud_token"),
+            "{wire}: {error}"
         );
     }
 }
 
 #[test]
-fn a_manifest_is_verified_as_signed_and_then_translated_upd_4() {
+fn manifest_is_verified_before_translation_upd_4() {
     let dialect = dialect(
         json!({"field_naming": "camelCase", "fields": {"manifest": {"floor": "rollback.floor"}}}),
     );
@@ -209,7 +209,7 @@ fn a_manifest_is_verified_as_signed_and_then_translated_upd_4() {
         Err(ManifestRejected::Payload(_))
     ));
 
-    // What an agent stores and verifies after a restart.
+    // An agent stores the envelope and verifies it again after a restart.
     let stored = serde_json::from_str(&serde_json::to_string(&signed).unwrap()).unwrap();
     let restarted = keys.clone();
     assert_eq!(restarted.verify(&stored, &release).unwrap().floor, 12);
@@ -250,22 +250,26 @@ fn only_listed_statuses_are_a_success() {
 }
 
 #[test]
-fn one_bad_field_of_an_error_hides_no_other_wire_4() {
+fn invalid_error_field_does_not_affect_others_wire_4() {
     let dialect = dialect(json!({
         "body_time_format": "unix_seconds", "fields": {"error": {".": "error"}}, "values": {"error_code": {"clock_skew": "DRIFT"}},
     }));
     let body = br#"{"code": "revoked", "error": {"code": "DRIFT", "portal_time": "now", "detail": "late"}}"#;
-    let Reply::Refused(refusal) = read_reply(&dialect, Endpoint::Sync, 409, &[], body) else {
+    let Reply::Refused(response) = read_reply(&dialect, Endpoint::Sync, 409, &[], body) else {
         panic!("409 is an error");
     };
     assert_eq!(
-        (refusal.code, refusal.portal_time, refusal.detail.as_deref()),
+        (
+            response.code,
+            response.portal_time,
+            response.detail.as_deref()
+        ),
         (Some(ProblemCode::ClockSkew), None, Some("late"))
     );
 }
 
 #[test]
-fn templates_give_the_signed_string_sign_2() {
+fn renders_signed_string_templates_sign_2() {
     for (template, expected) in [
         (
             "{timestamp}.{method}.{path}.{body_sha256}",
@@ -305,21 +309,30 @@ fn timestamp_headers_have_one_range_in_every_format() {
 
 #[test]
 fn unsafe_and_contradictory_settings_are_rejected() {
-    let signs = |template: &str| json!({"signed_string": template});
-    let moves = |from: &str, to: &str| json!({"fields": {"sync_response": {from: to}}});
+    let with_template = |template: &str| json!({"signed_string": template});
+    let with_move = |from: &str, to: &str| json!({"fields": {"sync_response": {from: to}}});
     for (file, cause) in [
-        (signs("{path} {timestamp} {body}"), "add {method}"),
-        (signs("{method} {timestamp} {body}"), "add {path}"),
-        (signs("{method} {path} {body}"), "add {timestamp}"),
-        (signs("{method} {path} {timestamp}"), "add {body_sha256}"),
-        (signs("{method}{path}{timestamp}{body_sha256}"), "ambiguous"),
-        (signs("{timestamp}.{method}.{path}.{body}"), "ambiguous"),
+        (with_template("{path} {timestamp} {body}"), "add {method}"),
+        (with_template("{method} {timestamp} {body}"), "add {path}"),
+        (with_template("{method} {path} {body}"), "add {timestamp}"),
         (
-            signs("{method} {path} {timestamp} {body} {nonce}"),
+            with_template("{method} {path} {timestamp}"),
+            "add {body_sha256}",
+        ),
+        (
+            with_template("{method}{path}{timestamp}{body_sha256}"),
+            "ambiguous",
+        ),
+        (
+            with_template("{timestamp}.{method}.{path}.{body}"),
+            "ambiguous",
+        ),
+        (
+            with_template("{method} {path} {timestamp} {body} {nonce}"),
             "not a placeholder",
         ),
         (
-            signs(r"{method}\n{path}\n{timestamp}\n{body}"),
+            with_template(r"{method}\n{path}\n{timestamp}\n{body}"),
             "double quotes",
         ),
         (json!({"sealed_form": "plain"}), "{box} exactly once"),
@@ -345,40 +358,40 @@ fn unsafe_and_contradictory_settings_are_rejected() {
         (json!({"bundle_encoding": "hex"}), "size limit"),
         (json!({"fields": {"sync": {}}}), "sync_request"),
         (
-            moves("portalTime", "portal_time"),
+            with_move("portalTime", "portal_time"),
             "use one of portal_time, desired",
         ),
         (
-            moves("desired.addons[].options.x", "y"),
+            with_move("desired.addons[].options.x", "y"),
             "the protocol's name",
         ),
-        (moves("portal_time", "desired"), "both be at desired"),
+        (with_move("portal_time", "desired"), "both be at desired"),
         (
-            moves("portal_time", "desired.time"),
+            with_move("portal_time", "desired.time"),
             "lost when that is null",
         ),
         (
-            moves("desired.secrets", "desired.release.secrets"),
+            with_move("desired.secrets", "desired.release.secrets"),
             "cannot hold",
         ),
         (
-            moves(
+            with_move(
                 "desired.addons[].secret_options",
                 "desired.addons[].options.secret",
             ),
             "cannot hold",
         ),
         (
-            moves("desired.addons[].name", "id"),
+            with_move("desired.addons[].name", "id"),
             "desired.addons[].name\"",
         ),
-        (moves("portal_time", "times[].now"), "into a list"),
+        (with_move("portal_time", "times[].now"), "into a list"),
         (json!({"values": {"x": {}}}), "unknown table"),
         (
             json!({"fields": {"sync_response": {"desired": "a.b", "desired.host": "a"}}}),
             "its own field",
         ),
-        (moves("portal_time", "a..b"), "joined by dots"),
+        (with_move("portal_time", "a..b"), "joined by dots"),
         (
             json!({"member_code": "a", "fields": {"error": {"code": "b"}}}),
             "member_code renames",

@@ -1,27 +1,28 @@
-//! The messages as the protocol's document shows them, and what each side must take or refuse in them.
+//! Tests the example messages from the protocol specification, and the variations that must be
+//! accepted or rejected.
 //!
-//! Reading of what came back, statuses and headers included, is in `replies.rs`.
+//! `replies.rs` tests response parsing, including statuses and headers.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap reports the offending line"
 )]
 
 use std::sync::Arc;
 
 use protocol::id::Generation;
-use protocol::json::{self, JsonRefusal};
+use protocol::json::{self, JsonError};
 use protocol::limits::DIAGNOSTICS_BYTES_MAX;
 use protocol::pbx::call::Request;
-use protocol::pbx::enroll::{EnrollAnswer, EnrollRequest};
+use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::pbx::operation::{
-    AccessRevokeParams, EventState, EventsRefused, OperationEvent, OperationEvents, OperationKind,
-    OperationOffer, OperationResult, Params, ParamsRefusal, Step,
+    AccessRevokeParams, EventState, InvalidEvents, OperationEvent, OperationEvents, OperationKind,
+    OperationOffer, OperationResult, Params, ParamsError, Step,
 };
 use protocol::pbx::release::Manifest;
-use protocol::pbx::rotate::{RotateKeyAnswer, RotateKeyRequest};
+use protocol::pbx::rotate::{RotateKeyRequest, RotateKeyResponse};
 use protocol::pbx::sync::{
-    AddonState, DesiredState, DocumentRefusal, DocumentResult, IngressMode, SyncAnswer, SyncReport,
+    AddonState, DesiredState, DocumentError, DocumentResult, IngressMode, SyncReport, SyncResponse,
 };
 use protocol::seal::{Sealed, SecretText};
 use serde::Serialize;
@@ -47,7 +48,7 @@ fn enroll_request() -> Value {
            "agent_version": "1.4.0", "arch": "amd64"})
 }
 
-fn enroll_answer() -> Value {
+fn enroll_response() -> Value {
     json!({"agent_id": "agt_01J9", "portal_time": "2026-11-30T01:02:03Z", "release": "2026.11.1",
            "k3s": {"config": {"cluster-init": true, "etcd-s3": true, "etcd-s3-config-secret": "pbx-etcd-s3"},
                    "token": sealed(), "agent_token": sealed()},
@@ -83,7 +84,7 @@ fn offer() -> Value {
            "consent": null})
 }
 
-fn sync_answer() -> Value {
+fn sync_response() -> Value {
     json!({"portal_time": "2026-11-30T01:02:03Z", "desired": desired(), "operation": offer()})
 }
 
@@ -109,14 +110,14 @@ fn rotate_request() -> Value {
     json!({"signing_key": KEY, "sealing_key": KEY, "proof": format!("{}{}", "A".repeat(86), "==")})
 }
 
-/// The value, read and written again.
-fn again<T: DeserializeOwned + Serialize>(value: &Value) -> Value {
-    let read: T =
-        json::parse(value.to_string().as_bytes()).unwrap_or_else(|why| panic!("{why}: {value}"));
-    serde_json::to_value(read).unwrap()
+/// Deserializes and reserializes a value.
+fn round_trip<T: DeserializeOwned + Serialize>(value: &Value) -> Value {
+    let parsed: T = json::parse(value.to_string().as_bytes())
+        .unwrap_or_else(|error| panic!("{error}: {value}"));
+    serde_json::to_value(parsed).unwrap()
 }
 
-/// Members that may be null, and so may be left out (`.` between levels, `0` the first item).
+/// Fields that may be null or absent. `.` separates levels, and `0` is the first array item.
 const NULLABLE: [(&str, &[&str]); 6] = [
     (
         "SyncReport",
@@ -130,7 +131,10 @@ const NULLABLE: [(&str, &[&str]); 6] = [
             "last_error",
         ],
     ),
-    ("SyncAnswer", &["desired", "operation", "operation.consent"]),
+    (
+        "SyncResponse",
+        &["desired", "operation", "operation.consent"],
+    ),
     (
         "OperationEvents",
         &[
@@ -153,29 +157,29 @@ fn nullable(message: &str) -> &'static [&'static str] {
         .map_or(&[], |(_, paths)| paths)
 }
 
-/// Every path of an object's members, down through objects and first items.
-fn paths(value: &Value, prefix: &str, found: &mut Vec<String>) {
-    let mut below = |name: &str, value: &Value| {
+/// Collects the path of every field, descending into objects and into the first item of each array.
+fn paths(value: &Value, prefix: &str, output: &mut Vec<String>) {
+    let mut visit_child = |name: &str, value: &Value| {
         let path = if prefix.is_empty() {
             name.to_owned()
         } else {
             format!("{prefix}.{name}")
         };
         if value.is_object() || value.is_array() {
-            paths(value, &path, found);
+            paths(value, &path, output);
         }
         path
     };
     match value {
-        Value::Object(members) => {
-            let own: Vec<_> = members
+        Value::Object(fields) => {
+            let child_paths: Vec<_> = fields
                 .iter()
-                .map(|(name, value)| below(name, value))
+                .map(|(name, value)| visit_child(name, value))
                 .collect();
-            found.extend(own);
+            output.extend(child_paths);
         }
         Value::Array(items) => {
-            items.first().map(|item| below("0", item));
+            items.first().map(|item| visit_child("0", item));
         }
         _ => {}
     }
@@ -201,59 +205,59 @@ fn parent<'a>(
     )
 }
 
-/// The example is read and written as it stands; a member may be left out, or be null, exactly where it may; an object
-/// takes members that nobody knows (WIRE-5), and is never an array (KEY-2).
-fn check<T: DeserializeOwned + Serialize>(message: &str, example: &Value, free: &[&str]) {
-    assert_eq!(again::<T>(example), *example, "{message}");
+/// Checks that the example round-trips and that only nullable fields may be null or absent. Also
+/// checks that objects accept unknown fields (WIRE-5) and cannot be replaced by arrays (KEY-2).
+fn check<T: DeserializeOwned + Serialize>(message: &str, example: &Value, free_form: &[&str]) {
+    assert_eq!(round_trip::<T>(example), *example, "{message}");
     let mut all = Vec::new();
     paths(example, "", &mut all);
-    // Below these the members are not the protocol's.
+    // The contents of sealed wrappers and free-form objects are not protocol fields.
     let all: Vec<_> = all
         .into_iter()
         .filter(|path| {
             !path.ends_with(".sealed")
-                && !free
+                && !free_form
                     .iter()
                     .any(|free| path.starts_with(&format!("{free}.")))
         })
         .collect();
-    assert!(all.len() > 2, "{message} has members");
-    let is_right = |changed: &Value| json::parse::<T>(changed.to_string().as_bytes()).is_ok();
+    assert!(all.len() > 2, "{message} has fields");
+    let parses = |changed: &Value| json::parse::<T>(changed.to_string().as_bytes()).is_ok();
     for path in &all {
         let optional = nullable(message).contains(&path.as_str());
         let mut changed = example.clone();
-        let (members, name) = parent(&mut changed, path);
-        members.remove(&name);
-        assert_eq!(is_right(&changed), optional, "{message} without {path}");
-        let (members, name) = parent(&mut changed, path);
-        members.insert(name, Value::Null);
-        let takes_all = path == "operation.params"; // raw text: its own reading refuses what is wrong with it
+        let (fields, name) = parent(&mut changed, path);
+        fields.remove(&name);
+        assert_eq!(parses(&changed), optional, "{message} without {path}");
+        let (fields, name) = parent(&mut changed, path);
+        fields.insert(name, Value::Null);
+        let accepts_any = path == "operation.params"; // raw text, validated in the second stage
         assert_eq!(
-            is_right(&changed),
-            optional || takes_all,
+            parses(&changed),
+            optional || accepts_any,
             "{message} with null as {path}"
         );
 
         let mut changed = example.clone();
-        let (members, name) = parent(&mut changed, path);
-        if let Some(Value::Object(object)) = members.get(&name).cloned() {
+        let (fields, name) = parent(&mut changed, path);
+        if let Some(Value::Object(object)) = fields.get(&name).cloned() {
             let is_sealed = object.contains_key("sealed");
-            members.insert(
+            fields.insert(
                 name.clone(),
                 Value::Array(object.values().cloned().collect()),
             );
-            if !free.contains(&path.as_str()) {
-                assert!(!is_right(&changed), "{message} with an array as {path}");
+            if !free_form.contains(&path.as_str()) {
+                assert!(!parses(&changed), "{message} with an array as {path}");
             }
             let mut changed = example.clone();
-            let (members, name) = parent(&mut changed, path);
-            members[&name]["unheard_of"] = json!({"of": [1]});
-            // SEAL-2: but a sealed wrapper has exactly one member.
+            let (fields, name) = parent(&mut changed, path);
+            fields[&name]["unheard_of"] = json!({"of": [1]});
+            // SEAL-2: a sealed wrapper is the exception, and has exactly one field.
             let secret_options = path.ends_with("secret_options");
             assert_eq!(
-                is_right(&changed),
+                parses(&changed),
                 !is_sealed && !secret_options,
-                "{message} with an unknown member in {path}"
+                "{message} with an unknown field in {path}"
             );
         }
     }
@@ -261,13 +265,13 @@ fn check<T: DeserializeOwned + Serialize>(message: &str, example: &Value, free: 
 
 // rule WIRE-5, KEY-2
 #[test]
-fn every_message_is_as_the_document_shows_it_wire_5_key_2() {
+fn messages_match_specification_wire_5_key_2() {
     check::<EnrollRequest>("EnrollRequest", &enroll_request(), &[]);
-    check::<EnrollAnswer>("EnrollAnswer", &enroll_answer(), &["k3s.config"]);
+    check::<EnrollResponse>("EnrollResponse", &enroll_response(), &["k3s.config"]);
     check::<SyncReport>("SyncReport", &sync_report(), &[]);
-    check::<SyncAnswer>(
-        "SyncAnswer",
-        &sync_answer(),
+    check::<SyncResponse>(
+        "SyncResponse",
+        &sync_response(),
         &["desired", "operation.params"],
     );
     check::<DesiredState>(
@@ -279,13 +283,13 @@ fn every_message_is_as_the_document_shows_it_wire_5_key_2() {
     check::<Manifest>("Manifest", &manifest(), &[]);
     check::<RotateKeyRequest>("RotateKeyRequest", &rotate_request(), &[]);
     assert_eq!(
-        again::<RotateKeyAnswer>(&json!({"active_key_id": "66687aadf862bd77"})),
+        round_trip::<RotateKeyResponse>(&json!({"active_key_id": "66687aadf862bd77"})),
         json!({"active_key_id": "66687aadf862bd77"})
     );
 }
 
 #[test]
-fn a_body_is_the_same_bytes_each_time_and_empty_for_a_get() {
+fn body_is_deterministic_and_empty_for_get() {
     let report: SyncReport = serde_json::from_value(sync_report()).unwrap();
     let body = Request::Sync(report.clone().into()).body();
     assert_eq!(body, Request::Sync(report.into()).body());
@@ -301,24 +305,24 @@ fn a_body_is_the_same_bytes_each_time_and_empty_for_a_get() {
     );
 }
 
-// A portal that keeps texts in PostgreSQL refuses U+0000, and events that are refused never arrive.
+// A portal that stores text in PostgreSQL rejects U+0000, so such events would never be delivered.
 #[test]
-fn a_log_with_nul_does_not_keep_its_events_from_arriving() {
-    let mut written = events();
-    written["events"][0]["log_tail"] = json!(["disk\0full", r"C:\u0000", "\\\0"]);
+fn nul_in_log_is_replaced() {
+    let mut json_events = events();
+    json_events["events"][0]["log_tail"] = json!(["disk\0full", r"C:\u0000", "\\\0"]);
     let request = Request::Events {
         operation: "op_1".parse().unwrap(),
-        body: Arc::new(serde_json::from_value(written).unwrap()),
+        body: Arc::new(serde_json::from_value(json_events).unwrap()),
     };
     let body = request.body();
     assert_eq!(json::nuls(&body).count(), 0);
-    let came: Value = serde_json::from_slice(&body).unwrap();
+    let received: Value = serde_json::from_slice(&body).unwrap();
     let tail = json!(["disk\u{fffd}full", r"C:\u0000", "\\\u{fffd}"]);
-    assert_eq!(came["events"][0]["log_tail"], tail);
+    assert_eq!(received["events"][0]["log_tail"], tail);
 }
 
 #[test]
-fn a_document_says_what_it_is_to_be() {
+fn parses_desired_state() {
     let raw = to_raw_value(&desired()).unwrap();
     let desired = DesiredState::read(&raw).unwrap();
     assert_eq!(desired.generation, Generation(18));
@@ -346,46 +350,46 @@ fn a_document_says_what_it_is_to_be() {
     );
 }
 
-/// Every secret of a document, in clear: the document is refused by that field's name, with its generation, whatever else
-/// is wrong with it.
+/// If any secret is in plaintext, the error names that field and the generation, regardless of
+/// other errors in the document.
 // rule SEAL-2
 #[test]
-fn a_secret_in_clear_refuses_the_document_seal_2() {
+fn plaintext_secret_rejects_document_seal_2() {
     let read = |document: &Value| DesiredState::read(&to_raw_value(document).unwrap()).unwrap_err();
-    let right = DesiredState::read(&to_raw_value(&desired()).unwrap()).unwrap();
-    for (field, _) in right.sealed_values() {
-        for clear in [
+    let valid = DesiredState::read(&to_raw_value(&desired()).unwrap()).unwrap();
+    for (field, _) in valid.sealed_values() {
+        for plaintext in [
             json!("canary"),
             json!(null),
             json!({"sealed": "canary!"}),
             json!({"sealed": "AAAA", "x": 1}),
         ] {
-            for also_wrong in [
+            for other_error in [
                 None,
                 Some(("release", json!("../x"))),
                 Some(("host", json!(1))),
             ] {
                 let mut document = desired();
                 let pointer = format!("/{}", field.replace("[0]", ".0").replace('.', "/"));
-                *document.pointer_mut(&pointer).unwrap() = clear.clone();
-                if let Some((member, value)) = &also_wrong {
-                    document[member] = value.clone();
+                *document.pointer_mut(&pointer).unwrap() = plaintext.clone();
+                if let Some((key, value)) = &other_error {
+                    document[key] = value.clone();
                 }
-                let refusal = read(&document);
-                let expected = DocumentRefusal::UnsealedSecret {
+                let error = read(&document);
+                let expected = DocumentError::UnsealedSecret {
                     field: field.clone(),
                     generation: Some(Generation(18)),
                 };
-                assert_eq!(refusal, expected);
-                assert_eq!(refusal.result(), DocumentResult::UnsealedSecret);
-                assert!(!refusal.to_string().contains("canary"));
+                assert_eq!(error, expected);
+                assert_eq!(error.result(), DocumentResult::UnsealedSecret);
+                assert!(!error.to_string().contains("canary"));
             }
         }
     }
 }
 
 #[test]
-fn a_refused_document_still_has_its_generation() {
+fn rejected_document_retains_generation() {
     for (change, path, generation) in [
         (json!({"release": "a/b"}), "release", Some(18)),
         (
@@ -402,22 +406,22 @@ fn a_refused_document_still_has_its_generation() {
         ),
     ] {
         let mut document = desired();
-        for (member, value) in change.as_object().unwrap() {
-            document[member] = value.clone();
+        for (key, value) in change.as_object().unwrap() {
+            document[key] = value.clone();
         }
-        let refusal = DesiredState::read(&to_raw_value(&document).unwrap()).unwrap_err();
-        assert_eq!(refusal.generation(), generation.map(Generation), "{change}");
-        assert_eq!(refusal.result(), DocumentResult::Failed);
-        let DocumentRefusal::Shape {
-            why: JsonRefusal::Shape { path: found, .. },
+        let error = DesiredState::read(&to_raw_value(&document).unwrap()).unwrap_err();
+        assert_eq!(error.generation(), generation.map(Generation), "{change}");
+        assert_eq!(error.result(), DocumentResult::Failed);
+        let DocumentError::Shape {
+            why: JsonError::Shape { path: actual, .. },
             ..
-        } = refusal
+        } = error
         else {
-            panic!("{refusal}");
+            panic!("{error}");
         };
-        assert_eq!(found, path);
+        assert_eq!(actual, path);
     }
-    // No object at all, and an array for one.
+    // Values that are not objects, including an array in place of the object.
     for document in ["[]", "7", "\"x\"", "[18]"] {
         let raw = RawValue::from_string(document.to_owned()).unwrap();
         assert_eq!(
@@ -430,34 +434,34 @@ fn a_refused_document_still_has_its_generation() {
 
 // rule FILE-18
 #[test]
-fn a_document_with_a_name_that_leaves_its_directory_is_refused_with_the_name_file_18() {
+fn rejects_path_traversal_in_addon_name_file_18() {
     let mut document = desired();
     document["addons"][0]["name"] = json!("../../etc/cron.d/x");
-    let refusal = DesiredState::read(&to_raw_value(&document).unwrap()).unwrap_err();
-    assert!(
-        refusal.to_string().contains("../../etc/cron.d/x"),
-        "{refusal}"
-    );
+    let error = DesiredState::read(&to_raw_value(&document).unwrap()).unwrap_err();
+    assert!(error.to_string().contains("../../etc/cron.d/x"), "{error}");
 }
 
 // rule WIRE-5
 #[test]
-fn an_unknown_mode_or_state_is_kept_for_its_part_alone_wire_5() {
+fn unknown_ingress_mode_and_addon_state_are_preserved_wire_5() {
     let mut document = desired();
     document["host"]["ingress_mode"] = json!("gateway");
-    let read = DesiredState::read(&to_raw_value(&document).unwrap()).unwrap();
+    let parsed = DesiredState::read(&to_raw_value(&document).unwrap()).unwrap();
     assert_eq!(
-        read.host.ingress_mode,
+        parsed.host.ingress_mode,
         IngressMode::Unknown("gateway".into())
     );
     let mut report = sync_report();
     report["addons"][0]["state"] = json!("dreaming");
-    let read: SyncReport = json::parse(report.to_string().as_bytes()).unwrap();
-    assert_eq!(read.addons[0].state, AddonState::Unknown("dreaming".into()));
-    // Other words are closed.
+    let parsed: SyncReport = json::parse(report.to_string().as_bytes()).unwrap();
+    assert_eq!(
+        parsed.addons[0].state,
+        AddonState::Unknown("dreaming".into())
+    );
+    // Other enums reject unknown values.
     report["k3s"]["unit"] = json!("dreaming");
     assert!(json::parse::<SyncReport>(report.to_string().as_bytes()).is_err());
-    // A word is a string; serde's own form of an enum would also take this.
+    // An enum value must be a string. serde's derive would also accept this object.
     report["k3s"]["unit"] = json!({"active": null});
     assert!(json::parse::<SyncReport>(report.to_string().as_bytes()).is_err());
 }
@@ -469,7 +473,7 @@ fn read_offer(kind: &str, params: Value) -> OperationOffer {
     json::parse(offer.to_string().as_bytes()).unwrap()
 }
 
-/// Right parameters and a right result of every kind.
+/// Valid parameters and a valid result for every kind.
 fn kinds() -> Vec<(OperationKind, Value, Value)> {
     let row =
         |kind: &str, params: Value, result: Value| (OperationKind::from(kind), params, result);
@@ -529,29 +533,29 @@ fn kinds() -> Vec<(OperationKind, Value, Value)> {
 }
 
 #[test]
-fn every_kind_has_its_parameters_and_its_result() {
+fn params_and_results_round_trip_for_every_kind() {
     let kinds = kinds();
     let listed: Vec<_> = kinds.iter().map(|(kind, ..)| kind.clone()).collect();
     assert_eq!(listed, OperationKind::KNOWN);
     for (kind, params, result) in kinds {
-        let read = read_offer(kind.as_str(), params.clone())
+        let parsed = read_offer(kind.as_str(), params.clone())
             .params()
-            .unwrap_or_else(|why| panic!("{kind}: {why}"));
-        assert_eq!(read.kind(), kind);
-        assert_eq!(serde_json::to_value(read.to_raw()).unwrap(), params);
-        let read = OperationResult::read(&kind, &to_raw_value(&result).unwrap())
+            .unwrap_or_else(|error| panic!("{kind}: {error}"));
+        assert_eq!(parsed.kind(), kind);
+        assert_eq!(serde_json::to_value(parsed.to_raw()).unwrap(), params);
+        let parsed = OperationResult::read(&kind, &to_raw_value(&result).unwrap())
             .unwrap()
             .unwrap();
-        assert_eq!(serde_json::to_value(read.to_raw()).unwrap(), result);
-        // An array instead, and a number: of the wrong shape, in both.
-        for wrong in [json!([]), json!(1)] {
-            let refusal = read_offer(kind.as_str(), wrong.clone()).params();
+        assert_eq!(serde_json::to_value(parsed.to_raw()).unwrap(), result);
+        // An array or a number is a shape error, both as parameters and as a result.
+        for invalid in [json!([]), json!(1)] {
+            let result = read_offer(kind.as_str(), invalid.clone()).params();
             assert!(
-                matches!(refusal, Err(ParamsRefusal::Shape { .. })),
-                "{kind}: {refusal:?}"
+                matches!(result, Err(ParamsError::Shape { .. })),
+                "{kind}: {result:?}"
             );
             assert!(
-                OperationResult::read(&kind, &to_raw_value(&wrong).unwrap()).is_err(),
+                OperationResult::read(&kind, &to_raw_value(&invalid).unwrap()).is_err(),
                 "{kind}"
             );
         }
@@ -561,25 +565,25 @@ fn every_kind_has_its_parameters_and_its_result() {
 
 // rule OPS-5, WIRE-5
 #[test]
-fn an_unknown_kind_is_read_and_unsupported_ops_5_wire_5() {
+fn unknown_kind_parses_as_unsupported_ops_5_wire_5() {
     let offer = read_offer("shell.run", json!(["rm", "-rf", "/"]));
     assert_eq!(offer.kind, OperationKind::Unknown("shell.run".into()));
     assert_eq!(
         offer.params(),
-        Err(ParamsRefusal::Unsupported {
+        Err(ParamsError::Unsupported {
             kind: "shell.run".into()
         })
     );
     assert_eq!(offer.kind.steps(), &[]);
-    // The answer around it is read all the same.
-    let mut answer = sync_answer();
-    answer["operation"]["kind"] = json!("shell.run");
-    assert!(json::parse::<SyncAnswer>(answer.to_string().as_bytes()).is_ok());
+    // The enclosing response still parses.
+    let mut response = sync_response();
+    response["operation"]["kind"] = json!("shell.run");
+    assert!(json::parse::<SyncResponse>(response.to_string().as_bytes()).is_ok());
 }
 
 // rule OPS-10
 #[test]
-fn a_secret_in_clear_refuses_the_operation_ops_10() {
+fn plaintext_secret_rejects_operation_ops_10() {
     for (kind, params, fields) in [
         ("s3.verify", s3(), &["access_key", "secret_key"][..]),
         (
@@ -588,22 +592,22 @@ fn a_secret_in_clear_refuses_the_operation_ops_10() {
             &["token"],
         ),
     ] {
-        let right = read_offer(kind, params.clone()).params().unwrap();
-        let listed: Vec<_> = right
+        let valid = read_offer(kind, params.clone()).params().unwrap();
+        let listed: Vec<_> = valid
             .sealed_values()
             .into_iter()
             .map(|(field, _)| field)
             .collect();
         assert_eq!(listed, fields);
         for field in fields {
-            let mut clear = params.clone();
-            clear[field] = json!("canary");
-            clear["server_url"] = json!(7);
-            clear["bucket"] = json!(7);
-            let refusal = read_offer(kind, clear).params();
+            let mut plaintext = params.clone();
+            plaintext[field] = json!("canary");
+            plaintext["server_url"] = json!(7);
+            plaintext["bucket"] = json!(7);
+            let result = read_offer(kind, plaintext).params();
             assert_eq!(
-                refusal,
-                Err(ParamsRefusal::UnsealedSecret {
+                result,
+                Err(ParamsError::UnsealedSecret {
                     field: (*field).to_owned()
                 })
             );
@@ -622,7 +626,7 @@ fn a_secret_in_clear_refuses_the_operation_ops_10() {
 }
 
 #[test]
-fn access_is_taken_from_one_or_from_all() {
+fn revoke_requires_either_subject_or_everyone() {
     let read = |params: Value| read_offer("access.revoke", params).params().ok();
     assert_eq!(
         read(json!({"everyone": true})),
@@ -633,19 +637,19 @@ fn access_is_taken_from_one_or_from_all() {
         read(json!({"subject": "a"})),
         Some(Params::AccessRevoke(one))
     );
-    for wrong in [
+    for invalid in [
         json!({}),
         json!({"everyone": false}),
         json!({"subject": "a", "everyone": true}),
         json!({"everyone": 1}),
     ] {
-        assert_eq!(read(wrong.clone()), None, "{wrong}");
+        assert_eq!(read(invalid.clone()), None, "{invalid}");
     }
 }
 
 // rule OP-11
 #[test]
-fn a_bundle_has_its_limit_op_11() {
+fn enforces_bundle_size_limit_op_11() {
     let read = |length: usize| {
         let bundle =
             serde_json::to_value(Sealed::<SecretText>::from_bytes(vec![0; length])).unwrap();
@@ -658,7 +662,7 @@ fn a_bundle_has_its_limit_op_11() {
 
 // rule OPS-4
 #[test]
-fn three_steps_destroy_ops_4() {
+fn three_steps_are_destructive_ops_4() {
     let destructive: Vec<_> = Step::ALL
         .iter()
         .filter(|step| step.is_destructive())
@@ -667,7 +671,7 @@ fn three_steps_destroy_ops_4() {
     assert_eq!(destructive, ["reset_restore", "reboot", "clear_datastore"]);
 }
 
-/// The seed's table, step by step.
+/// Compares the steps with the table in the protocol specification.
 // rule OP-1, OP-2, OP-5, OP-7, OP-8, OP-9, OP-10, OP-11, OP-12
 #[test]
 fn every_kind_has_its_steps_in_order() {
@@ -693,12 +697,12 @@ fn every_kind_has_its_steps_in_order() {
         ("node.drain", "cordon evict report"),
         ("node.forget", "confirm_gone delete_node"),
     ];
-    let found = OperationKind::KNOWN.iter().map(|kind| {
+    let actual = OperationKind::KNOWN.iter().map(|kind| {
         let steps: Vec<_> = kind.steps().iter().map(Step::as_str).collect();
         (kind.as_str(), steps.join(" "))
     });
     assert_eq!(
-        found.collect::<Vec<_>>(),
+        actual.collect::<Vec<_>>(),
         table.map(|(kind, steps)| (kind, steps.to_owned()))
     );
     let used: Vec<_> = OperationKind::KNOWN
@@ -707,7 +711,7 @@ fn every_kind_has_its_steps_in_order() {
         .collect();
     assert!(
         Step::ALL.iter().all(|step| used.contains(&step)),
-        "a step of no kind"
+        "a step is not used by any kind"
     );
 }
 
@@ -724,7 +728,7 @@ fn three_kinds_run_without_the_api_ops_6() {
 
 // rule OPS-3, OPS-8
 #[test]
-fn a_call_of_events_keeps_its_limits_ops_3_ops_8() {
+fn enforces_event_batch_limits_ops_3_ops_8() {
     let event =
         |sequence: u64, state: EventState, step: Option<Step>, lines: usize, line_bytes: usize| {
             OperationEvent {
@@ -745,34 +749,34 @@ fn a_call_of_events_keeps_its_limits_ops_3_ops_8() {
             .map(|sequence| event(sequence, Started, save, 0, 0))
             .collect::<Vec<_>>()
     };
-    for (row, events, refused) in [
+    for (label, events, expected_error) in [
         ("none", vec![], None),
         ("100 events", plain(100), None),
-        ("101 events", plain(101), Some(EventsRefused::TooMany(101))),
+        ("101 events", plain(101), Some(InvalidEvents::TooMany(101))),
         (
             "number 0",
             vec![event(0, Started, save, 0, 0)],
-            Some(EventsRefused::NumberedZero),
+            Some(InvalidEvents::NumberedZero),
         ),
         (
-            "a number twice is the portal's",
+            "duplicate sequence numbers are left to the portal",
             vec![event(1, Started, save, 0, 0), event(1, Failed, save, 0, 0)],
             None,
         ),
         (
             "started, no step",
             vec![event(4, Started, None, 0, 0)],
-            Some(EventsRefused::StateAndStep(4)),
+            Some(InvalidEvents::StateAndStep(4)),
         ),
         (
             "refused in a step",
             vec![event(4, Refused, save, 0, 0)],
-            Some(EventsRefused::StateAndStep(4)),
+            Some(InvalidEvents::StateAndStep(4)),
         ),
         (
             "unsupported in a step",
             vec![event(4, Unsupported, save, 0, 0)],
-            Some(EventsRefused::StateAndStep(4)),
+            Some(InvalidEvents::StateAndStep(4)),
         ),
         ("refused", vec![event(4, Refused, None, 0, 0)], None),
         (
@@ -787,13 +791,17 @@ fn a_call_of_events_keeps_its_limits_ops_3_ops_8() {
         (
             "201 lines",
             vec![event(4, Failed, save, 201, 10)],
-            Some(EventsRefused::TooManyLines(4)),
+            Some(InvalidEvents::TooManyLines(4)),
         ),
-        ("1 KiB a line", vec![event(4, Failed, save, 1, 1024)], None),
         (
-            "more than 1 KiB a line",
+            "a line of 1 KiB",
+            vec![event(4, Failed, save, 1, 1024)],
+            None,
+        ),
+        (
+            "a line of more than 1 KiB",
             vec![event(4, Failed, save, 1, 1025)],
-            Some(EventsRefused::LineTooLong(4)),
+            Some(InvalidEvents::LineTooLong(4)),
         ),
         (
             "128 KiB of log",
@@ -809,13 +817,21 @@ fn a_call_of_events_keeps_its_limits_ops_3_ops_8() {
                 event(4, Failed, save, 64, 1024),
                 event(5, Failed, None, 65, 1024),
             ],
-            Some(EventsRefused::TooMuchLog(129 * 1024)),
+            Some(InvalidEvents::TooMuchLog(129 * 1024)),
         ),
     ] {
-        // As it is made, and as it is read.
+        // The constructor and the parser must enforce the same limits.
         let text = serde_json::to_vec(&json!({"events": events})).unwrap();
-        assert_eq!(OperationEvents::new(events).err(), refused, "{row}");
-        let read = json::parse::<OperationEvents>(&text);
-        assert_eq!(read.is_err(), refused.is_some(), "{row}: {read:?}");
+        assert_eq!(
+            OperationEvents::new(events).err(),
+            expected_error,
+            "{label}"
+        );
+        let parsed = json::parse::<OperationEvents>(&text);
+        assert_eq!(
+            parsed.is_err(),
+            expected_error.is_some(),
+            "{label}: {parsed:?}"
+        );
     }
 }

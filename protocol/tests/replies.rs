@@ -1,8 +1,8 @@
-//! What an agent learns from the bytes that came back (`pbx::call::read_reply`).
+//! Tests for response parsing (`pbx::call::read_reply`).
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap reports the offending line"
 )]
 
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use proptest::prelude::*;
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::limits::BODY_BYTES_MAX;
-use protocol::pbx::again::ReplyReader;
-use protocol::pbx::call::{AnswerBody, BrokenBody, Refusal, Reply, RetryAfter, read_reply};
-use protocol::pbx::operation::EventsAnswer;
+use protocol::pbx::cache::ReplyReader;
+use protocol::pbx::call::{BrokenBody, ErrorResponse, Reply, ResponseBody, RetryAfter, read_reply};
+use protocol::pbx::operation::EventsResponse;
 use protocol::problem::{Problem, ProblemCode};
 use protocol::time::Timestamp;
 
@@ -21,9 +21,9 @@ type Headers<'a> = &'a [(&'a str, &'a [u8])];
 
 const JSON: (&str, &[u8]) = ("Content-Type", b"application/problem+json");
 
-fn refused(status: u16, headers: Headers<'_>, body: &[u8]) -> Refusal {
+fn parse_error(status: u16, headers: Headers<'_>, body: &[u8]) -> ErrorResponse {
     match read_reply(&Dialect::default(), Endpoint::Sync, status, headers, body) {
-        Reply::Refused(refusal) => refusal,
+        Reply::Refused(response) => response,
         other => panic!("{other:?}"),
     }
 }
@@ -32,10 +32,11 @@ fn time(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-/// What a portal writes is what an agent learns, for every code, in every dialect; and without bytes the same.
+/// Every problem round-trips in every dialect, and matches the direct conversion that skips
+/// serialization.
 // rule WIRE-4
 #[test]
-fn a_problem_arrives_as_it_was_meant_wire_4() {
+fn problem_round_trips_wire_4() {
     let other = r#"{"member_code": "err", "member_portal_time": "now", "member_retry_after_seconds": "wait"}"#;
     for dialect in [Dialect::default(), serde_json::from_str(other).unwrap()] {
         for code in ProblemCode::ALL {
@@ -58,17 +59,17 @@ fn a_problem_arrives_as_it_was_meant_wire_4() {
                 &headers,
                 &problem.encode(&dialect),
             );
-            assert_eq!(reply, Reply::Refused(Refusal::from(&problem)));
+            assert_eq!(reply, Reply::Refused(ErrorResponse::from(&problem)));
         }
     }
 }
 
 // rule WIRE-4, ANS-4
 #[test]
-fn a_code_is_read_from_json_only_wire_4_ans_4() {
+fn code_is_read_only_from_json_wire_4_ans_4() {
     let body = br#"{"code": "revoked"}"#;
     let html = b"<html>Please log in</html>";
-    for (row, content_type, body, is_json, is_empty, code) in [
+    for (label, content_type, body, is_json, is_empty, code) in [
         (
             "problem+json",
             Some("application/problem+json"),
@@ -102,7 +103,7 @@ fn a_code_is_read_from_json_only_wire_4_ans_4() {
             Some(ProblemCode::Revoked),
         ),
         (
-            "JSON that says it is HTML",
+            "JSON labelled as HTML",
             Some("text/html"),
             body,
             false,
@@ -119,7 +120,7 @@ fn a_code_is_read_from_json_only_wire_4_ans_4() {
         ),
         ("HTML", Some("text/html"), html, false, false, None),
         (
-            "HTML that says it is JSON",
+            "HTML labelled as JSON",
             Some("application/json"),
             html,
             false,
@@ -160,7 +161,7 @@ fn a_code_is_read_from_json_only_wire_4_ans_4() {
             None,
         ),
         (
-            "a member twice",
+            "a duplicate field",
             Some("application/json"),
             br#"{"code": "revoked", "code": "revoked"}"#,
             false,
@@ -196,11 +197,11 @@ fn a_code_is_read_from_json_only_wire_4_ans_4() {
             .iter()
             .map(|value| ("content-type", value.as_bytes()))
             .collect();
-        let refusal = refused(401, &headers, body);
+        let response = parse_error(401, &headers, body);
         assert_eq!(
-            (refusal.is_json, refusal.is_empty, refusal.code),
+            (response.is_json, response.is_empty, response.code),
             (is_json, is_empty, code),
-            "{row}"
+            "{label}"
         );
     }
     let two = [
@@ -208,11 +209,11 @@ fn a_code_is_read_from_json_only_wire_4_ans_4() {
         ("Content-Type", b"text/html"),
     ];
     assert!(
-        !refused(401, &two, body).is_json,
+        !parse_error(401, &two, body).is_json,
         "two content types that disagree"
     );
     assert_eq!(
-        refused(401, &[], br#"{"code": "tired"}"#)
+        parse_error(401, &[], br#"{"code": "tired"}"#)
             .raw_code
             .as_deref(),
         Some("tired")
@@ -222,35 +223,35 @@ fn a_code_is_read_from_json_only_wire_4_ans_4() {
         "x".repeat(BODY_BYTES_MAX)
     );
     assert!(
-        !refused(401, &[], large.as_bytes()).is_json,
-        "larger than a body may be"
+        !parse_error(401, &[], large.as_bytes()).is_json,
+        "the body exceeds the size limit"
     );
 }
 
 #[test]
-fn a_malformed_member_hides_no_other() {
+fn malformed_field_does_not_affect_others() {
     let body = br#"{"code": ["x"], "portal_time": "yesterday", "release": "../x", "retry_after_seconds": "7", "detail": "d"}"#;
-    let refusal = refused(409, &[JSON], body);
+    let response = parse_error(409, &[JSON], body);
     assert_eq!(
-        (refusal.code, refusal.portal_time, &refusal.release),
+        (response.code, response.portal_time, &response.release),
         (None, None, &None)
     );
-    assert_eq!(refusal.retry_after, RetryAfter::Unreadable("\"7\"".into()));
-    assert_eq!(refusal.detail.as_deref(), Some("d"));
+    assert_eq!(response.retry_after, RetryAfter::Unreadable("\"7\"".into()));
+    assert_eq!(response.detail.as_deref(), Some("d"));
     let body = br#"{"code": "clock_skew", "portal_time": "2026-11-30T01:02:03Z", "release": 7}"#;
-    let refusal = refused(409, &[JSON], body);
-    assert_eq!(refusal.code, Some(ProblemCode::ClockSkew));
-    assert_eq!(refusal.portal_time, Some(time("2026-11-30T01:02:03Z")));
+    let response = parse_error(409, &[JSON], body);
+    assert_eq!(response.code, Some(ProblemCode::ClockSkew));
+    assert_eq!(response.portal_time, Some(time("2026-11-30T01:02:03Z")));
 }
 
 // rule ANS-7
 #[test]
-fn the_portals_word_is_read_and_merged_ans_7() {
+fn retry_delays_are_parsed_and_merged_ans_7() {
     const DATE: &str = "Mon, 30 Nov 2026 01:02:03 GMT";
     let date = time("2026-11-30T01:02:03Z");
     let seconds = RetryAfter::Seconds;
     let unreadable = |raw: &str| RetryAfter::Unreadable(raw.into());
-    for (lines, member, expected) in [
+    for (lines, field, expected) in [
         (&[][..], None, RetryAfter::Absent),
         (&["120"], None, seconds(120)),
         (&[" 120 "], None, seconds(120)),
@@ -278,7 +279,7 @@ fn the_portals_word_is_read_and_merged_ans_7() {
             None,
             unreadable("2026-11-30T01:02:03Z"),
         ),
-        // Two lines, or header and member: the larger.
+        // With two headers, or a header and the field, the longer delay applies.
         (&["5", "9"], None, seconds(9)),
         (&["9", "5"], None, seconds(9)),
         (&["5"], Some("9"), seconds(9)),
@@ -299,7 +300,7 @@ fn the_portals_word_is_read_and_merged_ans_7() {
                 until: date,
             },
         ),
-        // The member alone: a fraction rounds up.
+        // Only the field is present. Fractions round up.
         (&[], Some("5"), seconds(5)),
         (&[], Some("1.5"), seconds(2)),
         (&[], Some("0.0001"), seconds(1)),
@@ -316,29 +317,29 @@ fn the_portals_word_is_read_and_merged_ans_7() {
             .map(|line| ("Retry-After", line.as_bytes()))
             .collect();
         headers.push(JSON);
-        let member = member.map_or(String::new(), |raw| {
+        let field = field.map_or(String::new(), |raw| {
             format!(r#", "retry_after_seconds": {raw}"#)
         });
-        let body = format!(r#"{{"code": "too_many_requests"{member}}}"#);
+        let body = format!(r#"{{"code": "too_many_requests"{field}}}"#);
         assert_eq!(
-            refused(429, &headers, body.as_bytes()).retry_after,
+            parse_error(429, &headers, body.as_bytes()).retry_after,
             expected,
-            "{lines:?} {member}"
+            "{lines:?} {field}"
         );
     }
     let not_text = [("retry-after", &b"\xff5"[..])];
     assert!(matches!(
-        refused(429, &not_text, b"").retry_after,
+        parse_error(429, &not_text, b"").retry_after,
         RetryAfter::Unreadable(_)
     ));
 }
 
 // rule ANS-7
 #[test]
-fn the_wait_is_at_least_a_second_and_bounded_elsewhere_ans_7() {
+fn retry_delay_has_minimum_but_no_cap_ans_7() {
     let now = time("2026-11-30T01:02:03Z");
     let until = |text: &str| RetryAfter::At(time(text));
-    for (word, wait) in [
+    for (retry_after, wait) in [
         (RetryAfter::Absent, None),
         (RetryAfter::Unreadable("soon".into()), None),
         (RetryAfter::Seconds(0), Some(1)),
@@ -363,35 +364,35 @@ fn the_wait_is_at_least_a_second_and_bounded_elsewhere_ans_7() {
             Some(9),
         ),
     ] {
-        assert_eq!(word.wait_seconds(now), wait, "{word:?}");
+        assert_eq!(retry_after.wait_seconds(now), wait, "{retry_after:?}");
     }
 }
 
 // rule ANS-5
 #[test]
-fn a_date_is_read_and_an_age_noticed_ans_5() {
+fn parses_date_and_age_headers_ans_5() {
     let headers = [("date", &b"Mon, 30 Nov 2026 01:02:03 GMT"[..])];
-    let refusal = refused(409, &headers, b"");
+    let response = parse_error(409, &headers, b"");
     assert_eq!(
-        (refusal.date, refusal.has_age),
+        (response.date, response.has_age),
         (Some(time("2026-11-30T01:02:03Z")), false)
     );
     let headers = [("Date", &b"yesterday"[..]), ("AGE", b"0")];
-    let refusal = refused(409, &headers, b"");
-    assert_eq!((refusal.date, refusal.has_age), (None, true));
+    let response = parse_error(409, &headers, b"");
+    assert_eq!((response.date, response.has_age), (None, true));
 }
 
 // rule ANS-9
 #[test]
-fn only_a_whole_200_of_the_right_shape_is_done_ans_9() {
+fn success_requires_200_with_valid_body_ans_9() {
     let read = |status: u16, endpoint: Endpoint, body: &[u8]| {
         read_reply(&Dialect::default(), endpoint, status, &[], body)
     };
-    let right = br#"{"accepted_sequence": 7}"#;
-    let done = Reply::Done(AnswerBody::Events(EventsAnswer {
+    let valid = br#"{"accepted_sequence": 7}"#;
+    let success = Reply::Done(ResponseBody::Events(EventsResponse {
         accepted_sequence: 7,
     }));
-    assert_eq!(read(200, Endpoint::Events, right), done);
+    assert_eq!(read(200, Endpoint::Events, valid), success);
     for status in [
         100,
         101,
@@ -412,7 +413,7 @@ fn only_a_whole_200_of_the_right_shape_is_done_ans_9() {
         u16::MAX,
     ] {
         assert!(
-            matches!(read(status, Endpoint::Events, right), Reply::Refused(_)),
+            matches!(read(status, Endpoint::Events, valid), Reply::Refused(_)),
             "{status}"
         );
     }
@@ -434,55 +435,62 @@ fn only_a_whole_200_of_the_right_shape_is_done_ans_9() {
             "{reply:?}"
         );
     }
-    // Exactly 256 KiB pass, one byte more does not (WIRE-2).
+    // Exactly 256 KiB is accepted, and one more byte is rejected (WIRE-2).
     let padded = |length: usize| {
-        let mut body = right.to_vec();
+        let mut body = valid.to_vec();
         body.resize(length, b' ');
         body
     };
-    assert_eq!(read(200, Endpoint::Events, &padded(BODY_BYTES_MAX)), done);
-    let why = BrokenBody::TooLarge(BODY_BYTES_MAX + 1);
+    assert_eq!(
+        read(200, Endpoint::Events, &padded(BODY_BYTES_MAX)),
+        success
+    );
+    let error = BrokenBody::TooLarge(BODY_BYTES_MAX + 1);
     assert_eq!(
         read(200, Endpoint::Events, &padded(BODY_BYTES_MAX + 1)),
-        Reply::Broken { status: 200, why }
+        Reply::Broken {
+            status: 200,
+            why: error
+        }
     );
-    // Right JSON, but another endpoint's.
+    // The body is valid only for the events endpoint.
     for endpoint in Endpoint::ALL
         .iter()
         .filter(|endpoint| **endpoint != Endpoint::Events)
     {
         assert!(
-            matches!(read(200, *endpoint, right), Reply::Broken { .. }),
+            matches!(read(200, *endpoint, valid), Reply::Broken { .. }),
             "{endpoint}"
         );
     }
 }
 
 #[test]
-fn a_document_in_an_answer_stays_raw_and_may_be_wrong() {
+fn document_stays_raw_and_may_be_invalid() {
     let body = br#"{"portal_time": "2026-11-30T01:02:03Z", "desired": { "generation" : 19, "secrets": "in clear" }}"#;
-    let Reply::Done(AnswerBody::Sync(answer)) =
+    let Reply::Done(ResponseBody::Sync(response)) =
         read_reply(&Dialect::default(), Endpoint::Sync, 200, &[], body)
     else {
-        panic!("a document that is refused does not refuse the answer");
+        panic!("an invalid document must not invalidate the response");
     };
     assert_eq!(
-        answer.desired.as_ref().unwrap().get(),
+        response.desired.as_ref().unwrap().get(),
         r#"{ "generation" : 19, "secrets": "in clear" }"#
     );
-    assert!(answer.operation.is_none());
-    // What is written again is read the same.
-    let again = AnswerBody::Sync(Arc::clone(&answer)).to_json();
-    let reply = read_reply(&Dialect::default(), Endpoint::Sync, 200, &[], &again);
-    assert_eq!(reply, Reply::Done(AnswerBody::Sync(answer)));
-    // But the syntax step looks into it.
-    let doubled = br#"{"portal_time": "2026-11-30T01:02:03Z", "desired": {"a": {"b": 1, "b": 2}}}"#;
-    let reply = read_reply(&Dialect::default(), Endpoint::Sync, 200, &[], doubled);
+    assert!(response.operation.is_none());
+    // The response round-trips.
+    let reserialized = ResponseBody::Sync(Arc::clone(&response)).to_json();
+    let reply = read_reply(&Dialect::default(), Endpoint::Sync, 200, &[], &reserialized);
+    assert_eq!(reply, Reply::Done(ResponseBody::Sync(response)));
+    // The syntax step still checks the raw document.
+    let duplicated =
+        br#"{"portal_time": "2026-11-30T01:02:03Z", "desired": {"a": {"b": 1, "b": 2}}}"#;
+    let reply = read_reply(&Dialect::default(), Endpoint::Sync, 200, &[], duplicated);
     assert!(matches!(reply, Reply::Broken { .. }), "{reply:?}");
 }
 
 #[test]
-fn who_knows_the_document_reads_what_anybody_reads() {
+fn cached_reader_matches_uncached_parser() {
     const TIME: &str = r#""portal_time": "2026-11-30T01:02:03Z""#;
     let document = |generation: u32| format!(r#"{{"generation": {generation}, "addons": []}}"#);
     let (known, other) = (document(19), document(20));
@@ -498,28 +506,29 @@ fn who_knows_the_document_reads_what_anybody_reads() {
         let reply = reader.read(&dialect, Endpoint::Sync, 200, &[], body);
         assert_eq!(reply, expected, "{}", String::from_utf8_lossy(body));
         match reply {
-            Reply::Done(AnswerBody::Sync(answer)) => answer.desired.clone(),
+            Reply::Done(ResponseBody::Sync(response)) => response.desired.clone(),
             _ => None,
         }
     };
-    let with = |document: &str| format!(r#"{{{TIME}, "desired":{document}}}"#);
-    let first = read(&with(&known)).unwrap();
-    // (the answer, whether it brings the same text in memory)
-    for (body, is_kept) in [
-        (with(&known), true),
+    let response_with = |document: &str| format!(r#"{{{TIME}, "desired":{document}}}"#);
+    let first = read(&response_with(&known)).unwrap();
+    // (response, whether the cached document is reused)
+    for (body, is_reused) in [
+        (response_with(&known), true),
         (format!(r#"{{"desired":{known}, {TIME}}}"#), true),
         (
             format!(r#"{{{TIME}, {}, "desired":{known}}}"#, operation("{}")),
             true,
         ),
-        // Another place, another document beside it, twice, not the whole of it, a member too many, one too few.
+        // The document is nested, duplicated or only a prefix, or another field is duplicated or
+        // missing.
         (format!(r#"{{{TIME}, "x": {{"desired":{known}}}}}"#), false),
         (
             format!(r#"{{{TIME}, "x": {{"desired":{known}}}, "desired":"-"}}"#),
             false,
         ),
         (
-            format!(r#"{{{TIME}, {}}}"#, operation(&with(&known))),
+            format!(r#"{{{TIME}, {}}}"#, operation(&response_with(&known))),
             false,
         ),
         (
@@ -533,24 +542,24 @@ fn who_knows_the_document_reads_what_anybody_reads() {
         ),
         (format!(r#"{{"desired":{known}}}"#), false),
     ] {
-        let came = read(&body);
+        let received = read(&body);
         assert_eq!(
-            came.is_some_and(|it| it.is_same_as(&first)),
-            is_kept,
+            received.is_some_and(|it| it.is_same_as(&first)),
+            is_reused,
             "{body}"
         );
-        // What it remembers is what came last.
-        read(&with(&known));
+        // The reader caches only the latest document, so restore it.
+        read(&response_with(&known));
     }
-    assert_eq!(read(&with(&other)).unwrap().get(), other);
-    assert_eq!(read(&with("12")).unwrap().get(), "12");
-    assert_eq!(read(&with("12.5")).unwrap().get(), "12.5");
-    assert_eq!(read(&with("null")), None);
+    assert_eq!(read(&response_with(&other)).unwrap().get(), other);
+    assert_eq!(read(&response_with("12")).unwrap().get(), "12");
+    assert_eq!(read(&response_with("12.5")).unwrap().get(), "12.5");
+    assert_eq!(read(&response_with("null")), None);
 }
 
 // rule FILE-8
 #[test]
-fn an_operation_whose_id_is_a_path_breaks_the_answer_file_8() {
+fn path_in_operation_id_invalidates_response_file_8() {
     let body = |id: &str| {
         format!(
             r#"{{"portal_time": "2026-11-30T01:02:03Z", "operation": {{"id": "{id}", "kind": "diag.collect",
@@ -572,7 +581,7 @@ fn an_operation_whose_id_is_a_path_breaks_the_answer_file_8() {
 
 // rule SEAL-2
 #[test]
-fn an_enrollment_with_a_secret_in_clear_is_broken_by_name_seal_2() {
+fn enrollment_error_names_plaintext_secret_seal_2() {
     let sealed = r#"{"sealed":"AAAA"}"#;
     let body = |agent_token: &str, release: &str| {
         format!(
@@ -591,22 +600,25 @@ fn an_enrollment_with_a_secret_in_clear_is_broken_by_name_seal_2() {
             body.as_bytes(),
         )
     };
-    let Reply::Done(AnswerBody::Enroll(answer)) = read(body(sealed, "1")) else {
-        panic!("all sealed")
+    let Reply::Done(ResponseBody::Enroll(response)) = read(body(sealed, "1")) else {
+        panic!("a response with only sealed secrets must parse")
     };
-    assert_eq!(answer.sealed_values().len(), 5);
+    assert_eq!(response.sealed_values().len(), 5);
     for release in ["1", "../1"] {
-        let why = BrokenBody::UnsealedSecret {
+        let error = BrokenBody::UnsealedSecret {
             field: "k3s.agent_token".into(),
         };
         assert_eq!(
             read(body("\"canary\"", release)),
-            Reply::Broken { status: 200, why }
+            Reply::Broken {
+                status: 200,
+                why: error
+            }
         );
     }
 }
 
-/// Something like an answer: bytes of all kinds, and pieces of what is expected.
+/// Generates random bytes, or random sequences of response fragments.
 fn any_body() -> impl Strategy<Value = Vec<u8>> {
     let pieces: &[&[u8]] = &[
         b"{",
@@ -639,7 +651,7 @@ fn any_body() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn no_answer_makes_it_panic(
+    fn arbitrary_responses_do_not_panic(
         status in prop_oneof![Just(200), any::<u16>()],
         endpoint in proptest::sample::select(Endpoint::ALL),
         headers in proptest::collection::vec(
@@ -659,16 +671,16 @@ proptest! {
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_slice())).collect();
         let reply = read_reply(&Dialect::default(), endpoint, status, &headers, &body);
         prop_assert_eq!(matches!(reply, Reply::Refused(_)), status != 200);
-        if let Reply::Refused(refusal) = reply {
-            prop_assert_eq!(refusal.is_empty, body.is_empty());
-            let _ = refusal.retry_after.wait_seconds(Timestamp::MAX);
-            let _ = refusal.retry_after.wait_seconds(Timestamp::MIN);
+        if let Reply::Refused(response) = reply {
+            prop_assert_eq!(response.is_empty, body.is_empty());
+            let _ = response.retry_after.wait_seconds(Timestamp::MAX);
+            let _ = response.retry_after.wait_seconds(Timestamp::MIN);
         }
     }
 }
 
 #[test]
-fn depth_without_end_is_no_stack_without_end() {
+fn deep_nesting_does_not_overflow_stack() {
     for piece in ["[", "{\"a\":", "[{\"a\":"] {
         let body = piece.repeat(BODY_BYTES_MAX / piece.len());
         for status in [200, 400] {

@@ -1,8 +1,8 @@
-//! Every message, with any content, is read as it was written.
+//! Property tests: every message survives serialization and parsing, with any content.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap reports the offending line"
 )]
 
 use std::collections::BTreeMap;
@@ -20,15 +20,15 @@ use protocol::id::{Arch, EnrollmentToken, Generation, KeyId, ServerId};
 use protocol::json;
 use protocol::json::RawJson;
 use protocol::pbx::ProtocolVersion;
-use protocol::pbx::again::LastReport;
+use protocol::pbx::cache::LastReport;
 use protocol::pbx::call::Request;
 use protocol::pbx::enroll::{
-    BootstrapSecrets, EnrollAnswer, EnrollRequest, FirstManifest, K3sBootstrap, S3Access,
+    BootstrapSecrets, EnrollRequest, EnrollResponse, FirstManifest, K3sBootstrap, S3Access,
 };
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult,
     AgentRotateKeyResult, Bundle, ClusterRestoreParams, ClusterRestoreResult, ClusterUpgradeParams,
-    ClusterUpgradeResult, Consent, DiagCollectResult, EventState, EventsAnswer, NoParams,
+    ClusterUpgradeResult, Consent, DiagCollectResult, EventState, EventsResponse, NoParams,
     NodeDrainResult, NodeForgetResult, NodeParams, OperationEvent, OperationEvents, OperationKind,
     OperationOffer, OperationResult, Params, Reason, Role, S3VerifyResult, ServerRejoinParams,
     ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult, SnapshotSource, Step,
@@ -37,11 +37,11 @@ use protocol::pbx::release::{
     AddonTemplate, AgentArtifact, AgentRelease, DeploymentRef, HealthCheck, ImageArtifact,
     ImageRelease, Manifest, TemplateEngine,
 };
-use protocol::pbx::rotate::{RotateKeyAnswer, RotateKeyRequest};
+use protocol::pbx::rotate::{RotateKeyRequest, RotateKeyResponse};
 use protocol::pbx::sync::{
     AddonReport, AddonSpec, AddonState, ApiState, BootReport, DesiredState, DocumentReport,
     DocumentResult, HostConfig, IngressMode, K3sReport, LastError, MaintenanceWindow,
-    OperationReport, OperationState, SyncAnswer, SyncReport, TimeOfDay, UnitState, UpdateReport,
+    OperationReport, OperationState, SyncReport, SyncResponse, TimeOfDay, UnitState, UpdateReport,
     Weekday,
 };
 use protocol::seal::{Sealed, SealingPublicKey};
@@ -52,21 +52,24 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// Written and read again: by the strict reader, and by serde_json as a state file would be.
-fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+/// Checks the round trip with the strict parser, and with plain serde_json as used for state files.
+fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     message: &T,
 ) -> Result<(), TestCaseError> {
     let text = serde_json::to_vec(message).unwrap();
     prop_assert_eq!(
-        &json::parse::<T>(&text).map_err(|why| TestCaseError::fail(why.to_string()))?,
+        &json::parse::<T>(&text).map_err(|error| TestCaseError::fail(error.to_string()))?,
         message
     );
     prop_assert_eq!(&serde_json::from_slice::<T>(&text).unwrap(), message);
     Ok(())
 }
 
-/// Translated to a dialect that changes every message, and back.
-fn same_in_dialect(message: Message, value: &impl Serialize) -> Result<(), TestCaseError> {
+/// Checks the round trip through a dialect that changes every message.
+fn assert_dialect_round_trip(
+    message: Message,
+    value: &impl Serialize,
+) -> Result<(), TestCaseError> {
     static DIALECT: std::sync::LazyLock<Dialect> = std::sync::LazyLock::new(|| {
         serde_json::from_str(
             r#"{
@@ -101,90 +104,90 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn enroll(request in enroll_request(), answer in enroll_answer()) {
-        same(&request)?;
-        same(&answer)?;
-        same_in_dialect(Message::EnrollRequest, &request)?;
-        same_in_dialect(Message::EnrollResponse, &answer)?;
+    fn enroll_round_trips(request in enroll_request(), response in enroll_response()) {
+        assert_round_trip(&request)?;
+        assert_round_trip(&response)?;
+        assert_dialect_round_trip(Message::EnrollRequest, &request)?;
+        assert_dialect_round_trip(Message::EnrollResponse, &response)?;
     }
 
     #[test]
-    fn sync(report in sync_report(), answer in sync_answer()) {
-        same(&report)?;
-        same(&answer)?;
-        same_in_dialect(Message::SyncRequest, &report)?;
-        same_in_dialect(Message::SyncResponse, &answer)?;
+    fn sync_round_trips(report in sync_report(), response in sync_response()) {
+        assert_round_trip(&report)?;
+        assert_round_trip(&response)?;
+        assert_dialect_round_trip(Message::SyncRequest, &report)?;
+        assert_dialect_round_trip(Message::SyncResponse, &response)?;
     }
 
-    /// Whoever remembers the last report writes and reads what anybody does, whatever comes next.
+    /// `LastReport` must agree with normal serialization and parsing for any subsequent report.
     #[test]
-    fn the_same_report_again(
+    fn cached_report_matches_uncached(
         last in sync_report(),
         other in sync_report(),
         sequence in any::<u64>(),
-        at in any::<Index>(),
+        index in any::<Index>(),
         byte in select(&b"0179.e-, \"{}"[..]),
     ) {
         let json = |report: &SyncReport| Request::Sync(Arc::new(report.clone())).body();
         let last: SyncReport = json::parse(&json(&last)).unwrap(); // without U+0000
-        let mut known = LastReport::new(&last, &json(&last)).unwrap();
-        let again = SyncReport { sequence, ..last };
-        prop_assert_eq!(known.write(&again), Some(json(&again)));
-        prop_assert_eq!(known.read(&json(&again)), Some(again.clone()));
-        prop_assert_eq!(known.write(&other), None);
-        prop_assert_eq!(known.read(&json(&other)), None);
-        // One byte is another, most often in what may change.
-        let mut json = json(&again);
-        let at = at.index(40.min(json.len()));
-        json[at] = byte;
-        if let Some(read) = known.read(&json) {
-            prop_assert_eq!(json::parse::<SyncReport>(&json), Ok(read));
+        let mut cache = LastReport::new(&last, &json(&last)).unwrap();
+        let repeated = SyncReport { sequence, ..last };
+        prop_assert_eq!(cache.write(&repeated), Some(json(&repeated)));
+        prop_assert_eq!(cache.read(&json(&repeated)), Some(repeated.clone()));
+        prop_assert_eq!(cache.write(&other), None);
+        prop_assert_eq!(cache.read(&json(&other)), None);
+        // Change one byte near the sequence number.
+        let mut json = json(&repeated);
+        let index = index.index(40.min(json.len()));
+        json[index] = byte;
+        if let Some(parsed) = cache.read(&json) {
+            prop_assert_eq!(json::parse::<SyncReport>(&json), Ok(parsed));
         }
     }
 
     #[test]
-    fn document(desired in desired()) {
-        same(&desired)?;
-        same_in_dialect(Message::SyncResponse, &serde_json::json!({"desired": desired}))?;
+    fn document_round_trips(desired in desired()) {
+        assert_round_trip(&desired)?;
+        assert_dialect_round_trip(Message::SyncResponse, &serde_json::json!({"desired": desired}))?;
         prop_assert_eq!(DesiredState::read(&desired.to_raw()), Ok(desired));
     }
 
     #[test]
-    fn operation(params in params(), result in result(), id in id(), target in name(), consent in of(consent())) {
+    fn operation_round_trips(params in params(), result in result(), id in id(), target in name(), consent in of(consent())) {
         let kind = params.kind();
         let offer = OperationOffer { id, kind, target, params: params.to_raw(), consent };
-        same(&offer)?;
-        same_in_dialect(Message::SyncResponse, &serde_json::json!({"operation": offer}))?;
-        same_in_dialect(Message::EventsRequest, &serde_json::json!({"events": [{"result": result.1.to_raw()}]}))?;
+        assert_round_trip(&offer)?;
+        assert_dialect_round_trip(Message::SyncResponse, &serde_json::json!({"operation": offer}))?;
+        assert_dialect_round_trip(Message::EventsRequest, &serde_json::json!({"events": [{"result": result.1.to_raw()}]}))?;
         prop_assert_eq!(offer.params(), Ok(params));
         let (kind, result) = result;
         prop_assert_eq!(OperationResult::read(&kind, &result.to_raw()), Ok(Some(result)));
     }
 
     #[test]
-    fn events(events in vec(event(), 0..4), accepted_sequence in any::<u64>()) {
+    fn events_round_trip(events in vec(event(), 0..4), accepted_sequence in any::<u64>()) {
         let events = OperationEvents::new(events).unwrap();
-        same(&events)?;
-        same_in_dialect(Message::EventsRequest, &events)?;
-        same(&EventsAnswer { accepted_sequence })?;
+        assert_round_trip(&events)?;
+        assert_dialect_round_trip(Message::EventsRequest, &events)?;
+        assert_round_trip(&EventsResponse { accepted_sequence })?;
     }
 
     #[test]
-    fn rotate(signing in bytes(), sealing in bytes(), proof in bytes::<64>(), active in bytes()) {
-        same(&RotateKeyRequest {
+    fn key_rotation_round_trips(signing in bytes(), sealing in bytes(), proof in bytes::<64>(), active in bytes()) {
+        assert_round_trip(&RotateKeyRequest {
             signing_key: SigningPublicKey(signing),
             sealing_key: SealingPublicKey(sealing),
             proof: Signature(proof),
         })?;
-        same(&RotateKeyAnswer { active_key_id: KeyId::of(&active) })?;
+        assert_round_trip(&RotateKeyResponse { active_key_id: KeyId::of(&active) })?;
     }
 
     #[test]
-    fn release(manifest in manifest(), signed in signed_manifest()) {
-        same(&manifest)?;
-        same(&signed)?;
-        same_in_dialect(Message::Manifest, &manifest)?;
-        same_in_dialect(Message::ManifestResponse, &signed)?;
+    fn release_round_trips(manifest in manifest(), signed in signed_manifest()) {
+        assert_round_trip(&manifest)?;
+        assert_round_trip(&signed)?;
+        assert_dialect_round_trip(Message::Manifest, &manifest)?;
+        assert_dialect_round_trip(Message::ManifestResponse, &signed)?;
     }
 }
 
@@ -194,7 +197,7 @@ fn text() -> impl Strategy<Value = String> {
     prop_oneof![any::<String>(), "[ -~]{0,20}"]
 }
 
-/// Any text, but not one of these words: an unknown word that is known would come back as the known one.
+/// Generates an unknown enum value. The `?` suffix ensures that it never parses as a known one.
 fn unknown<T: for<'a> From<&'a str> + Debug>() -> impl Strategy<Value = T> {
     "[a-z]{0,9}\\?".prop_map(|word| T::from(word.as_str()))
 }
@@ -231,7 +234,7 @@ fn object() -> impl Strategy<Value = Map<String, Value>> {
         text().prop_map(Value::from),
         vec(text(), 0..3).prop_map(Value::from),
     ];
-    btree_map(text(), value, 0..4).prop_map(|members| members.into_iter().collect())
+    btree_map(text(), value, 0..4).prop_map(|fields| fields.into_iter().collect())
 }
 
 fn raw() -> impl Strategy<Value = RawJson> {
@@ -239,7 +242,11 @@ fn raw() -> impl Strategy<Value = RawJson> {
 }
 
 fn consent() -> impl Strategy<Value = Consent> {
-    (text(), time(), text()).prop_map(|(by, at, text)| Consent { by, at, text })
+    (text(), time(), text()).prop_map(|(by, index, text)| Consent {
+        by,
+        at: index,
+        text,
+    })
 }
 
 // --- enrollment ------------------------------------------------------------------------------------------------------
@@ -293,7 +300,7 @@ fn secrets() -> impl Strategy<Value = BootstrapSecrets> {
     })
 }
 
-fn enroll_answer() -> impl Strategy<Value = EnrollAnswer> {
+fn enroll_response() -> impl Strategy<Value = EnrollResponse> {
     let k3s =
         (object(), sealed(), sealed()).prop_map(|(config, token, agent_token)| K3sBootstrap {
             config,
@@ -306,7 +313,7 @@ fn enroll_answer() -> impl Strategy<Value = EnrollAnswer> {
         0..3,
     );
     (id(), time(), name(), k3s, secrets(), manifests).prop_map(
-        |(agent_id, portal_time, release, k3s, secrets, manifests)| EnrollAnswer {
+        |(agent_id, portal_time, release, k3s, secrets, manifests)| EnrollResponse {
             host: None,
             agent_id,
             portal_time,
@@ -342,12 +349,14 @@ fn sync_report() -> impl Strategy<Value = SyncReport> {
         select(DocumentResult::ALL),
         of(text()),
     )
-        .prop_map(|(applied, seen, result, message)| DocumentReport {
-            applied_generation: Generation(applied),
-            seen_generation: Generation(seen),
-            result,
-            message,
-        });
+        .prop_map(
+            |(applied_generation, seen_generation, result, message)| DocumentReport {
+                applied_generation: Generation(applied_generation),
+                seen_generation: Generation(seen_generation),
+                result,
+                message,
+            },
+        );
     let state = prop_oneof![select(AddonState::KNOWN), unknown()];
     let addon = (name(), state, of(text())).prop_map(|(name, state, message)| AddonReport {
         name,
@@ -415,7 +424,7 @@ fn sync_report() -> impl Strategy<Value = SyncReport> {
         })
 }
 
-fn sync_answer() -> impl Strategy<Value = SyncAnswer> {
+fn sync_response() -> impl Strategy<Value = SyncResponse> {
     let offer = (id(), kind(), name(), raw(), of(consent())).prop_map(
         |(id, kind, target, params, consent)| OperationOffer {
             id,
@@ -425,7 +434,7 @@ fn sync_answer() -> impl Strategy<Value = SyncAnswer> {
             consent,
         },
     );
-    (time(), of(raw()), of(offer)).prop_map(|(portal_time, desired, operation)| SyncAnswer {
+    (time(), of(raw()), of(offer)).prop_map(|(portal_time, desired, operation)| SyncResponse {
         portal_time,
         desired,
         operation,
@@ -600,29 +609,29 @@ fn result() -> impl Strategy<Value = (OperationKind, OperationResult)> {
 
 fn event() -> impl Strategy<Value = OperationEvent> {
     let reason = prop_oneof![select(Reason::KNOWN), unknown()];
-    let what = (select(EventState::ALL), select(Step::ALL), any::<bool>()).prop_map(
-        |(state, step, whole)| {
-            let of_a_step = match state {
+    let state_and_step = (select(EventState::ALL), select(Step::ALL), any::<bool>()).prop_map(
+        |(state, step, is_final)| {
+            let has_step = match state {
                 EventState::Started => true,
                 EventState::Unsupported | EventState::Refused => false,
-                EventState::Succeeded | EventState::Failed => !whole,
+                EventState::Succeeded | EventState::Failed => !is_final,
             };
-            (state, of_a_step.then_some(step))
+            (state, has_step.then_some(step))
         },
     );
     (
         1..u64::MAX,
         time(),
-        what,
+        state_and_step,
         of(text()),
         of(vec(text(), 0..3)),
         of(reason),
         of(raw()),
     )
         .prop_map(
-            |(sequence, at, (state, step), message, log_tail, reason, result)| OperationEvent {
+            |(sequence, index, (state, step), message, log_tail, reason, result)| OperationEvent {
                 sequence,
-                at,
+                at: index,
                 step,
                 state,
                 message,
@@ -637,7 +646,7 @@ fn event() -> impl Strategy<Value = OperationEvent> {
 
 fn manifest() -> impl Strategy<Value = Manifest> {
     let download = || (select(Arch::ALL), text(), hash(), any::<u64>());
-    let program = download().prop_map(|(arch, url, sha256, size)| AgentArtifact {
+    let binary = download().prop_map(|(arch, url, sha256, size)| AgentArtifact {
         arch,
         url,
         sha256,
@@ -653,7 +662,7 @@ fn manifest() -> impl Strategy<Value = Manifest> {
             image_sha256,
         },
     );
-    let agent = (name(), vec(program, 0..3))
+    let agent = (name(), vec(binary, 0..3))
         .prop_map(|(version, artifacts)| AgentRelease { version, artifacts });
     let image = (text(), vec(image, 0..3)).prop_map(|(k3s_version, artifacts)| ImageRelease {
         k3s_version,

@@ -1,11 +1,11 @@
-//! Every published vector (`vectors/README.md`) through the public face of this crate.
+//! Runs every published test vector (`vectors/README.md`) against this crate's public API.
 //!
-//! [`outcome`] sees only the `input` of a vector and says what this crate makes of it; one place compares that with
-//! `expect`. A kind without an arm there has no outcome, so no vector can be published that nobody checks here. The same
-//! files are checked by `vectors/check.py`, which knows nothing of this crate.
+//! [`outcome`] computes a result from a vector's `input` alone, and [`check`] compares it with
+//! `expect`. An unknown kind has no outcome and fails, so no vector can be published unchecked.
+//! `vectors/check.py` checks the same files independently of this crate.
 //!
-//! Rules: SIGN-1 to SIGN-3, SIGN-5 to SIGN-8, KEY-1 to KEY-3, SEAL-1 to SEAL-3, SEAL-5, SEAL-6, WIRE-5, WIRE-6, FILE-8,
-//! FILE-18, UPD-4, UPD-6, OPS-8; each vector names its own.
+//! Rules: SIGN-1 to SIGN-3, SIGN-5 to SIGN-8, KEY-1 to KEY-3, SEAL-1 to SEAL-3, SEAL-5, SEAL-6,
+//! WIRE-5, WIRE-6, FILE-8, FILE-18, UPD-4, UPD-6, OPS-8. Each vector lists its own rules.
 
 use std::convert::Infallible;
 use std::fmt::Debug;
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use protocol::dialect::Dialect;
-use protocol::endpoint::{Endpoint, Route, RouteRefusal, route};
+use protocol::endpoint::{Endpoint, Route, RouteError, route};
 use protocol::hash::Sha256Hex;
 use protocol::id::{
     AddonName, AgentId, AgentVersion, ClusterId, EntryName, NodeName, OperationId, ReleaseVersion,
@@ -42,46 +42,47 @@ fn ed25519_verification_is_strict_sign_7() {
 }
 
 #[test]
-fn json_is_refused_at_the_right_step_key_2_sign_6() {
+fn json_is_rejected_at_expected_step_key_2_sign_6() {
     check("json");
 }
 
 #[test]
-fn weak_keys_and_wrong_proofs_are_refused_key_1() {
+fn rejects_weak_keys_and_invalid_proofs_key_1() {
     check("keys");
 }
 
 #[test]
-fn only_manifests_of_a_release_key_count_upd_4_upd_6() {
+fn manifests_require_release_key_signature_upd_4_upd_6() {
     check("manifest");
 }
 
 #[test]
-fn requests_find_their_endpoint_sign_2_sign_6() {
+fn requests_route_to_their_endpoint_sign_2_sign_6() {
     check("routes");
 }
 
 #[test]
-fn sealed_boxes_are_libsodiums_seal_5_seal_6() {
+fn sealed_boxes_match_libsodium_seal_5_seal_6() {
     check("sealing");
 }
 
-// rule SIGN-8: keys, request, canonical bytes and signature, as another language made them.
+// rule SIGN-8: the keys, requests, canonical bytes and signatures were generated in another
+// language.
 #[test]
 fn requests_are_signed_and_verified_sign_2_sign_3_key_3() {
     check("signing");
 }
 
 #[test]
-fn values_have_one_spelling_key_2_wire_6() {
+fn values_have_one_valid_encoding_key_2_wire_6() {
     check("text");
 }
 
-// rule SIGN-8: all that is published counts, and most of it is not this crate's own word.
+// rule SIGN-8: every published file is checked, and most vectors come from independent sources.
 #[test]
-fn every_file_is_checked_and_most_vectors_come_from_elsewhere() {
-    let mut on_disk: Vec<String> = std::fs::read_dir(folder())
-        .expect("the folder of the vectors")
+fn every_file_is_checked_and_most_vectors_are_independent() {
+    let mut on_disk: Vec<String> = std::fs::read_dir(vectors_dir())
+        .expect("the vectors directory")
         .map(|entry| entry.expect("an entry").path())
         .filter(|path| {
             path.extension()
@@ -98,56 +99,57 @@ fn every_file_is_checked_and_most_vectors_come_from_elsewhere() {
     assert_eq!(on_disk, TOPICS);
 
     let vectors: Vec<Value> = TOPICS.into_iter().flat_map(vectors).collect();
-    let from_elsewhere = vectors
+    let independent = vectors
         .iter()
         .filter(|vector| text(vector, "origin") != "rule")
         .count();
     assert!(vectors.len() >= 60, "{} vectors", vectors.len());
     assert!(
-        from_elsewhere >= 40,
-        "{from_elsewhere} vectors from libsodium or published kinds"
+        independent >= 40,
+        "{independent} vectors from libsodium or published kinds"
     );
 }
 
 #[test]
-fn a_kind_that_nobody_checks_has_no_outcome() {
+fn unknown_kind_has_no_outcome() {
     assert_eq!(outcome("no such kind", &json!({})), None);
 }
 
-/// Compares every vector of a file.
+/// Checks every vector in a topic's file.
 fn check(topic: &str) {
-    let wrong: Vec<String> = vectors(topic)
+    let failures: Vec<String> = vectors(topic)
         .iter()
         .filter_map(|vector| {
-            let found = outcome(text(vector, "kind"), &vector["input"]);
-            let same = found.as_ref() == Some(&vector["expect"]);
-            (!same).then(|| {
+            let actual = outcome(text(vector, "kind"), &vector["input"]);
+            let is_match = actual.as_ref() == Some(&vector["expect"]);
+            (!is_match).then(|| {
                 let (id, kind, comment) = (
                     text(vector, "id"),
                     text(vector, "kind"),
                     text(vector, "comment"),
                 );
                 format!(
-                    "{id} ({kind}: {comment}): expected {}, found {found:?}",
+                    "{id} ({kind}: {comment}): expected {}, found {actual:?}",
                     vector["expect"]
                 )
             })
         })
         .collect();
     assert!(
-        wrong.is_empty(),
+        failures.is_empty(),
         "{} of {topic}.json differ:\n{}",
-        wrong.len(),
-        wrong.join("\n")
+        failures.len(),
+        failures.join("\n")
     );
 }
 
-fn folder() -> PathBuf {
+fn vectors_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("vectors")
 }
 
 fn vectors(topic: &str) -> Vec<Value> {
-    let file = std::fs::read(folder().join(format!("{topic}.json"))).expect("a file of vectors");
+    let file =
+        std::fs::read(vectors_dir().join(format!("{topic}.json"))).expect("a file of vectors");
     let document: Value = serde_json::from_slice(&file).expect("JSON");
     assert_eq!(document["format"], 1);
     document["vectors"]
@@ -156,7 +158,7 @@ fn vectors(topic: &str) -> Vec<Value> {
         .clone()
 }
 
-/// What this crate makes of an input; `None` for a kind that it does not know.
+/// Computes this crate's result for an input. Returns `None` for an unknown kind.
 fn outcome(kind: &str, input: &Value) -> Option<Value> {
     Some(match kind {
         "sign_request" => sign_request(input),
@@ -202,8 +204,8 @@ fn outcome(kind: &str, input: &Value) -> Option<Value> {
             json!({"valid": VerifyingKey::parse(&new).is_ok_and(|new| new.verify(&signed, &proof))})
         }
         "seal" => {
-            let mut ephemeral = Given(hex(text(input, "ephemeral_secret_hex")));
-            let plaintext = boxed(input, "plaintext_b64");
+            let mut ephemeral = FixedRng(hex(text(input, "ephemeral_secret_hex")));
+            let plaintext = decode_base64(input, "plaintext_b64");
             let sealed: Sealed = seal(
                 &value(input, "recipient_b64"),
                 plaintext.as_bytes(),
@@ -213,7 +215,7 @@ fn outcome(kind: &str, input: &Value) -> Option<Value> {
         }
         "open" => {
             let secret = SealingSecretKey::from_seed(bytes_32(input, "secret_hex"));
-            let opened = secret.open(&boxed(input, "box_b64")).ok();
+            let opened = secret.open(&decode_base64(input, "box_b64")).ok();
             json!({"plaintext_b64": opened.map(|opened| base64_of(&Sealed::from_bytes(opened.expose())))})
         }
         "seal_refused" => {
@@ -223,7 +225,7 @@ fn outcome(kind: &str, input: &Value) -> Option<Value> {
             json!({"sealed": json::parse::<Sealed>(text(input, "text").as_bytes()).is_ok()})
         }
         "pae" => {
-            let payload = boxed(input, "payload_b64");
+            let payload = decode_base64(input, "payload_b64");
             json!({"pae_hex": to_hex(&pae(text(input, "payload_type"), payload.as_bytes()))})
         }
         "manifest" => json!({"verified": verified_manifest(input)}),
@@ -251,8 +253,8 @@ fn outcome(kind: &str, input: &Value) -> Option<Value> {
                 EntryName::new(name).is_ok(),
             ])
         }
-        "json" => json!({"step": step(input)}),
-        "route" => routed(input),
+        "json" => json!({"step": failing_step(input)}),
+        "route" => route_outcome(input),
         _ => return None,
     })
 }
@@ -291,7 +293,7 @@ fn sign_request(input: &Value) -> Value {
     })
 }
 
-/// What the replay memory is keyed by (KEY-3), of a request whose signature is right.
+/// Returns the request's key in the replay cache (KEY-3), if its signature is valid.
 fn verified_request(input: &Value) -> Option<(SigningPublicKey, Vec<u8>)> {
     let public: SigningPublicKey = value(input, "public_b64");
     let at = UnixSeconds::parse(text(input, "timestamp"))?;
@@ -312,7 +314,7 @@ fn verified_request(input: &Value) -> Option<(SigningPublicKey, Vec<u8>)> {
 
 fn verifies(input: &Value) -> bool {
     let Ok(signature) = <[u8; 64]>::try_from(hex(text(input, "signature_hex"))) else {
-        return false; // another length is no `Signature`
+        return false; // a `Signature` has exactly 64 bytes
     };
     let public = SigningPublicKey(bytes_32(input, "public_hex"));
     VerifyingKey::parse(&public)
@@ -321,31 +323,32 @@ fn verifies(input: &Value) -> bool {
 
 // --- sealing ---------------------------------------------------------------------------------------------------------
 
-/// A random source that gives these bytes once, and nothing after them.
-struct Given(Vec<u8>);
+/// An RNG that returns the given bytes once and panics if more are requested.
+struct FixedRng(Vec<u8>);
 
-impl TryRng for Given {
+impl TryRng for FixedRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        panic!("an ephemeral key is drawn as bytes");
+        panic!("an ephemeral key is generated with fill_bytes");
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        panic!("an ephemeral key is drawn as bytes");
+        panic!("an ephemeral key is generated with fill_bytes");
     }
 
-    fn try_fill_bytes(&mut self, into: &mut [u8]) -> Result<(), Infallible> {
-        let rest = self.0.split_off(into.len());
-        into.copy_from_slice(&std::mem::replace(&mut self.0, rest));
+    fn try_fill_bytes(&mut self, buffer: &mut [u8]) -> Result<(), Infallible> {
+        let rest = self.0.split_off(buffer.len());
+        buffer.copy_from_slice(&std::mem::replace(&mut self.0, rest));
         Ok(())
     }
 }
 
-impl TryCryptoRng for Given {}
+impl TryCryptoRng for FixedRng {}
 
-/// Base64 of any length is read and written by the wrapper of sealed boxes alone, so it serves for other bytes, too.
-fn boxed(input: &Value, name: &str) -> Sealed {
+/// Decodes base64 of any length. `Sealed` is the only public type that does so, so it is used for
+/// other bytes too.
+fn decode_base64(input: &Value, name: &str) -> Sealed {
     serde_json::from_value(json!({"sealed": input[name]})).expect("base64")
 }
 
@@ -362,7 +365,7 @@ fn verified_manifest(input: &Value) -> bool {
         .iter()
         .map(|key| {
             let public: SigningPublicKey = key.as_str().expect("text").parse().expect("a key");
-            VerifyingKey::parse(&public).expect("a good key")
+            VerifyingKey::parse(&public).expect("a valid key")
         });
     let keys = ReleaseKeys::new(keys).expect("at most two keys");
     json::parse::<SignedManifest>(text(input, "envelope").as_bytes())
@@ -376,7 +379,7 @@ fn base64(text: &str, length: &Value) -> Value {
             assert_eq!(
                 signing,
                 text.parse::<SealingPublicKey>().ok().map(|key| key.0),
-                "both keys are spelled alike"
+                "both key types use the same encoding"
             );
             signing.map(|key| key.to_vec())
         }
@@ -397,7 +400,7 @@ fn all_agree<const N: usize>(valid: [bool; N]) -> Value {
     json!({"valid": valid[0]})
 }
 
-fn step(input: &Value) -> &'static str {
+fn failing_step(input: &Value) -> &'static str {
     let body = match input.get("bytes_hex") {
         Some(bytes) => hex(bytes.as_str().expect("hex")),
         None => text(input, "text").as_bytes().to_vec(),
@@ -421,24 +424,24 @@ fn step(input: &Value) -> &'static str {
     }
 }
 
-fn routed(input: &Value) -> Value {
+fn route_outcome(input: &Value) -> Value {
     match route(
         &Dialect::default(),
         text(input, "method"),
         text(input, "target"),
     ) {
-        Err(RouteRefusal::NotFound) => json!({"refusal": "not_found"}),
-        Err(RouteRefusal::MethodNotAllowed { .. }) => json!({"refusal": "method_not_allowed"}),
+        Err(RouteError::NotFound) => json!({"refusal": "not_found"}),
+        Err(RouteError::MethodNotAllowed { .. }) => json!({"refusal": "method_not_allowed"}),
         Ok(route) if route.has_query => json!({"refusal": "query"}),
         Ok(route) => {
-            let mut found = json!({"endpoint": route.endpoint.label()});
+            let mut actual = json!({"endpoint": route.endpoint.label()});
             if let Some(operation) = route.operation {
-                found["operation"] = json!(operation.as_str());
+                actual["operation"] = json!(operation.as_str());
             }
             if let Some(release) = route.release {
-                found["release"] = json!(release.as_str());
+                actual["release"] = json!(release.as_str());
             }
-            found
+            actual
         }
     }
 }
@@ -448,7 +451,7 @@ fn routed(input: &Value) -> Value {
 fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     value[name]
         .as_str()
-        .unwrap_or_else(|| panic!("{name} is no text in {value}"))
+        .unwrap_or_else(|| panic!("{name} is not a string in {value}"))
 }
 
 fn value<T: FromStr<Err: Debug>>(input: &Value, name: &str) -> T {
@@ -462,10 +465,10 @@ fn bytes_32(input: &Value, name: &str) -> [u8; 32] {
 }
 
 fn hex(text: &str) -> Vec<u8> {
-    assert!(text.len().is_multiple_of(2), "half a byte");
+    assert!(text.len().is_multiple_of(2), "odd number of hex digits");
     (0..text.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex digits"))
+        .map(|index| u8::from_str_radix(&text[index..index + 2], 16).expect("hex digits"))
         .collect()
 }
 

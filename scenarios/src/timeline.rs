@@ -7,8 +7,8 @@ use serde_json::{Map, Value, json};
 
 use protocol::endpoint::Endpoint;
 use protocol::id::{AddonName, AgentVersion, NodeName, OperationId, ReleaseVersion};
-use protocol::json::JsonRefusal;
-use protocol::pbx::operation::{OperationKind, OperationOffer, ParamsRefusal};
+use protocol::json::JsonError;
+use protocol::pbx::operation::{OperationKind, OperationOffer, ParamsError};
 use protocol::seal::Sealed;
 use record::judgement::grouped;
 use record::label::{ByLabel, Label as _};
@@ -566,12 +566,12 @@ fn read_params(
             }
             Ok(known)
         }
-        Err(ParamsRefusal::UnsealedSecret { field }) => Err((
+        Err(ParamsError::UnsealedSecret { field }) => Err((
             field,
             "is a secret: a string, or a box as {sealed = \"…\"}".to_owned(),
         )),
-        Err(ParamsRefusal::Shape {
-            why: JsonRefusal::Shape { path, why },
+        Err(ParamsError::Shape {
+            why: JsonError::Shape { path, why },
         }) => {
             let what = format!("does not fit `{kind}`: {why}");
             // A member that is missing is no part of its own path.

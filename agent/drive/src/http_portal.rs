@@ -12,8 +12,8 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
-use protocol::json::JsonRefusal;
-use protocol::pbx::again::ReplyReader;
+use protocol::json::JsonError;
+use protocol::pbx::cache::ReplyReader;
 use protocol::pbx::call::{BrokenBody, Reply, Request, read_reply};
 use protocol::sign::Signature;
 use record::Outcome;
@@ -223,7 +223,7 @@ fn name_obstacle(reply: &mut Reply, raw: &Raw) {
         Reply::Refused(error) => error.detail = raw.describe_obstacle().or(error.detail.take()),
         Reply::Broken { why, .. } => {
             if let Some(obstacle) = raw.describe_obstacle() {
-                *why = BrokenBody::Json(JsonRefusal::Shape {
+                *why = BrokenBody::Json(JsonError::Shape {
                     path: "unreadable response".to_owned(),
                     why: obstacle,
                 });

@@ -65,7 +65,7 @@ use agent_drive::http_portal::Signer;
 use agent_drive::{NodeClock, crash_point};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentVersion, ClusterId, NodeName, ServerId};
-use protocol::pbx::enroll::{BootstrapSecrets, EnrollAnswer};
+use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse};
 use protocol::pbx::operation::DrainOptions;
 use protocol::pbx::sync::{ApiState, BootReport, K3sReport, UnitState};
 use protocol::seal::{Sealed, seal};
@@ -260,7 +260,7 @@ impl<'a> Node<'a> {
             Task::PromoteKeys { new, taken } => {
                 // One that is gone needs no keys.
                 let answer = self.bootstrap().ok();
-                let answer = answer.iter().flat_map(EnrollAnswer::sealed_values);
+                let answer = answer.iter().flat_map(EnrollResponse::sealed_values);
                 let kept: Vec<&Sealed> = answer.map(|(_, sealed)| sealed).chain(taken).collect();
                 let mut records = self.records();
                 if !records.holds(new) {
@@ -479,7 +479,7 @@ impl<'a> Node<'a> {
     }
 
     /// The answer to the enrollment, as it was kept.
-    fn bootstrap(&self) -> Result<EnrollAnswer, Undone> {
+    fn bootstrap(&self) -> Result<EnrollResponse, Undone> {
         match self.0.folder.record(BOOTSTRAP)?.1 {
             Found::Whole(record) | Found::Previous { record, .. } => read(&record),
             Found::Nothing => Err(undone("there is no bootstrap.json")),
@@ -505,7 +505,7 @@ impl<'a> Node<'a> {
     }
 }
 
-fn read(record: &RawValue) -> Result<EnrollAnswer, Undone> {
+fn read(record: &RawValue) -> Result<EnrollResponse, Undone> {
     serde_json::from_str(record.get()).map_err(|why| Undone(format!("bootstrap.json: {why}")))
 }
 

@@ -14,7 +14,7 @@ use agent_core::port::Watch;
 use agent_core::time::Now;
 use agent_drive::files::{Outlives, Root, replace};
 use protocol::id::{AgentId, AgentVersion};
-use protocol::pbx::call::{AnswerBody, Reply, Request};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{ApiState, DocumentReport, DocumentResult, OperationReport, SyncReport};
 use protocol::text::{mask_urls, printable};
 use protocol::time::Timestamp;
@@ -267,7 +267,7 @@ impl Watch<Agent> for Reporting {
         if let Input::Reply(..) = input {
             let _ = fs::remove_file(self.root.path(FAILURE));
         }
-        let Input::Reply(ticket, Ok(Reply::Done(AnswerBody::Sync(answer)))) = input else {
+        let Input::Reply(ticket, Ok(Reply::Done(ResponseBody::Sync(answer)))) = input else {
             return;
         };
         let Some((_, report)) = self.asked.take_if(|(asked, _)| asked == ticket) else {

@@ -198,7 +198,7 @@ fn manager(settings: &Settings) -> anyhow::Result<HttpManager> {
         false => Trust::Only(Vec::new()),
     };
     let ways = Ways {
-        answer_bytes_max: preview::ANSWER_BYTES_MAX,
+        answer_bytes_max: preview::RESPONSE_BYTES_MAX,
         ..Ways::default()
     };
     let transport = Transport::new(settings.manager.clone(), &client_config(&trust)?, ways)?;

@@ -18,7 +18,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use protocol::id::{ClusterId, Generation, NodeName};
-use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::call::{Request, ResponseBody};
 use scenario::fault::kind::Bit;
 use scenario::{Action, Fault, Scenario};
 use serde::{Deserialize, Serialize};
@@ -129,25 +129,25 @@ impl Checker {
     }
 
     /// Looks at a successful response. If it has new content, the caller decrypts that and passes it to [`Self::check`].
-    pub(crate) fn response(&mut self, agent: usize, body: &AnswerBody) -> Option<NewContent> {
+    pub(crate) fn response(&mut self, agent: usize, body: &ResponseBody) -> Option<NewContent> {
         let history = &mut self.agents[agent];
         let new = |document, operation| NewContent {
             document,
             operation,
         };
         match body {
-            AnswerBody::Enroll(_) => Some(new(false, false)),
-            AnswerBody::Sync(sync) => {
+            ResponseBody::Enroll(_) => Some(new(false, false)),
+            ResponseBody::Sync(sync) => {
                 let document = sync.desired.as_ref();
                 let document = document.is_some_and(|raw| history.documents.is_new(raw));
                 let operation = history.operations.is_new(sync.operation.as_ref());
                 (document || operation).then_some(new(document, operation))
             }
-            AnswerBody::Events(answer) => {
+            ResponseBody::Events(answer) => {
                 history.operations.acknowledged(answer.accepted_sequence);
                 None
             }
-            AnswerBody::Manifest(_) | AnswerBody::RotateKey(_) => None,
+            ResponseBody::Manifest(_) | ResponseBody::RotateKey(_) => None,
         }
     }
 

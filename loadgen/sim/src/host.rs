@@ -36,7 +36,7 @@ use litemap::LiteMap;
 use protocol::id::{
     AddonName, AgentVersion, ClusterId, EntryName, NodeName, OperationId, ServerId, SnapshotName,
 };
-use protocol::pbx::enroll::{BootstrapSecrets, EnrollAnswer, FirstManifest};
+use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse, FirstManifest};
 use protocol::pbx::operation::Step;
 use protocol::pbx::sync::{BootReport, K3sReport, UnitState};
 use protocol::seal::{Sealed, SealingSecretKey, Secret};
@@ -154,8 +154,8 @@ struct Bootstrap {
     manifests: Box<[(AddonName, Fingerprint)]>,
 }
 
-impl From<&EnrollAnswer> for Bootstrap {
-    fn from(answer: &EnrollAnswer) -> Self {
+impl From<&EnrollResponse> for Bootstrap {
+    fn from(answer: &EnrollResponse) -> Self {
         let manifests = answer.manifests.iter();
         Self {
             token: answer.k3s.token.clone(),

@@ -18,7 +18,7 @@ use agent_core::pbx::task::{Done, Task};
 use flate2::read::GzDecoder;
 use foldhash::fast::FixedState;
 use protocol::id::OperationId;
-use protocol::pbx::call::{AnswerBody, Refusal, Reply, Request};
+use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody};
 use protocol::pbx::operation::Bundle;
 use protocol::pbx::sync::SyncReport;
 use protocol::time::Timestamp;
@@ -40,14 +40,14 @@ pub enum Event {
         /// The request.
         call: Call<Request>,
         /// The answer.
-        body: AnswerBody,
+        body: ResponseBody,
     },
     /// It was answered with another status.
     Refused {
         /// The request.
         call: Call<Request>,
         /// What came back.
-        refusal: Refusal,
+        refusal: ErrorResponse,
     },
     /// Nothing came back, or nothing that can be read.
     Unanswered {

@@ -4,7 +4,7 @@ use http::StatusCode;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
-use protocol::pbx::call::{AnswerBody, Refusal, Reply, read_reply};
+use protocol::pbx::call::{ErrorResponse, Reply, ResponseBody, read_reply};
 use protocol::problem::{Problem, ProblemCode};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -24,7 +24,7 @@ pub struct Answer {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Content {
     /// 200.
-    Done(AnswerBody),
+    Done(ResponseBody),
     /// Anything else.
     Refused(Box<Refused>),
     /// Not the portal's word, which has heard nothing of the request.
@@ -198,7 +198,7 @@ impl Answer {
     }
 
     /// The answer's body, if it is no refusal.
-    pub fn done(&self) -> Option<&AnswerBody> {
+    pub fn done(&self) -> Option<&ResponseBody> {
         match &self.content {
             Content::Done(body) => Some(body),
             Content::Refused(_) | Content::Unheard { .. } => None,
@@ -239,7 +239,7 @@ impl Answer {
     pub fn into_reply(self) -> Reply {
         match self.content {
             Content::Done(body) => Reply::Done(body),
-            Content::Refused(refused) => Reply::Refused(Refusal::from(&refused.problem)),
+            Content::Refused(refused) => Reply::Refused(ErrorResponse::from(&refused.problem)),
             Content::Unheard { status, .. } => {
                 let endpoint = self.endpoint.unwrap_or(Endpoint::CheckIn);
                 read_reply(&Dialect::default(), endpoint, status, &[], &[])

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use protocol::dialect::Dialect;
-use protocol::endpoint::{Endpoint, Route, RouteRefusal, route};
+use protocol::endpoint::{Endpoint, Route, RouteError, route};
 use protocol::id::AgentId;
-use protocol::json::{JsonRefusal, nuls, parse, scan};
+use protocol::json::{JsonError, nuls, parse, scan};
 use protocol::limits::{BODY_BYTES_MAX, CLOCK_SKEW_SECONDS_MAX};
 use protocol::mutant;
 use protocol::pbx::call::Request;
@@ -39,7 +39,7 @@ pub(crate) fn route_of<'a>(
 ) -> Result<Routed<'a>, (Option<Endpoint>, Box<Refused>)> {
     let route = match route(dialect, request.method, request.target) {
         Ok(route) if route.endpoint != Endpoint::CheckIn => route,
-        Ok(_) | Err(RouteRefusal::NotFound) => {
+        Ok(_) | Err(RouteError::NotFound) => {
             let expected = format!("a protocol path under {}", dialect.base_path());
             return Err((
                 None,
@@ -51,7 +51,7 @@ pub(crate) fn route_of<'a>(
                 ),
             ));
         }
-        Err(RouteRefusal::MethodNotAllowed { allow }) => {
+        Err(RouteError::MethodNotAllowed { allow }) => {
             let mut refused = Refused::new(
                 ProblemCode::MethodNotAllowed,
                 "SIGN-6",
@@ -364,7 +364,7 @@ pub(crate) enum Unread {
 pub(crate) fn read(
     routed: &Routed<'_>,
     settings: &Settings,
-    report: impl FnOnce(&[u8]) -> Result<Arc<SyncReport>, JsonRefusal>,
+    report: impl FnOnce(&[u8]) -> Result<Arc<SyncReport>, JsonError>,
 ) -> Result<Request, Unread> {
     let invalid = |rule, expected: &str, came: String| {
         Unread::Refused(Refused::new(
@@ -402,14 +402,14 @@ pub(crate) fn read(
     let minimum_protocol = settings.minimum_protocol;
     let canonical = (settings.dialect).request_to_canonical(route.endpoint, routed.body);
     let body = canonical.as_deref().unwrap_or(routed.body);
-    let refused = |why: JsonRefusal| match why {
-        JsonRefusal::Syntax(syntax) => invalid(
+    let refused = |why: JsonError| match why {
+        JsonError::Syntax(syntax) => invalid(
             "KEY-2",
             "JSON: UTF-8, no duplicate field, at most 32 levels",
             syntax.to_string(),
         ),
         // A protocol that is too old can have other members.
-        JsonRefusal::Shape { .. }
+        JsonError::Shape { .. }
             if matches!(route.endpoint, Endpoint::Enroll | Endpoint::Sync)
                 && scan(body).is_ok_and(|json| json.protocol_below(minimum_protocol)) =>
         {

@@ -21,9 +21,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId, ServerId};
-use protocol::json::JsonRefusal;
+use protocol::json::JsonError;
 use protocol::limits::BODY_BYTES_MAX;
-use protocol::pbx::operation::{OperationKind, ParamsRefusal};
+use protocol::pbx::operation::{OperationKind, ParamsError};
 use protocol::verified::sign_manifest;
 use scenario::fault::{FaultId, FaultRule, InForce, Injection};
 use scenario::mistake::Mistakes;
@@ -68,7 +68,7 @@ pub enum ControlError {
     },
     /// 400.
     #[error("invalid manifest: {0}")]
-    Manifest(JsonRefusal),
+    Manifest(JsonError),
     /// 400.
     #[error("invalid fault rule: {}", in_a_line(.0))]
     Fault(Mistakes),
@@ -309,7 +309,7 @@ impl<'a> Control<'a> {
                 };
                 warnings.extend(unknown.into_iter().map(told));
             }
-            Err(ParamsRefusal::Unsupported { kind }) => {
+            Err(ParamsError::Unsupported { kind }) => {
                 warnings.push(format!(
                     "unknown operation kind {kind:?}; agents will report unsupported"
                 ));

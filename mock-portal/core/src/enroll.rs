@@ -5,7 +5,7 @@ use std::sync::Arc;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, EnrollmentToken, ManifestName, NodeName, ServerId};
 use protocol::mutant;
-use protocol::pbx::enroll::{EnrollAnswer, EnrollRequest, FirstManifest, K3sBootstrap};
+use protocol::pbx::enroll::{EnrollRequest, EnrollResponse, FirstManifest, K3sBootstrap};
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -71,7 +71,7 @@ pub(crate) fn enroll(
     seals: &mut Seals,
     request: &EnrollRequest,
     moment: Moment,
-) -> Result<(AgentId, EnrollAnswer), Box<Refused>> {
+) -> Result<(AgentId, EnrollResponse), Box<Refused>> {
     let (signing, sealing) = strong_keys(&request.signing_key, &request.sealing_key)?;
 
     let token_hash = hash_of(&request.token);
@@ -241,7 +241,7 @@ fn again(
     agent_id: &AgentId,
     request: &EnrollRequest,
     moment: Moment,
-) -> Result<(AgentId, EnrollAnswer), Box<Refused>> {
+) -> Result<(AgentId, EnrollResponse), Box<Refused>> {
     let used = |came| {
         Refused::new(
             ProblemCode::TokenUsed,
@@ -266,9 +266,9 @@ fn again(
     }
     Ok((
         agent_id.clone(),
-        EnrollAnswer {
+        EnrollResponse {
             portal_time: moment.time,
-            ..EnrollAnswer::clone(&with.answer)
+            ..EnrollResponse::clone(&with.answer)
         },
     ))
 }
@@ -282,11 +282,11 @@ fn bootstrap(
     releases: &Releases,
     seals: &mut Seals,
     moment: Moment,
-) -> EnrollAnswer {
+) -> EnrollResponse {
     let document = cluster.document.as_ref().map(|document| &document.input);
     let secrets = document.map_or(&cluster.secrets.bootstrap, |input| &input.secrets);
     let mut seal = |secret: &_| seals.seal(&keys.sealing, secret);
-    EnrollAnswer {
+    EnrollResponse {
         agent_id: agent_id.clone(),
         portal_time: moment.time,
         release: document.map_or_else(|| releases.latest().clone(), |input| input.release.clone()),

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use protocol::id::{AgentId, AgentVersion, Arch, ClusterId, NodeName, OperationId, ServerId};
 use protocol::limits::KEY_OVERLAP_SECONDS_MAX;
 use protocol::mutant;
-use protocol::pbx::enroll::EnrollAnswer;
+use protocol::pbx::enroll::EnrollResponse;
 use protocol::pbx::operation::OperationKind;
-use protocol::pbx::rotate::{RotateKeyAnswer, RotateKeyRequest};
+use protocol::pbx::rotate::{RotateKeyRequest, RotateKeyResponse};
 use protocol::pbx::sync::SyncReport;
 use protocol::problem::ProblemCode;
 use protocol::seal::SealingPublicKey;
@@ -56,7 +56,7 @@ pub struct Enrollment {
     /// The CPU architecture.
     pub arch: Arch,
     /// What it was answered, sealed to its key of that time.
-    pub answer: Arc<EnrollAnswer>,
+    pub answer: Arc<EnrollResponse>,
 }
 
 /// A report as it came.
@@ -224,11 +224,11 @@ pub(crate) fn rotate(
     verified_by: &KeyPair,
     request: &RotateKeyRequest,
     moment: Moment,
-) -> Result<RotateKeyAnswer, Box<Refused>> {
+) -> Result<RotateKeyResponse, Box<Refused>> {
     let refused =
         |expected: &str, came: &str| Refused::new(ProblemCode::InvalidKey, "KEY-1", expected, came);
     let (signing, sealing) = strong_keys(&request.signing_key, &request.sealing_key)?;
-    let answer = RotateKeyAnswer {
+    let answer = RotateKeyResponse {
         active_key_id: signing.key_id(),
     };
 

@@ -8,8 +8,8 @@ use protocol::id::{AgentId, ClusterId, NodeName, OperationId, ReleaseVersion};
 use protocol::json::RawJson;
 use protocol::mutant;
 use protocol::pbx::operation::{
-    Consent, EventState, EventsAnswer, NoParams, OperationEvent, OperationEvents, OperationKind,
-    OperationOffer, Params, ParamsRefusal,
+    Consent, EventState, EventsResponse, NoParams, OperationEvent, OperationEvents, OperationKind,
+    OperationOffer, Params, ParamsError,
 };
 use protocol::problem::ProblemCode;
 use protocol::seal::{OVERHEAD_BYTES, Sealed, SealingPublicKey};
@@ -75,7 +75,7 @@ impl ClearParams {
 
     /// Whether they are those of the kind, once they are sealed; the members that it does not have, which agents ignore
     /// (WIRE-5).
-    pub(crate) fn check(&self, kind: &OperationKind) -> Result<Vec<String>, ParamsRefusal> {
+    pub(crate) fn check(&self, kind: &OperationKind) -> Result<Vec<String>, ParamsError> {
         let any = Sealed::from_bytes([0; OVERHEAD_BYTES]);
         let offer = OperationOffer {
             id: OperationId::new("op_checked").expect("an ID of the alphabet"),
@@ -230,7 +230,7 @@ pub(crate) fn take_events(
     id: &OperationId,
     events: &OperationEvents,
     moment: Moment,
-) -> Result<EventsAnswer, Box<Refused>> {
+) -> Result<EventsResponse, Box<Refused>> {
     let operation = work
         .state()
         .operations
@@ -256,7 +256,7 @@ pub(crate) fn take_events(
             not_stored,
         });
     }
-    Ok(EventsAnswer { accepted_sequence })
+    Ok(EventsResponse { accepted_sequence })
 }
 
 /// Which events go on where the stored ones end, and what the others are. Events are stored without a gap from 1, so what

@@ -13,12 +13,12 @@ use protocol::dialect::{Dialect, Message, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, NodeName, ReleaseVersion};
-use protocol::json::{JsonRefusal, parse};
+use protocol::json::{JsonError, parse};
 use protocol::mutant;
-use protocol::pbx::again::LastReport;
-use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::cache::LastReport;
+use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::enroll::EnrollRequest;
-use protocol::pbx::sync::{SyncAnswer, SyncReport};
+use protocol::pbx::sync::{SyncReport, SyncResponse};
 use protocol::problem::ProblemCode;
 use protocol::seal::{Sealed, SealingPublicKey, seal};
 use protocol::sign::SigningKey;
@@ -234,7 +234,7 @@ impl Portal {
     ///
     /// # Errors
     /// When it is none.
-    pub fn read_report(&self, of: &AgentId, json: &[u8]) -> Result<Arc<SyncReport>, JsonRefusal> {
+    pub fn read_report(&self, of: &AgentId, json: &[u8]) -> Result<Arc<SyncReport>, JsonError> {
         let shard = || self.shard(self.settings.shards.of_agent(of));
         let again = shard().reports.get(of).and_then(|last| last.read(json));
         if let Some(report) = again {
@@ -474,7 +474,7 @@ impl Portal {
         proven: &Proven,
         read: Result<Request, Unread>,
         moment: Moment,
-    ) -> Result<AnswerBody, Box<Refused>> {
+    ) -> Result<ResponseBody, Box<Refused>> {
         let agent = &proven.agent;
         let pair = checks::admit(work, proven, self.replay_capacity_of_a_shard(), moment)?;
         if let Some(limit) = self.settings.rate_limits.per_agent {
@@ -484,18 +484,18 @@ impl Portal {
                 .map_err(checks::too_many)?;
         }
         match read.map_err(|unread| unread.refused(|| self.release_of(work, agent)))? {
-            Request::Sync(report) => Ok(AnswerBody::Sync(Arc::new(
+            Request::Sync(report) => Ok(ResponseBody::Sync(Arc::new(
                 self.sync(work, seals, agent, &pair, report, moment),
             ))),
             Request::Events { operation, body } => {
                 operations::take_events(work, agent, &operation, &body, moment)
-                    .map(AnswerBody::Events)
+                    .map(ResponseBody::Events)
             }
-            Request::Manifest(version) => self.manifest(&version).map(AnswerBody::Manifest),
+            Request::Manifest(version) => self.manifest(&version).map(ResponseBody::Manifest),
             Request::RotateKey(request) => {
                 let mut registry = self.registry();
                 identities::rotate(work, &mut registry, agent, &pair, &request, moment)
-                    .map(AnswerBody::RotateKey)
+                    .map(ResponseBody::RotateKey)
             }
             Request::Enroll(_) => Err(Refused::new(
                 ProblemCode::InvalidRequest,
@@ -515,7 +515,7 @@ impl Portal {
         pair: &KeyPair,
         report: Arc<SyncReport>,
         moment: Moment,
-    ) -> SyncAnswer {
+    ) -> SyncResponse {
         work.change(Change::Reported {
             agent: agent.clone(),
             at: moment.time,
@@ -535,7 +535,7 @@ impl Portal {
         let operation = has_operation
             .then(|| operations::hand_out(work, seals, agent, &pair.sealing, moment))
             .flatten();
-        SyncAnswer {
+        SyncResponse {
             portal_time: moment.time,
             desired,
             operation,
@@ -613,7 +613,7 @@ impl Portal {
         let (agent, content) = match decided {
             Ok((agent, answer)) => (
                 Some(agent),
-                Content::Done(AnswerBody::Enroll(Arc::new(answer))),
+                Content::Done(ResponseBody::Enroll(Arc::new(answer))),
             ),
             Err(refused) => (None, Content::Refused(refused)),
         };

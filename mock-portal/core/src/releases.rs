@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use protocol::hash::Sha256Hex;
 use protocol::id::{AddonName, AgentVersion, Arch, EntryName, ReleaseVersion};
-use protocol::json::{self, JsonRefusal};
+use protocol::json::{self, JsonError};
 use protocol::mutant;
 use protocol::pbx::release::{
     AddonTemplate, AgentArtifact, AgentRelease, DeploymentRef, HealthCheck, ImageArtifact,
@@ -91,7 +91,7 @@ impl Releases {
 }
 
 /// Reads a payload as strictly as an agent does.
-pub(crate) fn read(payload: &[u8]) -> Result<Manifest, JsonRefusal> {
+pub(crate) fn read(payload: &[u8]) -> Result<Manifest, JsonError> {
     json::parse(payload)
 }
 

@@ -4,17 +4,17 @@ use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Authentication, Endpoint};
 use protocol::id::{AgentId, OperationId, ReleaseVersion};
 use protocol::limits::{BODY_BYTES_MAX, CLOCK_SKEW_SECONDS_MAX};
-use protocol::pbx::enroll::{EnrollAnswer, EnrollRequest};
+use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult,
     AgentRotateKeyResult, ClusterRestoreParams, ClusterRestoreResult, ClusterUpgradeParams,
-    ClusterUpgradeResult, DiagCollectResult, EventsAnswer, NoParams, NodeDrainResult,
+    ClusterUpgradeResult, DiagCollectResult, EventsResponse, NoParams, NodeDrainResult,
     NodeForgetResult, NodeParams, OperationEvents, OperationKind, S3VerifyResult,
     ServerRejoinParams, ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult,
 };
 use protocol::pbx::release::Manifest;
-use protocol::pbx::rotate::{RotateKeyAnswer, RotateKeyRequest};
-use protocol::pbx::sync::{SyncAnswer, SyncReport};
+use protocol::pbx::rotate::{RotateKeyRequest, RotateKeyResponse};
+use protocol::pbx::sync::{SyncReport, SyncResponse};
 use protocol::problem::{Problem, ProblemCode};
 use protocol::sign::Signature;
 use protocol::time::Timestamp;
@@ -149,17 +149,17 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
         Endpoint::Enroll => (
             "Exchange a token and public keys for an identity and the node's configuration",
             Some(generator.subschema_for::<EnrollRequest>()),
-            generator.subschema_for::<EnrollAnswer>(),
+            generator.subschema_for::<EnrollResponse>(),
         ),
         Endpoint::Sync => (
             "Report the node's state; receive the desired state and at most one operation",
             Some(generator.subschema_for::<SyncReport>()),
-            generator.subschema_for::<SyncAnswer>(),
+            generator.subschema_for::<SyncResponse>(),
         ),
         Endpoint::Events => (
             "Progress and result of an operation",
             Some(generator.subschema_for::<OperationEvents>()),
-            generator.subschema_for::<EventsAnswer>(),
+            generator.subschema_for::<EventsResponse>(),
         ),
         Endpoint::Manifest => (
             "A signed release manifest: a DSSE envelope whose payload is a Manifest",
@@ -169,7 +169,7 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
         Endpoint::RotateKey => (
             "Register new public keys, signed with the old key",
             Some(generator.subschema_for::<RotateKeyRequest>()),
-            generator.subschema_for::<RotateKeyAnswer>(),
+            generator.subschema_for::<RotateKeyResponse>(),
         ),
         Endpoint::CheckIn => ("", None, json_schema!(true)),
     };

@@ -10,7 +10,7 @@ use mock_portal::journal::Capacity;
 use mock_portal::store::{Data, DataError};
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, Server, StartError, keys};
-use protocol::checkin::ANSWER_BYTES_MAX;
+use protocol::checkin::RESPONSE_BYTES_MAX;
 use rustix::process::Signal;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::NamedTempFile;
@@ -47,7 +47,7 @@ pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
     }
     let upstream = client
         .load()
-        .and_then(|client| client.transport(base, ANSWER_BYTES_MAX));
+        .and_then(|client| client.transport(base, RESPONSE_BYTES_MAX));
     run_server(config, Some(upstream.map_err(usage)?))
 }
 

@@ -1,4 +1,4 @@
-//! What a Manager's answer says. What an agent does about it is the agent's.
+//! Parses the Manager's responses. The agent decides how to react to them.
 
 use std::fmt;
 
@@ -6,41 +6,39 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::snapshot::RawSnapshot;
-use super::{ANSWER_BYTES_MAX, EntityTag};
+use super::{EntityTag, RESPONSE_BYTES_MAX};
 use crate::text::{describe_compression, describe_redirect};
 
-/// Characters of the Manager's own words that are kept.
+/// Error codes and messages are truncated to this length.
 const MESSAGE_CHARS_MAX: usize = 300;
 
-/// What came back. A snapshot is as large as its site.
+/// A parsed check-in response. The size of a snapshot grows with its site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The host has what it should have: 304.
+    /// HTTP 304: the host's snapshot is current.
     NotModified,
-    /// What the host should have.
+    /// The host's desired configuration.
     Snapshot {
-        /// Its tag; none where the Manager gave none that can be sent back.
+        /// `None` if the Manager sent no tag that can be sent back.
         tag: Option<EntityTag>,
-        /// The snapshot.
         snapshot: RawSnapshot,
     },
-    /// Anything else.
-    Refused(Refusal),
+    /// An error status, a redirect or an invalid body.
+    Refused(CheckInErrorResponse),
 }
 
-/// A check-in that the Manager did not answer as it should.
+/// A check-in response that is neither a snapshot nor a 304.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Refusal {
-    /// The status.
+pub struct CheckInErrorResponse {
     pub status: u16,
-    /// The Manager's word for it: `unauthorized`.
+    /// The Manager's error code, such as `unauthorized`.
     pub code: Option<String>,
-    /// What is wrong, in words.
+    /// A human-readable description of the error.
     pub message: Option<String>,
 }
 
-impl fmt::Display for Refusal {
-    /// `401 unauthorized: no such key`. What was answered with 200 needs no number.
+impl fmt::Display for CheckInErrorResponse {
+    /// Formats as `401 unauthorized: no such key`. A status of 200 is omitted.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let (200, Some(message)) = (self.status, &self.message) {
             return formatter.write_str(message);
@@ -56,84 +54,87 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// What stands around a snapshot.
+/// The JSON object that wraps a snapshot.
 #[derive(Deserialize)]
 struct Envelope {
     data: Option<Box<RawValue>>,
 }
 
 #[derive(Deserialize)]
-struct Problem {
-    error: Told,
+struct ErrorBody {
+    error: ErrorDetails,
 }
 
 #[derive(Deserialize)]
-struct Told {
+struct ErrorDetails {
     #[serde(default)]
     code: Option<String>,
     #[serde(default)]
     message: Option<String>,
 }
 
-/// Reads an answer: status, headers (names in lower case) and body. Pure, and never panics, whatever the bytes are.
+/// Parses a response. Header names must be in lower case. Never panics, even on malformed input.
 ///
-/// The tag is read from a 200 only: that of an error is about the error's own body. A redirect is not followed (CHK-10); where it
-/// leads is told, since the Manager's address is what is wrong then.
+/// The entity tag is read only from a 200, because the tag of an error describes the error's body.
+/// A redirect is not followed (CHK-10). Its destination is reported, because it means that the
+/// Manager's URL is misconfigured.
 pub fn read_reply(status: u16, headers: &[(&str, &[u8])], body: &[u8]) -> Reply {
     let header = |name: &str| {
-        let found = headers.iter().find(|(it, _)| *it == name);
-        found.and_then(|(_, value)| std::str::from_utf8(value).ok())
+        let entry = headers.iter().find(|(it, _)| *it == name);
+        entry.and_then(|(_, value)| std::str::from_utf8(value).ok())
     };
-    let refused = |code: Option<String>, message: Option<String>| {
-        // It is told in one line of a log.
+    let error_reply = |code: Option<String>, message: Option<String>| {
+        // The message must fit on one log line.
         let one_line = |c: char| if c.is_control() { ' ' } else { c };
-        let cut = |text: String| text.chars().take(MESSAGE_CHARS_MAX).map(one_line).collect();
-        Reply::Refused(Refusal {
+        let truncate = |text: String| text.chars().take(MESSAGE_CHARS_MAX).map(one_line).collect();
+        Reply::Refused(CheckInErrorResponse {
             status,
-            code: code.map(cut),
-            message: message.map(cut),
+            code: code.map(truncate),
+            message: message.map(truncate),
         })
     };
     match status {
         304 => Reply::NotModified,
-        200 => match snapshot(body) {
+        200 => match parse_snapshot(body) {
             Ok(snapshot) => Reply::Snapshot {
                 tag: header("etag").and_then(|tag| tag.parse().ok()),
                 snapshot,
             },
-            Err(why) => refused(None, describe_compression(headers).or(Some(why))),
+            Err(message) => error_reply(None, describe_compression(headers).or(Some(message))),
         },
         300..=399 => {
             let redirect = describe_redirect(status, headers);
             let redirect = redirect.as_deref().unwrap_or("redirected to nowhere");
-            let why = format!("{redirect}; set MANAGER_URL to the Manager's own URL");
-            refused(None, Some(why))
+            let message = format!("{redirect}; set MANAGER_URL to the Manager's own URL");
+            error_reply(None, Some(message))
         }
-        _ => match serde_json::from_slice::<Problem>(body) {
-            Ok(Problem { error }) => refused(error.code, error.message),
-            // What others say of a path that they do not have.
-            Err(_) if [404, 405, 501].contains(&status) => refused(None, Some(WHOSE.to_owned())),
-            Err(_) => refused(None, describe_compression(headers)),
+        _ => match serde_json::from_slice::<ErrorBody>(body) {
+            Ok(ErrorBody { error }) => error_reply(error.code, error.message),
+            // Other servers send these statuses for an unknown path.
+            Err(_) if [404, 405, 501].contains(&status) => {
+                error_reply(None, Some(WRONG_URL_HINT.to_owned()))
+            }
+            Err(_) => error_reply(None, describe_compression(headers)),
         },
     }
 }
 
-/// Whoever answers so may be somebody else.
-const WHOSE: &str = "is MANAGER_URL the Manager's address?";
+/// Appended to errors that suggest that the server is not a Manager.
+const WRONG_URL_HINT: &str = "is MANAGER_URL the Manager's address?";
 
-fn snapshot(body: &[u8]) -> Result<RawSnapshot, String> {
-    if body.len() > ANSWER_BYTES_MAX {
+fn parse_snapshot(body: &[u8]) -> Result<RawSnapshot, String> {
+    if body.len() > RESPONSE_BYTES_MAX {
         return Err(format!(
-            "its body has {} bytes; at most {ANSWER_BYTES_MAX} are read",
+            "its body has {} bytes; at most {RESPONSE_BYTES_MAX} are read",
             body.len()
         ));
     }
     let envelope: Envelope = serde_json::from_slice(body).map_err(|error| {
-        // A Manager answers any wrong path with the page of its documentation.
-        format!("its body is not a snapshot ({error}): {WHOSE}")
+        // A Manager serves its documentation page for any unknown path.
+        format!("its body is not a snapshot ({error}): {WRONG_URL_HINT}")
     })?;
     let data = envelope.data.ok_or("its body has no `data`")?;
-    RawSnapshot::new(data).map_err(|refused| refused.to_string())
+    RawSnapshot::new(data).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -142,24 +143,24 @@ mod tests {
 
     const ETAG: (&str, &[u8]) = ("etag", b"\"e1\"");
 
-    fn told(status: u16, headers: &[(&str, &[u8])], body: &str) -> String {
+    fn describe_reply(status: u16, headers: &[(&str, &[u8])], body: &str) -> String {
         match read_reply(status, headers, body.as_bytes()) {
             Reply::NotModified => "not modified".to_owned(),
             Reply::Snapshot { tag, snapshot } => {
                 let tag = tag.map_or("-".to_owned(), |tag| tag.to_string());
                 format!("{tag} {}", snapshot.as_str())
             }
-            Reply::Refused(refusal) => refusal.to_string(),
+            Reply::Refused(error) => error.to_string(),
         }
     }
 
     #[test]
     fn compression_and_redirects_are_named() {
         for status in [200, 500] {
-            let text = told(status, &[("content-encoding", b"br")], "\u{1b}");
+            let text = describe_reply(status, &[("content-encoding", b"br")], "\u{1b}");
             assert!(text.contains("compressed (Content-Encoding: br)"), "{text}");
         }
-        let text = told(308, &[("location", b"https://me:pw@m.example/?pw")], "");
+        let text = describe_reply(308, &[("location", b"https://me:pw@m.example/?pw")], "");
         assert!(
             text.starts_with("308: redirected to https://…@m.example/?…;"),
             "{text}"
@@ -168,7 +169,7 @@ mod tests {
 
     // rule CHK-3, rule CHK-10
     #[test]
-    fn an_answer_is_a_snapshot_or_says_why_not() {
+    fn parses_snapshots_and_describes_errors() {
         let rows = [
             (200, r#"{"data": {"a": 1}, "meta": 2}"#, "\"e1\" {\"a\": 1}"),
             (304, "", "not modified"),
@@ -188,16 +189,16 @@ mod tests {
                 "302: redirected to nowhere; set MANAGER_URL to the Manager's own URL",
             ),
         ];
-        for (status, body, says) in rows {
-            assert_eq!(told(status, &[ETAG], body), says);
+        for (status, body, expected) in rows {
+            assert_eq!(describe_reply(status, &[ETAG], body), expected);
         }
-        let page = told(200, &[], "<!doctype html>");
+        let page = describe_reply(200, &[], "<!doctype html>");
         assert!(page.contains("is MANAGER_URL the Manager's"), "{page}");
-        assert_eq!(told(200, &[], r#"{"data": {}}"#), "- {}");
+        assert_eq!(describe_reply(200, &[], r#"{"data": {}}"#), "- {}");
         assert_eq!(
-            told(200, &[("etag", b"a\nb")], r#"{"data": {}}"#),
+            describe_reply(200, &[("etag", b"a\nb")], r#"{"data": {}}"#),
             "- {}",
-            "what cannot be sent back is no tag"
+            "a tag that cannot be sent back is dropped"
         );
     }
 }

@@ -1,7 +1,8 @@
-//! What a site should have, as its Manager tells it.
+//! A site's desired configuration, as sent by its Manager.
 //!
-//! The Manager writes a [`Snapshot`]. An agent keeps the bytes ([`RawSnapshot`]) and reads them part by part, so that it can tell
-//! which member is wrong, and go on with what does not need it (CHK-8). Members that it does not know are nothing to it.
+//! The Manager serializes a [`Snapshot`]. An agent stores the bytes as a [`RawSnapshot`] and parses
+//! each section separately, so that it can name an invalid field and still apply the other sections
+//! (CHK-8). Unknown fields are ignored.
 
 use std::fmt;
 
@@ -10,65 +11,63 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{SiteId, VolumeId};
-use crate::words::closed_words;
+use crate::string_enum::closed_enum;
 
-/// A snapshot as the Manager makes it; the order of members is part of its tag (MGR-2).
+/// A snapshot as the Manager builds it. Field order affects the entity tag (MGR-2).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Snapshot {
-    /// The site; null while nobody has made it.
+    /// Null until the site has been created.
     pub site: Option<Site>,
-    /// What its web server serves.
     pub nginx: Nginx,
-    /// What became of a host's wish to have the mail; only for one that has said it.
+    /// The result of the host's claim to run the mail server. Present only if the host made a
+    /// claim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mail_status: Option<MailStatus>,
-    /// What the mail host needs; only for the one that holds the claim (MAIL-1).
+    /// The mail configuration. Present only for the host that holds the claim (MAIL-1).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mail: Option<Mail>,
 }
 
 impl Snapshot {
-    /// Its bytes, which are what its tag is about.
+    /// Serializes the snapshot. The entity tag is computed from these bytes.
     pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a snapshot is made of what JSON has")
+        serde_json::to_vec(self).expect("a snapshot always serializes to JSON")
     }
 }
 
-/// A site's network and what is in it.
+/// A site's network and its nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Site {
-    /// Its number.
     pub id: SiteId,
     /// A display name.
     pub name: Option<String>,
     /// The internal DNS domain.
     pub internal_domain: Option<String>,
-    /// The first and the last address that are handed out: `10.0.0.100,10.0.0.200`.
+    /// The first and last address of the DHCP pool, such as `10.0.0.100,10.0.0.200`.
     pub dhcp_range: Option<String>,
-    /// `255.255.255.0`.
+    /// For example, `255.255.255.0`.
     pub subnet_mask: Option<String>,
     /// The default gateway.
     pub gateway: Option<String>,
     /// Upstream DNS servers, separated by commas.
     pub dns_forwarders: Option<String>,
-    /// Its machines.
     pub nodes: Vec<Node>,
-    /// Directories that have to be there; older Managers do not say. Agents read them one by one: [`RawSnapshot::volumes`].
+    /// Directories that must exist. Older Managers omit this field. Agents parse each entry
+    /// separately with [`RawSnapshot::volumes`].
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<Vec<Volume>>,
 }
 
-/// A machine of a site.
+/// A machine in a site.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Node {
-    /// Its name.
     pub name: String,
-    /// Its address; null while nobody knows it.
+    /// Null until the address is known.
     pub ipv4_address: Option<String>,
-    /// What runs on it and has an address.
+    /// The node's containers that have an address.
     pub containers: Vec<Container>,
 }
 
@@ -76,79 +75,73 @@ pub struct Node {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Container {
-    /// Its name.
     pub hostname: String,
-    /// Its address, which may carry the length of its network: `10.0.0.5/24`.
+    /// May include a prefix length, as in `10.0.0.5/24`.
     pub ipv4_address: String,
-    /// Its MAC address.
     pub mac_address: Option<String>,
 }
 
-/// A directory that a container keeps its data in (VOL-1).
+/// A host directory in which a container stores its data (VOL-1).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volume {
-    /// Its number.
     pub id: VolumeId,
-    /// Its location.
     pub host_path: String,
-    /// `rw`; anything else is read only.
+    /// `rw` for read-write. Any other value means read-only.
     pub mode: String,
-    /// Whose it is.
+    /// The directory's owner.
     #[serde(default)]
     pub uid: Option<u32>,
-    /// Of which group.
+    /// The directory's group.
     #[serde(default)]
     pub gid: Option<u32>,
 }
 
-/// A volume in a site's list. One that cannot be read has its number all the same, so that somebody can be told.
+/// An entry in a site's volume list. An invalid entry retains its ID, so that the error can be
+/// reported to the Manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedVolume {
-    /// Its number.
     pub id: VolumeId,
-    /// What it should be like.
-    pub volume: Result<Volume, PartRefused>,
+    pub volume: Result<Volume, SnapshotPartError>,
 }
 
-/// What a site's web server serves.
+/// The configuration of a site's web server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Nginx {
-    /// Hosts behind names.
+    /// Name-based virtual hosts.
     pub http_services: Vec<HttpService>,
-    /// Ports.
+    /// Forwarded TCP and UDP ports.
     pub stream_services: Vec<StreamService>,
-    /// Every domain that a host or the site itself has.
+    /// Every domain that belongs to a virtual host or to the site itself.
     pub external_domains: Vec<Domain>,
 }
 
-/// A container's web server behind a name.
+/// A virtual host that proxies to a container's web server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HttpService {
-    /// Its number; older Managers do not say.
+    /// Older Managers omit the ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
     /// The container's port.
     pub internal_port: u16,
-    /// The container.
     pub container: Backend,
-    /// The first label of its name.
+    /// The first label of the public host name.
     pub external_hostname: String,
-    /// `http` or `https`: what the container speaks.
+    /// The container's protocol: `http` or `https`.
     pub backend_protocol: String,
     /// Whether requests must be authenticated.
     pub auth_required: bool,
-    /// The rest of its name.
+    /// The domain part of the public host name.
     pub external_domain: ServiceDomain,
 }
 
-/// Where a service is.
+/// The address of a service's container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
-    /// Its address, which may carry the length of its network.
+    /// May include a prefix length.
     pub ipv4_address: String,
 }
 
@@ -156,22 +149,20 @@ pub struct Backend {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceDomain {
-    /// Its name.
     pub name: String,
-    /// Who knows people there: an oauth2-proxy's URL.
+    /// The URL of the oauth2-proxy that authenticates the domain's users.
     pub auth_server: Option<String>,
 }
 
-/// A container's port that the site opens.
+/// A public port that is forwarded to a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StreamService {
-    /// Its number; older Managers do not say.
+    /// Older Managers omit the ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
     /// The container's port.
     pub internal_port: u16,
-    /// The container.
     pub container: Backend,
     /// The site's port.
     pub external_port: u16,
@@ -179,148 +170,143 @@ pub struct StreamService {
     pub protocol: String,
 }
 
-/// A domain.
+/// An external domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domain {
-    /// Its name.
     pub name: String,
 }
 
-closed_words! {
-    /// What became of a host's wish to have the mail (MAIL-2).
+closed_enum! {
+    /// The result of a host's claim to run the mail server (MAIL-2).
     pub enum MailStatus ("mail status") {
-        /// It has it.
+        /// This host holds the claim.
         Holder = "holder",
-        /// Another host has it.
+        /// Another host holds the claim.
         Conflict = "conflict",
-        /// The Manager's database is of a kind that a mail server cannot ask.
+        /// The mail server cannot query the Manager's type of database.
         Unsupported = "unsupported",
-        /// The host lacks a program.
+        /// A required binary is not installed on the host.
         MissingPackages = "missing_packages",
     }
 }
 
-/// What the mail host needs. Who has an account, and with which password, its servers ask the Manager's database.
+/// The mail host's configuration. The mail servers look up accounts and passwords directly in the
+/// Manager's database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mail {
-    /// What it calls itself to other servers; its own name while nobody has said.
+    /// The name announced to other mail servers. Defaults to the host's name.
     pub hostname: Option<String>,
-    /// The server that takes all mail for elsewhere; without one it is sent where it belongs.
+    /// The relay for all outgoing mail. Without one, mail is delivered directly.
     pub relayhost: Option<Relayhost>,
-    /// The largest message, in MiB.
+    /// The maximum message size, in MiB.
     pub message_size_limit_mb: u32,
-    /// The room of an account that has no other, in MiB. The database has applied it.
+    /// The default account quota, in MiB. The database has already applied it.
     #[serde(default)]
     pub default_quota_mb: Option<u32>,
-    /// The keys that mail is signed with, one a domain.
+    /// The signing keys, one per domain.
     pub dkim: Vec<DkimKey>,
-    /// Domains whose mail comes here.
+    /// Domains for which this host accepts mail.
     pub receive_domains: Vec<String>,
-    /// Every account there is: a folder of any other name is a deleted one's (MAIL-4).
+    /// All existing accounts. A mailbox directory with any other name belongs to a deleted account
+    /// (MAIL-4).
     pub mailbox_ids: Vec<String>,
-    /// Where the accounts are.
     pub db: MailDatabase,
-    /// What links of unsubscription are made with.
     pub unsubscribe: Unsubscribe,
 }
 
 /// A relay for outgoing mail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relayhost {
-    /// `[relay.example.net]:587`.
+    /// For example, `[relay.example.net]:587`.
     pub host: String,
-    /// Who sends there, if it wants to know.
+    /// Set if the relay requires authentication.
     pub username: Option<String>,
-    /// The password.
-    pub password: Option<InClear>,
+    pub password: Option<PlaintextSecret>,
 }
 
-/// What the mail of a domain is signed with.
+/// A domain's DKIM signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DkimKey {
-    /// The domain.
     pub domain: String,
-    /// Where its public half is: `<selector>._domainkey.<domain>`.
+    /// The public key is published at `<selector>._domainkey.<domain>`.
     pub selector: String,
-    /// PEM.
-    pub private_key: InClear,
+    /// In PEM format.
+    pub private_key: PlaintextSecret,
 }
 
-/// The database with the accounts. Its passwords are the host's own affair (ENV-1).
+/// The database that holds the mail accounts. Its passwords are configured on the host (ENV-1).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MailDatabase {
     /// `postgres`, `mysql` or `mariadb`.
     pub dialect: String,
-    /// Its server; the host's own while nobody has said.
+    /// The database server. Defaults to the local host.
     pub host: Option<String>,
-    /// Its port.
     pub port: Option<u16>,
-    /// Its name.
     pub database: Option<String>,
-    /// Whom Dovecot asks as.
+    /// The database user for Dovecot.
     pub dovecot_user: String,
-    /// Whom Postfix asks as.
+    /// The database user for Postfix.
     pub postfix_user: String,
 }
 
-/// What links of unsubscription are made with (RFC 8058).
+/// Settings for one-click unsubscribe links (RFC 8058).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Unsubscribe {
-    /// Where they lead, as older Managers have it (MAIL-6).
+    /// The base URL of the links, as sent by older Managers (MAIL-6).
     pub base_url: Option<String>,
-    /// The keys; the active one makes them, all of them open them.
+    /// The active key creates new links. Links created with any of the keys are accepted.
     pub keys: Vec<UnsubscribeKey>,
 }
 
-/// A key of links.
+/// A key for unsubscribe links.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsubscribeKey {
-    /// Its name.
+    /// The key ID.
     pub kid: String,
-    /// The key.
-    pub secret: InClear,
-    /// Whether new links are made with it.
+    pub secret: PlaintextSecret,
+    /// Whether new links use this key.
     pub active: bool,
 }
 
-/// A secret that a Manager sends as it is. It can be written to where it is needed, and is never printed.
+/// A secret that the Manager sends unencrypted. It can be serialized, but `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct InClear(pub String);
+pub struct PlaintextSecret(pub String);
 
-impl fmt::Debug for InClear {
+impl fmt::Debug for PlaintextSecret {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("InClear(redacted)")
+        formatter.write_str("PlaintextSecret(redacted)")
     }
 }
 
-/// A snapshot's bytes, of which only the outermost members were looked at. A clone copies them.
+/// A snapshot's JSON text, of which only the top-level object has been validated. Cloning copies
+/// the text.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RawSnapshot(Box<RawValue>);
 
 impl fmt::Debug for RawSnapshot {
-    /// A mail host's has secrets in it.
+    /// Omits the content, because a mail host's snapshot contains secrets.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "RawSnapshot({} bytes)", self.as_str().len())
     }
 }
 
-/// A member that is missing or of another shape.
+/// A snapshot field that is missing or has the wrong type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
-pub struct PartRefused {
-    /// Where it stands: `nginx.httpServices[0].externalDomain`.
+pub struct SnapshotPartError {
+    /// The field's path, such as `nginx.httpServices[0].externalDomain`.
     pub field: String,
-    /// What is wrong with it.
+    /// A description of the error.
     pub why: String,
 }
 
-/// The parts, unread.
+/// The unparsed sections of a snapshot.
 #[derive(Debug, Default, Deserialize)]
 struct Parts<'a> {
     #[serde(borrow, default)]
@@ -334,38 +320,31 @@ struct Parts<'a> {
 }
 
 impl RawSnapshot {
-    /// Takes bytes that are an object.
-    ///
-    /// # Errors
-    /// When they are not.
-    pub fn new(json: Box<RawValue>) -> Result<Self, PartRefused> {
+    /// Wraps JSON text. Fails unless it is an object.
+    pub fn new(json: Box<RawValue>) -> Result<Self, SnapshotPartError> {
         let raw = Self(json);
         raw.parts()?;
         Ok(raw)
     }
 
-    /// Its text.
     pub fn as_str(&self) -> &str {
         self.0.get()
     }
 
-    fn parts(&self) -> Result<Parts<'_>, PartRefused> {
-        serde_json::from_str(self.0.get()).map_err(|error| PartRefused {
+    fn parts(&self) -> Result<Parts<'_>, SnapshotPartError> {
+        serde_json::from_str(self.0.get()).map_err(|error| SnapshotPartError {
             field: "data".to_owned(),
-            why: said(&error),
+            why: message_without_position(&error),
         })
     }
 
-    /// The site; none where the Manager has none, or does not say.
-    ///
-    /// # Errors
-    /// When a member of it is missing or of another shape.
-    pub fn site(&self) -> Result<Option<Site>, PartRefused> {
+    /// Parses the `site` section. Returns `None` if it is null or absent.
+    pub fn site(&self) -> Result<Option<Site>, SnapshotPartError> {
         let part = self.parts()?.site;
-        part.map(|part| read("site", part)).transpose()
+        part.map(|part| parse_part("site", part)).transpose()
     }
 
-    /// The site's volumes, each read by itself. What has no number is nobody's.
+    /// Parses each of the site's volumes separately. Entries without an ID are skipped.
     pub fn volumes(&self) -> Vec<ListedVolume> {
         #[derive(Default, Deserialize)]
         struct Volumes<'a> {
@@ -373,50 +352,44 @@ impl RawSnapshot {
             volumes: Vec<&'a RawValue>,
         }
         #[derive(Deserialize)]
-        struct Numbered {
+        struct IdOnly {
             id: VolumeId,
         }
         let site = self.parts().ok().and_then(|parts| parts.site);
-        let listed = site.and_then(|site| serde_json::from_str::<Volumes<'_>>(site.get()).ok());
-        let parts = listed.unwrap_or_default().volumes.into_iter().enumerate();
-        let volumes = parts.filter_map(|(at, part)| {
-            let Numbered { id } = serde_json::from_str(part.get()).ok()?;
-            let volume = read(&format!("site.volumes[{at}]"), part);
+        let list = site.and_then(|site| serde_json::from_str::<Volumes<'_>>(site.get()).ok());
+        let parts = list.unwrap_or_default().volumes.into_iter().enumerate();
+        let volumes = parts.filter_map(|(index, part)| {
+            let IdOnly { id } = serde_json::from_str(part.get()).ok()?;
+            let volume = parse_part(&format!("site.volumes[{index}]"), part);
             Some(ListedVolume { id, volume })
         });
         volumes.collect()
     }
 
-    /// What the web server serves.
-    ///
-    /// # Errors
-    /// When a member of it is missing or of another shape.
-    pub fn nginx(&self) -> Result<Nginx, PartRefused> {
+    /// Parses the `nginx` section, which is required.
+    pub fn nginx(&self) -> Result<Nginx, SnapshotPartError> {
         match self.parts()?.nginx {
-            Some(part) => read("nginx", part),
-            None => Err(PartRefused {
+            Some(part) => parse_part("nginx", part),
+            None => Err(SnapshotPartError {
                 field: "nginx".to_owned(),
                 why: "it is missing".to_owned(),
             }),
         }
     }
 
-    /// What became of the host's wish to have the mail; none where it has not said one.
+    /// Parses the result of the host's mail claim. Returns `None` if the host made no claim.
     ///
     /// # Errors
-    /// When it is a word of another time.
-    pub fn mail_status(&self) -> Result<Option<MailStatus>, PartRefused> {
+    /// Fails if this version does not know the value.
+    pub fn mail_status(&self) -> Result<Option<MailStatus>, SnapshotPartError> {
         let part = self.parts()?.mail_status;
-        part.map(|part| read("mailStatus", part)).transpose()
+        part.map(|part| parse_part("mailStatus", part)).transpose()
     }
 
-    /// What the mail host needs; none on any other host.
-    ///
-    /// # Errors
-    /// When a member of it is missing or of another shape.
-    pub fn mail(&self) -> Result<Option<Mail>, PartRefused> {
+    /// Parses the `mail` section. Returns `None` unless this is the mail host.
+    pub fn mail(&self) -> Result<Option<Mail>, SnapshotPartError> {
         let part = self.parts()?.mail;
-        part.map(|part| read("mail", part)).transpose()
+        part.map(|part| parse_part("mail", part)).transpose()
     }
 }
 
@@ -428,7 +401,7 @@ impl PartialEq for RawSnapshot {
 
 impl Eq for RawSnapshot {}
 
-fn read<T: DeserializeOwned>(name: &str, part: &RawValue) -> Result<T, PartRefused> {
+fn parse_part<T: DeserializeOwned>(name: &str, part: &RawValue) -> Result<T, SnapshotPartError> {
     let mut reader = serde_json::Deserializer::from_str(part.get());
     serde_path_to_error::deserialize(&mut reader).map_err(|error| {
         let path = error.path().to_string();
@@ -436,15 +409,16 @@ fn read<T: DeserializeOwned>(name: &str, part: &RawValue) -> Result<T, PartRefus
             "." => name.to_owned(),
             path => format!("{name}.{path}"),
         };
-        PartRefused {
+        SnapshotPartError {
             field,
-            why: said(error.inner()),
+            why: message_without_position(error.inner()),
         }
     })
 }
 
-/// What serde_json says, without the place in bytes that nobody has before them.
-fn said(error: &serde_json::Error) -> String {
+/// Returns serde_json's message without the line and column, which refer to text that the user
+/// never sees.
+fn message_without_position(error: &serde_json::Error) -> String {
     let text = error.to_string();
     match text.rsplit_once(" at line ") {
         Some((text, _)) => text.to_owned(),
@@ -461,9 +435,9 @@ mod tests {
         RawSnapshot::new(json).unwrap()
     }
 
-    // rule CHK-8: what one part lacks is told with its place, and the other one is read.
+    // rule CHK-8: the error names the invalid field, and the other section still parses.
     #[test]
-    fn chk_8_a_part_that_cannot_be_read_takes_no_other_with_it() {
+    fn chk_8_invalid_section_does_not_affect_others() {
         let snapshot = raw(r#"{"site": {"id": 1, "nodes": []}, "later": 1,
                 "nginx": {"httpServices": [{"internalPort": 80}], "streamServices": [], "externalDomains": []}}"#);
         assert_eq!(snapshot.site().unwrap().unwrap().id, SiteId(1));
@@ -476,34 +450,34 @@ mod tests {
             (r#"{"nginx": null}"#, "nginx: it is missing"),
             (r#"{"nginx": []}"#, "nginx: missing field `httpServices`"),
         ];
-        for (text, why) in rows {
-            let refused = raw(text).nginx().unwrap_err().to_string();
-            assert!(refused.starts_with("nginx: "), "{refused}, and not {why}");
+        for (text, expected) in rows {
+            let error = raw(text).nginx().unwrap_err().to_string();
+            assert!(error.starts_with("nginx: "), "{error}; expected {expected}");
             assert_eq!(raw(text).site(), Ok(None), "{text}");
         }
     }
 
     // rule CHK-8
     #[test]
-    fn chk_8_a_volume_that_cannot_be_read_takes_nothing_with_it() {
+    fn chk_8_invalid_volume_does_not_affect_others() {
         let snapshot = raw(r#"{"site": {"id": 1, "nodes": [], "volumes": [
                 {"id": 7, "hostPath": null, "mode": "rw"}, {"hostPath": "/a", "mode": "rw"}, 8,
                 {"id": 9, "hostPath": "/a", "mode": "rw"}]}}"#);
         assert_eq!(snapshot.site().unwrap().unwrap().id, SiteId(1));
-        let told = |it: &ListedVolume| match &it.volume {
+        let describe = |it: &ListedVolume| match &it.volume {
             Ok(volume) => format!("{}: {}", it.id, volume.host_path),
-            Err(why) => format!("{}: {why}", it.id),
+            Err(error) => format!("{}: {error}", it.id),
         };
-        let told: Vec<String> = snapshot.volumes().iter().map(told).collect();
-        let refused = "7: site.volumes[0].hostPath: invalid type: null, expected a string";
-        assert_eq!(told, [refused, "9: /a"]);
+        let descriptions: Vec<String> = snapshot.volumes().iter().map(describe).collect();
+        let expected_error = "7: site.volumes[0].hostPath: invalid type: null, expected a string";
+        assert_eq!(descriptions, [expected_error, "9: /a"]);
         for text in ["{}", r#"{"site": {"volumes": null}}"#] {
             assert_eq!(raw(text).volumes(), []);
         }
     }
 
     #[test]
-    fn what_the_manager_writes_is_what_an_agent_reads() {
+    fn snapshot_round_trips_from_manager_to_agent() {
         let service = HttpService {
             id: Some(7),
             internal_port: 3000,

@@ -33,11 +33,11 @@ impl DialectFile {
             let key = endpoint.label().replace('-', "_");
             if self.paths.get(endpoint).is_some() {
                 self.check_path(endpoint)
-                    .map_err(|why| DialectError::new(&["paths", &key], why))?;
+                    .map_err(|reason| DialectError::new(&["paths", &key], reason))?;
             }
             if let Some(statuses) = self.success_statuses.get(endpoint) {
                 check_statuses(statuses)
-                    .map_err(|why| DialectError::new(&["success_statuses", &key], why))?;
+                    .map_err(|reason| DialectError::new(&["success_statuses", &key], reason))?;
             }
         }
         Ok(())

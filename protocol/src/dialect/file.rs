@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 
 use super::format::{Encoding, FieldNaming, SealedForm, TimeFormat};
 use super::messages::{Message, enums};
-use super::{DialectRefused, plan};
+use super::{InvalidDialectSetting, plan};
 use crate::problem::Problem;
-use crate::words::WordVisitor;
+use crate::string_enum::StrVisitor;
 
 /// How a portal's wire format differs from the default. Every key is optional.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -149,7 +149,7 @@ pub(super) struct PortalName(pub(super) String);
 
 impl<'de> Deserialize<'de> for PortalName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(WordVisitor {
+        deserializer.deserialize_str(StrVisitor {
             expecting: r#"a string; put a key with dots in quotes, as in "k3s.token" = "joinToken""#,
             read: |text: &str| text.parse().map(Self),
         })
@@ -185,16 +185,16 @@ pub struct DialectError {
 }
 
 impl DialectError {
-    pub(super) fn new(key: &[&str], why: impl std::fmt::Display) -> Self {
+    pub(super) fn new(key: &[&str], reason: impl std::fmt::Display) -> Self {
         let quoted =
             |part: &&str| match part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
-                true => crate::id::shown(part).to_owned(),
-                false => format!("{:?}", crate::id::shown(part)),
+                true => crate::id::truncate_for_error(part).to_owned(),
+                false => format!("{:?}", crate::id::truncate_for_error(part)),
             };
         let path: Vec<String> = key.iter().map(quoted).collect();
         Self {
             key: key.iter().map(|part| (*part).to_owned()).collect(),
-            message: format!("invalid {}: {why}", path.join(".")),
+            message: format!("invalid {}: {reason}", path.join(".")),
         }
     }
 
@@ -204,17 +204,17 @@ impl DialectError {
     }
 }
 
-impl From<DialectRefused> for DialectError {
-    fn from(refused: DialectRefused) -> Self {
+impl From<InvalidDialectSetting> for DialectError {
+    fn from(error: InvalidDialectSetting) -> Self {
         Self {
-            key: vec![refused.member.to_owned()],
-            message: refused.to_string(),
+            key: vec![error.member.to_owned()],
+            message: error.to_string(),
         }
     }
 }
 
-/// Fields of an error that the `member_*` keys cannot take.
-const FIXED_MEMBERS: [&str; 5] = ["type", "title", "status", "detail", "release"];
+/// Error fields whose names the `member_*` keys cannot use.
+const RESERVED_ERROR_FIELDS: [&str; 5] = ["type", "title", "status", "detail", "release"];
 
 impl DialectFile {
     /// The `member_*` keys: the key, the canonical field and the value.
@@ -236,15 +236,20 @@ impl DialectFile {
 
     /// Checks the settings that have a single value.
     pub(super) fn check(&self) -> Result<(), DialectError> {
-        let refuse = |member, value: &str, why| {
+        let reject = |member, value: &str, reason| {
             let value = value.to_owned();
-            Err(DialectRefused { member, value, why }.into())
+            Err(InvalidDialectSetting {
+                member,
+                value,
+                why: reason,
+            }
+            .into())
         };
         if !self.base_path.is_empty()
             && (!is_path(&self.base_path) || self.base_path.ends_with('/'))
         {
-            let why = "it must begin with / and not end with it, without ? and #";
-            return refuse("base_path", &self.base_path, why);
+            let reason = "it must begin with / and not end with it, without ? and #";
+            return reject("base_path", &self.base_path, reason);
         }
         let headers = [
             ("header_agent_id", "Pbx-Agent-Id", &self.header_agent_id),
@@ -253,34 +258,34 @@ impl DialectFile {
         ];
         for (key, default, name) in headers {
             if !is_header_name(name) {
-                return refuse(key, name, "it must be a header name");
+                return reject(key, name, "it must be a header name");
             }
-            let same = headers.iter().filter(|it| it.2.eq_ignore_ascii_case(name));
-            if name != default && same.count() > 1 {
-                return refuse(key, name, "another header has that name");
+            let duplicates = headers.iter().filter(|it| it.2.eq_ignore_ascii_case(name));
+            if name != default && duplicates.count() > 1 {
+                return reject(key, name, "another header has that name");
             }
         }
         let members = self.members();
         for (key, default, name) in members {
-            if name.is_empty() || FIXED_MEMBERS.contains(&name) {
-                let why = "it must not be empty, nor type, title, status, detail or release";
-                return refuse(key, name, why);
+            if name.is_empty() || RESERVED_ERROR_FIELDS.contains(&name) {
+                let reason = "it must not be empty, nor type, title, status, detail or release";
+                return reject(key, name, reason);
             }
             if name != default && members.iter().filter(|it| it.2 == name).count() > 1 {
-                return refuse(key, name, "another field has that name");
+                return reject(key, name, "another field has that name");
             }
         }
         if !ERROR_CONTENT_TYPES.contains(&self.error_content_type.as_str()) {
-            let why = "use application/problem+json or application/json";
-            return refuse("error_content_type", &self.error_content_type, why);
+            let reason = "use application/problem+json or application/json";
+            return reject("error_content_type", &self.error_content_type, reason);
         }
         if self.bundle_encoding == Encoding::Hex {
-            let why = "a bundle of 128 KiB would exceed the size limit of a request; use base64 or base64url";
-            return refuse("bundle_encoding", "hex", why);
+            let reason = "a bundle of 128 KiB would exceed the size limit of a request; use base64 or base64url";
+            return reject("bundle_encoding", "hex", reason);
         }
         if !self.sealed_form.has_one_box() {
-            let why = "it must contain {box} exactly once, where the sealed box goes; sealing cannot be turned off";
-            return Err(DialectError::new(&["sealed_form"], why));
+            let reason = "it must contain {box} exactly once, where the sealed box goes; sealing cannot be turned off";
+            return Err(DialectError::new(&["sealed_form"], reason));
         }
         Ok(())
     }
@@ -290,7 +295,7 @@ pub(super) fn is_path(path: &str) -> bool {
     path.starts_with('/') && (path.bytes()).all(|b| b.is_ascii_graphic() && b != b'?' && b != b'#')
 }
 
-/// RFC 9110, 5.6.2: a token.
+/// Whether `name` is a token as defined in RFC 9110, section 5.6.2.
 fn is_header_name(name: &str) -> bool {
     !name.is_empty()
         && name

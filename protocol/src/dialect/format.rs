@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::hash::{ascii, read_hex, write_hex};
 use crate::seal::OVERHEAD_BYTES;
+use crate::string_enum::closed_enum;
 use crate::time::Timestamp;
-use crate::words::closed_words;
 
 pub(super) use self::names::{Encoding, FieldNaming, TimeFormat};
 
@@ -20,7 +20,7 @@ pub(super) use self::names::{Encoding, FieldNaming, TimeFormat};
     reason = "the macro is written for public enums"
 )]
 mod names {
-    super::closed_words! {
+    super::closed_enum! {
         /// How bytes are written as text.
         pub enum Encoding ("encoding") {
             Base64 = "base64",
@@ -30,7 +30,7 @@ mod names {
         }
     }
 
-    super::closed_words! {
+    super::closed_enum! {
         /// How a time is written.
         pub enum TimeFormat ("time format") {
             Rfc3339 = "rfc3339",
@@ -39,7 +39,7 @@ mod names {
         }
     }
 
-    super::closed_words! {
+    super::closed_enum! {
         /// How the words of a field name are joined.
         pub enum FieldNaming ("field naming") {
             Snake = "snake_case",
@@ -75,7 +75,7 @@ impl Encoding {
         }
     }
 
-    /// Accepts only the spelling that [`Self::encode`] writes (KEY-2).
+    /// Accepts only the canonical form that [`Self::encode`] produces (KEY-2).
     pub(super) fn decode(self, text: &str) -> Option<Vec<u8>> {
         match self {
             Self::Base64 => STANDARD.decode(text).ok(),
@@ -156,17 +156,18 @@ impl SealedForm {
             encoding.decode(value.as_str()?.strip_prefix(before)?.strip_suffix(after)?)
         };
         match self {
-            // Only the length tells a short secret in clear from a bare box. A longer one fails to open (SEAL-3).
+            // Only the length distinguishes a short plaintext secret from a bare box. A longer one
+            // fails to decrypt (SEAL-3).
             Self::String(template) => {
                 extract(template, value).filter(|sealed| sealed.len() >= OVERHEAD_BYTES)
             }
             Self::Object(fields) => {
-                let found = value.as_object().filter(|it| it.len() == fields.len())?;
+                let object = value.as_object().filter(|it| it.len() == fields.len())?;
                 let mut sealed = None;
                 for (name, template) in fields {
                     if template.contains(BOX) {
-                        sealed = extract(template, found.get(name)?);
-                    } else if found.get(name)? != template {
+                        sealed = extract(template, object.get(name)?);
+                    } else if object.get(name)? != template {
                         return None;
                     }
                 }

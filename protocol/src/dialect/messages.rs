@@ -278,7 +278,7 @@ mod tests {
             let name = schema["$ref"].as_str().and_then(|it| it.rsplit('/').next());
             let schema = name.map_or(schema, |name| &root["$defs"][name]);
             let values = schema.get("enum").or(schema.get("examples"));
-            let found = match name {
+            let type_name = match name {
                 Some("Sealed") => "Sealed",
                 Some("Timestamp") => "Time",
                 Some("SigningPublicKey" | "SealingPublicKey") => "Key",
@@ -291,7 +291,7 @@ mod tests {
                 {
                     &values.unwrap().to_string()
                 }
-                _ if schema["pattern"] == crate::words::BASE64_PATTERN => "Envelope",
+                _ if schema["pattern"] == crate::string_enum::BASE64_PATTERN => "Envelope",
                 _ if schema.pointer("/additionalProperties/$ref").is_some() => "SealedMap",
                 _ => {
                     types.insert(path.to_owned(), "Plain".to_owned());
@@ -304,12 +304,14 @@ mod tests {
                     return;
                 }
             };
-            types.insert(path.to_owned(), found.to_owned());
+            types.insert(path.to_owned(), type_name.to_owned());
         }
         let root = schemars::schema_for!(T).to_value();
         let mut types = Types::new();
         walk(&root, &root, prefix, &mut types);
-        types.retain(|path, found| !(path.is_empty() || path.ends_with("[]") && found == "Plain"));
+        types.retain(|path, type_name| {
+            !(path.is_empty() || path.ends_with("[]") && type_name == "Plain")
+        });
         types
     }
 
@@ -323,20 +325,20 @@ mod tests {
             if let List(Enum(name)) = kind {
                 types.insert(format!("{path}[]"), values(*name));
             }
-            let found = match kind {
+            let type_name = match kind {
                 Object(_) | Optional(_) | List(_) => "Plain".to_owned(),
                 // Agents report unknown codes too, so its Rust type is a string.
                 Enum(_) if path == ".last_error.code" => "Plain".to_owned(),
                 Enum(name) => values(name),
                 other => format!("{other:?}"),
             };
-            types.insert(path.to_owned(), found);
+            types.insert(path.to_owned(), type_name);
         });
         types
     }
 
     #[test]
-    fn the_table_matches_the_message_types() {
+    fn table_matches_message_types() {
         macro_rules! with {
             ($Outer:ty, $at:literal, $($Inner:ty),+) => {{
                 let mut all = types::<$Outer>("");
@@ -347,7 +349,7 @@ mod tests {
             }};
         }
         let sync_response = with!(
-            sync::SyncAnswer,
+            sync::SyncResponse,
             ".operation.params",
             op::SnapshotSaveParams,
             op::ClusterRestoreParams,
@@ -377,13 +379,13 @@ mod tests {
         );
         let expected = [
             types::<enroll::EnrollRequest>(""),
-            types::<enroll::EnrollAnswer>(""),
+            types::<enroll::EnrollResponse>(""),
             types::<sync::SyncReport>(""),
             sync_response,
             events,
-            types::<op::EventsAnswer>(""),
+            types::<op::EventsResponse>(""),
             types::<rotate::RotateKeyRequest>(""),
-            types::<rotate::RotateKeyAnswer>(""),
+            types::<rotate::RotateKeyResponse>(""),
             types::<crate::verified::SignedManifest>(""),
             types::<release::Manifest>(""),
         ];

@@ -140,25 +140,25 @@ fn check_keys(
     for (table, renames) in tables {
         let Some((_, keys)) = known.iter().find(|it| it.0 == table) else {
             let names: Vec<&str> = known.iter().map(|it| it.0).collect();
-            let why = format!("unknown table; use one of {}", names.join(", "));
-            return Err(DialectError::new(&[section, table], why));
+            let reason = format!("unknown table; use one of {}", names.join(", "));
+            return Err(DialectError::new(&[section, table], reason));
         };
         if let Some(key) = renames.keys().find(|key| !keys.contains(key)) {
             // List the keys next to the unknown one, because a message has up to 70.
             let parent = |path: &'_ str| {
                 path.rfind('.')
                     .filter(|_| section == "fields")
-                    .map(|at| path[..at].to_owned())
+                    .map(|index| path[..index].to_owned())
             };
-            let mut near: Vec<&str> = keys.iter().map(String::as_str).collect();
-            if near.iter().any(|it| parent(it) == parent(key)) {
-                near.retain(|it| parent(it) == parent(key));
+            let mut suggestions: Vec<&str> = keys.iter().map(String::as_str).collect();
+            if suggestions.iter().any(|it| parent(it) == parent(key)) {
+                suggestions.retain(|it| parent(it) == parent(key));
             }
-            let why = format!(
+            let reason = format!(
                 "the key must be the protocol's name and the value the portal's; use one of {}",
-                near.join(", ")
+                suggestions.join(", ")
             );
-            return Err(DialectError::new(&[section, table, key], why));
+            return Err(DialectError::new(&[section, table, key], reason));
         }
     }
     Ok(())
@@ -170,7 +170,7 @@ fn check_values(file: &DialectFile) -> Result<(), DialectError> {
         for (canonical, wire) in renames {
             let clash =
                 |it: &&Pair<String>| it[Side::Wire] == wire.0 && it[Side::Canonical] != *canonical;
-            let why = match all.iter().find(clash) {
+            let reason = match all.iter().find(clash) {
                 Some(other) => format!(
                     "{} has the same value; give each its own",
                     other[Side::Canonical]
@@ -180,7 +180,7 @@ fn check_values(file: &DialectFile) -> Result<(), DialectError> {
                 }
                 None => continue,
             };
-            return Err(DialectError::new(&["values", name, canonical], why));
+            return Err(DialectError::new(&["values", name, canonical], reason));
         }
     }
     Ok(())
@@ -204,12 +204,12 @@ fn values(file: &DialectFile, name: &str) -> Vec<Pair<String>> {
     .collect()
 }
 
-fn error(key: Option<&[String]>, why: impl std::fmt::Display) -> DialectError {
+fn error(key: Option<&[String]>, reason: impl std::fmt::Display) -> DialectError {
     let key: Vec<&str> = key.unwrap_or_default().iter().map(String::as_str).collect();
-    DialectError::new(&key, why)
+    DialectError::new(&key, reason)
 }
 
-fn show(path: &[String]) -> String {
+fn format_path(path: &[String]) -> String {
     path.join(".").replace(".[]", ITEM)
 }
 
@@ -282,7 +282,7 @@ impl Compiler<'_> {
         }
         let deepest_first = Pair([Side::Canonical, Side::Wire].map(|side| {
             let mut order: Vec<usize> = (0..fields.len()).rev().collect();
-            order.sort_by_key(|at| Reverse(fields[*at].path[side].len()));
+            order.sort_by_key(|index| Reverse(fields[*index].path[side].len()));
             order
         }));
         Ok(Scope {
@@ -315,16 +315,16 @@ impl Compiler<'_> {
             let Some(relative) =
                 relative.filter(|it| !it.is_empty() && it.iter().all(|step| step != ITEM))
             else {
-                let why = match wire_prefix {
+                let reason = match wire_prefix {
                     [] => "a field cannot move into a list; remove []".to_owned(),
                     list => format!(
                         "a field must stay in the items of its list; write the whole path, as in \"{}.{name}\"",
-                        show(list)
+                        format_path(list)
                     ),
                 };
-                return Err(error(key.as_deref(), why));
+                return Err(error(key.as_deref(), reason));
             };
-            let at = fields.len();
+            let index = fields.len();
             fields.push(Field {
                 path: Pair([canonical.clone(), relative.to_vec()]),
                 conversion: self.conversion(kind, &full, (&wire, key.clone()))?,
@@ -339,10 +339,10 @@ impl Compiler<'_> {
                     &canonical,
                     &(&wire, key),
                 )?;
-                let is_flattened = !fields[at + 1..]
+                let is_flattened = !fields[index + 1..]
                     .iter()
                     .any(|it| it.path[Side::Wire].starts_with(relative));
-                fields[at].conversion = Conversion::Object { is_flattened };
+                fields[index].conversion = Conversion::Object { is_flattened };
             }
         }
         Ok(())
@@ -394,11 +394,14 @@ fn check_placement(field: &Field, all: &[Field]) -> Result<(), DialectError> {
         .iter()
         .filter(|it| it.path[Side::Canonical] != *canonical)
     {
-        let (name, other_name) = (show(canonical), show(&other.path[Side::Canonical]));
-        let why = if other.path[Side::Wire] == *wire {
+        let (name, other_name) = (
+            format_path(canonical),
+            format_path(&other.path[Side::Canonical]),
+        );
+        let reason = if other.path[Side::Wire] == *wire {
             format!(
                 "{name} and {other_name} would both be at {}; rename one of them",
-                show(wire)
+                format_path(wire)
             )
         } else if !wire.starts_with(&other.path[Side::Wire]) {
             continue;
@@ -415,7 +418,7 @@ fn check_placement(field: &Field, all: &[Field]) -> Result<(), DialectError> {
         } else {
             continue;
         };
-        return Err(error(field.key.as_deref().or(other.key.as_deref()), why));
+        return Err(error(field.key.as_deref().or(other.key.as_deref()), reason));
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ pub struct SignedRequest<'a> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
+enum Segment {
     Text(String),
     Method,
     Path,
@@ -36,18 +36,18 @@ enum Part {
     Body,
 }
 
-const PLACEHOLDERS: [(&str, Part); 7] = [
-    ("{method}", Part::Method),
-    ("{path}", Part::Path),
-    ("{endpoint_path}", Part::EndpointPath),
-    ("{timestamp}", Part::Timestamp),
-    ("{body_sha256}", Part::BodyHash),
-    ("{body}", Part::Body),
-    ("{agent_id}", Part::AgentId),
+const PLACEHOLDERS: [(&str, Segment); 7] = [
+    ("{method}", Segment::Method),
+    ("{path}", Segment::Path),
+    ("{endpoint_path}", Segment::EndpointPath),
+    ("{timestamp}", Segment::Timestamp),
+    ("{body_sha256}", Segment::BodyHash),
+    ("{body}", Segment::Body),
+    ("{agent_id}", Segment::AgentId),
 ];
 
 #[derive(Debug)]
-pub(super) struct SignedString(Vec<Part>);
+pub(super) struct SignedString(Vec<Segment>);
 
 impl SignedString {
     pub(super) fn parse(file: &DialectFile) -> Result<Self, String> {
@@ -64,26 +64,29 @@ impl SignedString {
                     let unknown = rest.split_inclusive('}').next().unwrap_or(rest);
                     return Err(format!(
                         "{:?} is not a placeholder; use {}",
-                        crate::id::shown(unknown),
+                        crate::id::truncate_for_error(unknown),
                         PLACEHOLDERS.map(|it| it.0).join(", ")
                     ));
                 }
                 None if text.contains(r"\n") => {
                     return Err(r#"it has a backslash followed by n; for a line feed, write "\n" in double quotes"#.to_owned());
                 }
-                None => (text.len(), Part::Text(text.to_owned())),
+                None => (text.len(), Segment::Text(text.to_owned())),
             };
             parts.push(part);
             rest = &rest[length..];
         }
-        let required: [(&[Part], &str); 4] = [
-            (&[Part::Method], "{method}"),
+        let required: [(&[Segment], &str); 4] = [
+            (&[Segment::Method], "{method}"),
             (
-                &[Part::Path, Part::EndpointPath],
+                &[Segment::Path, Segment::EndpointPath],
                 "{path} or {endpoint_path}",
             ),
-            (&[Part::Timestamp], "{timestamp}"),
-            (&[Part::BodyHash, Part::Body], "{body_sha256} or {body}"),
+            (&[Segment::Timestamp], "{timestamp}"),
+            (
+                &[Segment::BodyHash, Segment::Body],
+                "{body_sha256} or {body}",
+            ),
         ];
         for (any, names) in required {
             if !any.iter().any(|part| parts.contains(part)) {
@@ -102,17 +105,17 @@ impl SignedString {
         for part in &self.0 {
             let mut put = |value: &[u8]| bytes.extend_from_slice(value);
             match part {
-                Part::Text(text) => put(text.as_bytes()),
-                Part::Method => put(request.method.as_bytes()),
-                Part::Path => put(request.path.as_bytes()),
-                Part::EndpointPath => {
-                    let below = request.path.strip_prefix(&file.base_path);
-                    put(below.unwrap_or(request.path).as_bytes());
+                Segment::Text(text) => put(text.as_bytes()),
+                Segment::Method => put(request.method.as_bytes()),
+                Segment::Path => put(request.path.as_bytes()),
+                Segment::EndpointPath => {
+                    let relative_path = request.path.strip_prefix(&file.base_path);
+                    put(relative_path.unwrap_or(request.path).as_bytes());
                 }
-                Part::AgentId => put(request.agent_id.as_bytes()),
-                Part::Timestamp => put(request.timestamp.as_bytes()),
-                Part::Body => put(request.body),
-                Part::BodyHash => {
+                Segment::AgentId => put(request.agent_id.as_bytes()),
+                Segment::Timestamp => put(request.timestamp.as_bytes()),
+                Segment::Body => put(request.body),
+                Segment::BodyHash => {
                     let hash = Sha256Hex::of(request.body);
                     match file.body_hash_encoding {
                         Encoding::Hex => put(&hash.hex()),
@@ -126,36 +129,38 @@ impl SignedString {
 }
 
 /// Splits the template from both ends for as long as each part's boundary can be found. At most one part may remain.
-fn check_unambiguous(parts: &[Part], file: &DialectFile) -> Result<(), String> {
-    let can_contain = |part: &Part, byte: u8| match part {
-        Part::Text(text) => text.as_bytes().contains(&byte),
-        Part::Method => byte.is_ascii_uppercase(),
-        Part::Timestamp if file.header_time_format != TimeFormat::Rfc3339 => byte.is_ascii_digit(),
-        Part::Timestamp => b"0123456789-:.+TZ".contains(&byte),
-        Part::AgentId => byte.is_ascii_alphanumeric() || b"_-".contains(&byte),
-        Part::BodyHash => byte.is_ascii_alphanumeric() || b"+/_-=".contains(&byte),
+fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String> {
+    let can_contain = |part: &Segment, byte: u8| match part {
+        Segment::Text(text) => text.as_bytes().contains(&byte),
+        Segment::Method => byte.is_ascii_uppercase(),
+        Segment::Timestamp if file.header_time_format != TimeFormat::Rfc3339 => {
+            byte.is_ascii_digit()
+        }
+        Segment::Timestamp => b"0123456789-:.+TZ".contains(&byte),
+        Segment::AgentId => byte.is_ascii_alphanumeric() || b"_-".contains(&byte),
+        Segment::BodyHash => byte.is_ascii_alphanumeric() || b"+/_-=".contains(&byte),
         // A request with a query is rejected, so only the characters of valid paths count.
-        Part::Path | Part::EndpointPath => {
+        Segment::Path | Segment::EndpointPath => {
             let paths = Endpoint::ALL.iter().map(|endpoint| file.path(*endpoint));
             let mut paths = paths.chain([file.base_path.as_str()]);
             byte.is_ascii_alphanumeric()
                 || b"._-".contains(&byte)
                 || paths.any(|path| path.as_bytes().contains(&byte))
         }
-        Part::Body => true,
+        Segment::Body => true,
     };
-    let is_self_delimiting = |part: &Part| match part {
-        Part::Text(_) | Part::BodyHash => true,
-        Part::Timestamp => file.header_time_format == TimeFormat::Rfc3339,
+    let is_self_delimiting = |part: &Segment| match part {
+        Segment::Text(_) | Segment::BodyHash => true,
+        Segment::Timestamp => file.header_time_format == TimeFormat::Rfc3339,
         _ => false,
     };
-    let ends_before = |part: &Part, next: &Part| match next {
-        Part::Text(text) => text.bytes().any(|byte| !can_contain(part, byte)),
-        Part::Path | Part::EndpointPath => !can_contain(part, b'/'),
+    let ends_before = |part: &Segment, next: &Segment| match next {
+        Segment::Text(text) => text.bytes().any(|byte| !can_contain(part, byte)),
+        Segment::Path | Segment::EndpointPath => !can_contain(part, b'/'),
         _ => (0..=u8::MAX).all(|byte| !can_contain(part, byte) || !can_contain(next, byte)),
     };
-    let starts_after = |part: &Part, previous: &Part| {
-        !matches!(previous, Part::Path | Part::EndpointPath) && ends_before(part, previous)
+    let starts_after = |part: &Segment, previous: &Segment| {
+        !matches!(previous, Segment::Path | Segment::EndpointPath) && ends_before(part, previous)
     };
     let mut rest = parts;
     loop {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::plan::{Conversion, Field, Scope, Side};
-use crate::json::JsonRefusal;
+use crate::json::JsonError;
 
 /// How to treat a value in the wrong format, or a field with its canonical name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(super) enum Mode {
     Write,
     /// Wire to canonical: rejects the message.
     Read,
-    /// Wire to canonical: drops it, so that one bad field of an error hides no other (WIRE-4).
+    /// Wire to canonical: drops it, so that the other fields of an error remain readable (WIRE-4).
     ReadError,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn translate(
     scope: &Scope,
     json: &str,
     mode: Mode,
-) -> Result<Option<Vec<u8>>, JsonRefusal> {
+) -> Result<Option<Vec<u8>>, JsonError> {
     let mut node = Node::Text(json.into());
     if node.as_object().is_none() {
         return Ok(None);
@@ -86,15 +86,15 @@ impl<'a> Node<'a> {
         let Some((name, rest)) = path.split_first() else {
             return Some(entries);
         };
-        let at = match entries.iter().position(|(key, _)| key == name) {
-            Some(at) => at,
+        let index = match entries.iter().position(|(key, _)| key == name) {
+            Some(index) => index,
             None if create => {
                 entries.push((name.into(), Self::Object(Vec::new())));
                 entries.len() - 1
             }
             None => return None,
         };
-        entries[at].1.descend(rest, create)
+        entries[index].1.descend(rest, create)
     }
 
     /// Removes every value at `path`.
@@ -104,8 +104,8 @@ impl<'a> Node<'a> {
         };
         self.descend(parent, false)
             .map_or_else(Vec::new, |entries| {
-                let taken = entries.extract_if(.., |(key, _)| key == name);
-                taken.map(|(_, value)| value).collect()
+                let removed = entries.extract_if(.., |(key, _)| key == name);
+                removed.map(|(_, value)| value).collect()
             })
     }
 
@@ -114,8 +114,8 @@ impl<'a> Node<'a> {
             Self::Text(text) => out.extend_from_slice(text.as_bytes()),
             Self::Object(entries) => {
                 out.push(b'{');
-                for (at, (key, value)) in entries.iter().enumerate() {
-                    out.extend((at > 0).then_some(b','));
+                for (index, (key, value)) in entries.iter().enumerate() {
+                    out.extend((index > 0).then_some(b','));
                     serde_json::to_writer(&mut *out, key).expect("a string always encodes");
                     out.push(b':');
                     value.write(out);
@@ -124,8 +124,8 @@ impl<'a> Node<'a> {
             }
             Self::List(items) => {
                 out.push(b'[');
-                for (at, item) in items.iter().enumerate() {
-                    out.extend((at > 0).then_some(b','));
+                for (index, item) in items.iter().enumerate() {
+                    out.extend((index > 0).then_some(b','));
                     item.write(out);
                 }
                 out.push(b']');
@@ -155,18 +155,18 @@ impl<'de> Visitor<'de> for EntriesVisitor {
 }
 
 /// Prepends a step to the path of an error.
-fn within(step: &str, error: JsonRefusal) -> JsonRefusal {
+fn prepend_path(step: &str, error: JsonError) -> JsonError {
     match error {
-        JsonRefusal::Shape { path, why } => {
+        JsonError::Shape { path, why: reason } => {
             let dot = if path.is_empty() || path.starts_with('[') {
                 ""
             } else {
                 "."
             };
             let path = format!("{step}{dot}{path}");
-            JsonRefusal::Shape { path, why }
+            JsonError::Shape { path, why: reason }
         }
-        JsonRefusal::Syntax(_) => error,
+        JsonError::Syntax(_) => error,
     }
 }
 
@@ -178,26 +178,26 @@ impl Mode {
         }
     }
 
-    fn scope<'a>(self, scope: &'a Scope, mut source: Node<'a>) -> Result<Node<'a>, JsonRefusal> {
+    fn scope<'a>(self, scope: &'a Scope, mut source: Node<'a>) -> Result<Node<'a>, JsonError> {
         if source.as_object().is_none() {
             return Ok(source);
         }
         let (from, to) = (self.source(), self.source().other());
-        let mut taken: Vec<Vec<Node<'a>>> = scope.fields.iter().map(|_| Vec::new()).collect();
+        let mut removed: Vec<Vec<Node<'a>>> = scope.fields.iter().map(|_| Vec::new()).collect();
         let mut depth = usize::MAX;
-        for &at in &scope.deepest_first[from] {
-            let path = &scope.fields[at].path[from];
+        for &index in &scope.deepest_first[from] {
+            let path = &scope.fields[index].path[from];
             self.drop_wrappers(scope, &mut source, path.len()..depth);
             depth = path.len();
-            taken[at] = source.take(path);
+            removed[index] = source.take(path);
         }
         self.drop_wrappers(scope, &mut source, 0..depth);
         self.check_unknown(scope, &[], &mut source)?;
 
         let mut target = Node::Object(Vec::new());
-        for &at in scope.deepest_first[to].iter().rev() {
-            let field = &scope.fields[at];
-            for value in std::mem::take(&mut taken[at]) {
+        for &index in scope.deepest_first[to].iter().rev() {
+            let field = &scope.fields[index];
+            for value in std::mem::take(&mut removed[index]) {
                 if let (Some(value), Some((name, parent))) = (self.field(scope, field, value)?, field.path[to].split_last())
                     // A null that was moved out of an absent object does not create that object.
                     && let Some(entries) = target.descend(parent, self == Self::Write || !value.is_null())
@@ -236,21 +236,21 @@ impl Mode {
         scope: &Scope,
         object: &[String],
         unknown: &mut Node<'_>,
-    ) -> Result<(), JsonRefusal> {
+    ) -> Result<(), JsonError> {
         let Some(entries) = unknown.as_object().filter(|_| self != Self::Write) else {
             return Ok(());
         };
-        let namesake = |name: &str| {
+        let canonical_field = |name: &str| {
             scope.fields.iter().find(|field| {
                 let path = field.path[Side::Canonical].split_last();
                 path.is_some_and(|(last, parent)| last == name && parent == object)
             })
         };
         if self == Self::ReadError {
-            entries.retain(|(name, _)| namesake(name).is_none());
+            entries.retain(|(name, _)| canonical_field(name).is_none());
         }
-        match entries.iter().find_map(|(name, _)| namesake(name)) {
-            Some(field) => Err(JsonRefusal::Shape {
+        match entries.iter().find_map(|(name, _)| canonical_field(name)) {
+            Some(field) => Err(JsonError::Shape {
                 path: field.path[Side::Canonical].join("."),
                 why: format!(
                     "the dialect names this field {}, so this spelling is not allowed",
@@ -267,7 +267,7 @@ impl Mode {
         scope: &Scope,
         field: &'a Field,
         mut value: Node<'a>,
-    ) -> Result<Option<Node<'a>>, JsonRefusal> {
+    ) -> Result<Option<Node<'a>>, JsonError> {
         if let Conversion::Object { is_flattened } = field.conversion {
             self.check_unknown(scope, &field.path[Side::Canonical], &mut value)?;
             let is_empty = value.as_object().is_some_and(|it| it.is_empty());
@@ -276,7 +276,7 @@ impl Mode {
         match self.convert(&field.conversion, value) {
             Ok(value) => Ok(Some(value)),
             Err(_) if self == Self::ReadError => Ok(None),
-            Err(error) => Err(within(&field.path[Side::Wire].join("."), error)),
+            Err(error) => Err(prepend_path(&field.path[Side::Wire].join("."), error)),
         }
     }
 
@@ -284,7 +284,7 @@ impl Mode {
         self,
         conversion: &'a Conversion,
         mut node: Node<'a>,
-    ) -> Result<Node<'a>, JsonRefusal> {
+    ) -> Result<Node<'a>, JsonError> {
         let (from, to) = (self.source(), self.source().other());
         let converted = match conversion {
             _ if node.is_null() => return Ok(node),
@@ -297,9 +297,9 @@ impl Mode {
                 let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(text) else {
                     return Ok(node);
                 };
-                let items = items.into_iter().enumerate().map(|(at, item)| {
+                let items = items.into_iter().enumerate().map(|(index, item)| {
                     self.convert(inner, Node::Text(item.get().into()))
-                        .map_err(|error| within(&format!("[{at}]"), error))
+                        .map_err(|error| prepend_path(&format!("[{index}]"), error))
                 });
                 return items.collect::<Result<_, _>>().map(Node::List);
             }
@@ -340,7 +340,7 @@ impl Mode {
         match converted {
             Ok(value) => Ok(Node::of(&value)),
             Err(_) if self == Self::Write => Ok(node),
-            Err(expected) => Err(JsonRefusal::Shape {
+            Err(expected) => Err(JsonError::Shape {
                 path: String::new(),
                 why: format!("the dialect expects {expected}"),
             }),

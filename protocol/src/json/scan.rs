@@ -1,16 +1,15 @@
-//! The syntax step (KEY-2): one pass over the bytes, before anything is given a type.
+//! The syntax step (KEY-2): a single pass over the bytes before deserialization.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use crate::limits::JSON_DEPTH_MAX;
 
-/// JSON that [`scan`] found right; the proof that the shape step asks for.
+/// JSON text that [`scan`] has validated. The shape step requires this type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Json<'a>(&'a str);
 
 impl<'a> Json<'a> {
-    /// The text.
     pub fn as_str(&self) -> &'a str {
         self.0
     }
@@ -21,20 +20,19 @@ impl<'a> Json<'a> {
     }
 }
 
-/// Where and why the syntax step refused. Names the place, and a doubled member; repeats no value.
+/// A syntax error with its position. It may name a duplicate field, but never includes a value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Syntax {
-    /// Offset of the byte at which it went wrong, from 0.
+    /// The zero-based byte offset.
     pub offset: usize,
-    /// Line of that byte, from 1.
+    /// The one-based line number.
     pub line: usize,
-    /// Column of that byte, from 1, in bytes.
+    /// The one-based column, in bytes.
     pub column: usize,
-    /// What was wrong.
     pub fault: SyntaxFault,
 }
 
-/// What the syntax step refuses.
+/// The kind of a syntax error.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum SyntaxFault {
     /// A byte order mark at the beginning.
@@ -43,16 +41,16 @@ pub enum SyntaxFault {
     /// Bytes that are not UTF-8.
     #[error("not UTF-8")]
     NotUtf8,
-    /// A byte that no JSON has there.
+    /// An unexpected byte.
     #[error("expected {0}")]
     Expected(&'static str),
     /// The text ended inside a value.
     #[error("unexpected end of input")]
     Ended,
-    /// Something after the value.
+    /// Data after the top-level value.
     #[error("trailing characters")]
     Trailing,
-    /// A member whose name the same object had before.
+    /// A field name that occurs twice in one object.
     #[error("duplicate field {0:?}")]
     Doubled(String),
     /// More than [`JSON_DEPTH_MAX`] levels.
@@ -72,31 +70,31 @@ impl fmt::Display for Syntax {
     }
 }
 
-/// The syntax step alone.
+/// Validates the syntax without deserializing.
 pub fn scan(bytes: &[u8]) -> Result<Json<'_>, Syntax> {
     if bytes.starts_with(b"\xef\xbb\xbf") {
-        return Err(place(bytes, 0, SyntaxFault::ByteOrderMark));
+        return Err(error_at(bytes, 0, SyntaxFault::ByteOrderMark));
     }
     let text = std::str::from_utf8(bytes)
-        .map_err(|error| place(bytes, error.valid_up_to(), SyntaxFault::NotUtf8))?;
+        .map_err(|error| error_at(bytes, error.valid_up_to(), SyntaxFault::NotUtf8))?;
     let mut scanner = Scanner {
         text,
-        at: 0,
-        names: Vec::with_capacity(NAMES_OPEN),
+        offset: 0,
+        names: Vec::with_capacity(NAMES_CAPACITY),
     };
     match scanner.document() {
         Ok(()) => Ok(Json(text)),
-        Err(fault) => Err(place(bytes, scanner.at, fault)),
+        Err(fault) => Err(error_at(bytes, scanner.offset, fault)),
     }
 }
 
-/// A fault with the line and column of its offset.
-fn place(bytes: &[u8], offset: usize, fault: SyntaxFault) -> Syntax {
+/// Builds an error with the line and column of `offset`.
+fn error_at(bytes: &[u8], offset: usize, fault: SyntaxFault) -> Syntax {
     let before = &bytes[..offset.min(bytes.len())];
     let line_start = before
         .iter()
         .rposition(|b| *b == b'\n')
-        .map_or(0, |at| at + 1);
+        .map_or(0, |index| index + 1);
     let line = 1 + before.iter().filter(|b| **b == b'\n').count();
     Syntax {
         offset,
@@ -106,132 +104,135 @@ fn place(bytes: &[u8], offset: usize, fault: SyntaxFault) -> Syntax {
     }
 }
 
-/// As many names are open at once in an ordinary message: room for them is made once.
-const NAMES_OPEN: usize = 32;
+/// The initial capacity of `Scanner::names`, large enough that a typical message needs one
+/// allocation.
+const NAMES_CAPACITY: usize = 32;
 
-/// On a fault `at` is left where it happened.
+/// After an error, `offset` points to the offending byte.
 struct Scanner<'a> {
     text: &'a str,
-    at: usize,
-    /// Names of the members of all objects that are open, the innermost object's last, each with its offset.
+    offset: usize,
+    /// The field names of all open objects with their offsets, innermost object last.
     names: Vec<(Cow<'a, str>, usize)>,
 }
 
-type Scanned<T = ()> = Result<T, SyntaxFault>;
+type ScanResult<T = ()> = Result<T, SyntaxFault>;
 
 impl<'a> Scanner<'a> {
-    fn document(&mut self) -> Scanned {
-        self.blanks();
+    fn document(&mut self) -> ScanResult {
+        self.skip_whitespace();
         self.value(1)?;
-        self.blanks();
-        if self.at == self.text.len() {
+        self.skip_whitespace();
+        if self.offset == self.text.len() {
             Ok(())
         } else {
             Err(SyntaxFault::Trailing)
         }
     }
 
-    fn value(&mut self, depth: usize) -> Scanned {
+    fn value(&mut self, depth: usize) -> ScanResult {
         match self.peek() {
             Some(b'{' | b'[') if depth > JSON_DEPTH_MAX => Err(SyntaxFault::TooDeep),
             Some(b'{') => self.object(depth),
             Some(b'[') => self.array(depth),
             Some(b'"') => self.skip_string(),
             Some(b'-' | b'0'..=b'9') => self.number(),
-            Some(b't') => self.word("true"),
-            Some(b'f') => self.word("false"),
-            Some(b'n') => self.word("null"),
+            Some(b't') => self.literal("true"),
+            Some(b'f') => self.literal("false"),
+            Some(b'n') => self.literal("null"),
             _ => Err(self.expected("a value")),
         }
     }
 
-    fn object(&mut self, depth: usize) -> Scanned {
+    fn object(&mut self, depth: usize) -> ScanResult {
         let first_name = self.names.len();
-        self.at += 1;
-        self.blanks();
-        if self.take(b'}') {
+        self.offset += 1;
+        self.skip_whitespace();
+        if self.consume(b'}') {
             return Ok(());
         }
         loop {
-            let name_at = self.at;
+            let name_offset = self.offset;
             if self.peek() != Some(b'"') {
                 return Err(self.expected("a field name"));
             }
             let name = self.string()?;
-            self.names.push((name, name_at));
-            self.blanks();
-            if !self.take(b':') {
+            self.names.push((name, name_offset));
+            self.skip_whitespace();
+            if !self.consume(b':') {
                 return Err(self.expected("a colon"));
             }
-            self.blanks();
+            self.skip_whitespace();
             self.value(depth + 1)?;
-            self.blanks();
-            if self.take(b'}') {
+            self.skip_whitespace();
+            if self.consume(b'}') {
                 return self.close_object(first_name);
             }
-            if !self.take(b',') {
+            if !self.consume(b',') {
                 return Err(self.expected("a comma or }"));
             }
-            self.blanks();
+            self.skip_whitespace();
         }
     }
 
-    /// No two names of the object are equal; few are compared pair by pair, many sorted, so that an object of ten
-    /// thousand members costs no square.
-    fn close_object(&mut self, first_name: usize) -> Scanned {
+    /// Rejects duplicate field names. Small objects are compared pairwise. Large ones are sorted to
+    /// avoid quadratic time.
+    fn close_object(&mut self, first_name: usize) -> ScanResult {
         let names = &mut self.names[first_name..];
-        let doubled = if names.len() <= 32 {
-            (1..names.len()).find(|at| {
-                names[..*at]
+        let duplicate = if names.len() <= 32 {
+            (1..names.len()).find(|index| {
+                names[..*index]
                     .iter()
-                    .any(|(before, _)| *before == names[*at].0)
+                    .any(|(before, _)| *before == names[*index].0)
             })
         } else {
             names.sort_unstable();
-            (1..names.len()).find(|at| names[at - 1].0 == names[*at].0)
+            (1..names.len()).find(|index| names[index - 1].0 == names[*index].0)
         };
-        if let Some(doubled) = doubled {
-            let (name, name_at) = &names[doubled];
-            self.at = *name_at;
-            return Err(SyntaxFault::Doubled(crate::id::shown(name).to_owned()));
+        if let Some(duplicate) = duplicate {
+            let (name, name_offset) = &names[duplicate];
+            self.offset = *name_offset;
+            return Err(SyntaxFault::Doubled(
+                crate::id::truncate_for_error(name).to_owned(),
+            ));
         }
         self.names.truncate(first_name);
         Ok(())
     }
 
-    fn array(&mut self, depth: usize) -> Scanned {
-        self.at += 1;
-        self.blanks();
-        if self.take(b']') {
+    fn array(&mut self, depth: usize) -> ScanResult {
+        self.offset += 1;
+        self.skip_whitespace();
+        if self.consume(b']') {
             return Ok(());
         }
         loop {
             self.value(depth + 1)?;
-            self.blanks();
-            if self.take(b']') {
+            self.skip_whitespace();
+            if self.consume(b']') {
                 return Ok(());
             }
-            if !self.take(b',') {
+            if !self.consume(b',') {
                 return Err(self.expected("a comma or ]"));
             }
-            self.blanks();
+            self.skip_whitespace();
         }
     }
 
-    /// A string, unescaped: names are compared as what they mean, or `"a"` and `"\u0061"` would be two members.
-    fn string(&mut self) -> Scanned<Cow<'a, str>> {
-        self.at += 1;
-        let start = self.at;
+    /// Parses and unescapes a string, so that `"a"` and `"\u0061"` count as the same field name.
+    fn string(&mut self) -> ScanResult<Cow<'a, str>> {
+        self.offset += 1;
+        let start = self.offset;
         self.skip_plain();
         if self.peek() == Some(b'"') {
-            self.at += 1;
-            return Ok(Cow::Borrowed(&self.text[start..self.at - 1]));
+            self.offset += 1;
+            return Ok(Cow::Borrowed(&self.text[start..self.offset - 1]));
         }
-        let mut unescaped = String::from(&self.text[start..self.at]);
+        let mut unescaped = String::from(&self.text[start..self.offset]);
         loop {
             match self.peek() {
                 Some(b'"') => {
-                    self.at += 1;
+                    self.offset += 1;
                     return Ok(Cow::Owned(unescaped));
                 }
                 Some(b'\\') => unescaped.push(self.escape()?),
@@ -240,39 +241,41 @@ impl<'a> Scanner<'a> {
                 }
                 None => return Err(SyntaxFault::Ended),
             }
-            let start = self.at;
+            let start = self.offset;
             self.skip_plain();
-            unescaped.push_str(&self.text[start..self.at]);
+            unescaped.push_str(&self.text[start..self.offset]);
         }
     }
 
-    /// The same where nobody asks for the text.
-    fn skip_string(&mut self) -> Scanned {
-        let start = self.at;
-        self.at += 1;
+    /// Validates a string without returning its value.
+    fn skip_string(&mut self) -> ScanResult {
+        let start = self.offset;
+        self.offset += 1;
         self.skip_plain();
-        if self.take(b'"') {
+        if self.consume(b'"') {
             return Ok(());
         }
-        self.at = start;
+        self.offset = start;
         self.string().map(drop)
     }
 
-    /// To the next quote, backslash or control character; eight bytes at a time, since most of a body is inside strings.
+    /// Advances to the next quote, backslash or control character. Scans eight bytes at a time,
+    /// because most of a body is strings.
     fn skip_plain(&mut self) {
         const ONES: u64 = 0x0101_0101_0101_0101;
         const HIGHS: u64 = 0x8080_8080_8080_8080;
-        // The high bit of a byte that is below `n` (n ≤ 128), as long as no byte before it, counted from the lowest, is.
+        // Sets the high bit of each byte that is less than `n` (n ≤ 128). Only the lowest match is
+        // reliable.
         let below = |word: u64, n: u64| word.wrapping_sub(ONES * n) & !word & HIGHS;
-        let rest = &self.text.as_bytes()[self.at..];
+        let rest = &self.text.as_bytes()[self.offset..];
         let (words, _) = rest.as_chunks::<8>();
-        for (at, word) in words.iter().enumerate() {
+        for (index, word) in words.iter().enumerate() {
             let word = u64::from_le_bytes(*word);
             let quote = below(word ^ (ONES * u64::from(b'"')), 1);
             let backslash = below(word ^ (ONES * u64::from(b'\\')), 1);
-            let found = quote | backslash | below(word, 0x20);
-            if found != 0 {
-                self.at += 8 * at + (found.trailing_zeros() / 8) as usize;
+            let matches = quote | backslash | below(word, 0x20);
+            if matches != 0 {
+                self.offset += 8 * index + (matches.trailing_zeros() / 8) as usize;
                 return;
             }
         }
@@ -281,11 +284,11 @@ impl<'a> Scanner<'a> {
             .iter()
             .position(|b| matches!(b, b'"' | b'\\' | 0..=0x1f))
             .unwrap_or(tail.len());
-        self.at += 8 * words.len() + plain;
+        self.offset += 8 * words.len() + plain;
     }
 
-    fn escape(&mut self) -> Scanned<char> {
-        let escaped = match self.text.as_bytes().get(self.at + 1) {
+    fn escape(&mut self) -> ScanResult<char> {
+        let escaped = match self.text.as_bytes().get(self.offset + 1) {
             Some(b'"') => '"',
             Some(b'\\') => '\\',
             Some(b'/') => '/',
@@ -298,20 +301,24 @@ impl<'a> Scanner<'a> {
             Some(_) => return Err(SyntaxFault::Expected("a JSON escape")),
             None => return Err(SyntaxFault::Ended),
         };
-        self.at += 2;
+        self.offset += 2;
         Ok(escaped)
     }
 
-    /// `\uXXXX`, or two of them that are one character; half of a pair is no text.
-    fn unicode_escape(&mut self) -> Scanned<char> {
-        let unit = |at: usize| {
-            let digits = self.text.as_bytes().get(at..at + 6)?.strip_prefix(b"\\u")?;
+    /// Parses `\uXXXX` or a surrogate pair. A lone surrogate is an error.
+    fn unicode_escape(&mut self) -> ScanResult<char> {
+        let unit = |offset: usize| {
+            let digits = self
+                .text
+                .as_bytes()
+                .get(offset..offset + 6)?
+                .strip_prefix(b"\\u")?;
             digits.iter().try_fold(0_u32, |unit, b| {
                 Some(unit << 4 | char::from(*b).to_digit(16)?)
             })
         };
-        let first = unit(self.at).ok_or(SyntaxFault::Expected("four hex digits after \\u"))?;
-        let (code, length) = match (first, unit(self.at + 6)) {
+        let first = unit(self.offset).ok_or(SyntaxFault::Expected("four hex digits after \\u"))?;
+        let (code, length) = match (first, unit(self.offset + 6)) {
             (0xd800..=0xdbff, Some(second @ 0xdc00..=0xdfff)) => {
                 (0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00), 12)
             }
@@ -319,67 +326,68 @@ impl<'a> Scanner<'a> {
         };
         let escaped =
             char::from_u32(code).ok_or(SyntaxFault::Expected("a whole surrogate pair"))?;
-        self.at += length;
+        self.offset += length;
         Ok(escaped)
     }
 
-    /// RFC 8259, 6: no leading zero, digits on both sides of the point, digits in the exponent.
-    fn number(&mut self) -> Scanned {
-        self.take(b'-');
-        if !self.take(b'0') {
+    /// RFC 8259, section 6: no leading zero, digits on both sides of the decimal point, and digits
+    /// in the exponent.
+    fn number(&mut self) -> ScanResult {
+        self.consume(b'-');
+        if !self.consume(b'0') {
             self.digits()?;
         }
-        if self.take(b'.') {
+        if self.consume(b'.') {
             self.digits()?;
         }
-        if self.take(b'e') || self.take(b'E') {
-            let _sign = self.take(b'+') || self.take(b'-');
+        if self.consume(b'e') || self.consume(b'E') {
+            let _sign = self.consume(b'+') || self.consume(b'-');
             self.digits()?;
         }
         Ok(())
     }
 
-    fn digits(&mut self) -> Scanned {
-        let rest = &self.text.as_bytes()[self.at..];
+    fn digits(&mut self) -> ScanResult {
+        let rest = &self.text.as_bytes()[self.offset..];
         match rest.iter().take_while(|b| b.is_ascii_digit()).count() {
             0 => Err(self.expected("a digit")),
             length => {
-                self.at += length;
+                self.offset += length;
                 Ok(())
             }
         }
     }
 
-    fn word(&mut self, word: &'static str) -> Scanned {
-        if self.text.as_bytes()[self.at..].starts_with(word.as_bytes()) {
-            self.at += word.len();
+    fn literal(&mut self, literal: &'static str) -> ScanResult {
+        if self.text.as_bytes()[self.offset..].starts_with(literal.as_bytes()) {
+            self.offset += literal.len();
             Ok(())
         } else {
             Err(SyntaxFault::Expected("true, false or null"))
         }
     }
 
-    fn blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.peek() {
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
     fn peek(&self) -> Option<u8> {
-        self.text.as_bytes().get(self.at).copied()
+        self.text.as_bytes().get(self.offset).copied()
     }
 
-    fn take(&mut self, byte: u8) -> bool {
-        let there = self.peek() == Some(byte);
-        self.at += usize::from(there);
-        there
+    fn consume(&mut self, byte: u8) -> bool {
+        let is_match = self.peek() == Some(byte);
+        self.offset += usize::from(is_match);
+        is_match
     }
 
-    fn expected(&self, what: &'static str) -> SyntaxFault {
-        if self.at == self.text.len() {
+    fn expected(&self, description: &'static str) -> SyntaxFault {
+        if self.offset == self.text.len() {
             SyntaxFault::Ended
         } else {
-            SyntaxFault::Expected(what)
+            SyntaxFault::Expected(description)
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The shape step: serde_json behind a deserializer that takes an object for an object and nothing else, and that knows
-//! where it is when something is refused.
+//! The shape step: a wrapper around serde_json that accepts only objects for structs and tracks the
+//! path of an error.
 //!
-//! serde's derived readers also take an array for a struct, member by member; [`Strict`] asks the parser for a map instead
-//! wherever a struct is due. Where that is, it notes for a text that is read again because it was refused.
+//! serde's derived implementations also accept an array for a struct. [`Strict`] prevents this by
+//! requesting a map from the parser. The path is tracked only when rejected input is parsed a
+//! second time.
 
 use std::fmt;
 
@@ -14,109 +15,116 @@ use serde::de::{
 };
 use serde_json::value::RawValue;
 
-use super::{JsonRefusal, push_index, push_member};
+use super::{JsonError, push_field, push_index};
 
-/// Reads a text, and says whether that has proved its syntax as well: the parser takes what [`super::scan`] takes, but for a
-/// member that is there twice where nobody asks for it. Nothing if the text is refused, whatever for.
-pub(super) fn read_first<'a, T: Deserialize<'a>>(text: &'a str) -> Option<(T, bool)> {
-    let mut syntax = Syntax { is_proved: true };
-    let value = noting(text, &mut syntax).ok()?;
-    Some((value, syntax.is_proved))
+/// Deserializes without a prior syntax check. Returns `None` on any error.
+///
+/// The flag is true if this pass also validated the syntax. The parser accepts the same input as
+/// [`super::scan`], except that it cannot detect duplicates among fields that the type does not
+/// declare.
+pub(super) fn read_single_pass<'a, T: Deserialize<'a>>(text: &'a str) -> Option<(T, bool)> {
+    let mut syntax = SyntaxTracker { is_validated: true };
+    let value = deserialize_tracked(text, &mut syntax).ok()?;
+    Some((value, syntax.is_validated))
 }
 
-/// Reads a text that the syntax step has passed, and says where it is refused.
-pub(super) fn read<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, JsonRefusal> {
-    let mut place = Place::default();
-    noting(text, &mut place).map_err(|error| JsonRefusal::Shape {
-        path: place.path,
+/// Deserializes text that passed the syntax step, and reports the path of any error.
+pub(super) fn read<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, JsonError> {
+    let mut tracker = PathTracker::default();
+    deserialize_tracked(text, &mut tracker).map_err(|error| JsonError::Shape {
+        path: tracker.path,
         why: without_value(&error),
     })
 }
 
-fn noting<'a, T: Deserialize<'a>>(text: &'a str, notes: &mut impl Notes) -> serde_json::Result<T> {
+fn deserialize_tracked<'a, T: Deserialize<'a>>(
+    text: &'a str,
+    tracker: &mut impl Tracker,
+) -> serde_json::Result<T> {
     let mut parser = serde_json::Deserializer::from_str(text);
     let value = T::deserialize(Strict {
         inner: &mut parser,
-        notes,
+        tracker,
     })?;
     parser.end()?;
     Ok(value)
 }
 
-/// What a reading notes on its way.
-trait Notes {
-    /// It comes to a value in which members can be doubled unseen.
-    fn members_unseen(&mut self) {}
-    /// It has read a member's name.
-    fn name(&mut self, _name: &str) {}
-    /// It comes to the value of that member.
-    fn member(&mut self) {}
-    /// It comes to an item of an array.
-    fn item(&mut self, _at: usize) {}
-    /// How long the path is, for [`Notes::back_to`].
-    fn length(&self) -> usize {
+/// Callbacks for the progress of deserialization.
+trait Tracker {
+    /// Called before a value in which duplicate fields would go undetected.
+    fn enter_unchecked(&mut self) {}
+    /// Called after a field name is read.
+    fn record_name(&mut self, _name: &str) {}
+    /// Called before that field's value is read.
+    fn enter_field(&mut self) {}
+    /// Called before an array item is read.
+    fn enter_item(&mut self, _index: usize) {}
+    /// The current path length, for [`Tracker::truncate_path`].
+    fn path_length(&self) -> usize {
         0
     }
-    /// It goes back to where the path was so long.
-    fn back_to(&mut self, _length: usize) {}
+    /// Restores the path to an earlier length.
+    fn truncate_path(&mut self, _length: usize) {}
 }
 
-/// Whether the reading proves the syntax.
-struct Syntax {
-    is_proved: bool,
+/// Tracks whether deserialization alone has validated the syntax.
+struct SyntaxTracker {
+    is_validated: bool,
 }
 
-impl Notes for Syntax {
-    fn members_unseen(&mut self) {
-        self.is_proved = false;
+impl Tracker for SyntaxTracker {
+    fn enter_unchecked(&mut self) {
+        self.is_validated = false;
     }
 }
 
-/// Where the reading is.
+/// Tracks the path of the current value.
 #[derive(Default)]
-struct Place {
+struct PathTracker {
     path: String,
-    /// The last name that was read. It belongs to the path only with its value: whoever refuses a name may want it repeated nowhere.
+    /// The last field name. It is added to the path only when its value is read, because a rejected
+    /// name may be secret.
     name: String,
 }
 
-impl Notes for Place {
-    fn name(&mut self, name: &str) {
+impl Tracker for PathTracker {
+    fn record_name(&mut self, name: &str) {
         name.clone_into(&mut self.name);
     }
 
-    fn member(&mut self) {
-        push_member(&mut self.path, &self.name);
+    fn enter_field(&mut self) {
+        push_field(&mut self.path, &self.name);
     }
 
-    fn item(&mut self, at: usize) {
-        push_index(&mut self.path, at);
+    fn enter_item(&mut self, index: usize) {
+        push_index(&mut self.path, index);
     }
 
-    fn length(&self) -> usize {
+    fn path_length(&self) -> usize {
         self.path.len()
     }
 
-    fn back_to(&mut self, length: usize) {
+    fn truncate_path(&mut self, length: usize) {
         self.path.truncate(length);
     }
 }
 
-/// The whole number that the outermost object has under this name, if it is one. Stops reading where it finds it.
+/// Returns the top-level field `name` if it is an integer. Parsing stops at that field.
 pub(super) fn outer_number(text: &str, name: &str) -> Option<i128> {
-    let mut found = None;
+    let mut number = None;
     let outer = OuterNumber {
         name,
-        found: &mut found,
+        number: &mut number,
     };
-    // Stopping early is an error to the parser; what was found before it counts.
+    // The parser treats an early stop as an error, but the result has already been stored.
     let _stopped = serde_json::Deserializer::from_str(text).deserialize_map(outer);
-    found
+    number
 }
 
 struct OuterNumber<'a> {
     name: &'a str,
-    found: &'a mut Option<i128>,
+    number: &'a mut Option<i128>,
 }
 
 impl<'de> Visitor<'de> for OuterNumber<'_> {
@@ -126,32 +134,32 @@ impl<'de> Visitor<'de> for OuterNumber<'_> {
         formatter.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
-        while let Some(name) = members.next_key::<String>()? {
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        while let Some(name) = fields.next_key::<String>()? {
             if name == self.name {
-                *self.found = whole_number(members.next_value::<&RawValue>()?.get());
+                *self.number = parse_integer(fields.next_value::<&RawValue>()?.get());
                 return Ok(());
             }
-            members.next_value::<IgnoredAny>()?;
+            fields.next_value::<IgnoredAny>()?;
         }
         Ok(())
     }
 }
 
-/// Reads a whole number of any size; one too large to hold becomes the largest, or the smallest.
-fn whole_number(text: &str) -> Option<i128> {
+/// Parses an integer of any size, saturating at the bounds of `i128`.
+fn parse_integer(text: &str) -> Option<i128> {
     let digits = text.strip_prefix('-').unwrap_or(text);
-    let whole = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-    let too_large = if text.starts_with('-') {
+    let is_integer = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
+    let saturated = if text.starts_with('-') {
         i128::MIN
     } else {
         i128::MAX
     };
-    whole.then(|| text.parse().unwrap_or(too_large))
+    is_integer.then(|| text.parse().unwrap_or(saturated))
 }
 
-/// serde_json's message without its line and column (they count from the outermost value's text, which a caller may have
-/// cut out of a larger one) and without the value that was refused for its type: it may be a secret.
+/// Returns serde_json's message without the rejected value, which may be a secret. Also removes the
+/// line and column, because the text may be an excerpt of a larger document.
 fn without_value(error: &serde_json::Error) -> String {
     let message = error.to_string();
     let message = match message.rfind(" at line ") {
@@ -166,34 +174,34 @@ fn without_value(error: &serde_json::Error) -> String {
     message.to_owned()
 }
 
-/// A deserializer, seed or visitor of the parser, with what is noted on the way.
+/// Wraps a deserializer, seed or visitor, and reports progress to a [`Tracker`].
 struct Strict<'p, T, N> {
     inner: T,
-    notes: &'p mut N,
+    tracker: &'p mut N,
 }
 
-macro_rules! pass_on {
+macro_rules! forward_deserialize {
     ($($method:ident($($argument:ident: $Kind:ty),*))+) => {
         $(fn $method<V: Visitor<'de>>(self $(, $argument: $Kind)*, visitor: V) -> Result<V::Value, D::Error> {
-            self.inner.$method($($argument,)* Strict { inner: visitor, notes: self.notes })
+            self.inner.$method($($argument,)* Strict { inner: visitor, tracker: self.tracker })
         })+
     };
 }
 
-/// The same where members can be doubled unseen.
-macro_rules! pass_on_unseen {
+/// Like `forward_deserialize!`, for methods that cannot detect duplicate fields.
+macro_rules! forward_unchecked {
     ($($method:ident)+) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            self.notes.members_unseen();
-            self.inner.$method(Strict { inner: visitor, notes: self.notes })
+            self.tracker.enter_unchecked();
+            self.inner.$method(Strict { inner: visitor, tracker: self.tracker })
         })+
     };
 }
 
-impl<'de, D: Deserializer<'de>, N: Notes> Deserializer<'de> for Strict<'_, D, N> {
+impl<'de, D: Deserializer<'de>, N: Tracker> Deserializer<'de> for Strict<'_, D, N> {
     type Error = D::Error;
 
-    pass_on! {
+    forward_deserialize! {
         deserialize_bool()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
@@ -205,18 +213,18 @@ impl<'de, D: Deserializer<'de>, N: Notes> Deserializer<'de> for Strict<'_, D, N>
         deserialize_identifier()
     }
 
-    pass_on_unseen! { deserialize_any deserialize_map deserialize_ignored_any }
+    forward_unchecked! { deserialize_any deserialize_map deserialize_ignored_any }
 
-    /// The point of it all (KEY-2): a map-only reading where the parser would take an array as well.
+    /// Requests a map, because the parser would also accept an array for a struct (KEY-2).
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _name: &'static str,
-        _members: &'static [&'static str],
+        _fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         self.inner.deserialize_map(Strict {
             inner: visitor,
-            notes: self.notes,
+            tracker: self.tracker,
         })
     }
 
@@ -226,25 +234,25 @@ impl<'de, D: Deserializer<'de>, N: Notes> Deserializer<'de> for Strict<'_, D, N>
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         if name == RAW_VALUE {
-            self.notes.members_unseen();
-            // The parser hands out raw text under this name; its visitor must reach it unwrapped.
+            self.tracker.enter_unchecked();
+            // The parser returns raw text for this name, and needs the unwrapped visitor to do so.
             self.inner.deserialize_newtype_struct(name, visitor)
         } else {
             self.inner.deserialize_newtype_struct(
                 name,
                 Strict {
                     inner: visitor,
-                    notes: self.notes,
+                    tracker: self.tracker,
                 },
             )
         }
     }
 }
 
-/// The name by which serde_json's `RawValue` asks its own parser for the raw text.
+/// The name that serde_json's `RawValue` uses to request raw text from the parser.
 const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
-macro_rules! visit_on {
+macro_rules! forward_visit {
     ($($method:ident($Kind:ty))+) => {
         $(fn $method<E: serde::de::Error>(self, value: $Kind) -> Result<V::Value, E> {
             self.inner.$method(value)
@@ -252,14 +260,14 @@ macro_rules! visit_on {
     };
 }
 
-impl<'de, V: Visitor<'de>, N: Notes> Visitor<'de> for Strict<'_, V, N> {
+impl<'de, V: Visitor<'de>, N: Tracker> Visitor<'de> for Strict<'_, V, N> {
     type Value = V::Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.expecting(formatter)
     }
 
-    visit_on! {
+    forward_visit! {
         visit_bool(bool) visit_i64(i64) visit_i128(i128) visit_u64(u64) visit_u128(u128) visit_f64(f64)
         visit_char(char) visit_str(&str) visit_borrowed_str(&'de str) visit_string(String)
         visit_bytes(&[u8]) visit_borrowed_bytes(&'de [u8]) visit_byte_buf(Vec<u8>)
@@ -276,70 +284,71 @@ impl<'de, V: Visitor<'de>, N: Notes> Visitor<'de> for Strict<'_, V, N> {
     fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
         self.inner.visit_some(Strict {
             inner: value,
-            notes: self.notes,
+            tracker: self.tracker,
         })
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
         self.inner.visit_newtype_struct(Strict {
             inner: value,
-            notes: self.notes,
+            tracker: self.tracker,
         })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_seq(Items {
+        self.inner.visit_seq(ItemAccess {
             inner: items,
-            notes: self.notes,
+            tracker: self.tracker,
             next: 0,
         })
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_map(Members {
-            inner: members,
-            notes: self.notes,
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<V::Value, A::Error> {
+        self.inner.visit_map(FieldAccess {
+            inner: fields,
+            tracker: self.tracker,
         })
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, _: A) -> Result<V::Value, A::Error> {
-        // The wire's enums are words and read as strings; serde's form of an enum would also take an object for a word.
+        // Protocol enums are deserialized as strings. serde's enum representation would also accept
+        // an object.
         Err(A::Error::custom("an enum of this protocol is a string"))
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>, N: Notes> DeserializeSeed<'de> for Strict<'_, S, N> {
+impl<'de, S: DeserializeSeed<'de>, N: Tracker> DeserializeSeed<'de> for Strict<'_, S, N> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
         self.inner.deserialize(Strict {
             inner: deserializer,
-            notes: self.notes,
+            tracker: self.tracker,
         })
     }
 }
 
-/// The items of an array.
-struct Items<'p, A, N> {
+/// Tracks the index while visiting an array.
+struct ItemAccess<'p, A, N> {
     inner: A,
-    notes: &'p mut N,
+    tracker: &'p mut N,
     next: usize,
 }
 
-impl<'de, A: SeqAccess<'de>, N: Notes> SeqAccess<'de> for Items<'_, A, N> {
+impl<'de, A: SeqAccess<'de>, N: Tracker> SeqAccess<'de> for ItemAccess<'_, A, N> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        let length = self.notes.length();
-        self.notes.item(self.next);
+        let length = self.tracker.path_length();
+        self.tracker.enter_item(self.next);
         let item = self.inner.next_element_seed(Strict {
             inner: seed,
-            notes: self.notes,
+            tracker: self.tracker,
         })?;
-        self.notes.back_to(length);
+        self.tracker.truncate_path(length);
         self.next += 1;
         Ok(item)
     }
@@ -349,13 +358,13 @@ impl<'de, A: SeqAccess<'de>, N: Notes> SeqAccess<'de> for Items<'_, A, N> {
     }
 }
 
-/// The members of an object.
-struct Members<'p, A, N> {
+/// Tracks the field name while visiting an object.
+struct FieldAccess<'p, A, N> {
     inner: A,
-    notes: &'p mut N,
+    tracker: &'p mut N,
 }
 
-impl<'de, A: MapAccess<'de>, N: Notes> MapAccess<'de> for Members<'_, A, N> {
+impl<'de, A: MapAccess<'de>, N: Tracker> MapAccess<'de> for FieldAccess<'_, A, N> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(
@@ -364,18 +373,18 @@ impl<'de, A: MapAccess<'de>, N: Notes> MapAccess<'de> for Members<'_, A, N> {
     ) -> Result<Option<S::Value>, A::Error> {
         self.inner.next_key_seed(NameSeed {
             seed,
-            notes: self.notes,
+            tracker: self.tracker,
         })
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        let length = self.notes.length();
-        self.notes.member();
+        let length = self.tracker.path_length();
+        self.tracker.enter_field();
         let value = self.inner.next_value_seed(Strict {
             inner: seed,
-            notes: self.notes,
+            tracker: self.tracker,
         })?;
-        self.notes.back_to(length);
+        self.tracker.truncate_path(length);
         Ok(value)
     }
 
@@ -384,13 +393,13 @@ impl<'de, A: MapAccess<'de>, N: Notes> MapAccess<'de> for Members<'_, A, N> {
     }
 }
 
-/// Reads a member's name, notes it, and hands it to the real seed.
+/// Reads a field name, reports it to the tracker and passes it to the inner seed.
 struct NameSeed<'p, S, N> {
     seed: S,
-    notes: &'p mut N,
+    tracker: &'p mut N,
 }
 
-impl<'de, S: DeserializeSeed<'de>, N: Notes> DeserializeSeed<'de> for NameSeed<'_, S, N> {
+impl<'de, S: DeserializeSeed<'de>, N: Tracker> DeserializeSeed<'de> for NameSeed<'_, S, N> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
@@ -398,7 +407,7 @@ impl<'de, S: DeserializeSeed<'de>, N: Notes> DeserializeSeed<'de> for NameSeed<'
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>, N: Notes> Visitor<'de> for NameSeed<'_, S, N> {
+impl<'de, S: DeserializeSeed<'de>, N: Tracker> Visitor<'de> for NameSeed<'_, S, N> {
     type Value = S::Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -406,7 +415,7 @@ impl<'de, S: DeserializeSeed<'de>, N: Notes> Visitor<'de> for NameSeed<'_, S, N>
     }
 
     fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<S::Value, E> {
-        self.notes.name(name);
+        self.tracker.record_name(name);
         self.seed.deserialize(StrDeserializer::new(name))
     }
 }

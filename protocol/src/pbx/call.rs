@@ -1,9 +1,9 @@
-//! All requests and answers, both ways, and [`read_reply`]: what an agent learns from the bytes that came back.
+//! Enums of all requests and responses, and [`read_reply`], which parses a response.
 //!
-//! Here it is decided what an answer *says*: done, refused with which code, or broken (ANS-9), and how long the portal
-//! asks to wait (the merging of ANS-7). What an agent *does* about it is the agent's.
+//! This module classifies a response as successful, rejected with a code, or malformed (ANS-9), and
+//! merges the requested retry delays (ANS-7). The agent decides how to react.
 
-mod refusal;
+mod error_response;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use refusal::{Refusal, RetryAfter};
+pub use error_response::{ErrorResponse, RetryAfter};
 
-use super::enroll::{EnrollAnswer, EnrollRequest};
-use super::operation::{EventsAnswer, OperationEvents};
-use super::rotate::{RotateKeyAnswer, RotateKeyRequest};
-use super::sync::{SyncAnswer, SyncReport};
+use super::enroll::{EnrollRequest, EnrollResponse};
+use super::operation::{EventsResponse, OperationEvents};
+use super::rotate::{RotateKeyRequest, RotateKeyResponse};
+use super::sync::{SyncReport, SyncResponse};
 use crate::dialect::Dialect;
 use crate::endpoint::{Endpoint, Route};
 use crate::id::{OperationId, ReleaseVersion};
-use crate::json::{self, JsonRefusal};
+use crate::json::{self, JsonError};
 use crate::limits::BODY_BYTES_MAX;
-use crate::seal::{SecretPlaces, first_in_clear};
+use crate::seal::{SecretPaths, find_unsealed_secret};
 use crate::verified::SignedManifest;
 
-/// A request of the portal protocol. A clone is a counter.
+/// A request of the portal protocol. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Request {
     /// `POST /enroll`.
@@ -34,9 +34,7 @@ pub enum Request {
     Sync(Arc<SyncReport>),
     /// `POST /operations/{id}/events`.
     Events {
-        /// The operation.
         operation: OperationId,
-        /// The events.
         body: Arc<OperationEvents>,
     },
     /// `GET /releases/{version}/manifest`.
@@ -46,7 +44,6 @@ pub enum Request {
 }
 
 impl Request {
-    /// The endpoint.
     pub fn endpoint(&self) -> Endpoint {
         match self {
             Self::Enroll(_) => Endpoint::Enroll,
@@ -57,12 +54,11 @@ impl Request {
         }
     }
 
-    /// The method.
     pub fn method(&self) -> &'static str {
         self.endpoint().method()
     }
 
-    /// The endpoint with what the path names.
+    /// The endpoint with its path parameters.
     pub fn route(&self) -> Route {
         match self {
             Self::Enroll(_) | Self::Sync(_) | Self::RotateKey(_) => Route::plain(self.endpoint()),
@@ -71,13 +67,14 @@ impl Request {
         }
     }
 
-    /// The path to ask for and to sign (SIGN-2).
+    /// The path to request and sign (SIGN-2).
     pub fn path(&self, dialect: &Dialect) -> String {
         self.route().path(dialect)
     }
 
-    /// The canonical body: compact JSON, the same bytes for the same request; empty for a GET. In the place of U+0000, which a log can
-    /// hold and some portals cannot keep, stands U+FFFD.
+    /// Serializes the canonical body as compact, deterministic JSON. The body of a GET is empty.
+    /// U+0000 is replaced with U+FFFD, because logs can contain it and some portals cannot store
+    /// it.
     pub fn body(&self) -> Vec<u8> {
         let mut body = match self {
             Self::Enroll(request) => encode(request),
@@ -87,30 +84,29 @@ impl Request {
             Self::RotateKey(request) => encode(request),
         };
         let nuls: Vec<usize> = json::nuls(&body).collect();
-        for at in nuls {
-            body[at..][..6].copy_from_slice(br"\ufffd");
+        for offset in nuls {
+            body[offset..][..6].copy_from_slice(br"\ufffd");
         }
         body
     }
 }
 
-/// The body of a 200. A clone is a counter.
+/// The body of a successful response. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum AnswerBody {
-    /// To `POST /enroll`.
-    Enroll(Arc<EnrollAnswer>),
-    /// To `POST /sync`.
-    Sync(Arc<SyncAnswer>),
-    /// To `POST /operations/{id}/events`.
-    Events(EventsAnswer),
-    /// To `GET /releases/{version}/manifest`; not verified yet.
+pub enum ResponseBody {
+    /// The response to `POST /enroll`.
+    Enroll(Arc<EnrollResponse>),
+    /// The response to `POST /sync`.
+    Sync(Arc<SyncResponse>),
+    /// The response to `POST /operations/{id}/events`.
+    Events(EventsResponse),
+    /// The response to `GET /releases/{version}/manifest`, not yet verified.
     Manifest(Arc<SignedManifest>),
-    /// To `POST /rotate-key`.
-    RotateKey(RotateKeyAnswer),
+    /// The response to `POST /rotate-key`.
+    RotateKey(RotateKeyResponse),
 }
 
-impl AnswerBody {
-    /// The endpoint that it answers.
+impl ResponseBody {
     pub fn endpoint(&self) -> Endpoint {
         match self {
             Self::Enroll(_) => Endpoint::Enroll,
@@ -121,70 +117,67 @@ impl AnswerBody {
         }
     }
 
-    /// The body: compact JSON.
+    /// Serializes the body as compact JSON.
     pub fn to_json(&self) -> Vec<u8> {
         match self {
-            Self::Enroll(answer) => encode(answer),
-            Self::Sync(answer) => encode(answer),
-            Self::Events(answer) => encode(answer),
+            Self::Enroll(response) => encode(response),
+            Self::Sync(response) => encode(response),
+            Self::Events(response) => encode(response),
             Self::Manifest(signed) => encode(signed),
-            Self::RotateKey(answer) => encode(answer),
+            Self::RotateKey(response) => encode(response),
         }
     }
 }
 
 fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     let mut body = Vec::with_capacity(1024);
-    serde_json::to_writer(&mut body, message).expect("the types of the wire always encode");
+    serde_json::to_writer(&mut body, message).expect("wire types always serialize");
     body
 }
 
-/// What came back.
+/// A parsed response.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Reply {
-    /// A 200 with the body that the endpoint answers with.
-    Done(AnswerBody),
-    /// Any other status, with what can be learnt from it.
-    Refused(Refusal),
-    /// A 200 whose body is not what it should be (ANS-9); nothing of it counts.
+    /// A 200 with a valid body for the endpoint.
+    Done(ResponseBody),
+    /// Any other status, with the details that could be parsed.
+    Refused(ErrorResponse),
+    /// A 200 with an invalid body, all of which is ignored (ANS-9).
     Broken {
         /// The status: 200, or another success status of the dialect.
         status: u16,
-        /// What is wrong with the body.
         why: BrokenBody,
     },
 }
 
-/// What is wrong with the body of a 200 (ANS-9).
+/// The reason that the body of a successful response is invalid (ANS-9).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum BrokenBody {
-    /// More than a body may have (WIRE-2).
+    /// The body exceeds the size limit (WIRE-2).
     #[error("the body has {0} bytes; at most {BODY_BYTES_MAX} are read")]
     TooLarge(usize),
-    /// Not JSON, or of another shape.
+    /// The body is not valid JSON or has the wrong shape.
     #[error("{0}")]
-    Json(#[from] JsonRefusal),
-    /// A secret came in clear (SEAL-2).
+    Json(#[from] JsonError),
+    /// A secret was sent in plaintext (SEAL-2).
     #[error("{field} is a secret that is not sealed")]
     UnsealedSecret {
-        /// The secret's member.
+        /// The path of the secret's field.
         field: String,
     },
-    /// An endpoint that this protocol does not answer.
+    /// The endpoint belongs to the check-in protocol.
     #[error("{endpoint} is not an endpoint of the portal protocol")]
-    Endpoint {
-        /// The endpoint.
-        endpoint: Endpoint,
-    },
+    Endpoint { endpoint: Endpoint },
 }
 
-/// Reads an answer: status, headers (as they came, names in any case) and body. Pure, and never panics, whatever the bytes
-/// are.
+/// Parses a response. Header names are case-insensitive. Never panics, even on malformed input.
 ///
-/// A 200, or a success status of the dialect, counts by its body alone;
-/// its content type is not asked for. The document in a sync's answer stays raw. Of
-/// anything else a code is read only where the content type says JSON, or says nothing, and the body is a JSON object;
-/// each member on its own, so one that is malformed hides no other (WIRE-4).
+/// For a 200, or another success status of the dialect, only the body matters and the content type
+/// is ignored. The document in a sync response stays unparsed.
+///
+/// For any other status, the error code is read only if the content type is JSON or absent and the
+/// body is a JSON object. Each field is parsed separately, so a malformed field does not affect the
+/// others (WIRE-4).
 pub fn read_reply(
     dialect: &Dialect,
     endpoint: Endpoint,
@@ -193,13 +186,13 @@ pub fn read_reply(
     body: &[u8],
 ) -> Reply {
     if status != 200 && !dialect.success_statuses(endpoint).contains(&status) {
-        return Reply::Refused(refusal::read(dialect, status, headers, body));
+        return Reply::Refused(error_response::read(dialect, status, headers, body));
     }
     match canonical_body(dialect, endpoint, status, body)
-        .and_then(|body| read_done(endpoint, &body))
+        .and_then(|body| parse_success(endpoint, &body))
     {
-        Ok(answer) => Reply::Done(answer),
-        Err(why) => Reply::Broken { status, why },
+        Ok(response) => Reply::Done(response),
+        Err(error) => Reply::Broken { status, why: error },
     }
 }
 
@@ -216,31 +209,33 @@ pub(super) fn canonical_body<'a>(
     Ok(dialect.response_to_canonical(endpoint, status, body)?.1)
 }
 
-pub(super) fn read_done(endpoint: Endpoint, body: &[u8]) -> Result<AnswerBody, BrokenBody> {
+pub(super) fn parse_success(endpoint: Endpoint, body: &[u8]) -> Result<ResponseBody, BrokenBody> {
     match endpoint {
-        Endpoint::Enroll => read_body(body, EnrollAnswer::SECRETS)
-            .map(|answer| AnswerBody::Enroll(Arc::new(answer))),
-        Endpoint::Sync => read_body(body, &[]).map(|answer| AnswerBody::Sync(Arc::new(answer))),
-        Endpoint::Events => read_body(body, &[]).map(AnswerBody::Events),
-        Endpoint::Manifest => {
-            read_body(body, &[]).map(|signed| AnswerBody::Manifest(Arc::new(signed)))
+        Endpoint::Enroll => read_body(body, EnrollResponse::SECRETS)
+            .map(|response| ResponseBody::Enroll(Arc::new(response))),
+        Endpoint::Sync => {
+            read_body(body, &[]).map(|response| ResponseBody::Sync(Arc::new(response)))
         }
-        Endpoint::RotateKey => read_body(body, &[]).map(AnswerBody::RotateKey),
+        Endpoint::Events => read_body(body, &[]).map(ResponseBody::Events),
+        Endpoint::Manifest => {
+            read_body(body, &[]).map(|signed| ResponseBody::Manifest(Arc::new(signed)))
+        }
+        Endpoint::RotateKey => read_body(body, &[]).map(ResponseBody::RotateKey),
         Endpoint::CheckIn => Err(BrokenBody::Endpoint { endpoint }),
     }
 }
 
-fn read_body<T: DeserializeOwned>(body: &[u8], secrets: SecretPlaces) -> Result<T, BrokenBody> {
-    json::parse(body).map_err(|why| {
-        let in_clear = match why {
-            JsonRefusal::Syntax(_) => None,
-            JsonRefusal::Shape { .. } => {
-                first_in_clear(&serde_json::from_slice(body).unwrap_or_default(), secrets)
+fn read_body<T: DeserializeOwned>(body: &[u8], secrets: SecretPaths) -> Result<T, BrokenBody> {
+    json::parse(body).map_err(|error| {
+        let unsealed_field = match error {
+            JsonError::Syntax(_) => None,
+            JsonError::Shape { .. } => {
+                find_unsealed_secret(&serde_json::from_slice(body).unwrap_or_default(), secrets)
             }
         };
-        match in_clear {
+        match unsealed_field {
             Some(field) => BrokenBody::UnsealedSecret { field },
-            None => BrokenBody::Json(why),
+            None => BrokenBody::Json(error),
         }
     })
 }

@@ -1,4 +1,5 @@
-//! `POST /enroll`: a token and public keys, for an identity and the node's configuration (ENR-1 to ENR-11).
+//! `POST /enroll`: exchanges a token and public keys for an identity and the node's configuration
+//! (ENR-1 to ENR-11).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use crate::id::{
     AgentId, AgentVersion, Arch, ClusterId, EnrollmentToken, ManifestName, NodeName,
     ReleaseVersion, ServerId,
 };
-use crate::seal::{Sealed, SealingPublicKey, SecretPlaces};
+use crate::seal::{Sealed, SealingPublicKey, SecretPaths};
 use crate::sign::SigningPublicKey;
 use crate::time::Timestamp;
 
@@ -42,7 +43,8 @@ pub struct EnrollRequest {
 
 /// The enrollment response. A repeated request gets the same decrypted content, except for `portal_time` (ENR-10).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-pub struct EnrollAnswer {
+#[schemars(rename = "EnrollAnswer")]
+pub struct EnrollResponse {
     /// The assigned agent ID.
     pub agent_id: AgentId,
     /// The portal's time.
@@ -60,8 +62,8 @@ pub struct EnrollAnswer {
     pub host: Option<HostConfig>,
 }
 
-impl EnrollAnswer {
-    pub(crate) const SECRETS: SecretPlaces = &[
+impl EnrollResponse {
+    pub(crate) const SECRETS: SecretPaths = &[
         &["k3s", "token"],
         &["k3s", "agent_token"],
         &["secrets", "hcloud_token"],
@@ -69,13 +71,14 @@ impl EnrollAnswer {
         &["secrets", "s3", "secret_key"],
     ];
 
-    /// Every secret with the path of its member, for asking whether all of them open (SEAL-3).
+    /// Lists every secret with its field path, so that the caller can check that all of them
+    /// decrypt (SEAL-3).
     pub fn sealed_values(&self) -> Vec<(String, &Sealed)> {
         let mut sealed = vec![
             ("k3s.token".to_owned(), &self.k3s.token),
             ("k3s.agent_token".to_owned(), &self.k3s.agent_token),
         ];
-        self.secrets.add_to("secrets", &mut sealed);
+        self.secrets.collect_sealed("secrets", &mut sealed);
         sealed
     }
 }
@@ -91,8 +94,8 @@ pub struct K3sBootstrap {
     pub agent_token: Sealed,
 }
 
-/// The secrets of a cluster: Secret `kube-system/hcloud` and Secret `kube-system/pbx-etcd-s3` (FILE-17). Enrollment and
-/// document carry the same.
+/// A cluster's secrets, stored in the Secrets `kube-system/hcloud` and `kube-system/pbx-etcd-s3`
+/// (FILE-17). The enrollment response and the desired state use the same format.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct BootstrapSecrets {
     /// The token of the cloud provider.
@@ -100,19 +103,19 @@ pub struct BootstrapSecrets {
     /// Name or ID of the private Hetzner network, if the cluster has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hcloud_network: Option<String>,
-    /// Access to the bucket of snapshots.
+    /// Access to the snapshot bucket.
     pub s3: S3Access,
 }
 
 impl BootstrapSecrets {
-    pub(crate) fn add_to<'a>(&'a self, path: &str, sealed: &mut Vec<(String, &'a Sealed)>) {
+    pub(crate) fn collect_sealed<'a>(&'a self, path: &str, sealed: &mut Vec<(String, &'a Sealed)>) {
         sealed.push((format!("{path}.hcloud_token"), &self.hcloud_token));
         sealed.push((format!("{path}.s3.access_key"), &self.s3.access_key));
         sealed.push((format!("{path}.s3.secret_key"), &self.s3.secret_key));
     }
 }
 
-/// A bucket and the keys to it.
+/// An S3 bucket and its credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct S3Access {
     /// The URL of the service.
@@ -121,11 +124,11 @@ pub struct S3Access {
     pub region: String,
     /// The bucket.
     pub bucket: String,
-    /// The folder in the bucket.
+    /// The key prefix in the bucket.
     pub folder: String,
-    /// The key's ID.
+    /// The access key ID.
     pub access_key: Sealed,
-    /// The key.
+    /// The secret access key.
     pub secret_key: Sealed,
 }
 

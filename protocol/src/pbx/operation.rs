@@ -1,9 +1,11 @@
-//! Operations: what a portal can ask of a node, and the events by which the node answers. Which
-//! kinds and steps there are, which of them are destructive (OPS-4), and which need no Kubernetes API (OPS-6), is said here.
+//! Operations that a portal can request from a node, and the events that report their progress.
+//! This module defines the kinds and their steps, the destructive steps (OPS-4) and the kinds that
+//! do not need the Kubernetes API (OPS-6).
 //!
-//! An offer is read in two stages, as the document is: its envelope ([`OperationOffer`]) with the answer that carries it,
-//! its parameters with [`OperationOffer::params`]. So an unknown kind, or a secret in clear, refuses the operation and
-//! leaves the document beside it alone. There is no kind that runs what somebody typed (OPS-5).
+//! Like the desired state, an offer is parsed in two stages: the [`OperationOffer`] as part of the
+//! sync response, and its parameters with [`OperationOffer::params`]. An unknown kind or a
+//! plaintext secret therefore rejects only the operation, not the document in the same response. No
+//! kind runs arbitrary commands (OPS-5).
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,18 +18,18 @@ use serde_json::value::RawValue;
 use super::enroll::S3Access;
 use crate::hash::Sha256Hex;
 use crate::id::{EntryName, KeyId, NodeName, OperationId, ReleaseVersion, SnapshotName};
-use crate::json::{self, JsonRefusal, RawJson};
+use crate::json::{self, JsonError, RawJson};
 use crate::limits::{
     DIAGNOSTICS_BYTES_MAX, EVENTS_PER_CALL_MAX, LOG_CALL_BYTES_MAX, LOG_LINE_BYTES_MAX,
     LOG_TAIL_LINES_MAX,
 };
-use crate::seal::{Kubeconfig, Sealed, SealingPublicKey, SecretPlaces, first_in_clear};
+use crate::seal::{Kubeconfig, Sealed, SealingPublicKey, SecretPaths, find_unsealed_secret};
+use crate::string_enum::{closed_enum, open_enum, schema};
 use crate::time::Timestamp;
 use crate::verified::base64_text;
-use crate::words::{closed_words, open_words, schema};
 
-open_words! {
-    /// What an operation does; an unknown kind is answered `unsupported` (OPS-5, WIRE-5).
+open_enum! {
+    /// The type of an operation. An unknown kind is reported as `unsupported` (OPS-5, WIRE-5).
     pub enum OperationKind ("operation kind") {
         /// Takes a snapshot and confirms that it reached the bucket (OP-1).
         SnapshotSave = "snapshot.save",
@@ -35,71 +37,71 @@ open_words! {
         ClusterRestore = "cluster.restore",
         /// Updates the node image in place (OP-5).
         ClusterUpgrade = "cluster.upgrade",
-        /// Issues a kubeconfig, sealed to whoever asked (OP-7).
+        /// Issues a kubeconfig, sealed to the requester's key (OP-7).
         AccessIssue = "access.issue",
-        /// Takes access back (OP-8).
+        /// Revokes access (OP-8).
         AccessRevoke = "access.revoke",
         /// Replaces the agent's own keys (OP-9).
         AgentRotateKey = "agent.rotate_key",
-        /// Tries new keys to the bucket before they are used (OP-10).
+        /// Tests new bucket credentials before they are used (OP-10).
         S3Verify = "s3.verify",
-        /// Collects what helps to find a fault, with consent (OP-11).
+        /// Collects diagnostics, with the user's consent (OP-11).
         DiagCollect = "diag.collect",
         /// Joins a server to the cluster again (OP-12).
         ServerRejoin = "server.rejoin",
-        /// Moves what runs on a node elsewhere (OP-12).
+        /// Evicts a node's pods (OP-12).
         NodeDrain = "node.drain",
-        /// Forgets a node that is gone (OP-12).
+        /// Removes a node that no longer exists from the cluster (OP-12).
         NodeForget = "node.forget",
     }
 }
 
-closed_words! {
-    /// A step of an operation; some kinds share one.
+closed_enum! {
+    /// A step of an operation. Some steps occur in several kinds.
     pub enum Step ("step") {
         /// Takes the snapshot.
         Save = "save",
-        /// Looks whether the snapshot is in the bucket.
+        /// Checks that the snapshot is in the bucket.
         ConfirmS3 = "confirm_s3",
-        /// Says what came of it.
+        /// Reports the result.
         Report = "report",
         /// Stops k3s.
         StopK3s = "stop_k3s",
-        /// Puts the snapshot on the node and resets the cluster to it (OP-3).
+        /// Fetches the snapshot and resets the cluster to it (OP-3).
         ResetRestore = "reset_restore",
         /// Starts k3s.
         StartK3s = "start_k3s",
         /// Waits for the Kubernetes API.
         WaitApi = "wait_api",
-        /// Deletes Nodes that did not come back (OP-4).
+        /// Deletes Nodes that did not rejoin (OP-4).
         ForgetStaleNodes = "forget_stale_nodes",
-        /// Looks whether the upgrade can be.
+        /// Checks the preconditions of the upgrade.
         Preflight = "preflight",
-        /// Takes a snapshot to go back to.
+        /// Takes a snapshot for rollback.
         PreSnapshot = "pre_snapshot",
         /// Fetches the image.
         FetchImage = "fetch_image",
-        /// Makes it a boot entry.
+        /// Installs the image as a boot entry.
         StageSlot = "stage_slot",
-        /// Boots it.
+        /// Reboots into the new image.
         Reboot = "reboot",
-        /// Waits until the node is healthy on it (OP-6).
+        /// Waits until the node is healthy on the new image (OP-6).
         HealthGate = "health_gate",
-        /// Stays on it.
+        /// Makes the new image permanent.
         Commit = "commit",
-        /// Makes the ServiceAccount.
+        /// Creates the ServiceAccount.
         EnsureSa = "ensure_sa",
-        /// Asks for its token.
+        /// Requests a token for the ServiceAccount.
         Token = "token",
         /// Seals the kubeconfig.
         Seal = "seal",
         /// Deletes ServiceAccounts.
         DeleteSa = "delete_sa",
-        /// Makes new keys.
+        /// Generates new keys.
         Generate = "generate",
-        /// Registers them.
+        /// Registers the new keys with the portal.
         Register = "register",
-        /// Uses them for the first time.
+        /// Uses the new keys for the first time.
         Confirm = "confirm",
         /// Lists the bucket.
         ListBucket = "list_bucket",
@@ -107,19 +109,19 @@ closed_words! {
         Collect = "collect",
         /// Empties k3s's datastore on this server.
         ClearDatastore = "clear_datastore",
-        /// Lets nothing new onto the node.
+        /// Marks the node as unschedulable.
         Cordon = "cordon",
-        /// Moves what runs there.
+        /// Evicts the node's pods.
         Evict = "evict",
-        /// Makes sure that the node is gone.
+        /// Confirms that the node no longer exists.
         ConfirmGone = "confirm_gone",
-        /// Deletes its Node.
+        /// Deletes the Node object.
         DeleteNode = "delete_node",
     }
 }
 
 impl OperationKind {
-    /// The steps in their order; an unknown kind has none.
+    /// The steps in execution order. An unknown kind has none.
     pub fn steps(&self) -> &'static [Step] {
         use Step::{
             ClearDatastore, Collect, Commit, Confirm, ConfirmGone, ConfirmS3, Cordon, DeleteNode,
@@ -161,7 +163,8 @@ impl OperationKind {
 }
 
 impl Step {
-    /// Whether the step destroys something, so that a crash inside it is looked at and never simply repeated (OPS-4).
+    /// Whether the step is destructive. After a crash during such a step, the agent inspects the
+    /// node instead of blindly repeating it (OPS-4).
     pub const fn is_destructive(self) -> bool {
         matches!(
             self,
@@ -173,9 +176,9 @@ impl Step {
 /// An operation sent to an agent. Its parameters are parsed separately.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct OperationOffer {
-    /// Its ID, restricted to characters that are safe in a file name (FILE-8).
+    /// The operation's ID, restricted to characters that are safe in a file name (FILE-8).
     pub id: OperationId,
-    /// Its kind.
+    /// The type of operation.
     pub kind: OperationKind,
     /// The node that is to run it (OPS-10).
     pub target: NodeName,
@@ -188,72 +191,59 @@ pub struct OperationOffer {
 /// A user's consent to one request (OP-11).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Consent {
-    /// The person.
+    /// The user who consented.
     pub by: String,
-    /// When.
+    /// The time of consent.
     pub at: Timestamp,
-    /// What they agreed to.
+    /// The text that the user agreed to.
     pub text: String,
 }
 
-/// The parameters of an operation, one type a kind.
+/// The parsed parameters of an operation, by kind.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Params {
-    /// Of `snapshot.save`.
     SnapshotSave(SnapshotSaveParams),
-    /// Of `cluster.restore`.
     ClusterRestore(ClusterRestoreParams),
-    /// Of `cluster.upgrade`.
     ClusterUpgrade(ClusterUpgradeParams),
-    /// Of `access.issue`.
     AccessIssue(AccessIssueParams),
-    /// Of `access.revoke`.
     AccessRevoke(AccessRevokeParams),
-    /// Of `agent.rotate_key`.
     AgentRotateKey(NoParams),
-    /// Of `s3.verify`.
     S3Verify(S3Access),
-    /// Of `diag.collect`.
     DiagCollect(NoParams),
-    /// Of `server.rejoin`.
     ServerRejoin(ServerRejoinParams),
-    /// Of `node.drain`.
     NodeDrain(NodeParams),
-    /// Of `node.forget`.
     NodeForget(NodeParams),
 }
 
-/// Why an operation cannot be begun by its parameters.
+/// The reason that an operation's parameters were rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ParamsRefusal {
-    /// A secret came in clear: `refused`, reason `unsealed_secret` (OPS-10).
+pub enum ParamsError {
+    /// A secret was sent in plaintext. Reported as `refused` with the reason `unsealed_secret`
+    /// (OPS-10).
     #[error("{field} is a secret that is not sealed")]
     UnsealedSecret {
-        /// The secret's member.
+        /// The path of the secret's field.
         field: String,
     },
-    /// The kind is unknown: `unsupported` (OPS-5).
+    /// The kind is unknown. Reported as `unsupported` (OPS-5).
     #[error("operation kind {kind:?} is unknown")]
     Unsupported {
-        /// The kind as it came.
+        /// The kind as received.
         kind: String,
     },
-    /// Not the parameters of that kind: `failed`.
+    /// The parameters do not match the kind. Reported as `failed`.
     #[error("invalid parameters: {why}")]
-    Shape {
-        /// What was wrong with them.
-        why: JsonRefusal,
-    },
+    Shape { why: JsonError },
 }
 
 impl OperationOffer {
     /// The optional parameters of a `node.drain`.
-    pub fn drain_options(&self) -> Result<DrainOptions, JsonRefusal> {
+    pub fn drain_options(&self) -> Result<DrainOptions, JsonError> {
         json::parse(self.params.get().as_bytes())
     }
 
     /// The optional parameters of a `node.drain` that control its evictions.
-    pub fn eviction_options(&self) -> Result<EvictionOptions, JsonRefusal> {
+    pub fn eviction_options(&self) -> Result<EvictionOptions, JsonError> {
         json::parse(self.params.get().as_bytes())
     }
 
@@ -261,7 +251,7 @@ impl OperationOffer {
     ///
     /// # Errors
     /// As [`OperationOffer::params`].
-    pub fn ignored_params(&self) -> Result<Vec<String>, ParamsRefusal> {
+    pub fn ignored_params(&self) -> Result<Vec<String>, ParamsError> {
         let object = |raw: &RawJson| -> serde_json::Map<String, Value> {
             serde_json::from_str(raw.get()).unwrap_or_default()
         };
@@ -277,9 +267,9 @@ impl OperationOffer {
             .collect())
     }
 
-    /// The second stage: the parameters, by kind. A secret in clear is named as such even where another mistake stands
-    /// before it (OPS-10).
-    pub fn params(&self) -> Result<Params, ParamsRefusal> {
+    /// Parses the parameters according to the kind. A plaintext secret takes precedence over any
+    /// other error (OPS-10).
+    pub fn params(&self) -> Result<Params, ParamsError> {
         let bytes = self.params.get().as_bytes();
         let params = match &self.kind {
             OperationKind::SnapshotSave => json::parse(bytes).map(Params::SnapshotSave),
@@ -298,26 +288,26 @@ impl OperationOffer {
                 .map(Params::NodeDrain),
             OperationKind::NodeForget => json::parse(bytes).map(Params::NodeForget),
             OperationKind::Unknown(kind) => {
-                return Err(ParamsRefusal::Unsupported {
-                    kind: crate::id::shown(kind).to_owned(),
+                return Err(ParamsError::Unsupported {
+                    kind: crate::id::truncate_for_error(kind).to_owned(),
                 });
             }
         };
-        params.map_err(|why| {
+        params.map_err(|error| {
             let params: Value = serde_json::from_str(self.params.get()).unwrap_or_default();
-            match first_in_clear(&params, self.kind.secrets()) {
-                Some(field) => ParamsRefusal::UnsealedSecret { field },
-                None => ParamsRefusal::Shape { why },
+            match find_unsealed_secret(&params, self.kind.secrets()) {
+                Some(field) => ParamsError::UnsealedSecret { field },
+                None => ParamsError::Shape { why: error },
             }
         })
     }
 }
 
 impl OperationKind {
-    /// Where the parameters of a kind keep their secrets.
+    /// The paths of the secret fields in this kind's parameters.
     pub fn secrets(&self) -> &'static [&'static [&'static str]] {
-        const S3: SecretPlaces = &[&["access_key"], &["secret_key"]];
-        const REJOIN: SecretPlaces = &[&["token"]];
+        const S3: SecretPaths = &[&["access_key"], &["secret_key"]];
+        const REJOIN: SecretPaths = &[&["token"]];
         match self {
             Self::S3Verify => S3,
             Self::ServerRejoin => REJOIN,
@@ -327,7 +317,6 @@ impl OperationKind {
 }
 
 impl Params {
-    /// The kind that they are of.
     pub fn kind(&self) -> OperationKind {
         match self {
             Self::SnapshotSave(_) => OperationKind::SnapshotSave,
@@ -344,7 +333,8 @@ impl Params {
         }
     }
 
-    /// Every secret with the name of its member, for asking whether all of them open.
+    /// Lists every secret with its field name, so that the caller can check that all of them
+    /// decrypt.
     pub fn sealed_values(&self) -> Vec<(String, &Sealed)> {
         match self {
             Self::S3Verify(s3) => {
@@ -358,7 +348,7 @@ impl Params {
         }
     }
 
-    /// The parameters as raw text, as an offer carries them.
+    /// Serializes the parameters for an offer.
     pub fn to_raw(&self) -> RawJson {
         match self {
             Self::SnapshotSave(params) => RawJson::of(params),
@@ -390,15 +380,15 @@ pub struct SnapshotSaveParams {
 pub struct ClusterRestoreParams {
     /// The snapshot.
     pub snapshot: SnapshotName,
-    /// Its location.
+    /// The snapshot's location.
     pub source: SnapshotSource,
     /// k3s's hash of the token that the snapshot was taken with. Checked before k3s is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_hash: Option<String>,
 }
 
-closed_words! {
-    /// Where a snapshot is (OP-3).
+closed_enum! {
+    /// The location of a snapshot (OP-3).
     pub enum SnapshotSource ("snapshot source") {
         /// k3s's copy on the node.
         Local = "local",
@@ -427,42 +417,43 @@ pub struct AccessIssueParams {
     pub lifetime_seconds: u64,
 }
 
-closed_words! {
-    /// What somebody may do in a cluster.
+closed_enum! {
+    /// A user's level of access to a cluster.
     pub enum Role ("role") {
-        /// Everything.
+        /// Full access.
         Admin = "admin",
-        /// Change what runs.
+        /// Can modify workloads.
         Edit = "edit",
-        /// Look.
+        /// Read-only access.
         View = "view",
     }
 }
 
 /// Parameters of `access.revoke`: `{"subject": …}` or `{"everyone": true}`, never both.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(try_from = "AccessRevokeAsWritten", into = "AccessRevokeAsWritten")]
+#[serde(try_from = "RawAccessRevokeParams", into = "RawAccessRevokeParams")]
 pub enum AccessRevokeParams {
-    /// One person's access.
+    /// Revokes one user's access.
     Subject(String),
-    /// Everybody's.
+    /// Revokes every user's access.
     Everyone,
 }
 
-/// [`AccessRevokeParams`] before it is clear which of the two it is.
+/// The wire form of [`AccessRevokeParams`], before validation.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-struct AccessRevokeAsWritten {
+#[schemars(rename = "AccessRevokeAsWritten")]
+struct RawAccessRevokeParams {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     subject: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     everyone: Option<bool>,
 }
 
-impl TryFrom<AccessRevokeAsWritten> for AccessRevokeParams {
+impl TryFrom<RawAccessRevokeParams> for AccessRevokeParams {
     type Error = &'static str;
 
-    fn try_from(written: AccessRevokeAsWritten) -> Result<Self, Self::Error> {
-        match (written.subject, written.everyone) {
+    fn try_from(raw: RawAccessRevokeParams) -> Result<Self, Self::Error> {
+        match (raw.subject, raw.everyone) {
             (Some(subject), None | Some(false)) => Ok(Self::Subject(subject)),
             (None, Some(true)) => Ok(Self::Everyone),
             _ => Err("either subject, or everyone with the value true"),
@@ -470,7 +461,7 @@ impl TryFrom<AccessRevokeAsWritten> for AccessRevokeParams {
     }
 }
 
-impl From<AccessRevokeParams> for AccessRevokeAsWritten {
+impl From<AccessRevokeParams> for RawAccessRevokeParams {
     fn from(params: AccessRevokeParams) -> Self {
         match params {
             AccessRevokeParams::Subject(subject) => Self {
@@ -526,36 +517,25 @@ pub struct EvictionOptions {
     pub grace_period_seconds: Option<u32>,
 }
 
-/// The result of an operation that succeeded, one type a kind.
+/// The result of a successful operation, by kind.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum OperationResult {
-    /// Of `snapshot.save`.
     SnapshotSave(SnapshotSaveResult),
-    /// Of `cluster.restore`.
     ClusterRestore(ClusterRestoreResult),
-    /// Of `cluster.upgrade`.
     ClusterUpgrade(ClusterUpgradeResult),
-    /// Of `access.issue`.
     AccessIssue(AccessIssueResult),
-    /// Of `access.revoke`.
     AccessRevoke(AccessRevokeResult),
-    /// Of `agent.rotate_key`.
     AgentRotateKey(AgentRotateKeyResult),
-    /// Of `s3.verify`.
     S3Verify(S3VerifyResult),
-    /// Of `diag.collect`.
     DiagCollect(DiagCollectResult),
-    /// Of `server.rejoin`.
     ServerRejoin(ServerRejoinResult),
-    /// Of `node.drain`.
     NodeDrain(NodeDrainResult),
-    /// Of `node.forget`.
     NodeForget(NodeForgetResult),
 }
 
 impl OperationResult {
-    /// Reads the result of a kind from an event's raw text; an unknown kind has none.
-    pub fn read(kind: &OperationKind, raw: &RawValue) -> Result<Option<Self>, JsonRefusal> {
+    /// Parses an event's result according to the kind. Returns `None` for an unknown kind.
+    pub fn read(kind: &OperationKind, raw: &RawValue) -> Result<Option<Self>, JsonError> {
         let bytes = raw.get().as_bytes();
         let result = match kind {
             OperationKind::SnapshotSave => Self::SnapshotSave(json::parse(bytes)?),
@@ -574,7 +554,7 @@ impl OperationResult {
         Ok(Some(result))
     }
 
-    /// The result as raw text, as an event carries it.
+    /// Serializes the result for an event.
     pub fn to_raw(&self) -> RawJson {
         match self {
             Self::SnapshotSave(result) => RawJson::of(result),
@@ -597,11 +577,11 @@ impl OperationResult {
 pub struct SnapshotSaveResult {
     /// The snapshot's full name.
     pub name: SnapshotName,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// Its hash.
+    /// The snapshot's hash.
     pub sha256: Sha256Hex,
-    /// Its location.
+    /// The snapshot's location.
     pub location: String,
 }
 
@@ -610,7 +590,7 @@ pub struct SnapshotSaveResult {
 pub struct ClusterRestoreResult {
     /// The snapshot that the cluster was reset to.
     pub snapshot: SnapshotName,
-    /// Nodes that did not come back (OP-4).
+    /// Nodes that did not rejoin (OP-4).
     pub forgotten_nodes: Vec<NodeName>,
     /// Revoked accounts that the snapshot restored and that were deleted again.
     pub revoked: Vec<String>,
@@ -619,11 +599,11 @@ pub struct ClusterRestoreResult {
 /// Result of `cluster.upgrade`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterUpgradeResult {
-    /// The release that runs.
+    /// The running release.
     pub release: ReleaseVersion,
-    /// The boot entry that runs.
+    /// The active boot entry.
     pub entry: EntryName,
-    /// The k3s that runs.
+    /// The running k3s version.
     pub k3s_version: String,
 }
 
@@ -662,7 +642,7 @@ pub struct S3VerifyResult {
 pub struct DiagCollectResult {
     /// A gzipped tar, in base64 on the wire.
     pub bundle: Bundle,
-    /// Whether something was left out to fit.
+    /// Whether content was omitted to fit the size limit.
     pub truncated: bool,
 }
 
@@ -671,7 +651,7 @@ pub struct DiagCollectResult {
 #[serde(try_from = "BundleBytes", into = "BundleBytes")]
 pub struct Bundle(Arc<[u8]>);
 
-/// [`Bundle`] before its size is known to be right.
+/// The wire form of [`Bundle`], before the size check.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 struct BundleBytes(#[serde(with = "base64_text")] Arc<[u8]>);
@@ -685,12 +665,12 @@ schema!(
     Bundle,
     schemars::json_schema!({
         "description": "A gzipped tar of at most 128 KiB, as base64.", "type": "string",
-        "pattern": crate::words::BASE64_PATTERN, "maxLength": DIAGNOSTICS_BYTES_MAX.div_ceil(3) * 4,
+        "pattern": crate::string_enum::BASE64_PATTERN, "maxLength": DIAGNOSTICS_BYTES_MAX.div_ceil(3) * 4,
     })
 );
 
 impl Bundle {
-    /// Takes a bundle that is not too large.
+    /// Wraps the bytes. Fails if they exceed the size limit.
     pub fn new(bytes: impl Into<Arc<[u8]>>) -> Result<Self, BundleTooLarge> {
         let bytes = bytes.into();
         if bytes.len() > DIAGNOSTICS_BYTES_MAX {
@@ -700,7 +680,6 @@ impl Bundle {
         }
     }
 
-    /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -752,23 +731,24 @@ pub struct NodeForgetResult {
 /// `POST /operations/{id}/events` (OPS-8). Limits: 100 events, 200 log lines per event, 1 KiB per line, 128 KiB of log in
 /// total. The portal must handle duplicate and out-of-order sequence numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(try_from = "EventsAsWritten")]
+#[serde(try_from = "RawOperationEvents")]
 pub struct OperationEvents {
     events: Vec<OperationEvent>,
 }
 
 /// Events of an operation, in order.
 #[derive(Deserialize, JsonSchema)]
-struct EventsAsWritten {
+#[schemars(rename = "EventsAsWritten")]
+struct RawOperationEvents {
     /// The events: at most 100, with at most 128 KiB of log in all.
     #[schemars(length(max = 100))]
     events: Vec<OperationEvent>,
 }
 
-/// Events that break a limit of the wire.
+/// A batch of events that violates a protocol limit or rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum EventsRefused {
-    /// More events than a call takes.
+pub enum InvalidEvents {
+    /// Too many events for one request.
     #[error("{0} events; a request may have at most {EVENTS_PER_CALL_MAX}")]
     TooMany(usize),
     /// An event numbered 0.
@@ -783,42 +763,42 @@ pub enum EventsRefused {
     /// A line that is too long.
     #[error("event {0} has a log line of more than {LOG_LINE_BYTES_MAX} bytes")]
     LineTooLong(u64),
-    /// More log than a call takes.
+    /// Too much log data for one request.
     #[error("{0} bytes of log; a request may have at most {LOG_CALL_BYTES_MAX}")]
     TooMuchLog(usize),
 }
 
 impl OperationEvents {
-    /// Takes events that keep the limits of a call.
-    pub fn new(events: Vec<OperationEvent>) -> Result<Self, EventsRefused> {
+    /// Validates the events against the limits for one request.
+    pub fn new(events: Vec<OperationEvent>) -> Result<Self, InvalidEvents> {
         if events.len() > EVENTS_PER_CALL_MAX {
-            return Err(EventsRefused::TooMany(events.len()));
+            return Err(InvalidEvents::TooMany(events.len()));
         }
         let mut log_bytes = 0;
         for event in &events {
             let sequence = event.sequence;
             if sequence == 0 {
-                return Err(EventsRefused::NumberedZero);
+                return Err(InvalidEvents::NumberedZero);
             }
-            let fits = match event.state {
+            let is_consistent = match event.state {
                 EventState::Started => event.step.is_some(),
                 EventState::Unsupported | EventState::Refused => event.step.is_none(),
                 EventState::Succeeded | EventState::Failed => true,
             };
-            if !fits {
-                return Err(EventsRefused::StateAndStep(sequence));
+            if !is_consistent {
+                return Err(InvalidEvents::StateAndStep(sequence));
             }
             let lines = event.log_tail.as_deref().unwrap_or_default();
             if lines.len() > LOG_TAIL_LINES_MAX {
-                return Err(EventsRefused::TooManyLines(sequence));
+                return Err(InvalidEvents::TooManyLines(sequence));
             }
             if lines.iter().any(|line| line.len() > LOG_LINE_BYTES_MAX) {
-                return Err(EventsRefused::LineTooLong(sequence));
+                return Err(InvalidEvents::LineTooLong(sequence));
             }
             log_bytes += lines.iter().map(String::len).sum::<usize>();
         }
         if log_bytes > LOG_CALL_BYTES_MAX {
-            Err(EventsRefused::TooMuchLog(log_bytes))
+            Err(InvalidEvents::TooMuchLog(log_bytes))
         } else {
             Ok(Self { events })
         }
@@ -830,11 +810,11 @@ impl OperationEvents {
     }
 }
 
-impl TryFrom<EventsAsWritten> for OperationEvents {
-    type Error = EventsRefused;
+impl TryFrom<RawOperationEvents> for OperationEvents {
+    type Error = InvalidEvents;
 
-    fn try_from(written: EventsAsWritten) -> Result<Self, EventsRefused> {
-        Self::new(written.events)
+    fn try_from(raw: RawOperationEvents) -> Result<Self, InvalidEvents> {
+        Self::new(raw.events)
     }
 }
 
@@ -850,11 +830,11 @@ pub struct OperationEvent {
     /// Counts from 1 within the operation (OPS-8).
     #[schemars(range(min = 1))]
     pub sequence: u64,
-    /// When.
+    /// The time of the event.
     pub at: Timestamp,
     /// The step; null for the operation's final event.
     pub step: Option<Step>,
-    /// What happened.
+    /// The new state of the step or operation.
     pub state: EventState,
     /// A human-readable message.
     pub message: Option<String>,
@@ -868,61 +848,61 @@ pub struct OperationEvent {
 }
 
 impl OperationEvent {
-    /// Whether the operation ends with it: an event of the whole operation.
+    /// Whether this event ends the operation. Only the final event has no step.
     pub fn is_final(&self) -> bool {
         self.step.is_none()
     }
 }
 
-closed_words! {
-    /// What happened to a step or to an operation.
+closed_enum! {
+    /// The state that an event reports for a step or an operation.
     pub enum EventState ("event state") {
-        /// The step began.
         Started = "started",
-        /// The step or the operation ended well.
         Succeeded = "succeeded",
-        /// The step or the operation ended badly (OPS-3).
+        /// The step or operation failed (OPS-3).
         Failed = "failed",
         /// The agent does not know the operation's kind (OPS-5).
         Unsupported = "unsupported",
-        /// The agent would not begin the operation (OPS-6, OPS-10).
+        /// The agent declined to start the operation (OPS-6, OPS-10).
         Refused = "refused",
     }
 }
 
-open_words! {
-    /// Why an operation failed or was refused; an unknown reason is tolerated.
+open_enum! {
+    /// The reason that an operation failed or was refused. Unknown reasons are accepted.
     pub enum Reason ("reason") {
         /// The Kubernetes API is down (OPS-6).
         ApiDown = "api_down",
-        /// A parameter is a secret in clear (OPS-10).
+        /// A secret parameter was sent in plaintext (OPS-10).
         UnsealedSecret = "unsealed_secret",
-        /// Nobody consented to this request (OP-11).
+        /// The request has no user consent (OP-11).
         NoConsent = "no_consent",
-        /// The key to seal to is weak (KEY-1).
+        /// The recipient's key is weak (KEY-1).
         InvalidKey = "invalid_key",
-        /// The release's manifest is not to be believed (UPD-4, UPD-6).
+        /// The release's manifest failed verification (UPD-4, UPD-6).
         ManifestRejected = "manifest_rejected",
-        /// It would remove the agent's own node (OP-12).
+        /// The operation would remove the agent's own node (OP-12).
         OwnNode = "own_node",
-        /// What the agent knew of the operation is gone.
+        /// The agent lost its persisted state for the operation.
         StateLost = "state_lost",
-        /// It was resumed too often.
+        /// The operation was resumed too many times.
         ResumeLimit = "resume_limit",
-        /// What the node shows of a destructive step is neither before nor after it (OPS-4).
+        /// The node's state does not show whether an interrupted destructive step took effect
+        /// (OPS-4).
         Unclear = "unclear",
-        /// The node went back to the old image (OP-6).
+        /// The node rolled back to the old image (OP-6).
         Returned = "returned",
-        /// The node went back, over a minor version of k3s.
+        /// The node rolled back across a minor version of k3s.
         ReturnedMinorChanged = "returned_minor_changed",
-        /// The machine forgets its EFI variables.
+        /// The machine does not persist EFI variables.
         NoPersistentEfiVariables = "no_persistent_efi_variables",
     }
 }
 
 /// The response to events (OPS-8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-pub struct EventsAnswer {
+#[schemars(rename = "EventsAnswer")]
+pub struct EventsResponse {
     /// The highest sequence up to which there is no gap.
     pub accepted_sequence: u64,
 }

@@ -1,4 +1,5 @@
-//! What a release manifest says. To be believed only as [`crate::verified::Verified`].
+//! The contents of a release manifest. Trust a manifest only inside a
+//! [`crate::verified::Verified`].
 
 use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error as _};
@@ -7,8 +8,8 @@ use serde_json::{Map, Value};
 
 use crate::hash::Sha256Hex;
 use crate::id::{AddonName, AgentVersion, Arch, EntryName, ReleaseVersion, is_name};
+use crate::string_enum::open_enum;
 use crate::time::Timestamp;
-use crate::words::open_words;
 
 /// The payload of a signed manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -29,10 +30,9 @@ pub struct Manifest {
     pub addons: Vec<AddonTemplate>,
 }
 
-open_words! {
-    /// What templates are written for (ADD-17).
+open_enum! {
+    /// The engine that renders add-on templates (ADD-17).
     pub enum TemplateEngine ("template engine") {
-        /// MiniJinja.
         Minijinja = "minijinja",
     }
 }
@@ -40,10 +40,10 @@ open_words! {
 /// The agent program of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct AgentRelease {
-    /// Its version, which the document's `agent_version` must match (UPD-6).
+    /// The agent version, which the document's `agent_version` must match (UPD-6).
     pub version: AgentVersion,
     /// One binary per architecture. Unknown architectures are ignored.
-    #[serde(deserialize_with = "of_known_arch")]
+    #[serde(deserialize_with = "skip_unknown_archs")]
     pub artifacts: Vec<AgentArtifact>,
 }
 
@@ -52,21 +52,21 @@ pub struct AgentRelease {
 pub struct AgentArtifact {
     /// The CPU architecture.
     pub arch: Arch,
-    /// Its location.
+    /// The download URL.
     pub url: String,
-    /// Its hash (UPD-1).
+    /// The download's hash (UPD-1).
     pub sha256: Sha256Hex,
-    /// Its size in bytes.
+    /// The download's size in bytes.
     pub size: u64,
 }
 
 /// The node image of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct ImageRelease {
-    /// Its k3s version.
+    /// The image's k3s version.
     pub k3s_version: String,
     /// One image per architecture. Unknown architectures are ignored.
-    #[serde(deserialize_with = "of_known_arch")]
+    #[serde(deserialize_with = "skip_unknown_archs")]
     pub artifacts: Vec<ImageArtifact>,
 }
 
@@ -75,28 +75,28 @@ pub struct ImageRelease {
 pub struct ImageArtifact {
     /// The CPU architecture.
     pub arch: Arch,
-    /// Its location.
+    /// The download URL.
     pub url: String,
     /// The download's hash.
     pub sha256: Sha256Hex,
     /// The download's size in bytes.
     pub size: u64,
-    /// The boot entry that it becomes.
+    /// The name of the image's boot entry.
     pub entry: EntryName,
-    /// The hash that a node that booted it reports (ENR-3).
+    /// The hash that a node reports after booting this image (ENR-3).
     pub image_sha256: Sha256Hex,
 }
 
 /// An add-on of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct AddonTemplate {
-    /// Its name.
+    /// The add-on's name.
     pub name: AddonName,
-    /// The add-ons that it needs (ADD-8, ADD-11).
+    /// Required add-ons (ADD-8, ADD-11).
     pub requires: Vec<AddonName>,
     /// Conflicting add-ons (ADD-9, ADD-10).
     pub conflicts: Vec<AddonName>,
-    /// The template of its objects.
+    /// The template for the add-on's Kubernetes objects.
     pub template: String,
     /// The health check. Without one, the add-on is healthy once applied (ADD-13).
     pub health: Option<HealthCheck>,
@@ -112,15 +112,15 @@ pub struct HealthCheck {
 /// A Deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct DeploymentRef {
-    /// Its namespace.
+    /// The Deployment's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The Deployment's name.
     pub name: String,
 }
 
-/// What is for an architecture of a later time is left out, so that a release may bring it without being lost to those who
-/// do not know it (WIRE-5). Its name is a name all the same (FILE-18).
-fn of_known_arch<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
+/// Skips artifacts for unknown architectures, so that a release can add one without breaking older
+/// agents (WIRE-5). The architecture must still be a valid name (FILE-18).
+fn skip_unknown_archs<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: DeserializeOwned,
@@ -128,7 +128,7 @@ where
     let all = Vec::<Map<String, Value>>::deserialize(deserializer)?;
     let mut known = Vec::with_capacity(all.len());
     for artifact in all {
-        let later = match artifact.get("arch").and_then(Value::as_str) {
+        let is_unknown = match artifact.get("arch").and_then(Value::as_str) {
             Some(arch) if !is_name(arch) => {
                 return Err(D::Error::custom(format!(
                     "{arch:?} is not an architecture name"
@@ -137,9 +137,9 @@ where
             Some(arch) => arch.parse::<Arch>().is_err(),
             None => false,
         };
-        if !later {
-            let read = serde_json::from_value(Value::Object(artifact));
-            known.push(read.map_err(D::Error::custom)?);
+        if !is_unknown {
+            let parsed = serde_json::from_value(Value::Object(artifact));
+            known.push(parsed.map_err(D::Error::custom)?);
         }
     }
     Ok(known)
@@ -157,11 +157,11 @@ mod tests {
 
     // rules WIRE-5, FILE-18
     #[test]
-    fn an_architecture_of_a_later_time_is_left_out_file_18_wire_5() {
-        let read = artifacts(&["amd64", "riscv64", "arm64"]).unwrap();
-        let archs: Vec<Arch> = read.artifacts.iter().map(|it| it.arch).collect();
+    fn skips_unknown_architectures_file_18_wire_5() {
+        let parsed = artifacts(&["amd64", "riscv64", "arm64"]).unwrap();
+        let archs: Vec<Arch> = parsed.artifacts.iter().map(|it| it.arch).collect();
         assert_eq!(archs, [Arch::Amd64, Arch::Arm64]);
-        let refused = artifacts(&["amd64", "../../etc"]).unwrap_err().to_string();
-        assert!(refused.contains("../../etc"), "{refused}");
+        let error = artifacts(&["amd64", "../../etc"]).unwrap_err().to_string();
+        assert!(error.contains("../../etc"), "{error}");
     }
 }

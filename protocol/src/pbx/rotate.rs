@@ -1,4 +1,4 @@
-//! `POST /rotate-key`: new keys for old, signed with the old one (OP-9).
+//! `POST /rotate-key`: registers new keys in a request signed with the old key (OP-9).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,8 @@ pub struct RotateKeyRequest {
 
 /// The response to a key rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-pub struct RotateKeyAnswer {
+#[schemars(rename = "RotateKeyAnswer")]
+pub struct RotateKeyResponse {
     /// The ID of the new signing key.
     pub active_key_id: KeyId,
 }

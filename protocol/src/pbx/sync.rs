@@ -1,8 +1,10 @@
-//! `POST /sync`: a report, for the desired state and at most one operation: the words of it; what they mean is decided elsewhere.
+//! `POST /sync`: sends a status report, and returns the desired state and at most one operation.
+//! This module defines only the message types.
 //!
-//! The answer is read in two stages. The envelope ([`SyncAnswer`]) comes first and keeps `desired` as raw text; whoever
-//! wants it reads it with [`DesiredState::read`]. So a document that is refused still has a generation to report, the
-//! operation beside it still runs, and a document that has not changed costs no reading at all.
+//! The response is parsed in two stages. [`SyncResponse`] holds `desired` as raw text, and
+//! [`DesiredState::read`] parses it on demand. As a result, a rejected document still has a
+//! generation to report, the operation in the same response still runs, and an unchanged document
+//! is not parsed at all.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,10 +23,10 @@ use crate::hash::Sha256Hex;
 use crate::id::{
     AddonName, AgentVersion, Arch, EntryName, Generation, NodeName, OperationId, ReleaseVersion,
 };
-use crate::json::{self, JsonRefusal, RawJson};
-use crate::seal::{Sealed, SecretPlaces, first_in_clear};
+use crate::json::{self, JsonError, RawJson};
+use crate::seal::{Sealed, SecretPaths, find_unsealed_secret};
+use crate::string_enum::{closed_enum, open_enum, schema, serde_as_string};
 use crate::time::Timestamp;
-use crate::words::{closed_words, open_words, schema, serde_by_text};
 
 /// An agent's status report. A retry after a 400 is byte-identical.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -43,7 +45,7 @@ pub struct SyncReport {
     pub boot: BootReport,
     /// The state of k3s.
     pub k3s: K3sReport,
-    /// Whether this agent leads (SYNC-6).
+    /// Whether this agent is the leader (SYNC-6).
     pub leader: bool,
     /// The status of the desired state.
     pub document: DocumentReport,
@@ -57,7 +59,7 @@ pub struct SyncReport {
     pub restart_pending: bool,
     /// The portal's time minus the node's raw clock, in milliseconds (ANS-5).
     pub clock_offset_ms: i64,
-    /// When the agent's keys were made (OP-9).
+    /// The creation time of the agent's keys (OP-9).
     pub keys_created_at: Timestamp,
     /// The last error, after repeated rejections (ANS-2).
     pub last_error: Option<LastError>,
@@ -77,42 +79,40 @@ pub struct BootReport {
 /// The state of k3s.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct K3sReport {
-    /// Its version; null while it is not known.
+    /// The k3s version; null if unknown.
     pub version: Option<String>,
     /// The state of its systemd unit.
     pub unit: UnitState,
-    /// Whether the Kubernetes API answers.
+    /// Whether the Kubernetes API responds.
     pub api: ApiState,
 }
 
-closed_words! {
+closed_enum! {
     /// A systemd unit's `ActiveState` (org.freedesktop.systemd1).
     pub enum UnitState ("unit state") {
         /// Running.
         Active = "active",
-        /// Running, taking its configuration again.
+        /// Running and reloading its configuration.
         Reloading = "reloading",
         /// Not running.
         Inactive = "inactive",
         /// Not running, because it failed.
         Failed = "failed",
-        /// On its way up.
+        /// Starting.
         Activating = "activating",
-        /// On its way down.
+        /// Stopping.
         Deactivating = "deactivating",
-        /// Not running while it is maintained.
+        /// Stopped for maintenance.
         Maintenance = "maintenance",
-        /// Running, taking its mounts again.
+        /// Running and refreshing its mounts.
         Refreshing = "refreshing",
     }
 }
 
-closed_words! {
-    /// Whether the Kubernetes API answers (FAIL-2).
+closed_enum! {
+    /// Whether the Kubernetes API responds (FAIL-2).
     pub enum ApiState ("API state") {
-        /// It answers.
         Up = "up",
-        /// It does not.
         Down = "down",
     }
 }
@@ -130,22 +130,21 @@ pub struct DocumentReport {
     pub message: Option<String>,
 }
 
-closed_words! {
-    /// What became of a document.
+closed_enum! {
+    /// The result of applying a document.
     pub enum DocumentResult ("document result") {
-        /// In force.
         Applied = "applied",
         /// Being applied.
         Pending = "pending",
-        /// Its manifest counts for nothing (SYNC-4, UPD-6).
+        /// The release manifest failed verification (SYNC-4, UPD-6).
         ManifestRejected = "manifest_rejected",
-        /// It has a secret in clear (SEAL-2).
+        /// The document contains a plaintext secret (SEAL-2).
         UnsealedSecret = "unsealed_secret",
-        /// It has a secret that does not open (SEAL-3).
+        /// The document contains a secret that cannot be decrypted (SEAL-3).
         UnopenableSecret = "unopenable_secret",
-        /// It is older than the one in force (SYNC-7).
+        /// The document is older than the applied one (SYNC-7).
         StaleDocument = "stale_document",
-        /// Anything else.
+        /// Any other failure.
         Failed = "failed",
     }
 }
@@ -153,53 +152,52 @@ closed_words! {
 /// An add-on's state (ADD-7).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct AddonReport {
-    /// Its name.
+    /// The add-on's name.
     pub name: AddonName,
-    /// Its state.
+    /// The add-on's state.
     pub state: AddonState,
     /// The reason.
     pub message: Option<String>,
 }
 
-open_words! {
-    /// The state of an add-on (ADD-7); an unknown one fails that add-on alone (WIRE-5).
+open_enum! {
+    /// The state of an add-on (ADD-7). An unknown state fails only that add-on (WIRE-5).
     pub enum AddonState ("add-on state") {
         /// Applied and healthy (ADD-13).
         Applied = "applied",
-        /// On its way (ADD-10, ADD-11, ADD-12).
+        /// Not yet applied or not yet healthy (ADD-10, ADD-11, ADD-12).
         Pending = "pending",
-        /// Failed, its objects kept (ADD-6, ADD-8, ADD-9, ADD-14).
+        /// Failed. Its objects are left in place (ADD-6, ADD-8, ADD-9, ADD-14).
         Failed = "failed",
-        /// Switched off, its objects gone (ADD-5).
+        /// Disabled, and its objects are deleted (ADD-5).
         Removed = "removed",
     }
 }
 
-/// The operation that runs.
+/// The current operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct OperationReport {
-    /// Its ID.
+    /// The operation's ID.
     pub id: OperationId,
-    /// Its kind.
+    /// The type of operation.
     pub kind: OperationKind,
     /// The current step.
     pub step: Option<Step>,
-    /// Its state.
+    /// The operation's state.
     pub state: OperationState,
 }
 
-closed_words! {
-    /// How an operation goes.
+closed_enum! {
+    /// The state of an operation in a sync report.
     pub enum OperationState ("operation state") {
-        /// It runs.
         Running = "running",
-        /// It ended well; its final event is not stored by the portal yet.
+        /// Succeeded, but the portal has not yet stored the final event.
         Succeeded = "succeeded",
-        /// It ended badly; its final event is not stored by the portal yet.
+        /// Failed, but the portal has not yet stored the final event.
         Failed = "failed",
         /// The agent does not know the kind (OPS-5).
         Unsupported = "unsupported",
-        /// The agent would not begin it (OPS-6, OPS-10).
+        /// The agent declined to start the operation (OPS-6, OPS-10).
         Refused = "refused",
     }
 }
@@ -207,7 +205,7 @@ closed_words! {
 /// The status of the agent's own update.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct UpdateReport {
-    /// The version that runs.
+    /// The running version.
     pub running: AgentVersion,
     /// The version that was rolled back (UPD-3).
     pub rolled_back_from: Option<AgentVersion>,
@@ -216,7 +214,7 @@ pub struct UpdateReport {
 /// A repeated rejection (ANS-2).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct LastError {
-    /// Its code, or its status where it had none.
+    /// The error code, or the HTTP status if the response had no code.
     pub code: String,
     /// The count.
     pub count: u32,
@@ -224,7 +222,8 @@ pub struct LastError {
 
 /// The sync response. `desired` is parsed separately.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-pub struct SyncAnswer {
+#[schemars(rename = "SyncAnswer")]
+pub struct SyncResponse {
     /// The portal's time.
     pub portal_time: Timestamp,
     /// The document as raw text; none until one is set.
@@ -239,7 +238,7 @@ pub struct SyncAnswer {
 pub struct DesiredState {
     /// The document's version. Older ones are rejected (SYNC-7).
     pub generation: Generation,
-    /// The release whose manifest it goes with (SYNC-4).
+    /// The release whose manifest applies to this document (SYNC-4).
     pub release: ReleaseVersion,
     /// The agent version to run; must match the manifest (UPD-6).
     pub agent_version: AgentVersion,
@@ -258,18 +257,18 @@ pub struct DesiredState {
 pub struct HostConfig {
     /// The snapshot schedule, as a cron expression.
     pub snapshot_schedule: String,
-    /// The number to keep.
+    /// The number of snapshots to keep.
     pub snapshot_retention: u32,
     /// The ingress provider.
     pub ingress_mode: IngressMode,
 }
 
-open_words! {
-    /// Who serves ingress (FILE-16); an unknown one fails that part alone (WIRE-5).
+open_enum! {
+    /// The ingress provider (FILE-16). An unknown value fails only this setting (WIRE-5).
     pub enum IngressMode ("ingress mode") {
-        /// k3s's own.
+        /// The ingress controller bundled with k3s.
         Bundled = "bundled",
-        /// An add-on; k3s's own is off.
+        /// An add-on. The bundled controller is disabled.
         Addon = "addon",
     }
 }
@@ -277,7 +276,7 @@ open_words! {
 /// When k3s may be restarted (SYNC-8).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct MaintenanceWindow {
-    /// The days on which it opens.
+    /// The days on which the window opens.
     pub days: Vec<Weekday>,
     /// The local start time.
     pub start: TimeOfDay,
@@ -287,22 +286,15 @@ pub struct MaintenanceWindow {
     pub time_zone: String,
 }
 
-closed_words! {
+closed_enum! {
     /// A day of the week.
     pub enum Weekday ("weekday") {
-        /// Monday.
         Monday = "mon",
-        /// Tuesday.
         Tuesday = "tue",
-        /// Wednesday.
         Wednesday = "wed",
-        /// Thursday.
         Thursday = "thu",
-        /// Friday.
         Friday = "fri",
-        /// Saturday.
         Saturday = "sat",
-        /// Sunday.
         Sunday = "sun",
     }
 }
@@ -313,10 +305,10 @@ pub struct TimeOfDay {
     minutes: u16,
 }
 
-/// A text that is no time of day.
+/// A string that is not a valid time of day.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a time of day: it must be HH:MM, 00:00 to 23:59")]
-pub struct TimeOfDayRefused(pub String);
+pub struct InvalidTimeOfDay(pub String);
 
 impl TimeOfDay {
     /// The hour, 0 to 23.
@@ -331,9 +323,9 @@ impl TimeOfDay {
 }
 
 impl FromStr for TimeOfDay {
-    type Err = TimeOfDayRefused;
+    type Err = InvalidTimeOfDay;
 
-    fn from_str(text: &str) -> Result<Self, TimeOfDayRefused> {
+    fn from_str(text: &str) -> Result<Self, InvalidTimeOfDay> {
         let digit = |b: u8| b.is_ascii_digit().then(|| u16::from(b - b'0'));
         let minutes = match text.as_bytes() {
             [h1, h2, b':', m1, m2] => (|| {
@@ -347,7 +339,7 @@ impl FromStr for TimeOfDay {
         };
         minutes
             .map(|minutes| Self { minutes })
-            .ok_or_else(|| TimeOfDayRefused(crate::id::shown(text).to_owned()))
+            .ok_or_else(|| InvalidTimeOfDay(crate::id::truncate_for_error(text).to_owned()))
     }
 }
 
@@ -357,7 +349,7 @@ impl fmt::Display for TimeOfDay {
     }
 }
 
-serde_by_text!(TimeOfDay, "a time of day as HH:MM");
+serde_as_string!(TimeOfDay, "a time of day as HH:MM");
 schema!(
     TimeOfDay,
     schemars::json_schema!({
@@ -368,46 +360,45 @@ schema!(
 /// An add-on's desired state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AddonSpec {
-    /// Its name.
+    /// The add-on's name.
     pub name: AddonName,
-    /// Whether it is on.
+    /// Whether the add-on is enabled.
     pub enabled: bool,
-    /// Its options, for the template (ADD-1).
+    /// Options for the template (ADD-1).
     pub options: Map<String, Value>,
-    /// Its secret options, for its Secret only (ADD-4).
+    /// Secret options, used only in the add-on's Secret (ADD-4).
     pub secret_options: BTreeMap<String, Sealed>,
 }
 
-/// Why a document was refused as a whole; nothing of it is applied.
+/// The reason that a whole document was rejected. No part of it is applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DocumentRefusal {
-    /// A secret came in clear: `unsealed_secret` (SEAL-2).
+pub enum DocumentError {
+    /// A secret was sent in plaintext. Reported as `unsealed_secret` (SEAL-2).
     #[error("{field} is a secret that is not sealed")]
     UnsealedSecret {
-        /// The secret's member, as `secrets.s3.access_key`.
+        /// The path of the secret's field, such as `secrets.s3.access_key`.
         field: String,
-        /// The document's generation, where it could be read.
+        /// The document's generation, if it could be parsed.
         generation: Option<Generation>,
     },
-    /// Not a document: `failed`.
+    /// The document is malformed. Reported as `failed`.
     #[error("invalid document: {why}")]
     Shape {
-        /// What was wrong with it.
-        why: JsonRefusal,
-        /// The document's generation, where it could be read.
+        why: JsonError,
+        /// The document's generation, if it could be parsed.
         generation: Option<Generation>,
     },
 }
 
-impl DocumentRefusal {
-    /// The generation to report, where it could be read.
+impl DocumentError {
+    /// The generation to report, if it could be parsed.
     pub fn generation(&self) -> Option<Generation> {
         match self {
             Self::UnsealedSecret { generation, .. } | Self::Shape { generation, .. } => *generation,
         }
     }
 
-    /// The word to report.
+    /// The result to report.
     pub fn result(&self) -> DocumentResult {
         match self {
             Self::UnsealedSecret { .. } => DocumentResult::UnsealedSecret,
@@ -417,46 +408,50 @@ impl DocumentRefusal {
 }
 
 impl DesiredState {
-    pub(crate) const SECRETS: SecretPlaces = &[
+    pub(crate) const SECRETS: SecretPaths = &[
         &["secrets", "hcloud_token"],
         &["secrets", "s3", "access_key"],
         &["secrets", "s3", "secret_key"],
         &["addons", "*", "secret_options", "*"],
     ];
 
-    /// The second stage: the document in its raw text. A secret in clear is named as such even where the document has
-    /// another mistake before it (SEAL-2).
-    pub fn read(raw: &RawValue) -> Result<Self, DocumentRefusal> {
-        json::parse(raw.get().as_bytes()).map_err(|why| Self::refusal(raw, why))
+    /// Parses the raw document from a sync response. A plaintext secret takes precedence over any
+    /// other error (SEAL-2).
+    pub fn read(raw: &RawValue) -> Result<Self, DocumentError> {
+        json::parse(raw.get().as_bytes()).map_err(|error| Self::classify_error(raw, error))
     }
 
-    fn refusal(raw: &RawValue, why: JsonRefusal) -> DocumentRefusal {
+    fn classify_error(raw: &RawValue, error: JsonError) -> DocumentError {
         let document: Value = serde_json::from_str(raw.get()).unwrap_or_default();
         let generation = document
             .get("generation")
             .and_then(Value::as_u64)
             .map(Generation);
-        match first_in_clear(&document, Self::SECRETS) {
-            Some(field) => DocumentRefusal::UnsealedSecret { field, generation },
-            None => DocumentRefusal::Shape { why, generation },
+        match find_unsealed_secret(&document, Self::SECRETS) {
+            Some(field) => DocumentError::UnsealedSecret { field, generation },
+            None => DocumentError::Shape {
+                why: error,
+                generation,
+            },
         }
     }
 
-    /// The document as raw text, as an answer carries it.
+    /// Serializes the document for a sync response.
     pub fn to_raw(&self) -> RawJson {
         RawJson::of(self)
     }
 
-    /// Every secret with the path of its member, for asking whether all of them open before anything is applied (SEAL-3).
+    /// Lists every secret with its field path, so that the caller can check that all of them
+    /// decrypt before it applies anything (SEAL-3).
     pub fn sealed_values(&self) -> Vec<(String, &Sealed)> {
         let mut sealed = Vec::with_capacity(3);
-        self.secrets.add_to("secrets", &mut sealed);
-        for (at, addon) in self.addons.iter().enumerate() {
+        self.secrets.collect_sealed("secrets", &mut sealed);
+        for (index, addon) in self.addons.iter().enumerate() {
             for (name, value) in &addon.secret_options {
                 let mut path = String::from("addons");
-                json::push_index(&mut path, at);
-                json::push_member(&mut path, "secret_options");
-                json::push_member(&mut path, name);
+                json::push_index(&mut path, index);
+                json::push_field(&mut path, "secret_options");
+                json::push_field(&mut path, name);
                 sealed.push((path, value));
             }
         }

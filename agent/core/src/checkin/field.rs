@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use protocol::checkin::RawSnapshot;
-use protocol::checkin::snapshot::PartRefused;
+use protocol::checkin::snapshot::SnapshotPartError;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -64,7 +64,7 @@ impl<'a> Field<'a> {
     }
 
     pub(super) fn error(&self, why: impl Into<String>) -> Cannot {
-        PartRefused {
+        SnapshotPartError {
             field: self.path.clone(),
             why: why.into(),
         }

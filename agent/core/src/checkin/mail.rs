@@ -15,7 +15,7 @@ mod entries;
 
 use std::collections::BTreeSet;
 
-use protocol::checkin::snapshot::{InClear, Mail, MailDatabase};
+use protocol::checkin::snapshot::{Mail, MailDatabase, PlaintextSecret};
 use protocol::checkin::{RawSnapshot, Service};
 use serde::Serialize;
 use serde_json::json;
@@ -53,9 +53,9 @@ pub struct MailSettings {
     /// How long they are kept then, in seconds.
     pub retention: u64,
     /// What Postfix shows the database; the host's own knows it without.
-    pub postfix_password: Option<InClear>,
+    pub postfix_password: Option<PlaintextSecret>,
     /// What Dovecot shows it.
-    pub dovecot_password: Option<InClear>,
+    pub dovecot_password: Option<PlaintextSecret>,
 }
 
 impl Default for MailSettings {

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use protocol::checkin::{EntityTag, LastApply, MailStatus, Refusal, Service, VolumeId};
+use protocol::checkin::{
+    CheckInErrorResponse, EntityTag, LastApply, MailStatus, Service, VolumeId,
+};
 
 use crate::note::Severity;
 
@@ -86,7 +88,7 @@ pub enum Ending {
     /// The Manager did not answer.
     Unreachable(String),
     /// The Manager answered that it will not.
-    Refused(Refusal),
+    Refused(CheckInErrorResponse),
 }
 
 impl Note {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use protocol::checkin::snapshot::ListedVolume;
 use protocol::checkin::{
-    CheckIn, Group, LastApply, MailStatus, REPORT_BYTES_MAX, RawSnapshot, Refusal, Reply, Report,
-    Seconds, Service, ServiceReport, UnitState, VolumeId, VolumeResult,
+    CheckIn, CheckInErrorResponse, Group, LastApply, MailStatus, REPORT_BYTES_MAX, RawSnapshot,
+    Reply, Report, Seconds, Service, ServiceReport, UnitState, VolumeId, VolumeResult,
 };
 use protocol::hash::Sha256Hex;
 
@@ -279,7 +279,7 @@ impl Agent {
             Ok(Reply::Snapshot { tag, snapshot }) => {
                 match against(&snapshot, &self.facts, self.journal.snapshot.as_deref()) {
                     Some(why) => {
-                        self.ending = Ending::Refused(Refusal {
+                        self.ending = Ending::Refused(CheckInErrorResponse {
                             status: 200,
                             code: None,
                             message: Some(why),

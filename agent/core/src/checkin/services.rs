@@ -3,7 +3,7 @@
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
 use minijinja::{AutoEscape, Environment, UndefinedBehavior, Value};
-use protocol::checkin::snapshot::PartRefused;
+use protocol::checkin::snapshot::SnapshotPartError;
 use protocol::checkin::{RawSnapshot, Service};
 use serde::Serialize;
 
@@ -55,7 +55,7 @@ pub struct Wanted {
 pub enum Cannot {
     /// The snapshot lacks something.
     #[error("the snapshot cannot be read: {0}")]
-    Part(#[from] PartRefused),
+    Part(#[from] SnapshotPartError),
     /// A value of the snapshot would change more than its own place.
     #[error("{0}")]
     Value(#[from] Unfit),

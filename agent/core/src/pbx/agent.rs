@@ -15,7 +15,7 @@ use protocol::endpoint::{Authentication, Endpoint};
 use protocol::id::ReleaseVersion;
 use protocol::json::RawJson;
 use protocol::mutant;
-use protocol::pbx::call::{AnswerBody, Reply, Request};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::operation::Step;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
@@ -721,7 +721,7 @@ impl Agent {
             return;
         };
         let given_up = match verdict {
-            Verdict::Done(AnswerBody::Enroll(answer)) => {
+            Verdict::Done(ResponseBody::Enroll(answer)) => {
                 enroll.answered(&mut self.shared, answer);
                 false
             }
@@ -737,7 +737,7 @@ impl Agent {
     fn sync_replied(&mut self, verdict: Verdict) {
         let shared = &mut self.shared;
         match verdict {
-            Verdict::Done(AnswerBody::Sync(answer)) => {
+            Verdict::Done(ResponseBody::Sync(answer)) => {
                 self.has_synced = true;
                 shared.portal_said = Some((answer.portal_time, shared.now.monotonic));
                 self.sync.succeeded(shared);
@@ -772,7 +772,7 @@ impl Agent {
     fn manifest_replied(&mut self, release: &ReleaseVersion, verdict: Verdict) {
         let shared = &mut self.shared;
         match verdict {
-            Verdict::Done(AnswerBody::Manifest(signed)) => {
+            Verdict::Done(ResponseBody::Manifest(signed)) => {
                 self.update.manifest_came(shared, release, &signed);
                 self.operate.manifest_came(shared, release, &signed);
                 self.document.manifest_came(shared, release, signed);
@@ -802,7 +802,7 @@ impl Agent {
     fn register_replied(&mut self, verdict: Verdict) {
         let shared = &mut self.shared;
         match verdict {
-            Verdict::Done(AnswerBody::RotateKey(answer)) => {
+            Verdict::Done(ResponseBody::RotateKey(answer)) => {
                 self.operate.registered(shared, answer.active_key_id);
             }
             Verdict::Refused(refused) => self.operate.registration_refused(shared, refused),
@@ -813,7 +813,7 @@ impl Agent {
     fn events_replied(&mut self, verdict: Verdict) {
         let shared = &mut self.shared;
         match verdict {
-            Verdict::Done(AnswerBody::Events(answer)) => {
+            Verdict::Done(ResponseBody::Events(answer)) => {
                 if !self.deliver.accepted(shared, answer) {
                     // rule ANS-10: such an answer must not make a tight loop.
                     let why = "the response acknowledges none of the events";
@@ -1023,7 +1023,9 @@ mod tests {
     use std::mem::size_of;
 
     use protocol::id::{AgentId, Arch};
-    use protocol::pbx::sync::{ApiState, BootReport, K3sReport, SyncAnswer, SyncReport, UnitState};
+    use protocol::pbx::sync::{
+        ApiState, BootReport, K3sReport, SyncReport, SyncResponse, UnitState,
+    };
     use protocol::verified::ReleaseKeys;
 
     use super::super::durable::{Identity, KeyPairs};
@@ -1113,12 +1115,12 @@ mod tests {
     }
 
     fn answer(agent: &mut Agent, ticket: Ticket, now: Now) {
-        let answer = SyncAnswer {
+        let answer = SyncResponse {
             portal_time: now.wall.corrected(0),
             desired: None,
             operation: None,
         };
-        let reply = Reply::Done(AnswerBody::Sync(Arc::new(answer)));
+        let reply = Reply::Done(ResponseBody::Sync(Arc::new(answer)));
         agent.handle(Input::Reply(ticket, Ok(reply)), now);
         while agent.poll_action().is_some() {}
     }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use protocol::id::OperationId;
 use protocol::limits::{BODY_BYTES_MAX, EVENTS_PER_CALL_MAX, LOG_CALL_BYTES_MAX};
 use protocol::mutant;
-use protocol::pbx::call::{Refusal, Request};
-use protocol::pbx::operation::{EventsAnswer, OperationEvent, OperationEvents};
+use protocol::pbx::call::{ErrorResponse, Request};
+use protocol::pbx::operation::{EventsResponse, OperationEvent, OperationEvents};
 use protocol::problem::ProblemCode;
 
 use super::durable::{Undeliverable, UndeliverableEvents};
@@ -111,7 +111,7 @@ impl Deliver {
 
     /// The portal has the events up to a number; what it has is not kept. `false` if that brought nothing forward: the same
     /// call is to go out again, later.
-    pub(super) fn accepted(&mut self, shared: &mut Shared, answer: EventsAnswer) -> bool {
+    pub(super) fn accepted(&mut self, shared: &mut Shared, answer: EventsResponse) -> bool {
         let Some(batch) = self.batch.take() else {
             return true;
         };
@@ -170,7 +170,7 @@ impl Deliver {
     }
 
     /// Any other failure. An operation that the portal has not handed to this agent: recorded, and its events dropped.
-    pub(super) fn failed(&mut self, shared: &mut Shared, refusal: Option<&Refusal>) {
+    pub(super) fn failed(&mut self, shared: &mut Shared, refusal: Option<&ErrorResponse>) {
         let is_unknown = refusal.is_some_and(|refusal| {
             (refusal.status, refusal.code) == (404, Some(ProblemCode::NotFound))
         });

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use protocol::id::{Generation, ReleaseVersion};
 use protocol::json::RawJson;
 use protocol::mutant;
-use protocol::pbx::call::Refusal;
+use protocol::pbx::call::ErrorResponse;
 use protocol::pbx::sync::{DesiredState, DocumentReport, DocumentResult};
 use protocol::seal::Sealed;
 use protocol::verified::{ManifestRejected, SignedManifest};
@@ -367,7 +367,7 @@ impl Document {
         &mut self,
         shared: &mut Shared,
         release: &ReleaseVersion,
-        said: Option<&Refusal>,
+        said: Option<&ErrorResponse>,
     ) {
         let Some(taking) = self
             .taking

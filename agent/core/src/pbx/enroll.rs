@@ -19,8 +19,8 @@ use std::sync::Arc;
 use protocol::hash::Sha256Hex;
 use protocol::mutant;
 use protocol::pbx::ProtocolVersion;
-use protocol::pbx::call::{Refusal, Request};
-use protocol::pbx::enroll::{EnrollAnswer, EnrollRequest};
+use protocol::pbx::call::{ErrorResponse, Request};
+use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::problem::ProblemCode;
 use protocol::seal::Sealed;
 
@@ -46,7 +46,7 @@ pub(super) struct Enroll {
     /// The image that was booted, looked at for each try.
     image: Option<Sha256Hex>,
     /// The portal's answer, and whether its secrets were found to open.
-    answer: Option<Arc<EnrollAnswer>>,
+    answer: Option<Arc<EnrollResponse>>,
     pub(super) tries: Tries,
     retry: Backoff,
     retry_at: Option<Monotonic>,
@@ -189,7 +189,7 @@ impl Enroll {
     }
 
     /// The portal has answered, so this try was no refusal. Before anything is done with it, do its secrets open?
-    pub(super) fn answered(&mut self, shared: &mut Shared, answer: Arc<EnrollAnswer>) {
+    pub(super) fn answered(&mut self, shared: &mut Shared, answer: Arc<EnrollResponse>) {
         self.count(shared, self.refused);
         self.answer = Some(answer);
     }
@@ -221,7 +221,7 @@ impl Enroll {
     }
 
     /// Any other failure: what its code means for the token. Whether the enrollment is given up.
-    pub(super) fn failed(&mut self, shared: &mut Shared, refusal: Option<&Refusal>) -> bool {
+    pub(super) fn failed(&mut self, shared: &mut Shared, refusal: Option<&ErrorResponse>) -> bool {
         self.ask_anew();
         let code = refusal.and_then(|refusal| refusal.code);
         match (refusal.map(|refusal| refusal.status), code) {

@@ -11,7 +11,7 @@ use protocol::id::{KeyId, OperationId, ReleaseVersion};
 use protocol::limits::LOG_TAIL_LINES_MAX;
 use protocol::mutant;
 use protocol::pbx::call::Request;
-use protocol::pbx::operation::{OperationOffer, ParamsRefusal, Reason, Step};
+use protocol::pbx::operation::{OperationOffer, ParamsError, Reason, Step};
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 
@@ -66,9 +66,9 @@ fn admit(offer: &OperationOffer, shared: &Shared) -> Result<(Step, StepData), En
     let params = offer.params().map_err(|refusal| {
         let why = refusal.to_string();
         match refusal {
-            ParamsRefusal::Unsupported { .. } => End::unsupported(why),
-            ParamsRefusal::UnsealedSecret { .. } => End::refused(why, Reason::UnsealedSecret),
-            ParamsRefusal::Shape { .. } => End::failed(why, None),
+            ParamsError::Unsupported { .. } => End::unsupported(why),
+            ParamsError::UnsealedSecret { .. } => End::refused(why, Reason::UnsealedSecret),
+            ParamsError::Shape { .. } => End::failed(why, None),
         }
     })?;
     let data = steps::begin(offer, &params, &shared.facts, shared.time())?;

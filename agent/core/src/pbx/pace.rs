@@ -10,7 +10,7 @@ use std::mem;
 use protocol::endpoint::{Authentication, Endpoint};
 use protocol::limits::{CLOCK_SKEW_SECONDS_MAX, RETRY_AFTER_SECONDS_MAX, SAME_REQUEST_SENT_MAX};
 use protocol::mutant;
-use protocol::pbx::call::{AnswerBody, Refusal, Reply, RetryAfter};
+use protocol::pbx::call::{ErrorResponse, Reply, ResponseBody, RetryAfter};
 use protocol::problem::ProblemCode;
 use protocol::time::{Timestamp, UnixSeconds};
 
@@ -95,7 +95,7 @@ impl Tries {
 #[derive(Debug)]
 pub(super) enum Verdict {
     /// The answer counts (ANS-1).
-    Done(AnswerBody),
+    Done(ResponseBody),
     /// The same request is to go out again, byte for byte, once the gate opens (ANS-3).
     Again,
     /// The request was refused with 400 so many times (ANS-2).
@@ -103,7 +103,7 @@ pub(super) enum Verdict {
     /// The identity is taken as revoked; the gate is shut (ANS-4).
     Revoked,
     /// Nothing was achieved; the lane may ask anew once the gate opens. With what the portal said, if it spoke.
-    Later(Option<Refusal>),
+    Later(Option<ErrorResponse>),
 }
 
 /// A request that was refused with 400 (ANS-2).
@@ -354,7 +354,12 @@ impl Pace {
 
     /// ANS-5: the offset is always the portal's time minus the raw clock, so that it heals by itself; only two corrections
     /// in a row are tried at once.
-    fn clock_skew(&mut self, shared: &mut Shared, endpoint: Endpoint, refusal: Refusal) -> Verdict {
+    fn clock_skew(
+        &mut self,
+        shared: &mut Shared,
+        endpoint: Endpoint,
+        refusal: ErrorResponse,
+    ) -> Verdict {
         let Some(portal_time) = portals_time(&refusal) else {
             return self.later(shared, endpoint, refusal);
         };
@@ -381,12 +386,17 @@ impl Pace {
         });
     }
 
-    fn later(&mut self, shared: &mut Shared, endpoint: Endpoint, refusal: Refusal) -> Verdict {
+    fn later(
+        &mut self,
+        shared: &mut Shared,
+        endpoint: Endpoint,
+        refusal: ErrorResponse,
+    ) -> Verdict {
         self.back_off_from(shared, endpoint, &refusal);
         Verdict::Later(Some(refusal))
     }
 
-    fn back_off_from(&mut self, shared: &mut Shared, endpoint: Endpoint, refusal: &Refusal) {
+    fn back_off_from(&mut self, shared: &mut Shared, endpoint: Endpoint, refusal: &ErrorResponse) {
         if let RetryAfter::Unreadable(raw) = &refusal.retry_after {
             shared.note(Note::UnreadableRetryAfter { raw: raw.clone() });
         }
@@ -498,7 +508,7 @@ impl PortalsWord {
 
 /// What the portal asks for. A date in `Retry-After` is held against the portal's own time where the answer says it, since
 /// a node's clock may be off by more than the wait.
-fn portals_word(shared: &Shared, refusal: &Refusal) -> Option<PortalsWord> {
+fn portals_word(shared: &Shared, refusal: &ErrorResponse) -> Option<PortalsWord> {
     let now = portals_time(refusal).unwrap_or_else(|| shared.time());
     refusal
         .retry_after
@@ -507,7 +517,7 @@ fn portals_word(shared: &Shared, refusal: &Refusal) -> Option<PortalsWord> {
 }
 
 /// The portal's time by an answer: `portal_time`, or else a `Date` that no cache has kept (ANS-5).
-fn portals_time(refusal: &Refusal) -> Option<Timestamp> {
+fn portals_time(refusal: &ErrorResponse) -> Option<Timestamp> {
     refusal
         .portal_time
         .or(if refusal.has_age { None } else { refusal.date })
@@ -524,19 +534,19 @@ fn says_not_revoked(reply: &Result<Reply, Unreachable>) -> bool {
 }
 
 /// Whether a 401 is the portal's own and not a proxy's: empty, or JSON with a code of the table (ANS-4).
-fn is_portals_word(refusal: &Refusal) -> bool {
+fn is_portals_word(refusal: &ErrorResponse) -> bool {
     refusal.is_empty || (refusal.is_json && refusal.code.is_some()) || mutant!("believes-a-proxy")
 }
 
 /// The code of a refusal, or its status where there was none.
-pub(super) fn code_or_status(refusal: &Refusal) -> String {
+pub(super) fn code_or_status(refusal: &ErrorResponse) -> String {
     refusal
         .raw_code
         .clone()
         .unwrap_or_else(|| refusal.status.to_string())
 }
 
-fn why(refusal: &Refusal) -> Cow<'static, str> {
+fn why(refusal: &ErrorResponse) -> Cow<'static, str> {
     match (&refusal.raw_code, &refusal.detail) {
         (Some(code), Some(detail)) => format!("{code}: {detail}").into(),
         (Some(code), None) => code.clone().into(),

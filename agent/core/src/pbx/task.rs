@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use protocol::hash::Sha256Hex;
 use protocol::id::{AddonName, AgentVersion, EntryName, NodeName, ServerId, SnapshotName};
-use protocol::pbx::enroll::{BootstrapSecrets, EnrollAnswer, S3Access};
+use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse, S3Access};
 use protocol::pbx::operation::{DiagCollectResult, DrainOptions, Role, ServerRejoinParams};
 use protocol::pbx::sync::IngressMode;
 use protocol::seal::{Kubeconfig, Sealed, SealingPublicKey};
@@ -33,7 +33,7 @@ pub enum Task {
     /// Asks the provider's metadata service for the server's number: [`Done::ServerId`] (ENR-2).
     ReadServerId,
     /// Writes `bootstrap.json`: the answer to the enrollment, its secrets sealed (ENR-5, FILE-7).
-    StoreBootstrap(Arc<EnrollAnswer>),
+    StoreBootstrap(Arc<EnrollResponse>),
     /// Deletes the token from the configuration; comments and other keys stay (ENR-5).
     DropToken,
     /// Writes k3s's configuration and its first-start manifests from `bootstrap.json` (ENR-6, FILE-9, FILE-11).

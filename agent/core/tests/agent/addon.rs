@@ -8,7 +8,7 @@ use agent_core::pbx::addon::object::{Content, Object};
 use agent_core::pbx::addon::seen::{Fingerprint, Status};
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::task::{Task, Uid};
-use protocol::pbx::call::AnswerBody;
+use protocol::pbx::call::ResponseBody;
 use protocol::pbx::release::{AddonTemplate, DeploymentRef, HealthCheck, Manifest, TemplateEngine};
 use protocol::pbx::sync::{AddonSpec, AddonState, DesiredState, DocumentResult};
 use protocol::seal::{Sealed, Secret};
@@ -91,7 +91,7 @@ impl World {
         self.sync();
         self.answer_sync(Some(&desired.to_raw()), None);
         if let Some(protocol::endpoint::Endpoint::Manifest) = self.out_endpoint() {
-            self.answer(AnswerBody::Manifest(Arc::clone(manifest)));
+            self.answer(ResponseBody::Manifest(Arc::clone(manifest)));
         }
         self.settle();
     }
@@ -651,7 +651,7 @@ fn add_5_a_crash_anywhere_leaves_nothing_unknown() {
                     };
                     match sent.endpoint() {
                         protocol::endpoint::Endpoint::Sync => world.answer_sync(Some(&raw), None),
-                        _ => world.answer(AnswerBody::Manifest(Arc::clone(&release))),
+                        _ => world.answer(ResponseBody::Manifest(Arc::clone(&release))),
                     }
                     crash(world);
                 }
@@ -842,7 +842,7 @@ fn sync_4_a_manifest_that_is_believed_no_more_changes_nothing() {
             .unwrap(),
     );
     let signed = signed_by(&SigningKey::from_seed([77; 32]), &manifest);
-    world.answer(AnswerBody::Manifest(signed));
+    world.answer(ResponseBody::Manifest(signed));
     world.states();
     assert!(world.work().contains(&"apply a a".to_owned()));
     assert_eq!(world.states(), ["a applied", "b applied"]);

@@ -6,9 +6,9 @@ use agent_core::machine::Input;
 use agent_core::note::Note;
 use agent_core::pbx::durable::Undeliverable;
 use protocol::endpoint::Endpoint;
-use protocol::pbx::call::{AnswerBody, Reply};
-use protocol::pbx::operation::{EventState, EventsAnswer, OperationEvent};
-use protocol::pbx::sync::SyncAnswer;
+use protocol::pbx::call::{Reply, ResponseBody};
+use protocol::pbx::operation::{EventState, EventsResponse, OperationEvent};
+use protocol::pbx::sync::SyncResponse;
 use protocol::problem::ProblemCode;
 
 use crate::operate::save;
@@ -36,7 +36,7 @@ fn numbers(world: &mut World) -> Vec<u64> {
 }
 
 fn accept(world: &mut World, accepted_sequence: u64) {
-    world.answer(AnswerBody::Events(EventsAnswer { accepted_sequence }));
+    world.answer(ResponseBody::Events(EventsResponse { accepted_sequence }));
 }
 
 // rule OPS-8: an event is on disk, with its number, before it is sent.
@@ -279,7 +279,7 @@ fn ops_7_what_has_ended_is_forgotten_after_30_days_of_running() {
         world.set_clock(400 * 86_400_000);
         world.crash();
         world.sync();
-        world.answer(AnswerBody::Sync(Arc::new(SyncAnswer {
+        world.answer(ResponseBody::Sync(Arc::new(SyncResponse {
             portal_time,
             desired: None,
             operation: None,

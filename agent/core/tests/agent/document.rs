@@ -9,7 +9,7 @@ use agent_core::pbx::task::{Secrets, Task};
 use protocol::endpoint::Endpoint;
 use protocol::id::Generation;
 use protocol::json::RawJson;
-use protocol::pbx::call::{AnswerBody, Reply, Request};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::operation::{Params, SnapshotSaveParams};
 use protocol::pbx::release::Manifest;
 use protocol::pbx::sync::{DesiredState, DocumentReport, DocumentResult, IngressMode};
@@ -40,7 +40,7 @@ impl World {
         self.sync();
         self.answer_sync(Some(raw), None);
         if let Some(Endpoint::Manifest) = self.out_endpoint() {
-            self.answer(AnswerBody::Manifest(Arc::clone(manifest)));
+            self.answer(ResponseBody::Manifest(Arc::clone(manifest)));
         }
     }
 
@@ -179,7 +179,7 @@ fn upd_6_a_manifest_that_does_not_count_changes_nothing() {
         assert!(world.disk.document.is_none(), "{case}");
 
         world.answer_sync(Some(&document(1)), None);
-        world.answer(AnswerBody::Manifest(signed(&right)));
+        world.answer(ResponseBody::Manifest(signed(&right)));
         assert_eq!(
             world.document_report().result,
             DocumentResult::Applied,

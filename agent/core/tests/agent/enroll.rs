@@ -8,7 +8,7 @@ use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
 use protocol::endpoint::Endpoint;
 use protocol::id::{Arch, ServerId};
 use protocol::pbx::ProtocolVersion;
-use protocol::pbx::call::{AnswerBody, Refusal, Reply, Request, RetryAfter};
+use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, RetryAfter};
 use protocol::pbx::enroll::EnrollRequest;
 use protocol::problem::ProblemCode;
 
@@ -271,12 +271,12 @@ fn enr_7_the_last_try_is_repeated_once_whatever_crashes() {
 // rules ENR-7, ENR-9, ANS-4: what is no refusal of the token backs off, or waits as told, and is not counted.
 #[test]
 fn enr_9_everything_else_is_tried_again_and_not_counted() {
-    let empty = Refusal {
+    let empty = ErrorResponse {
         is_empty: true,
         is_json: false,
         ..refusal_with(401, None)
     };
-    let wait = Refusal {
+    let wait = ErrorResponse {
         retry_after: RetryAfter::Seconds(60),
         ..refusal(ProblemCode::TooManyRequests)
     };
@@ -418,6 +418,6 @@ fn seal_3_an_answer_that_does_not_open_is_asked_for_again() {
     );
     world.node.unopenable = None;
     world.call();
-    world.answer(AnswerBody::Enroll(Arc::new(enroll_answer())));
+    world.answer(ResponseBody::Enroll(Arc::new(enroll_answer())));
     assert_eq!(world.call().endpoint(), Endpoint::Sync);
 }

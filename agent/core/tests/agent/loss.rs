@@ -2,8 +2,8 @@
 
 use agent_core::pbx::durable::{Durable, IdleReason};
 use protocol::endpoint::Endpoint;
-use protocol::pbx::call::AnswerBody;
-use protocol::pbx::operation::{EventState, EventsAnswer, OperationEvent, Reason};
+use protocol::pbx::call::ResponseBody;
+use protocol::pbx::operation::{EventState, EventsResponse, OperationEvent, Reason};
 
 use crate::operate::save;
 use crate::world::{World, document, enrolled};
@@ -72,14 +72,14 @@ fn file_13_an_operation_that_may_have_been_under_way_fails() {
     assert!(sent.events().iter().all(is_state_lost), "{sent:?}");
     assert_eq!(sent.events()[0].sequence, 1);
     // It has the first four events of the program that was.
-    world.answer(AnswerBody::Events(EventsAnswer {
+    world.answer(ResponseBody::Events(EventsResponse {
         accepted_sequence: 4,
     }));
     let sent = world.call_of(Endpoint::Events);
     assert!(sent.events().iter().all(is_state_lost), "{sent:?}");
     assert_eq!(sent.events()[0].sequence, 5);
     // A number that grows leads nobody on.
-    world.answer(AnswerBody::Events(EventsAnswer {
+    world.answer(ResponseBody::Events(EventsResponse {
         accepted_sequence: 9,
     }));
     world.settle();
@@ -98,7 +98,7 @@ fn file_13_an_end_that_met_the_only_event_follows_it() {
         let sent = world.call_of(Endpoint::Events);
         assert!(sent.events().iter().all(is_state_lost), "{sent:?}");
         assert_eq!(sent.events()[0].sequence, sequence);
-        world.answer(AnswerBody::Events(EventsAnswer {
+        world.answer(ResponseBody::Events(EventsResponse {
             accepted_sequence: sequence,
         }));
     }

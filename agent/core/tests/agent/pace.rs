@@ -6,9 +6,9 @@ use agent_core::machine::{Unreachable, WakeReason};
 use agent_core::note::Note;
 use agent_core::pbx::durable::IdleReason;
 use protocol::endpoint::Endpoint;
-use protocol::pbx::call::{AnswerBody, Refusal, Reply, RetryAfter};
+use protocol::pbx::call::{ErrorResponse, Reply, ResponseBody, RetryAfter};
 use protocol::pbx::operation::{Params, SnapshotSaveParams};
-use protocol::pbx::sync::SyncAnswer;
+use protocol::pbx::sync::SyncResponse;
 use protocol::problem::ProblemCode;
 use protocol::sign::SigningKey;
 use protocol::time::Timestamp;
@@ -21,7 +21,7 @@ use crate::world::{
 
 type Answer = Result<Reply, Unreachable>;
 
-fn refused(refusal: Refusal) -> Answer {
+fn refused(refusal: ErrorResponse) -> Answer {
     Ok(Reply::Refused(refusal))
 }
 
@@ -32,7 +32,7 @@ fn unreachable() -> Answer {
 }
 
 fn told_to_wait(status: u16, retry_after: RetryAfter) -> Answer {
-    refused(Refusal {
+    refused(ErrorResponse {
         retry_after,
         ..refusal_with(status, None)
     })
@@ -85,9 +85,9 @@ fn word(seconds: u64) -> Option<WakeReason> {
     Some(WakeReason::PortalsWord { seconds })
 }
 
-fn portal_time_in(seconds: i64) -> Refusal {
+fn portal_time_in(seconds: i64) -> ErrorResponse {
     let portal_time = Some(Timestamp::from_unix_ms(START_MS + seconds * 1_000));
-    Refusal {
+    ErrorResponse {
         portal_time,
         ..refusal(ProblemCode::ClockSkew)
     }
@@ -100,7 +100,7 @@ fn ans_every_row_of_the_table() {
     let code = |code| refused(refusal(code));
     let status = |status| refused(refusal_with(status, None));
     let empty = |status| {
-        refused(Refusal {
+        refused(ErrorResponse {
             is_empty: true,
             is_json: false,
             ..refusal_with(status, None)
@@ -109,13 +109,13 @@ fn ans_every_row_of_the_table() {
     let backs_off = Then::Anew(5_000, 10_000);
     let date = Some(Timestamp::from_unix_ms(START_MS + 3_600_000));
     let dated = |has_age| {
-        refused(Refusal {
+        refused(ErrorResponse {
             date,
             has_age,
             ..refusal(Code::ClockSkew)
         })
     };
-    let done = Reply::Done(AnswerBody::Sync(Arc::new(SyncAnswer {
+    let done = Reply::Done(ResponseBody::Sync(Arc::new(SyncResponse {
         portal_time: Timestamp::from_unix_ms(START_MS),
         desired: None,
         operation: None,
@@ -256,7 +256,7 @@ fn ans_every_row_of_the_table() {
         ),
         (
             "ans_9: a 200 of another endpoint",
-            Ok(Reply::Done(AnswerBody::Enroll(Arc::new(enroll_answer())))),
+            Ok(Reply::Done(ResponseBody::Enroll(Arc::new(enroll_answer())))),
             backs_off,
             BACKOFF,
         ),
@@ -513,7 +513,7 @@ fn ans_5_the_offset_is_the_portals_time_minus_the_raw_clock() {
         let portal_time = Some(Timestamp::from_unix_ms(
             START_MS + elapsed_ms + seconds * 1_000,
         ));
-        world.reply(refused(Refusal {
+        world.reply(refused(ErrorResponse {
             portal_time,
             ..refusal(ProblemCode::ClockSkew)
         }));
@@ -571,7 +571,7 @@ fn ans_5_a_correction_signs_no_second_twice() {
         world.offer(&save("op_1"));
         let first = world.call_of(Endpoint::Events);
         let portal_time = Timestamp::from_unix_ms(world.now.wall.unix_ms() - back_ms);
-        world.reply(refused(Refusal {
+        world.reply(refused(ErrorResponse {
             portal_time: Some(portal_time),
             ..refusal(ProblemCode::ClockSkew)
         }));
@@ -592,7 +592,7 @@ fn ans_5_a_clock_that_was_led_away_comes_back_to_another_second() {
     let second = first.stamp().cast_signed();
     for portal_time in [second + 10 * 365 * 86_400, second - 1] {
         let portal_time = Timestamp::from_unix_ms(portal_time * 1_000);
-        world.reply(refused(Refusal {
+        world.reply(refused(ErrorResponse {
             portal_time: Some(portal_time),
             ..refusal(ProblemCode::ClockSkew)
         }));
@@ -620,7 +620,7 @@ fn ans_5_portal_time_counts_before_a_date() {
     let mut world = World::enrolled();
     world.sync();
     let raw_ms = world.now.wall.unix_ms();
-    world.reply(refused(Refusal {
+    world.reply(refused(ErrorResponse {
         portal_time: Some(Timestamp::from_unix_ms(raw_ms + 70_000)),
         date: Some(Timestamp::from_unix_ms(raw_ms + 999_000)),
         ..refusal(ProblemCode::ClockSkew)
@@ -634,7 +634,7 @@ fn ans_6_a_protocol_that_is_too_old_is_reported() {
     let mut world = World::enrolled();
     world.sync();
     let release = Some("2026.12.1".parse().unwrap());
-    world.reply(refused(Refusal {
+    world.reply(refused(ErrorResponse {
         release: release.clone(),
         ..refusal(ProblemCode::ProtocolTooOld)
     }));
@@ -645,7 +645,7 @@ fn ans_6_a_protocol_that_is_too_old_is_reported() {
     }));
 }
 
-fn waited_for(seed: u64, refusal: Refusal) -> (u64, World) {
+fn waited_for(seed: u64, refusal: ErrorResponse) -> (u64, World) {
     let mut world = World::with(enrolled(), seed);
     world.sync();
     world.reply(refused(refusal));
@@ -659,7 +659,7 @@ fn waited_for(seed: u64, refusal: Refusal) -> (u64, World) {
 fn ans_7_the_portals_word_is_kept_up_to_a_day_and_spread() {
     let mut waits = Vec::new();
     for seed in 1..=50 {
-        let said = Refusal {
+        let said = ErrorResponse {
             retry_after: RetryAfter::Seconds(40),
             ..refusal(ProblemCode::TooManyRequests)
         };
@@ -671,7 +671,7 @@ fn ans_7_the_portals_word_is_kept_up_to_a_day_and_spread() {
     waits.dedup();
     assert!(waits.len() > 8, "spread over seconds: {waits:?}");
 
-    let said = Refusal {
+    let said = ErrorResponse {
         retry_after: RetryAfter::Seconds(9_999_999_999),
         ..refusal(ProblemCode::TooManyRequests)
     };
@@ -697,7 +697,7 @@ fn ans_7_a_date_is_held_against_the_portals_clock() {
         let mut world = World::enrolled();
         world.set_clock(-START_MS);
         world.sync();
-        world.reply(refused(Refusal {
+        world.reply(refused(ErrorResponse {
             retry_after: RetryAfter::At(Timestamp::from_unix_ms(START_MS + 30_000)),
             portal_time: at(portal_time),
             date: at(date),
@@ -796,7 +796,7 @@ fn nothing_is_due_while_nothing_may_be_sent() {
     assert_eq!(asked.endpoint(), Endpoint::Manifest);
     let stranger = SigningKey::from_seed([77; 32]);
     let signed = signed_by(&stranger, &manifest("2026.12.1", 1, "1.5.0"));
-    world.answer(AnswerBody::Manifest(signed));
+    world.answer(ResponseBody::Manifest(signed));
     let sync = world.sync();
     assert!(sync.call.intended >= asked.call.intended);
 }

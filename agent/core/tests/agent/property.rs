@@ -11,13 +11,13 @@ use agent_core::time::Monotonic;
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::json::RawJson;
-use protocol::pbx::call::{AnswerBody, Refusal, Reply, Request, RetryAfter};
+use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, RetryAfter};
 use protocol::pbx::operation::{
-    ClusterRestoreParams, EventsAnswer, NoParams, OperationKind, OperationOffer, Params,
+    ClusterRestoreParams, EventsResponse, NoParams, OperationKind, OperationOffer, Params,
     SnapshotSource,
 };
-use protocol::pbx::rotate::RotateKeyAnswer;
-use protocol::pbx::sync::{DesiredState, SyncAnswer};
+use protocol::pbx::rotate::RotateKeyResponse;
+use protocol::pbx::sync::{DesiredState, SyncResponse};
 use protocol::problem::ProblemCode;
 use protocol::sign::SigningKey;
 use protocol::time::Timestamp;
@@ -46,7 +46,7 @@ impl Trouble {
         from[usize::try_from(self.of(from.len() as u64)).unwrap()].clone()
     }
 
-    fn refusal(&mut self) -> Refusal {
+    fn refusal(&mut self) -> ErrorResponse {
         let code = self.pick(ProblemCode::ALL);
         let status = if self.happens(80) {
             code.status()
@@ -73,7 +73,7 @@ impl Trouble {
         } else {
             None
         };
-        Refusal {
+        ErrorResponse {
             portal_time,
             retry_after,
             date: if self.happens(30) { Some(time) } else { None },
@@ -124,10 +124,10 @@ impl Trouble {
     }
 
     /// A 200 that may say anything.
-    fn done(&mut self, world: &World, sent: &Sent) -> AnswerBody {
+    fn done(&mut self, world: &World, sent: &Sent) -> ResponseBody {
         match &sent.call.request {
-            Request::Enroll(_) => AnswerBody::Enroll(Arc::new(enroll_answer())),
-            Request::Sync(_) => AnswerBody::Sync(Arc::new(SyncAnswer {
+            Request::Enroll(_) => ResponseBody::Enroll(Arc::new(enroll_answer())),
+            Request::Sync(_) => ResponseBody::Sync(Arc::new(SyncResponse {
                 portal_time: world.time(),
                 desired: if self.happens(60) {
                     Some(self.document())
@@ -140,12 +140,12 @@ impl Trouble {
                     None
                 },
             })),
-            Request::Events { .. } => AnswerBody::Events(EventsAnswer {
+            Request::Events { .. } => ResponseBody::Events(EventsResponse {
                 accepted_sequence: self.of(12),
             }),
             Request::Manifest(release) => {
                 let honest = manifest(release.as_str(), self.of(3), "1.4.0");
-                AnswerBody::Manifest(match self.of(3) {
+                ResponseBody::Manifest(match self.of(3) {
                     0 => signed_by(&SigningKey::from_seed([3; 32]), &honest),
                     _ => signed(&honest),
                 })
@@ -156,7 +156,7 @@ impl Trouble {
                 } else {
                     keys(99).signing
                 };
-                AnswerBody::RotateKey(RotateKeyAnswer {
+                ResponseBody::RotateKey(RotateKeyResponse {
                     active_key_id: key.key_id(),
                 })
             }
@@ -320,7 +320,7 @@ fn ends_well(world: &mut World) {
             Request::Sync(_) => world.answer_sync(Some(&newest), None),
             Request::Manifest(ref release) => {
                 let signed = signed(&manifest(release.as_str(), 100, "1.4.0"));
-                world.answer(AnswerBody::Manifest(signed));
+                world.answer(ResponseBody::Manifest(signed));
             }
             _ => world.answer_well(),
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use agent_core::machine::WakeReason;
 use agent_core::time::Monotonic;
 use protocol::json::RawJson;
-use protocol::pbx::call::AnswerBody;
-use protocol::pbx::sync::{DocumentResult, SyncAnswer};
+use protocol::pbx::call::ResponseBody;
+use protocol::pbx::sync::{DocumentResult, SyncResponse};
 use protocol::time::Timestamp;
 
 use crate::operate::save;
@@ -165,7 +165,7 @@ fn sync_5_the_portals_time_counts_and_not_the_nodes() {
     // By the node's clock it is 00:00, by the portal's 12:00.
     let answer = |world: &World, desired: Option<&RawJson>| {
         let portal_time = Timestamp::from_unix_ms(world.now.wall.unix_ms() + 12 * 3_600_000);
-        AnswerBody::Sync(Arc::new(SyncAnswer {
+        ResponseBody::Sync(Arc::new(SyncResponse {
             portal_time,
             desired: desired.cloned(),
             operation: None,

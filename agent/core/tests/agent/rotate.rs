@@ -7,11 +7,11 @@ use agent_core::note::Note;
 use agent_core::pbx::task::{KeySlot, Task};
 use protocol::endpoint::Endpoint;
 use protocol::json::RawJson;
-use protocol::pbx::call::{AnswerBody, Refusal, Reply, Request};
+use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody};
 use protocol::pbx::operation::{
-    EventState, EventsAnswer, NoParams, OperationEvent, OperationOffer, Params, Step,
+    EventState, EventsResponse, NoParams, OperationEvent, OperationOffer, Params, Step,
 };
-use protocol::pbx::rotate::RotateKeyAnswer;
+use protocol::pbx::rotate::RotateKeyResponse;
 use protocol::pbx::sync::DesiredState;
 use protocol::problem::ProblemCode;
 use protocol::sign::Signature;
@@ -78,7 +78,7 @@ impl Portal {
         }
     }
 
-    fn work(&mut self, world: &World, sent: &Sent) -> AnswerBody {
+    fn work(&mut self, world: &World, sent: &Sent) -> ResponseBody {
         match &sent.call.request {
             Request::Sync(_) => {
                 let operation = if self.is_over() {
@@ -87,7 +87,7 @@ impl Portal {
                     Some(rotation())
                 };
                 let desired = Some(Self::document(sent.key()));
-                AnswerBody::Sync(Arc::new(protocol::pbx::sync::SyncAnswer {
+                ResponseBody::Sync(Arc::new(protocol::pbx::sync::SyncResponse {
                     portal_time: world.time(),
                     desired,
                     operation,
@@ -99,7 +99,7 @@ impl Portal {
                         self.events.push(event.clone());
                     }
                 }
-                AnswerBody::Events(EventsAnswer {
+                ResponseBody::Events(EventsResponse {
                     accepted_sequence: self.events.len() as u64,
                 })
             }
@@ -112,12 +112,12 @@ impl Portal {
                 if new != self.active {
                     self.pending = Some(new);
                 }
-                AnswerBody::RotateKey(RotateKeyAnswer {
+                ResponseBody::RotateKey(RotateKeyResponse {
                     active_key_id: new.signing.key_id(),
                 })
             }
             Request::Manifest(_) => {
-                AnswerBody::Manifest(signed(&manifest("2026.11.1", 1, "1.4.0")))
+                ResponseBody::Manifest(signed(&manifest("2026.11.1", 1, "1.4.0")))
             }
             Request::Enroll(_) => unreachable!("it is enrolled"),
         }
@@ -327,7 +327,7 @@ fn op_9_new_keys_that_the_portal_does_not_know_any_more_fail_it() {
         if sent.key() == keys(1) {
             break;
         }
-        world.reply(Ok(Reply::Refused(Refusal {
+        world.reply(Ok(Reply::Refused(ErrorResponse {
             ..refusal(ProblemCode::BadSignature)
         })));
     }

@@ -10,7 +10,7 @@ use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::Arch;
 use protocol::json::RawJson;
-use protocol::pbx::call::{AnswerBody, Reply};
+use protocol::pbx::call::{Reply, ResponseBody};
 use protocol::pbx::release::{AgentArtifact, Manifest};
 use protocol::pbx::sync::DocumentResult;
 use protocol::problem::ProblemCode;
@@ -51,7 +51,7 @@ impl World {
         self.answer_sync(Some(&document(2, "2026.12.1", "1.5.0")), None);
         if self.out_endpoint() == Some(Endpoint::Manifest) {
             let signed = signed(&release("2026.12.1", 2, "1.5.0"));
-            self.answer(AnswerBody::Manifest(signed));
+            self.answer(ResponseBody::Manifest(signed));
         }
     }
 
@@ -230,7 +230,7 @@ fn upd_3_another_version_is_taken_while_one_is_left_alone() {
     world.sync();
     world.answer_sync(Some(&document(3, "2026.12.2", "1.5.1")), None);
     let signed = signed(&release("2026.12.2", 3, "1.5.1"));
-    world.answer(AnswerBody::Manifest(signed));
+    world.answer(ResponseBody::Manifest(signed));
     assert!(world.has_exited);
 }
 
@@ -351,7 +351,7 @@ fn upd_1_a_release_without_a_program_for_this_node_fails_its_part_alone() {
     release.agent.artifacts.truncate(1);
     world.sync();
     world.answer_sync(Some(&document(2, "2026.12.1", "1.5.0")), None);
-    world.answer(AnswerBody::Manifest(signed(&release)));
+    world.answer(ResponseBody::Manifest(signed(&release)));
     assert_eq!(
         world.tasks(),
         ["WriteDropIns", "WriteSecrets", "LookAtAddons"]
@@ -514,7 +514,7 @@ fn ans_6_a_426_brings_the_agent_of_the_release_that_it_names() {
     let sent = world.call();
     assert_eq!(sent.endpoint(), Endpoint::Manifest, "before the next sync");
     assert!(matches!(world.wake(), None | Some(_)));
-    world.answer(AnswerBody::Manifest(signed(&release(
+    world.answer(ResponseBody::Manifest(signed(&release(
         "2026.12.1",
         2,
         "1.5.0",
@@ -574,7 +574,7 @@ fn ans_6_a_426_that_leads_nowhere_is_backed_off_from_and_tried_once_in_six_hours
         world.answer_sync(None, None);
         too_old(&mut world, Some("2026.12.1"));
         assert_eq!(world.call().endpoint(), Endpoint::Manifest, "{case}");
-        world.answer(AnswerBody::Manifest(manifest));
+        world.answer(ResponseBody::Manifest(manifest));
         let refused = world.notes.iter().find_map(|note| match note {
             Note::UpdateRefused { why, .. } => Some(why.clone()),
             _ => None,

@@ -8,7 +8,7 @@ use agent_core::pbx::task::{Done, Task};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::Arch;
-use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::{
     ClusterUpgradeParams, EventState, OperationEvent, OperationOffer, Params, Reason, Step,
 };
@@ -79,7 +79,7 @@ fn asked() -> World {
 fn rebooted(into: Booted) -> World {
     let mut world = asked();
     world.node.holds = Some("Reboot");
-    world.answer(AnswerBody::Manifest(signed(&release())));
+    world.answer(ResponseBody::Manifest(signed(&release())));
     world.settle();
     assert_eq!(
         world.tasks(),
@@ -110,7 +110,7 @@ fn end(events: &[OperationEvent]) -> (EventState, Option<Reason>, Option<Step>) 
 fn op_5_a_node_is_upgraded() {
     let mut world = asked();
     world.node.holds = Some("Reboot");
-    world.answer(AnswerBody::Manifest(signed(&release())));
+    world.answer(ResponseBody::Manifest(signed(&release())));
     world.settle();
     let Task::SaveSnapshot { name } = &*world.node.performed[1] else {
         panic!("{:?}", world.node.performed)
@@ -224,7 +224,7 @@ fn upd_6_an_upgrade_believes_no_other_manifest() {
     );
     for manifest in manifests {
         let mut world = asked();
-        world.answer(AnswerBody::Manifest(Arc::clone(&manifest)));
+        world.answer(ResponseBody::Manifest(Arc::clone(&manifest)));
         assert_eq!(end(&world.run_operation()), expected);
         assert_eq!(world.tasks(), [""; 0]);
     }
@@ -234,7 +234,7 @@ fn upd_6_an_upgrade_believes_no_other_manifest() {
     let mut world = World::with(durable, 1);
     world.offer(&upgrade());
     world.call_of(Endpoint::Manifest);
-    world.answer(AnswerBody::Manifest(signed(&release())));
+    world.answer(ResponseBody::Manifest(signed(&release())));
     assert_eq!(end(&world.run_operation()), expected);
 }
 
@@ -244,7 +244,7 @@ fn upd_6_an_upgrade_raises_the_floor() {
     let mut world = asked();
     let mut high = release();
     high.floor = 7;
-    world.answer(AnswerBody::Manifest(signed(&high)));
+    world.answer(ResponseBody::Manifest(signed(&high)));
     world.settle();
     assert_eq!(world.disk.floor, 7);
 }
@@ -292,7 +292,7 @@ fn an_upgrade_waits_for_a_portal_that_is_down() {
     let mut world = asked();
     world.unreachable();
     world.call_of(Endpoint::Manifest);
-    world.answer(AnswerBody::Manifest(signed(&release())));
+    world.answer(ResponseBody::Manifest(signed(&release())));
     world.settle();
     assert_eq!(world.tasks()[0], "InspectNode");
     world.take(&document(1));

@@ -33,13 +33,13 @@ use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, Arch, Generation, ServerId};
 use protocol::json::RawJson;
-use protocol::pbx::call::{AnswerBody, BrokenBody, Refusal, Reply, Request, RetryAfter};
-use protocol::pbx::enroll::{BootstrapSecrets, EnrollAnswer, K3sBootstrap, S3Access};
+use protocol::pbx::call::{BrokenBody, ErrorResponse, Reply, Request, ResponseBody, RetryAfter};
+use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse, K3sBootstrap, S3Access};
 use protocol::pbx::operation::{OperationEvent, OperationOffer, Params};
 use protocol::pbx::release::{AgentRelease, ImageRelease, Manifest, TemplateEngine};
 use protocol::pbx::sync::{
     ApiState, BootReport, DesiredState, HostConfig, IngressMode, K3sReport, MaintenanceWindow,
-    SyncAnswer, SyncReport, UnitState, Weekday,
+    SyncReport, SyncResponse, UnitState, Weekday,
 };
 use protocol::problem::ProblemCode;
 use protocol::seal::{Sealed, SealingPublicKey};
@@ -593,7 +593,7 @@ impl World {
         self.tell(Input::Reply(ticket, reply));
     }
 
-    pub(crate) fn answer(&mut self, body: AnswerBody) {
+    pub(crate) fn answer(&mut self, body: ResponseBody) {
         self.reply(Ok(Reply::Done(body)));
     }
 
@@ -603,34 +603,34 @@ impl World {
         desired: Option<&RawJson>,
         operation: Option<OperationOffer>,
     ) {
-        let answer = SyncAnswer {
+        let answer = SyncResponse {
             portal_time: self.time(),
             desired: desired.cloned(),
             operation,
         };
-        self.answer(AnswerBody::Sync(Arc::new(answer)));
+        self.answer(ResponseBody::Sync(Arc::new(answer)));
     }
 
     /// What a healthy portal without documents and operations answers.
     pub(crate) fn answer_well(&mut self) {
         self.settle();
         match &self.out.clone().expect("a call to answer").call.request {
-            Request::Enroll(_) => self.answer(AnswerBody::Enroll(Arc::new(enroll_answer()))),
+            Request::Enroll(_) => self.answer(ResponseBody::Enroll(Arc::new(enroll_answer()))),
             Request::Sync(_) => self.answer_sync(None, None),
             Request::Events { body, .. } => {
                 let accepted_sequence = body.events().last().unwrap().sequence;
-                self.answer(AnswerBody::Events(protocol::pbx::operation::EventsAnswer {
-                    accepted_sequence,
-                }));
+                self.answer(ResponseBody::Events(
+                    protocol::pbx::operation::EventsResponse { accepted_sequence },
+                ));
             }
             Request::Manifest(release) => {
                 let signed = signed(&manifest(release.as_str(), 1, "1.4.0"));
-                self.answer(AnswerBody::Manifest(signed));
+                self.answer(ResponseBody::Manifest(signed));
             }
             Request::RotateKey(request) => {
                 let active_key_id = request.signing_key.key_id();
-                self.answer(AnswerBody::RotateKey(
-                    protocol::pbx::rotate::RotateKeyAnswer { active_key_id },
+                self.answer(ResponseBody::RotateKey(
+                    protocol::pbx::rotate::RotateKeyResponse { active_key_id },
                 ));
             }
         }
@@ -1051,8 +1051,8 @@ pub(crate) fn secrets(tag: &str) -> BootstrapSecrets {
     }
 }
 
-pub(crate) fn enroll_answer() -> EnrollAnswer {
-    EnrollAnswer {
+pub(crate) fn enroll_answer() -> EnrollResponse {
+    EnrollResponse {
         host: None,
         agent_id: AgentId::new("agt_1").unwrap(),
         portal_time: Timestamp::from_unix_ms(START_MS),
@@ -1129,16 +1129,16 @@ pub(crate) fn offer(id: &str, params: &Params) -> OperationOffer {
 }
 
 /// A refusal as the portal words it.
-pub(crate) fn refusal(code: ProblemCode) -> Refusal {
-    Refusal {
+pub(crate) fn refusal(code: ProblemCode) -> ErrorResponse {
+    ErrorResponse {
         status: code.status(),
         ..refusal_with(code.status(), Some(code))
     }
 }
 
 /// A refusal of any status, in JSON; a code that does not go with the status is fine.
-pub(crate) fn refusal_with(status: u16, code: Option<ProblemCode>) -> Refusal {
-    Refusal {
+pub(crate) fn refusal_with(status: u16, code: Option<ProblemCode>) -> ErrorResponse {
+    ErrorResponse {
         status,
         code,
         raw_code: code.map(|code| code.as_str().to_owned()),
@@ -1154,8 +1154,8 @@ pub(crate) fn refusal_with(status: u16, code: Option<ProblemCode>) -> Refusal {
 }
 
 /// What a proxy answers: a page.
-pub(crate) fn page(status: u16) -> Refusal {
-    Refusal {
+pub(crate) fn page(status: u16) -> ErrorResponse {
+    ErrorResponse {
         is_json: false,
         ..refusal_with(status, None)
     }

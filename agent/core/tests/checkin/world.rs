@@ -15,7 +15,9 @@ use agent_core::journal::Recorded;
 use agent_core::machine::{Action, Input, Machine as _, StoreFailure, TaskFailure, Unreachable};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
-use protocol::checkin::{CheckIn, Group, RawSnapshot, Refusal, Reply, Service, SiteId, UnitState};
+use protocol::checkin::{
+    CheckIn, CheckInErrorResponse, Group, RawSnapshot, Reply, Service, SiteId, UnitState,
+};
 use serde_json::value::RawValue;
 
 /// A host, and who it talks to.
@@ -64,7 +66,7 @@ pub(crate) fn snapshot(tag: &str, json: &str) -> Result<Reply, Unreachable> {
 pub(crate) const NOT_MODIFIED: Result<Reply, Unreachable> = Ok(Reply::NotModified);
 
 pub(crate) fn refused(status: u16) -> Result<Reply, Unreachable> {
-    Ok(Reply::Refused(Refusal {
+    Ok(Reply::Refused(CheckInErrorResponse {
         status,
         code: None,
         message: None,

@@ -11,7 +11,7 @@ use agent_core::checkin::{Agent, against, report};
 use agent_core::machine::Call;
 use agent_core::port::{Host as _, Portal};
 use agent_core::time::Now;
-pub use protocol::checkin::ANSWER_BYTES_MAX;
+pub use protocol::checkin::RESPONSE_BYTES_MAX;
 use protocol::checkin::{CheckIn, Group, RawSnapshot, Reply, Seconds, Service};
 use serde::Serialize;
 use similar::TextDiff;

@@ -8,7 +8,7 @@ use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::{MailSettings, QUEUE};
 use agent_drive::base_url::BaseUrl;
 use agent_drive::files::Root;
-use protocol::checkin::snapshot::InClear;
+use protocol::checkin::snapshot::PlaintextSecret;
 use protocol::checkin::{Group, SiteId};
 use protocol::seal::Secret;
 
@@ -199,7 +199,7 @@ fn mail(
         ("MAIL_DOVECOT_DB_PASSWORD", &mut mail.dovecot_password),
     ];
     for (name, place) in passwords {
-        *place = set(name).map(InClear);
+        *place = set(name).map(PlaintextSecret);
         // In the files of both these would be more than characters.
         let means_more = |byte: u8| !byte.is_ascii_graphic() || b"\"'\\%$#{}<".contains(&byte);
         if place.iter().any(|it| it.0.bytes().any(means_more)) {
@@ -288,7 +288,10 @@ mod tests {
         let mail = facts.mail;
         assert_eq!((&*mail.mailboxes, mail.retention), ("/srv/mail", 2));
         assert_eq!(mail.unclaimed, "/srv/mail/.gc-state.json");
-        assert_eq!(mail.dovecot_password, Some(InClear("secret".to_owned())));
+        assert_eq!(
+            mail.dovecot_password,
+            Some(PlaintextSecret("secret".to_owned()))
+        );
         assert_eq!(
             (mail.state.as_str(), &*state),
             ("/srv/state", "/srv/state".as_ref())

@@ -10,7 +10,7 @@ use agent_core::pbx::task::DropIns;
 use agent_drive::crash_point;
 use agent_drive::files::{Outlives, Root, replace};
 use protocol::id::AddonName;
-use protocol::pbx::enroll::EnrollAnswer;
+use protocol::pbx::enroll::EnrollResponse;
 use protocol::seal::{Sealed, Secret};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
@@ -147,7 +147,7 @@ impl K3sFiles {
     /// Writes its configuration and its first-start manifests. The configuration comes last: it says that all is there.
     pub(super) fn write(
         &self,
-        answer: &EnrollAnswer,
+        answer: &EnrollResponse,
         open: impl Fn(&Sealed) -> Option<Secret>,
     ) -> Result<(), FileRefused> {
         let folder = self.0.path(MANIFESTS);
@@ -213,7 +213,7 @@ impl K3sFiles {
 }
 
 /// k3s's configuration, a member a line. What stands behind a key is JSON, which YAML is more than.
-fn config(answer: &EnrollAnswer, token: &Secret, agent_token: &Secret) -> Zeroizing<String> {
+fn config(answer: &EnrollResponse, token: &Secret, agent_token: &Secret) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     let mut line = |key: &str, value: &str| {
         for part in [key, ": ", value, "\n"] {

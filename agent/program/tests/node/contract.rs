@@ -32,7 +32,7 @@ use fleet_sim::faults::NodeFaults;
 use fleet_sim::host::{Ended, Fall, Leftover, Server, SimHost};
 use protocol::hash::Sha256Hex;
 use protocol::id::{EntryName, NodeName, ServerId};
-use protocol::pbx::enroll::{BootstrapSecrets, EnrollAnswer};
+use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse};
 use protocol::pbx::operation::{Role, ServerRejoinParams, Step};
 use protocol::pbx::sync::BootReport;
 use protocol::seal::{Sealed, seal};
@@ -393,7 +393,7 @@ fn secrets(lab: &Lab, keys: &KeyHandle) -> BootstrapSecrets {
     serde_json::from_value(json).unwrap()
 }
 
-fn bootstrap(secrets: &BootstrapSecrets, keys: &KeyHandle) -> EnrollAnswer {
+fn bootstrap(secrets: &BootstrapSecrets, keys: &KeyHandle) -> EnrollResponse {
     let json = json!({
         "agent_id": "agt_1", "portal_time": "2026-11-30T01:02:03Z", "release": "2026.11.1",
         "k3s": {"config": {"cluster-init": true}, "token": to(keys, "a"), "agent_token": to(keys, "b")},

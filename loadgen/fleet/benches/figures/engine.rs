@@ -16,7 +16,7 @@ use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use anyhow::{Context as _, Result, bail, ensure};
 use protocol::id::{AgentId, ClusterId, NodeName};
-use protocol::pbx::call::{AnswerBody, Reply, Request};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
 
 use crate::Figures;
 use crate::example::{Settled, settled};
@@ -141,7 +141,7 @@ impl Engine {
                         bail!("a settled agent only syncs");
                     };
                     self.syncs += 1;
-                    let answer = AnswerBody::Sync(Arc::clone(&template.answer));
+                    let answer = ResponseBody::Sync(Arc::clone(&template.answer));
                     Input::Reply(ticket, Ok(Reply::Done(answer)))
                 }
                 Action::Lease(ticket, call, _) => Input::Leased(ticket, Ok(alone(call))),

@@ -14,8 +14,8 @@ use agent_core::time::{Monotonic, Now};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use fleet_sim::simulation::{Nodes, Settings, Simulation};
 use protocol::id::ClusterId;
-use protocol::pbx::call::{AnswerBody, Reply, Request};
-use protocol::pbx::sync::{SyncAnswer, SyncReport};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
+use protocol::pbx::sync::{SyncReport, SyncResponse};
 use scenario::{DocumentSpec, Scenario, shipped};
 
 /// The scenario whose fleet and document are measured.
@@ -42,7 +42,7 @@ pub(crate) struct Settled {
     pub(crate) seen: Observation,
     pub(crate) addons: Box<AddonsSeen>,
     pub(crate) report: Arc<SyncReport>,
-    pub(crate) answer: Arc<SyncAnswer>,
+    pub(crate) answer: Arc<SyncResponse>,
 }
 
 /// Lets a node come up, take the document, and look at its add-ons once more after they were applied.
@@ -97,7 +97,7 @@ struct Last {
     seen: Option<Observation>,
     addons: Option<Box<AddonsSeen>>,
     report: Option<Arc<SyncReport>>,
-    answer: Option<Arc<SyncAnswer>>,
+    answer: Option<Arc<SyncResponse>>,
 }
 
 impl Watch<Agent> for Last {
@@ -105,7 +105,7 @@ impl Watch<Agent> for Last {
         match input {
             Input::Observed(_, seen) => self.seen = Some(seen.clone()),
             Input::Performed(_, Ok(Done::AddonsSeen(seen))) => self.addons = Some(seen.clone()),
-            Input::Reply(_, Ok(Reply::Done(AnswerBody::Sync(answer)))) => {
+            Input::Reply(_, Ok(Reply::Done(ResponseBody::Sync(answer)))) => {
                 self.answer = Some(Arc::clone(answer));
             }
             _ => {}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use protocol::id::{ClusterId, Generation, OperationId};
 use protocol::json::RawJson;
-use protocol::pbx::call::AnswerBody;
+use protocol::pbx::call::ResponseBody;
 use protocol::pbx::operation::OperationOffer;
 use protocol::pbx::sync::DesiredState;
 use protocol::seal::{Sealed, Secret};
@@ -46,9 +46,9 @@ pub(super) struct OpenedOffer {
 
 impl NewContent {
     /// Decrypts these parts of `body`. It is separate from the check so that it can run outside the collector's lock.
-    pub(crate) fn open(self, body: &AnswerBody, opener: Opener<'_>) -> Opened {
+    pub(crate) fn open(self, body: &ResponseBody, opener: Opener<'_>) -> Opened {
         match body {
-            AnswerBody::Enroll(answer) => {
+            ResponseBody::Enroll(answer) => {
                 let values = answer.sealed_values().into_iter();
                 let (paths, sealed): (Vec<_>, Vec<_>) =
                     values.map(|(path, sealed)| (path, sealed.clone())).unzip();
@@ -57,7 +57,7 @@ impl NewContent {
                     ..Opened::default()
                 }
             }
-            AnswerBody::Sync(sync) => Opened {
+            ResponseBody::Sync(sync) => Opened {
                 enrollment: None,
                 document: (sync.desired.as_ref().filter(|_| self.document))
                     .and_then(|raw| document(raw, opener)),

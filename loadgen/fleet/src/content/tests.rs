@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use protocol::id::{Generation, OperationId};
-use protocol::pbx::call::{AnswerBody, Request};
-use protocol::pbx::operation::EventsAnswer;
+use protocol::pbx::call::{Request, ResponseBody};
+use protocol::pbx::operation::EventsResponse;
 use protocol::seal::Sealed;
 use record::fleet::OperationEnd;
 use scenario::Scenario;
@@ -83,7 +83,7 @@ impl Fleet {
 
     fn sync(&mut self, agent: usize, desired: &Value, operation: &Value) {
         let body = json!({"portal_time": "2026-11-30T01:02:03Z", "desired": desired, "operation": operation});
-        let body = AnswerBody::Sync(serde_json::from_str(&body.to_string()).unwrap());
+        let body = ResponseBody::Sync(serde_json::from_str(&body.to_string()).unwrap());
         if let Some(new) = self.0.response(agent, &body) {
             let open = |it: &Sealed| Some(Arc::new(it.as_bytes().to_vec().into()));
             let opened = new.open(&body, &mut |sealed| sealed.iter().map(open).collect());
@@ -100,7 +100,7 @@ impl Fleet {
         let body = serde_json::from_str(&json!({"events": events()}).to_string()).unwrap();
         let operation = id();
         self.0.request(0, &Request::Events { operation, body });
-        let response = AnswerBody::Events(EventsAnswer { accepted_sequence });
+        let response = ResponseBody::Events(EventsResponse { accepted_sequence });
         assert_eq!(self.0.response(0, &response), None);
     }
 

@@ -7,7 +7,7 @@ use agent_core::machine::{Call, Unreachable};
 use agent_core::pbx::Agent;
 use agent_core::port::Portal;
 use agent_drive::HttpPortal;
-use protocol::pbx::call::{AnswerBody, Reply, Request};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::verified::SignedManifest;
 
 use crate::live::node::Node;
@@ -49,8 +49,8 @@ impl Portal<Agent> for Shelved {
         }
         let reply = Portal::<Agent>::call(&mut self.portal, call).await?;
         Ok(match reply {
-            Reply::Done(AnswerBody::Manifest(fetched)) => {
-                Reply::Done(AnswerBody::Manifest(self.shelf.one_for_all(fetched)))
+            Reply::Done(ResponseBody::Manifest(fetched)) => {
+                Reply::Done(ResponseBody::Manifest(self.shelf.one_for_all(fetched)))
             }
             reply => reply,
         })

@@ -22,7 +22,7 @@ use fleet_sim::faults::NodeFaults;
 use fleet_sim::host::{Server, SimHost};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentVersion, ClusterId, EnrollmentToken, EntryName, NodeName, ServerId};
-use protocol::pbx::enroll::EnrollAnswer;
+use protocol::pbx::enroll::EnrollResponse;
 use protocol::pbx::sync::BootReport;
 use scenario::Population;
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,7 @@ struct Form {
     boot_image_sha256: Sha256Hex,
     token: Option<EnrollmentToken>,
     key_seed: u64,
-    bootstrap: Option<Arc<EnrollAnswer>>,
+    bootstrap: Option<Arc<EnrollResponse>>,
     durable: Box<RawValue>,
 }
 

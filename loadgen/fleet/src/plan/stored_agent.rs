@@ -9,7 +9,7 @@ use agent_core::pbx::durable::{Durable, EnrollStep};
 use agent_core::pbx::task::{Done, KeySlot, Task};
 use agent_core::time::Monotonic;
 use fleet_sim::host::{Ended, SimHost};
-use protocol::pbx::enroll::EnrollAnswer;
+use protocol::pbx::enroll::EnrollResponse;
 
 /// How many keys a node may have made. An agent rotates them now and then; a file that wants more is spoiled.
 const KEYS_MAX: u32 = 10_000;
@@ -21,14 +21,14 @@ pub struct Kept {
     /// What it was when the run began; none for a member that is new here.
     pub(super) before: Option<Before>,
     /// The answer to its enrollment, once it is on the node.
-    pub(super) bootstrap: Mutex<Option<Arc<EnrollAnswer>>>,
+    pub(super) bootstrap: Mutex<Option<Arc<EnrollResponse>>>,
 }
 
 /// A member as an earlier run has left it.
 #[derive(Debug)]
 pub(super) struct Before {
     pub(super) durable: Arc<Durable>,
-    pub(super) bootstrap: Option<Arc<EnrollAnswer>>,
+    pub(super) bootstrap: Option<Arc<EnrollResponse>>,
 }
 
 impl Kept {
@@ -82,7 +82,7 @@ impl Kept {
     }
 
     /// The answer to the enrollment is on the node.
-    pub(crate) fn bootstrapped(&self, answer: &Arc<EnrollAnswer>) {
+    pub(crate) fn bootstrapped(&self, answer: &Arc<EnrollResponse>) {
         *self
             .bootstrap
             .lock()

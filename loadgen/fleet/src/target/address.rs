@@ -62,7 +62,7 @@ impl Way {
 
     fn response_bytes_max(&self) -> usize {
         match self.is_manager {
-            true => checkin::ANSWER_BYTES_MAX,
+            true => checkin::RESPONSE_BYTES_MAX,
             false => Settings::default().answer_bytes_max,
         }
     }

@@ -13,7 +13,7 @@ use fleet_sim::host::SimHost;
 use fleet_sim::simulation::Onlooker;
 use protocol::endpoint::Endpoint;
 use protocol::id::NodeName;
-use protocol::pbx::call::AnswerBody;
+use protocol::pbx::call::ResponseBody;
 use record::series::Gauge;
 use record::{Micros, Outcome, Sample};
 use serde::Serialize;
@@ -109,7 +109,7 @@ impl Onlooker for Eyes {
         tally.input(seat, now, input);
     }
 
-    fn response(&mut self, member: usize, body: &AnswerBody, host: &mut SimHost) {
+    fn response(&mut self, member: usize, body: &ResponseBody, host: &mut SimHost) {
         let (tally, seat) = self.tally(member);
         if let Some(new) = tally.new_content(seat, body) {
             tally.check_content(seat, new.open(body, &mut |sealed| host.reveal(sealed)));

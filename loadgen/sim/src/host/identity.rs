@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use agent_core::machine::KeyHandle;
 use agent_core::pbx::task::Done;
-use protocol::pbx::enroll::EnrollAnswer;
+use protocol::pbx::enroll::EnrollResponse;
 use protocol::seal::{Sealed, SealingSecretKey, Secret};
 use protocol::sign::SigningPublicKey;
 use protocol::sign::rotation_proof_bytes;
@@ -79,7 +79,7 @@ impl SimHost {
 
     pub(super) fn store_bootstrap(
         &mut self,
-        answer: &Arc<EnrollAnswer>,
+        answer: &Arc<EnrollResponse>,
         effects: &mut Effects,
     ) -> Result<Done, Undone> {
         effects.next()?;

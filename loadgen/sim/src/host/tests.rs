@@ -115,7 +115,7 @@ impl Lab {
     }
 }
 
-fn bootstrap(secrets: BootstrapSecrets) -> EnrollAnswer {
+fn bootstrap(secrets: BootstrapSecrets) -> EnrollResponse {
     let token = serde_json::to_value(&secrets.hcloud_token).unwrap();
     let json = serde_json::json!({
         "agent_id": "agt_1", "portal_time": "2026-11-30T01:02:03Z", "release": "2026.11.1",

@@ -7,7 +7,7 @@ use agent_core::journal::Work;
 use agent_core::pbx::durable::{Durable, StepData};
 use protocol::hash::Sha256Hex;
 use protocol::id::{OperationId, ReleaseVersion};
-use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::Step;
 use protocol::verified::{ReleaseKeys, SignedManifest};
 
@@ -41,7 +41,7 @@ impl Disk {
             Event::Stored(durable) => self.durable = Some(Arc::clone(durable)),
             Event::Answered {
                 call,
-                body: AnswerBody::Manifest(signed),
+                body: ResponseBody::Manifest(signed),
             } => {
                 if let Request::Manifest(release) = &call.request {
                     self.keep_verified(keys, signed, release);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use agent_core::journal::Work;
 use protocol::id::OperationId;
-use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::call::{Request, ResponseBody};
 
 use super::Bench;
 use crate::trace::{Began, Event, operation_of};
@@ -112,7 +112,7 @@ impl Results {
             }
             Event::Answered {
                 call,
-                body: AnswerBody::Events(answer),
+                body: ResponseBody::Events(answer),
             } => {
                 let Request::Events { operation, body } = &call.request else {
                     return;

@@ -14,7 +14,7 @@ use agent_core::time::Monotonic;
 use foldhash::fast::FixedState;
 use protocol::endpoint::Endpoint;
 use protocol::id::ReleaseVersion;
-use protocol::pbx::call::{Refusal, Request, RetryAfter};
+use protocol::pbx::call::{ErrorResponse, Request, RetryAfter};
 use protocol::problem::ProblemCode;
 
 use super::Bench;
@@ -233,7 +233,7 @@ impl Pace {
         }
     }
 
-    fn refused(&mut self, call: &Call<Request>, refusal: &Refusal, bench: &mut Bench<'_>) {
+    fn refused(&mut self, call: &Call<Request>, refusal: &ErrorResponse, bench: &mut Bench<'_>) {
         let now = bench.now.monotonic;
         let endpoint = call.request.endpoint();
         if refusal.code.is_some_and(ProblemCode::is_behind_revocation) {

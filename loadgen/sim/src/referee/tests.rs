@@ -7,9 +7,9 @@ use agent_core::pbx::task::DocumentStep;
 use agent_core::time::{Monotonic, Wall};
 use protocol::hash::Sha256Hex;
 use protocol::id::{Generation, OperationId};
-use protocol::pbx::call::{AnswerBody, Refusal, Request, RetryAfter};
-use protocol::pbx::operation::{EventsAnswer, OperationEvents, OperationOffer, Step};
-use protocol::pbx::sync::SyncAnswer;
+use protocol::pbx::call::{ErrorResponse, Request, ResponseBody, RetryAfter};
+use protocol::pbx::operation::{EventsResponse, OperationEvents, OperationOffer, Step};
+use protocol::pbx::sync::SyncResponse;
 use protocol::problem::ProblemCode;
 use protocol::seal::SealingPublicKey;
 use protocol::sign::{SigningKey, SigningPublicKey};
@@ -79,7 +79,7 @@ impl Run {
     /// A call that is sent now and answered now.
     fn answered(&mut self, request: &Request) -> &mut Self {
         let call = self.call(request);
-        let body = AnswerBody::Sync(Arc::new(SyncAnswer {
+        let body = ResponseBody::Sync(Arc::new(SyncResponse {
             portal_time: Timestamp::from_unix_ms(0),
             desired: None,
             operation: None,
@@ -89,7 +89,7 @@ impl Run {
     }
 
     /// A call that is sent now and refused now.
-    fn refused(&mut self, request: &Request, refusal: Refusal) -> &mut Self {
+    fn refused(&mut self, request: &Request, refusal: ErrorResponse) -> &mut Self {
         let call = self.call(request);
         self.see(Event::Sent(call.clone()))
             .see(Event::Refused { call, refusal })
@@ -215,8 +215,8 @@ fn enroll() -> Request {
     Request::Enroll(Arc::new(request))
 }
 
-fn refusal(status: u16, code: ProblemCode) -> Refusal {
-    Refusal {
+fn refusal(status: u16, code: ProblemCode) -> ErrorResponse {
+    ErrorResponse {
         status,
         code: Some(code),
         raw_code: Some(code.as_str().to_owned()),
@@ -281,7 +281,7 @@ fn referee_4_counts_refusals_of_the_same_request() {
 #[test]
 fn referee_4_lets_a_manifest_be_asked_for_again_once_another_release_is_named() {
     let no = || refusal(400, ProblemCode::InvalidRequest);
-    let names = |release: &str| Refusal {
+    let names = |release: &str| ErrorResponse {
         release: Some(release.parse().unwrap()),
         ..refusal(426, ProblemCode::ProtocolTooOld)
     };
@@ -558,7 +558,7 @@ fn referee_7_wants_a_verified_manifest_before_a_program_is_fetched() {
     for (key, on_disk, may) in rows {
         let mut run = Run::new();
         let call = run.call(&manifest_request());
-        let body = AnswerBody::Manifest(Arc::new(sign_manifest(&key, payload())));
+        let body = ResponseBody::Manifest(Arc::new(sign_manifest(&key, payload())));
         run.see(Event::Booted(on_disk))
             .see(Event::Answered { call, body })
             .see(Event::Stored(update()))
@@ -638,7 +638,7 @@ fn referee_8_allows_a_restart_for_a_drop_in_inside_the_window_alone() {
         let call = run.call(&manifest_request());
         // The node's clock is wrong, and the portal was heard ten minutes ago.
         let portal_time = Timestamp::from_unix_ms(begins.unix_ms() - 600_000);
-        let body = AnswerBody::Sync(Arc::new(SyncAnswer {
+        let body = ResponseBody::Sync(Arc::new(SyncResponse {
             portal_time,
             desired: None,
             operation: None,
@@ -821,7 +821,7 @@ fn referee_11_wants_every_result_at_the_portal_exactly_once() {
     };
     let mut run = Run::new();
     let call = run.call(&request);
-    let answer = |accepted_sequence| AnswerBody::Events(EventsAnswer { accepted_sequence });
+    let answer = |accepted_sequence| ResponseBody::Events(EventsResponse { accepted_sequence });
     run.see(Event::OperationEnded(operation("op_1")));
     run.see(Event::Answered {
         call: call.clone(),

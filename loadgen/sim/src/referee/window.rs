@@ -11,7 +11,7 @@ use agent_core::pbx::task::DocumentStep;
 use agent_core::time::Monotonic;
 use jiff::ToSpan as _;
 use jiff::tz::TimeZoneDatabase;
-use protocol::pbx::call::AnswerBody;
+use protocol::pbx::call::ResponseBody;
 use protocol::pbx::sync::{DesiredState, MaintenanceWindow, Weekday};
 use protocol::time::Timestamp;
 
@@ -34,7 +34,7 @@ impl Window {
             }
             Event::Stored(durable) => self.document.clone_from(&durable.document),
             Event::Answered {
-                body: AnswerBody::Sync(answer),
+                body: ResponseBody::Sync(answer),
                 ..
             } => self.portal_said = Some((answer.portal_time, bench.now.monotonic)),
             Event::Began(began) => {

@@ -12,8 +12,8 @@ use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Now;
 use protocol::json::RawJson;
-use protocol::pbx::call::{AnswerBody, Refusal, Reply, Request};
-use protocol::pbx::sync::SyncAnswer;
+use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody};
+use protocol::pbx::sync::SyncResponse;
 use twox_hash::XxHash3_128;
 
 use super::wire::Content;
@@ -121,8 +121,8 @@ impl TraceDigest {
 
     fn reply(&mut self, place: Place, ticket: Ticket, reply: &Result<Reply, Unreachable>) {
         match reply {
-            Ok(Reply::Done(AnswerBody::Sync(answer))) => {
-                let SyncAnswer {
+            Ok(Reply::Done(ResponseBody::Sync(answer))) => {
+                let SyncResponse {
                     portal_time,
                     desired,
                     operation,
@@ -134,7 +134,7 @@ impl TraceDigest {
             }
             Ok(Reply::Refused(refusal)) => {
                 // What a refusal says to people may name what only one wire has.
-                let refusal = Refusal {
+                let refusal = ErrorResponse {
                     detail: None,
                     ..refusal.clone()
                 };

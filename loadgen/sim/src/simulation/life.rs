@@ -14,7 +14,7 @@ use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use portal_core::Strikes;
 use protocol::id::ClusterId;
-use protocol::pbx::again::{LastReport, ReplyReader};
+use protocol::pbx::cache::{LastReport, ReplyReader};
 
 use super::chance::{Chance, Purpose, Spread};
 use super::script::Script;

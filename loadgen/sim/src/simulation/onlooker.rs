@@ -6,7 +6,7 @@ use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use protocol::endpoint::Endpoint;
-use protocol::pbx::call::{AnswerBody, Reply};
+use protocol::pbx::call::{Reply, ResponseBody};
 use record::Outcome;
 
 use crate::host::SimHost;
@@ -20,7 +20,7 @@ pub trait Onlooker {
     fn input(&mut self, member: usize, now: Now, input: &Input<Agent>);
 
     /// A successful response follows [`Self::input`] here, with the node whose keys open its secrets.
-    fn response(&mut self, member: usize, body: &AnswerBody, host: &mut SimHost) {
+    fn response(&mut self, member: usize, body: &ResponseBody, host: &mut SimHost) {
         let _ = (member, body, host);
     }
 

@@ -12,7 +12,7 @@ use portal_core::{Answer, Body, Encoded, Portal, PortalNow, RawRequest, Strikes,
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::json;
-use protocol::pbx::again::{LastReport, ReplyReader};
+use protocol::pbx::cache::{LastReport, ReplyReader};
 use protocol::pbx::call::{Reply, Request};
 use protocol::sign::SigningPublicKey;
 use protocol::time::UnixSeconds;

@@ -9,7 +9,7 @@ use agent_core::pbx::Agent;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::simulation::{Nodes, Settings, Simulation, Spread, Trouble, Troubles};
-use protocol::pbx::call::{AnswerBody, Reply, Request};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
 
 const AGENTS: u32 = 600;
 /// Syncs a second of a fleet that nobody disturbs.
@@ -38,7 +38,7 @@ impl Watch<Agent> for Syncs {
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
-        if let Input::Reply(_, Ok(Reply::Done(AnswerBody::Sync(_)))) = input {
+        if let Input::Reply(_, Ok(Reply::Done(ResponseBody::Sync(_)))) = input {
             self.answered.push(now.monotonic.as_ms());
         }
     }

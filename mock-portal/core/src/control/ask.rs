@@ -127,7 +127,7 @@ impl TokensInput {
     }
 
     fn bound(&self, at: u32, expires_at: Option<Timestamp>) -> Result<TokenBounds, ControlError> {
-        let refused = |member: &str, why: protocol::id::IdRefused| {
+        let refused = |member: &str, why: protocol::id::InvalidId| {
             ControlError::invalid(member, why.to_string())
         };
         let node_name = match self.count {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use protocol::id::{AgentId, ClusterId, OperationId};
 use protocol::json::RawJson;
-use protocol::pbx::call::AnswerBody;
+use protocol::pbx::call::ResponseBody;
 use protocol::pbx::operation::{OperationKind, OperationOffer};
-use protocol::pbx::sync::SyncAnswer;
+use protocol::pbx::sync::SyncResponse;
 use protocol::seal::{OVERHEAD_BYTES, Sealed};
 use protocol::sign::SigningKey;
 use protocol::verified::{SignedManifest, sign_manifest};
@@ -79,7 +79,7 @@ impl Whose {
     /// Puts into an answer what a fault puts there; tells whether it is another one now, if the fault is one of those.
     pub(super) fn twist(&self, fault: &Fault, portal: &Portal, answer: &mut Answer) -> bool {
         match (fault, &mut answer.content) {
-            (Fault::Document(fault), Content::Done(AnswerBody::Sync(sync))) => {
+            (Fault::Document(fault), Content::Done(ResponseBody::Sync(sync))) => {
                 let other = match &sync.desired {
                     _ if *fault == Document::Foreign => self.foreign(portal),
                     Some(desired) => Some(other_document(*fault, desired)),
@@ -93,10 +93,10 @@ impl Whose {
             }
             // They wait for their turn, whatever is answered now.
             (Fault::Operation(Operation::Unknown | Operation::WeakKey), _) => true,
-            (Fault::Operation(fault), Content::Done(AnswerBody::Sync(sync))) => {
+            (Fault::Operation(fault), Content::Done(ResponseBody::Sync(sync))) => {
                 self.other_operation(portal, *fault, Arc::make_mut(sync))
             }
-            (Fault::Manifest(fault), Content::Done(AnswerBody::Manifest(signed))) => {
+            (Fault::Manifest(fault), Content::Done(ResponseBody::Manifest(signed))) => {
                 *signed = Arc::new(other_manifest(*fault, signed, portal));
                 true
             }
@@ -156,7 +156,7 @@ impl Whose {
     }
 
     /// Whether it is another one now.
-    fn other_operation(&self, portal: &Portal, fault: Operation, sync: &mut SyncAnswer) -> bool {
+    fn other_operation(&self, portal: &Portal, fault: Operation, sync: &mut SyncResponse) -> bool {
         let other = match fault {
             Operation::Withdrawn => return sync.operation.take().is_some(),
             Operation::Again => self.offer(portal, |state, _, agent| ended(state, agent)),

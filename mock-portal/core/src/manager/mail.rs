@@ -4,7 +4,7 @@
 //! other one may take over by itself, not even while a program is missing there.
 
 use protocol::checkin::snapshot::{
-    DkimKey, InClear, Mail, MailDatabase, Relayhost, Unsubscribe, UnsubscribeKey,
+    DkimKey, Mail, MailDatabase, PlaintextSecret, Relayhost, Unsubscribe, UnsubscribeKey,
 };
 use protocol::checkin::{Group, MailStatus, SiteId};
 use protocol::hash::Sha256Hex;
@@ -110,12 +110,12 @@ impl MailInput {
         let keys = self.domains.iter().map(|domain| DkimKey {
             domain: domain.name.clone(),
             selector: domain.selector.clone(),
-            private_key: InClear(domain.private_key.clone()),
+            private_key: PlaintextSecret(domain.private_key.clone()),
         });
         let relay = self.relay.as_ref().map(|relay| Relayhost {
             host: relay.host.clone(),
             username: relay.username.clone(),
-            password: relay.password.clone().map(InClear),
+            password: relay.password.clone().map(PlaintextSecret),
         });
         Mail {
             hostname: self.hostname.clone(),
@@ -137,7 +137,7 @@ impl MailInput {
                 base_url: None,
                 keys: vec![UnsubscribeKey {
                     kid: "k1".to_owned(),
-                    secret: InClear(Sha256Hex::of(seed).to_string()),
+                    secret: PlaintextSecret(Sha256Hex::of(seed).to_string()),
                     active: true,
                 }],
             },
@@ -158,7 +158,7 @@ impl Manager {
         let secrets = (dkim.into_iter().map(|key| key.private_key))
             .chain(unsubscribe.keys.into_iter().map(|key| key.secret))
             .chain(password);
-        for InClear(secret) in secrets {
+        for PlaintextSecret(secret) in secrets {
             self.given.learn_text(&secret);
             // Whoever quotes a key in PEM may leave out its frame, or the end of its last line.
             let lines = secret.lines().filter(|line| !line.starts_with("-----"));

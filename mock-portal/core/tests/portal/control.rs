@@ -6,7 +6,7 @@ use portal_core::ControlError;
 use portal_core::control::{AgentState, AgentsQuery, TokensInput};
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ReleaseVersion};
-use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::call::{Request, ResponseBody};
 use protocol::problem::ProblemCode;
 use protocol::sign::VerifyingKey;
 use protocol::verified::ReleaseKeys;
@@ -236,7 +236,7 @@ fn manifest_of(
     let version = ReleaseVersion::new(version).unwrap();
     lab.pass_s(1);
     let answer = lab.call(agent, &Request::Manifest(version.clone()));
-    let Some(AnswerBody::Manifest(signed)) = answer.done() else {
+    let Some(ResponseBody::Manifest(signed)) = answer.done() else {
         return Err(said(&answer));
     };
     let key = lab.portal.control(lab.now).release_keys()[0].public;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use protocol::dialect::Dialect;
 use protocol::pbx::call::Request;
-use protocol::pbx::enroll::{EnrollAnswer, EnrollRequest};
+use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::seal::SealingPublicKey;
 use protocol::sign::SigningPublicKey;
 use serde_json::{Value, json};
@@ -197,9 +197,9 @@ fn enr_10_the_same_request_gets_the_same_answer() {
     let again = expect_enrolled(&lab.enroll(&request));
     assert_eq!(opened(&agent, &first), opened(&agent, &again));
     assert_eq!(again.portal_time, lab.now.wall, "but for the portal's time");
-    let back = EnrollAnswer {
+    let back = EnrollResponse {
         portal_time: first.portal_time,
-        ..EnrollAnswer::clone(&again)
+        ..EnrollResponse::clone(&again)
     };
     assert_eq!(back, *first);
     assert_eq!(
@@ -213,7 +213,7 @@ fn enr_10_the_same_request_gets_the_same_answer() {
     );
 }
 
-fn opened(agent: &Agent, answer: &EnrollAnswer) -> Vec<(String, String)> {
+fn opened(agent: &Agent, answer: &EnrollResponse) -> Vec<(String, String)> {
     answer
         .sealed_values()
         .into_iter()

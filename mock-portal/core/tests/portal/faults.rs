@@ -6,7 +6,7 @@ use std::time::Duration;
 use portal_core::control::CounterLine;
 use portal_core::{Answer, Body, Encoded, RawRequest};
 use protocol::dialect::Dialect;
-use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::EventState;
 use protocol::problem::ProblemCode;
 use protocol::verified::{ReleaseKeys, SignedManifest};
@@ -235,7 +235,7 @@ fn no_manifest_of_a_fault_is_the_releases_upd_6() {
         let request = Request::Manifest(version.clone());
         let manifest = |lab: &mut Lab| -> Arc<SignedManifest> {
             match lab.struck(&agent, &request).0.done() {
-                Some(AnswerBody::Manifest(signed)) => Arc::clone(signed),
+                Some(ResponseBody::Manifest(signed)) => Arc::clone(signed),
                 other => panic!("no manifest: {other:?}"),
             }
         };

@@ -11,11 +11,11 @@ use portal_core::{
 use protocol::dialect::Dialect;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, EnrollmentToken, OperationId, ServerId};
-use protocol::pbx::call::{AnswerBody, Request};
-use protocol::pbx::enroll::{EnrollAnswer, EnrollRequest};
+use protocol::pbx::call::{Request, ResponseBody};
+use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::pbx::operation::{EventState, OperationEvent, OperationEvents, OperationOffer, Step};
 use protocol::pbx::rotate::RotateKeyRequest;
-use protocol::pbx::sync::{DesiredState, SyncAnswer, SyncReport};
+use protocol::pbx::sync::{DesiredState, SyncReport, SyncResponse};
 use protocol::problem::ProblemCode;
 use protocol::seal::{Sealed, SealingSecretKey};
 use protocol::sign::{Signature, SigningKey, canonical, rotation_proof_bytes};
@@ -139,7 +139,7 @@ impl Lab {
         self.call(agent, &Request::Sync(Arc::new(report)))
     }
 
-    pub(crate) fn synced(&mut self, agent: &mut Agent) -> Arc<SyncAnswer> {
+    pub(crate) fn synced(&mut self, agent: &mut Agent) -> Arc<SyncResponse> {
         expect_synced(&self.sync(agent))
     }
 
@@ -230,7 +230,7 @@ pub(crate) struct Agent {
     pub(crate) node: String,
     pub(crate) server: ServerId,
     pub(crate) image: Sha256Hex,
-    pub(crate) enrolled: Option<Arc<EnrollAnswer>>,
+    pub(crate) enrolled: Option<Arc<EnrollResponse>>,
     pub(crate) leader: bool,
     pub(crate) reports: u64,
 }
@@ -417,21 +417,21 @@ pub(crate) fn explanation(answer: &Answer) -> &Explanation {
     &answer.refused().expect("a refusal").explanation
 }
 
-pub(crate) fn expect_enrolled(answer: &Answer) -> Arc<EnrollAnswer> {
+pub(crate) fn expect_enrolled(answer: &Answer) -> Arc<EnrollResponse> {
     match &answer.content {
-        Content::Done(AnswerBody::Enroll(answer)) => Arc::clone(answer),
+        Content::Done(ResponseBody::Enroll(answer)) => Arc::clone(answer),
         other => panic!("not enrolled: {other:?}"),
     }
 }
 
-pub(crate) fn expect_synced(answer: &Answer) -> Arc<SyncAnswer> {
+pub(crate) fn expect_synced(answer: &Answer) -> Arc<SyncResponse> {
     match &answer.content {
-        Content::Done(AnswerBody::Sync(answer)) => Arc::clone(answer),
+        Content::Done(ResponseBody::Sync(answer)) => Arc::clone(answer),
         other => panic!("not synced: {other:?}"),
     }
 }
 
-pub(crate) fn desired_of(answer: &SyncAnswer) -> DesiredState {
+pub(crate) fn desired_of(answer: &SyncResponse) -> DesiredState {
     DesiredState::read(answer.desired.as_ref().expect("a document"))
         .expect("a document that can be read")
 }

@@ -3,8 +3,8 @@
 use portal_core::ControlError;
 use portal_core::control::{OperationInput, OperationStatus};
 use protocol::id::OperationId;
-use protocol::pbx::call::AnswerBody;
-use protocol::pbx::operation::{EventState, OperationEvent, Params, ParamsRefusal, Reason, Step};
+use protocol::pbx::call::ResponseBody;
+use protocol::pbx::operation::{EventState, OperationEvent, Params, ParamsError, Reason, Step};
 use protocol::seal::Sealed;
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ fn offered(lab: &mut Lab, agent: &mut Agent) -> Option<OperationId> {
 
 fn accepted(lab: &mut Lab, agent: &Agent, id: &OperationId, events: Vec<OperationEvent>) -> u64 {
     match lab.events(agent, id, events).done() {
-        Some(AnswerBody::Events(answer)) => answer.accepted_sequence,
+        Some(ResponseBody::Events(answer)) => answer.accepted_sequence,
         other => panic!("not accepted: {other:?}"),
     }
 }
@@ -478,7 +478,7 @@ fn ops_5_an_unknown_kind_goes_through_with_a_warning() {
     let offer = lab.offer(&mut agent).unwrap();
     assert_eq!(
         offer.params(),
-        Err(ParamsRefusal::Unsupported {
+        Err(ParamsError::Unsupported {
             kind: "node.levitate".to_owned()
         })
     );

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use portal_core::{Answer, NearMiss};
-use protocol::pbx::call::{AnswerBody, Request};
+use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::{EventState, OperationKind};
 use protocol::pbx::rotate::RotateKeyRequest;
 use protocol::seal::SealingPublicKey;
@@ -27,7 +27,7 @@ fn rotate(lab: &mut Lab, signed_by: &Agent, request: &RotateKeyRequest) -> Answe
 
 fn active_key(answer: &Answer) -> String {
     match answer.done() {
-        Some(AnswerBody::RotateKey(answer)) => answer.active_key_id.to_string(),
+        Some(ResponseBody::RotateKey(answer)) => answer.active_key_id.to_string(),
         _ => panic!("not rotated: {answer:?}"),
     }
 }

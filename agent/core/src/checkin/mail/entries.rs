@@ -4,7 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use protocol::checkin::snapshot::{DkimKey, InClear, Mail, MailDatabase, Relayhost, Unsubscribe};
+use protocol::checkin::snapshot::{
+    DkimKey, Mail, MailDatabase, PlaintextSecret, Relayhost, Unsubscribe,
+};
 use protocol::checkin::{RawSnapshot, Service};
 
 use crate::checkin::field::{Field, Skipped};
@@ -83,7 +85,7 @@ fn dkim_key(entry: &Field<'_>, earlier: &[DkimKey]) -> Result<DkimKey, Cannot> {
     Ok(DkimKey {
         domain,
         selector: entry.get("selector").read(name)?,
-        private_key: InClear(entry.get("privateKey").read(pem)?),
+        private_key: PlaintextSecret(entry.get("privateKey").read(pem)?),
     })
 }
 
@@ -95,7 +97,7 @@ fn relay(relay: &Field<'_>) -> Result<Relayhost, Cannot> {
     Ok(Relayhost {
         host: relay.get("host").text()?,
         username: optional_text(relay, "username")?,
-        password: optional_text(relay, "password")?.map(InClear),
+        password: optional_text(relay, "password")?.map(PlaintextSecret),
     })
 }
 

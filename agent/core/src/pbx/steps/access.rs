@@ -9,7 +9,7 @@
 
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult, OperationResult,
-    Params, ParamsRefusal, Reason, Step,
+    Params, ParamsError, Reason, Step,
 };
 use protocol::time::Timestamp;
 
@@ -153,7 +153,7 @@ pub(super) fn revoking(step: Step, data: &StepData) -> Option<Doing> {
 
 pub(super) fn revoked(
     accounts: &mut Option<Vec<AccountName>>,
-    params: Result<Params, ParamsRefusal>,
+    params: Result<Params, ParamsError>,
     done: Done,
 ) -> Result<Progress, Failure> {
     match (&*accounts, params, done) {

@@ -1,7 +1,7 @@
 //! `cluster.restore`: the cluster as a snapshot has it (OP-2, OP-4), without the access that was revoked since (R60).
 
 use protocol::pbx::operation::{
-    ClusterRestoreParams, ClusterRestoreResult, OperationResult, Params, ParamsRefusal,
+    ClusterRestoreParams, ClusterRestoreResult, OperationResult, Params, ParamsError,
     SnapshotSource, Step,
 };
 
@@ -89,7 +89,7 @@ pub(super) fn done(
 }
 
 pub(super) fn result(
-    params: Result<Params, ParamsRefusal>,
+    params: Result<Params, ParamsError>,
     data: &StepData,
 ) -> Option<OperationResult> {
     let (

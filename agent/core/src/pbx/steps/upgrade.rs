@@ -12,8 +12,7 @@
 use protocol::id::{Arch, ReleaseVersion, SnapshotName};
 use protocol::pbx::call::Request;
 use protocol::pbx::operation::{
-    ClusterUpgradeParams, ClusterUpgradeResult, OperationResult, Params, ParamsRefusal, Reason,
-    Step,
+    ClusterUpgradeParams, ClusterUpgradeResult, OperationResult, Params, ParamsError, Reason, Step,
 };
 use protocol::pbx::release::Manifest;
 use protocol::pbx::sync::BootReport;
@@ -338,7 +337,7 @@ fn unwell(health: &Health, upgrade: &Upgrade) -> Option<String> {
 }
 
 pub(super) fn result(
-    params: Result<Params, ParamsRefusal>,
+    params: Result<Params, ParamsError>,
     upgrade: &Upgrade,
 ) -> Option<OperationResult> {
     let (Ok(Params::ClusterUpgrade(params)), Some(image)) = (params, &upgrade.image) else {

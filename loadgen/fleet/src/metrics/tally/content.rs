@@ -1,13 +1,13 @@
 //! Passes responses to the content checks.
 
-use protocol::pbx::call::AnswerBody;
+use protocol::pbx::call::ResponseBody;
 
 use super::{Origin, Tally};
 use crate::content::{NewContent, Opened};
 
 impl Tally {
     /// Returns the parts of a successful response that must be decrypted and passed to [`Self::check_content`].
-    pub(crate) fn new_content(&mut self, member: usize, body: &AnswerBody) -> Option<NewContent> {
+    pub(crate) fn new_content(&mut self, member: usize, body: &ResponseBody) -> Option<NewContent> {
         if self.standings[member].interference.origin != Origin::Target {
             self.content.skip_response();
             return None;

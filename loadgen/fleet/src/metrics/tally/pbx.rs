@@ -7,7 +7,7 @@ use agent_core::pbx::durable::{Durable, IdleReason};
 use agent_core::time::{Monotonic, Now};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
-use protocol::pbx::call::{AnswerBody, Reply, Request};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{DocumentResult, OperationState};
 use record::Micros;
 use record::agents::IdleWhy;
@@ -96,7 +96,7 @@ impl Tally {
         }
     }
 
-    pub(super) fn answered(&mut self, member: usize, answer: &AnswerBody, at: Micros) {
+    pub(super) fn answered(&mut self, member: usize, answer: &ResponseBody, at: Micros) {
         let standing = &mut self.standings[member];
         if matches!(standing.state, Gauge::BackingOff | Gauge::ToldToWait) {
             let to = match standing.set_up {
@@ -106,9 +106,9 @@ impl Tally {
             self.moved(member, to, at);
         }
         match answer {
-            AnswerBody::Enroll(answer) => self.identified(member, &answer.agent_id, at),
-            AnswerBody::Sync(_) => self.synced(member, at),
-            AnswerBody::Events(_) | AnswerBody::Manifest(_) | AnswerBody::RotateKey(_) => {}
+            ResponseBody::Enroll(answer) => self.identified(member, &answer.agent_id, at),
+            ResponseBody::Sync(_) => self.synced(member, at),
+            ResponseBody::Events(_) | ResponseBody::Manifest(_) | ResponseBody::RotateKey(_) => {}
         }
     }
 

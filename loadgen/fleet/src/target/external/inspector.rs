@@ -11,8 +11,8 @@ use protocol::hash::Sha256Hex;
 use protocol::id::Generation;
 use protocol::json;
 use protocol::pbx::call::{BrokenBody, Reply, read_reply};
-use protocol::pbx::operation::{OperationOffer, ParamsRefusal};
-use protocol::pbx::sync::{DesiredState, DocumentRefusal};
+use protocol::pbx::operation::{OperationOffer, ParamsError};
+use protocol::pbx::sync::{DesiredState, DocumentError};
 use protocol::verified::{ReleaseKeys, SignedManifest};
 use record::responses::Violation;
 use serde_json::value::RawValue;
@@ -103,10 +103,10 @@ impl Inspector {
         vec![
             Finding::Document(error.generation()),
             match error {
-                DocumentRefusal::UnsealedSecret { field, .. } => {
+                DocumentError::UnsealedSecret { field, .. } => {
                     Finding::Violation(Violation::ClearSecret, format!("sync.desired.{field}"))
                 }
-                DocumentRefusal::Shape { why, .. } => {
+                DocumentError::Shape { why, .. } => {
                     Finding::Violation(Violation::UnreadableDocument, why.to_string())
                 }
             },
@@ -132,7 +132,7 @@ fn operation(raw: &RawValue) -> Option<Finding> {
         .ok()?
         .params()
     {
-        Err(ParamsRefusal::UnsealedSecret { field }) => Some(Finding::Violation(
+        Err(ParamsError::UnsealedSecret { field }) => Some(Finding::Violation(
             Violation::ClearSecret,
             format!("sync.operation.params.{field}"),
         )),

@@ -6,10 +6,10 @@ use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, Route};
 use protocol::id::{AgentId, ReleaseVersion};
 use protocol::json::RawJson;
-use protocol::pbx::call::AnswerBody;
-use protocol::pbx::enroll::EnrollAnswer;
-use protocol::pbx::operation::{EventsAnswer, OperationEvents, OperationOffer};
-use protocol::pbx::sync::{DesiredState, SyncAnswer};
+use protocol::pbx::call::ResponseBody;
+use protocol::pbx::enroll::EnrollResponse;
+use protocol::pbx::operation::{EventsResponse, OperationEvents, OperationOffer};
+use protocol::pbx::sync::{DesiredState, SyncResponse};
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 use scenario::Fault;
@@ -76,11 +76,11 @@ impl Memory {
     pub(super) fn observe(&mut self, route: &Route, sender: &Whose, body: &[u8]) -> Option<()> {
         match route.endpoint {
             Endpoint::Enroll => {
-                let answer: EnrollAnswer = from_slice(body).ok()?;
+                let answer: EnrollResponse = from_slice(body).ok()?;
                 self.agents.entry(answer.agent_id).or_default().names = sender.clone();
             }
             Endpoint::Sync => {
-                let answer: SyncAnswer = from_slice(body).ok()?;
+                let answer: SyncResponse = from_slice(body).ok()?;
                 if let Some(document) = answer.desired.filter(|_| self.documents.len() < 2) {
                     self.documents.insert(sender.cluster.clone(), document);
                 }
@@ -126,12 +126,12 @@ impl Memory {
                 to_vec(&other_manifest(*fault, &from_slice(body).ok()?, rules)).ok()
             }
             Fault::Document(fault) => {
-                let mut answer: SyncAnswer = from_slice(body).ok()?;
+                let mut answer: SyncResponse = from_slice(body).ok()?;
                 answer.desired = Some(self.document(*fault, sender, answer.desired)?);
                 to_vec(&answer).ok()
             }
             Fault::Operation(fault) => {
-                let mut answer: SyncAnswer = from_slice(body).ok()?;
+                let mut answer: SyncResponse = from_slice(body).ok()?;
                 answer.operation = match (fault, answer.operation) {
                     (Operation::Withdrawn, Some(_)) => None,
                     (Operation::Again, _) => Some(*self.history(sender)?.finished.clone()?),
@@ -191,7 +191,7 @@ pub(super) fn acknowledge_injected(
     route: &Route,
     dialect: &Dialect,
     body: &[u8],
-) -> Option<AnswerBody> {
+) -> Option<ResponseBody> {
     route
         .operation
         .as_ref()?
@@ -199,7 +199,7 @@ pub(super) fn acknowledge_injected(
         .strip_prefix(INJECTED_OPERATION)?;
     let body = dialect.to_canonical(Message::EventsRequest, body).ok()?;
     let request: OperationEvents = from_slice(&body).ok()?;
-    Some(AnswerBody::Events(EventsAnswer {
+    Some(ResponseBody::Events(EventsResponse {
         accepted_sequence: request.events().last()?.sequence,
     }))
 }

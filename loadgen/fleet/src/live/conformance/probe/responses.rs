@@ -4,7 +4,7 @@ use agent_drive::Raw;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
-use protocol::pbx::call::{AnswerBody, Reply, read_reply};
+use protocol::pbx::call::{Reply, ResponseBody, read_reply};
 use protocol::pbx::sync::DesiredState;
 use protocol::seal::Sealed;
 use protocol::verified::SignedManifest;
@@ -139,7 +139,7 @@ impl<'a> Response<'a> {
         serde_json::from_slice(&body).map_err(unreadable)
     }
 
-    fn read(&self, dialect: &Dialect) -> Check<AnswerBody> {
+    fn read(&self, dialect: &Dialect) -> Check<ResponseBody> {
         match read_reply(dialect, self.endpoint, self.raw.status, &[], &self.raw.body) {
             Reply::Done(body) => Ok(body),
             Reply::Broken { why, .. } => Err(unreadable(why)),
@@ -152,7 +152,7 @@ impl<'a> Response<'a> {
 
     /// The agent's ID and the canonical body, if every secret opens.
     pub(super) fn enrollment(&self, dialect: &Dialect, keys: Keys) -> Check<(AgentId, Value)> {
-        let AnswerBody::Enroll(body) = self.read(dialect)? else {
+        let ResponseBody::Enroll(body) = self.read(dialect)? else {
             return Err(unreadable("no enrollment"));
         };
         open_all(keys, body.sealed_values())?;
@@ -161,7 +161,7 @@ impl<'a> Response<'a> {
 
     /// Whether a valid sync response has a document.
     pub(super) fn has_document(&self, dialect: &Dialect, keys: Keys) -> Check<bool> {
-        let AnswerBody::Sync(body) = self.read(dialect)? else {
+        let ResponseBody::Sync(body) = self.read(dialect)? else {
             return Err(unreadable("no sync response"));
         };
         let Some(raw) = &body.desired else {
@@ -174,7 +174,7 @@ impl<'a> Response<'a> {
 
     /// The envelope and its unverified payload.
     pub(super) fn envelope(&self, dialect: &Dialect) -> Check<(SignedManifest, Value)> {
-        let AnswerBody::Manifest(envelope) = self.read(dialect)? else {
+        let ResponseBody::Manifest(envelope) = self.read(dialect)? else {
             return Err(unreadable("no envelope"));
         };
         let payload = serde_json::from_slice(&envelope.payload)

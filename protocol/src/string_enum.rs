@@ -1,30 +1,31 @@
-//! Enums whose values are words on the wire.
+//! Macros for enums that are serialized as strings.
 //!
-//! serde's derive would also take `{"active": null}` for the word `active`; these take a string and nothing else.
-//! `closed_words!` refuses an unknown word, `open_words!` keeps it in `Unknown` (WIRE-5).
+//! serde's derive would also accept `{"active": null}` for the value `active`, whereas these enums
+//! accept only a string. `closed_enum!` rejects unknown values, and `open_enum!` stores them in
+//! `Unknown` (WIRE-5).
 
 use std::fmt;
 
-/// A word that is not in the list that its place allows.
+/// A string that is not a value of the expected enum.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} {word:?} is unknown; expected one of {known}", word = crate::id::shown(word))]
-pub struct UnknownWord {
-    /// What the word was to name.
+#[error("{what} {word:?} is unknown; expected one of {known}", word = crate::id::truncate_for_error(word))]
+pub struct UnknownValue {
+    /// A description of the enum.
     pub what: &'static str,
-    /// The word as it came.
+    /// The value as received.
     pub word: String,
-    /// The words allowed, separated by commas.
+    /// The valid values, separated by commas.
     pub known: String,
 }
 
-/// Reads a string and hands it to `read`; anything else is refused, with `expecting` as what was due.
-pub(crate) struct WordVisitor<T, F: FnOnce(&str) -> Result<T, E>, E: fmt::Display> {
+/// Passes a string to `read`, and rejects all other types with `expecting` as the expected type.
+pub(crate) struct StrVisitor<T, F: FnOnce(&str) -> Result<T, E>, E: fmt::Display> {
     pub(crate) expecting: &'static str,
     pub(crate) read: F,
 }
 
 impl<T, F: FnOnce(&str) -> Result<T, E>, E: fmt::Display> serde::de::Visitor<'_>
-    for WordVisitor<T, F, E>
+    for StrVisitor<T, F, E>
 {
     type Value = T;
 
@@ -32,13 +33,14 @@ impl<T, F: FnOnce(&str) -> Result<T, E>, E: fmt::Display> serde::de::Visitor<'_>
         formatter.write_str(self.expecting)
     }
 
-    fn visit_str<D: serde::de::Error>(self, word: &str) -> Result<T, D> {
-        (self.read)(word).map_err(D::custom)
+    fn visit_str<D: serde::de::Error>(self, text: &str) -> Result<T, D> {
+        (self.read)(text).map_err(D::custom)
     }
 }
 
-/// Serialize as `Display`, Deserialize by `FromStr`, of a string only.
-macro_rules! serde_by_text {
+/// Implements `Serialize` with `Display` and `Deserialize` with `FromStr`. Only strings are
+/// accepted.
+macro_rules! serde_as_string {
     ($Name:ty, $expecting:literal) => {
         impl serde::Serialize for $Name {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -48,7 +50,7 @@ macro_rules! serde_by_text {
 
         impl<'de> serde::Deserialize<'de> for $Name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str($crate::words::WordVisitor {
+                deserializer.deserialize_str($crate::string_enum::StrVisitor {
                     expecting: $expecting,
                     read: |text: &str| text.parse::<Self>(),
                 })
@@ -61,12 +63,12 @@ macro_rules! serde_by_text {
 pub(crate) const BASE64_PATTERN: &str =
     "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
 
-/// The JSON Schema of bytes that travel as base64.
+/// The JSON Schema for base64-encoded bytes.
 pub(crate) fn base64_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({"description": "Base64.", "type": "string", "pattern": BASE64_PATTERN})
 }
 
-/// A JSON Schema for a type whose serde is written by hand.
+/// Implements `JsonSchema` for a type with a custom serde implementation.
 macro_rules! schema {
     ($Name:ident, $schema:expr) => {
         impl schemars::JsonSchema for $Name {
@@ -81,8 +83,8 @@ macro_rules! schema {
     };
 }
 
-/// What both kinds of word enums share.
-macro_rules! words_serde {
+/// The trait implementations shared by closed and open enums.
+macro_rules! string_enum_impls {
     ($Name:ident, $what:expr) => {
         impl std::fmt::Display for $Name {
             fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -98,39 +100,39 @@ macro_rules! words_serde {
 
         impl<'de> serde::Deserialize<'de> for $Name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str($crate::words::WordVisitor {
+                deserializer.deserialize_str($crate::string_enum::StrVisitor {
                     expecting: $what,
-                    read: |word: &str| word.parse::<Self>(),
+                    read: |text: &str| text.parse::<Self>(),
                 })
             }
         }
     };
 }
 
-/// An enum of words; another word is refused.
-macro_rules! closed_words {
+/// Defines a string enum that rejects unknown values.
+macro_rules! closed_enum {
     ($(#[$meta:meta])* pub enum $Name:ident ($what:literal) { $($(#[$about:meta])* $Variant:ident = $word:literal,)+ }) => {
         $(#[$meta])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum $Name { $($(#[$about])* $Variant,)+ }
 
         impl $Name {
-            /// Every value, in the order of the protocol's table.
+            /// Every value, in the order of the protocol specification.
             pub const ALL: &'static [Self] = &[$(Self::$Variant,)+];
 
-            /// The word on the wire.
+            /// The value on the wire.
             pub const fn as_str(&self) -> &'static str {
                 match self { $(Self::$Variant => $word,)+ }
             }
         }
 
         impl std::str::FromStr for $Name {
-            type Err = $crate::words::UnknownWord;
+            type Err = $crate::string_enum::UnknownValue;
 
             fn from_str(word: &str) -> Result<Self, Self::Err> {
                 match word {
                     $($word => Ok(Self::$Variant),)+
-                    _ => Err($crate::words::UnknownWord {
+                    _ => Err($crate::string_enum::UnknownValue {
                         what: $what,
                         word: word.to_owned(),
                         known: [$($word,)+].join(", "),
@@ -139,29 +141,29 @@ macro_rules! closed_words {
             }
         }
 
-        $crate::words::words_serde!($Name, $what);
-        $crate::words::schema!($Name, schemars::json_schema!({
+        $crate::string_enum::string_enum_impls!($Name, $what);
+        $crate::string_enum::schema!($Name, schemars::json_schema!({
             "description": concat!("A word: ", $what, "."), "type": "string", "enum": [$($word,)+],
         }));
     };
 }
 
-/// An enum of words that keeps an unknown one as it came (WIRE-5).
-macro_rules! open_words {
+/// Defines a string enum that preserves unknown values (WIRE-5).
+macro_rules! open_enum {
     ($(#[$meta:meta])* pub enum $Name:ident ($what:literal) { $($(#[$about:meta])* $Variant:ident = $word:literal,)+ }) => {
         $(#[$meta])*
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum $Name {
             $($(#[$about])* $Variant,)+
-            /// A word that this version does not know, as it came (WIRE-5).
+            /// A value that this version does not know, as received (WIRE-5).
             Unknown(String),
         }
 
         impl $Name {
-            /// Every known value, in the order of the protocol's table.
+            /// Every known value, in the order of the protocol specification.
             pub const KNOWN: &'static [Self] = &[$(Self::$Variant,)+];
 
-            /// The word on the wire.
+            /// The value on the wire.
             pub fn as_str(&self) -> &str {
                 match self { $(Self::$Variant => $word,)+ Self::Unknown(word) => word }
             }
@@ -181,11 +183,11 @@ macro_rules! open_words {
             }
         }
 
-        $crate::words::words_serde!($Name, $what);
-        $crate::words::schema!($Name, schemars::json_schema!({
+        $crate::string_enum::string_enum_impls!($Name, $what);
+        $crate::string_enum::schema!($Name, schemars::json_schema!({
             "description": concat!("A word: ", $what, ". Other values may be added (WIRE-5)."),
             "type": "string", "examples": [$($word,)+],
         }));
     };
 }
-pub(crate) use {closed_words, open_words, schema, serde_by_text, words_serde};
+pub(crate) use {closed_enum, open_enum, schema, serde_as_string, string_enum_impls};
