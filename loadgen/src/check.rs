@@ -4,7 +4,7 @@ use console::Usage;
 use console::read::scenario;
 use console::told::answer;
 use record::Exit;
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use scenario::Host;
 
 use crate::cli::CheckOptions;

@@ -8,7 +8,7 @@ use console::read::scenario;
 use console::told::answer;
 use fleet::forecast::Forecast;
 use fleet::preflight::{Fit, Need, Split, fit, offer};
-use record::judgement::{Quantity, grouped};
+use record::evaluation::{Quantity, grouped};
 use record::{Exit, Micros};
 use scenario::{Host, RefereeNumber, Referees, Scenario};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use console::Usage;
 use console::told::{answer, answer_all};
 use fleet::virtual_time::not_here;
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use record::{Exit, Micros};
 use scenario::{Scenario, shipped};
 use serde::Serialize;

@@ -24,7 +24,7 @@ use fleet::usage::runtime_threads;
 use fleet::virtual_time::{
     Options, Processors, Progress, Simulated, Trace, Wire, not_here, simulate,
 };
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use record::{Decision, Exit, Findings, Micros, RunResult, decide};
 use scenario::Scenario;
 use tokio::runtime::Runtime;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
-use record::figures::Distribution;
-use record::judgement::{Judgement, grouped};
+use record::evaluation::{Evaluation, grouped};
 use record::outcome::Outcome;
+use record::statistics::Distribution;
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 use record::{Histogram, Micros, RunResult, invariant};
 
@@ -89,7 +89,7 @@ impl Scenario {
         evidence: &Evidence<'_>,
         purpose: Purpose,
         outage: Option<Outage>,
-    ) -> (Measurement, Vec<Judgement>) {
+    ) -> (Measurement, Vec<Evaluation>) {
         let enrolled = Expected::Enrolled {
             limit: Limit::Exactly(Headcount::All),
         };
@@ -114,13 +114,15 @@ impl Scenario {
                 agents: 0,
                 ..expectation
             };
-            let judgement = Judgement {
+            let judgement = Evaluation {
                 broke: None,
                 ..expectation.judge(evidence)
             };
             let may_be_empty = expectation.allow_empty && judgement.figure.is_none();
             if judgement.verdict != Verdict::Pass && !may_be_empty {
-                let measured = judgement.came().unwrap_or_else(|| "no data".to_owned());
+                let measured = judgement
+                    .formatted_value()
+                    .unwrap_or_else(|| "no data".to_owned());
                 problems.push((judgement.verdict, format!("{}: {measured}", judgement.text)));
             }
             judgements.push(judgement);
@@ -178,7 +180,7 @@ impl Scenario {
         &self,
         result: &mut RunResult,
         capacity: Capacity,
-        judgements: Vec<Judgement>,
+        judgements: Vec<Evaluation>,
     ) -> Decision {
         // Probes overload the machine on purpose, which says nothing about the agents' timing.
         result
@@ -214,7 +216,7 @@ impl Scenario {
             _ => {}
         }
         (result.capacity, result.expectations) = (Some(capacity), judgements);
-        result.decided(&decision);
+        result.set_decision(&decision);
         decision
     }
 }

@@ -28,15 +28,15 @@ use toml::de::DeValue;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
-use record::account::Account;
+use record::counters::RequestCounters;
+use record::evaluation::{Bound, Quantity, grouped};
 use record::fleet::{Fleet, OperationEnd};
-use record::judgement::{Bound, Quantity, grouped};
 use record::label::Label as _;
 use record::micros::{Micros, Window};
 use record::outcome::Outcome;
 use record::result::{Protocol, RunResult};
-use record::samples::{Excerpt, Samples};
-use record::series::{BY_THE_SECOND, Gauge, Series};
+use record::samples::{Samples, WindowMetrics};
+use record::series::{FULL_RESOLUTION_MAX, Gauge, Series};
 
 pub use self::stretch::Stretch;
 use self::stretch::tell_after_end;
@@ -250,11 +250,11 @@ pub struct Evidence<'a> {
     /// Those of them that update themselves: hosts that check in do not.
     pub updatable: u64,
     /// Request counters.
-    pub account: &'a Account,
+    pub account: &'a RequestCounters,
     /// Durations, inside the window.
     pub samples: &'a Samples,
     /// The same of each part of the run that an expectation names.
-    pub excerpts: &'a [Excerpt],
+    pub excerpts: &'a [WindowMetrics],
     /// Per-second time series.
     pub series: &'a Series,
     /// Fleet-wide counters.
@@ -661,14 +661,14 @@ impl Expected {
         match self {
             Expected::Recovery { after, within, .. } => {
                 let (after, until) = (Micros::from(*after), Micros::from(*after + *within));
-                format!("{} to {}", after.as_moment(), until.as_moment())
+                format!("{} to {}", after.format_elapsed(), until.format_elapsed())
             }
             _ if self.is_of_a_part() => {
                 let window = self.window(evidence.window);
                 format!(
                     "{} to {}",
-                    window.from.as_moment(),
-                    window.until.as_moment()
+                    window.from.format_elapsed(),
+                    window.until.format_elapsed()
                 )
             }
             Expected::Enrolled { .. }
@@ -776,7 +776,7 @@ fn check_latency(written: &written::Latency, reader: &mut Reader) {
 
 /// Tells a run that is too long for its single seconds to be known.
 fn check_seconds(place: &At<()>, duration: Option<&At<Duration>>, reader: &mut Reader) {
-    let kept = Duration::from(BY_THE_SECOND);
+    let kept = Duration::from(FULL_RESOLUTION_MAX);
     if let Some(duration) = duration.filter(|duration| duration.value > kept) {
         let kept = duration_text(kept);
         let what = format!("needs per-second data, which is stored only for runs of up to {kept}");
@@ -969,12 +969,12 @@ impl Written for Headcount {
 #[cfg(test)]
 mod tests {
     use protocol::problem::ProblemCode;
-    use record::Judgement;
+    use record::Evaluation;
     use record::agents::AgentName;
     use record::fleet::Kind;
+    use record::offenders::Offenders;
     use record::recorder::Recorder;
     use record::samples::Sample;
-    use record::unwanted::Offenders;
     use record::verdict::Verdict;
 
     use super::*;
@@ -1033,7 +1033,7 @@ mod tests {
                 let reached = &mut run.fleet.convergence.reached;
                 reached.record(Micros::from_seconds(seconds));
             }
-            run.fleet.syncs.missing.see(Micros::ZERO, node(4));
+            run.fleet.syncs.missing.record(Micros::ZERO, node(4));
             for _ in 0..8 {
                 run.fleet
                     .operation(&OperationKind::SnapshotSave, OperationEnd::Succeeded);
@@ -1041,7 +1041,7 @@ mod tests {
             run.fleet
                 .operation(&OperationKind::SnapshotSave, OperationEnd::Failed);
             let saves = &mut run.fleet.unsuccessful[Kind::from(&OperationKind::SnapshotSave)];
-            saves[OperationEnd::Failed].see_since(Micros::from_seconds(60), Micros::ZERO, node(5));
+            saves[OperationEnd::Failed].record_at(Micros::from_seconds(60), Micros::ZERO, node(5));
             run
         }
 
@@ -1061,9 +1061,9 @@ mod tests {
             });
         }
 
-        fn judge(&self, expected: Expected) -> Judgement {
+        fn judge(&self, expected: Expected) -> Evaluation {
             let mut recorder = self.recorder.clone();
-            let recorded = recorder.recorded();
+            let recorded = recorder.metrics();
             let evidence = Evidence {
                 window: WINDOW,
                 agents: self.fleet.agents,
@@ -1325,7 +1325,7 @@ mod tests {
             limit: Limit::AtMost(0),
             during: begin,
         };
-        run.recorder = (run.recorder).with_excerpts(none_in_part.excerpt(WINDOW));
+        run.recorder = (run.recorder).with_windows(none_in_part.excerpt(WINDOW));
         run.request(Endpoint::Sync, REPLAYED, 60, 5);
         let fast = latency_of(Time::Response, 100.0, 4);
         let well = |limit| Expected::Agents {
@@ -1366,7 +1366,7 @@ mod tests {
             let mut offenders = Offenders::of(unwanted);
             let number = 7 + run.fleet.unwanted.len() as u64;
             let at = Micros::from_seconds(33);
-            offenders.agents.see_since(at, Micros::ZERO, node(number));
+            offenders.agents.record_at(at, Micros::ZERO, node(number));
             run.fleet.unwanted.push(offenders);
             let told = run.judge(expected).to_string();
             assert!(told.ends_with(broken), "{told}");

@@ -1,6 +1,6 @@
 //! Describes widespread failures, which qualify a PASS even if no expectation covers them.
 
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use record::micros::Window;
 use record::series::Gauge;
 use record::{Label as _, Micros, Outcome, RunResult, requests};
@@ -63,7 +63,7 @@ fn failed_requests(result: &RunResult) -> Option<String> {
     });
     let count = |outcome: Outcome| -> u64 {
         rows.iter()
-            .map(|it| result.account.line(it.endpoint).ended[outcome])
+            .map(|it| result.account.endpoint(it.endpoint).ended[outcome])
             .sum()
     };
     let commonest = Outcome::all()

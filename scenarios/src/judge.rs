@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use record::account::Line;
+use record::counters::EndpointCounters;
+use record::evaluation::{ViolationDetails, grouped};
 use record::invariant::UNCHECKED;
-use record::judgement::{Broke, grouped};
 use record::label::Label;
 use record::micros::Micros;
 use record::outcome::{Class, Outcome};
-use record::result::{RefereeReport, RunResult};
-use record::timeline::{Became, Unavailable};
+use record::result::{InvariantReport, RunResult};
+use record::timeline::{StepStatus, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
 use crate::expect::{Evidence, Expectation};
@@ -109,7 +109,7 @@ impl Scenario {
             let owed = owed.iter().any(|referee| referee.get() == report.number);
             report.owed = owed;
         }
-        result.decided(&decision);
+        result.set_decision(&decision);
         decision
     }
 
@@ -117,7 +117,7 @@ impl Scenario {
     fn unavailable_in(&self, result: &RunResult) -> Unavailable {
         let mut unavailable = result.unavailable.clone();
         for (entry, step) in self.timeline.iter().zip(&result.timeline) {
-            if let (Host::Foreign, Some(capability), Became::Done(done)) =
+            if let (Host::Foreign, Some(capability), StepStatus::Done(done)) =
                 (host_of(result), entry.action.capability(), &step.became)
                 && done.refused > 0
             {
@@ -132,7 +132,7 @@ impl Scenario {
         let at_portal = result.portal.as_ref().map(|portal| &portal.struck);
         let (at_portal, at_nodes) = (at_portal.cloned(), &result.fleet.struck);
         for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
-            if let (Action::Inject(injection), Became::Done(done)) =
+            if let (Action::Inject(injection), StepStatus::Done(done)) =
                 (&entry.action, &mut step.became)
                 && injection.rule.fault.is_counted()
             {
@@ -155,18 +155,18 @@ impl Scenario {
             };
             // A control adapter that rejects some of its calls leaves part of the fleet untested.
             let is_partial = result.run.portal.is_some()
-                && matches!(&step.became, Became::Done(done) if done.refused > 0);
+                && matches!(&step.became, StepStatus::Done(done) if done.refused > 0);
             let ended_early = result.interrupted || result.stopped.is_some();
-            (step.became.came_to_nothing() || is_partial) && !ended_early && !is_of_chance
+            (step.became.had_no_effect() || is_partial) && !ended_early && !is_of_chance
         });
         let told = nothing.map(|(_, step)| match &step.became {
-            Became::Done(done) if done.refused > 0 => {
+            StepStatus::Done(done) if done.refused > 0 => {
                 format!("timeline: {}: {done}", step.what)
             }
-            Became::Done(done) if done.meant == 0 => {
+            StepStatus::Done(done) if done.meant == 0 => {
                 format!("a timeline step selected no agents: {}", step.what)
             }
-            Became::Done(_) => format!("a fault never triggered: {}", step.what),
+            StepStatus::Done(_) => format!("a fault never triggered: {}", step.what),
             _ => format!("a timeline step was never reached: {}", step.what),
         });
         told.collect()
@@ -216,9 +216,9 @@ impl Scenario {
         for part in result
             .populations
             .iter()
-            .filter(|part| part.here() < part.count)
+            .filter(|part| part.agent_count() < part.count)
         {
-            let missing = part.count - part.here();
+            let missing = part.count - part.agent_count();
             told.push(format!(
                 "{} of {} agents of `{}` are missing from this result, so it cannot be evaluated",
                 grouped(missing),
@@ -231,7 +231,7 @@ impl Scenario {
 
     /// Invariants that hold in every run.
     pub(crate) fn broken(&self, result: &RunResult) -> Vec<String> {
-        let account = result.account_errors();
+        let account = result.counter_errors();
         let mut told: Vec<String> = account
             .iter()
             .map(|error| format!("request counters are inconsistent: {error}"))
@@ -242,7 +242,7 @@ impl Scenario {
             .filter(|report| report.breaches > 0 && self.too_late_for(report, result).is_none());
 
         if result.fleet.duplicate_identities > 0 {
-            let who = Broke::by(&result.fleet.doubled);
+            let who = ViolationDetails::from_agents(&result.fleet.doubled);
             let who = who.map_or_else(String::new, |who| format!(", broken {who}"));
             told.push(format!(
                 "{} identities are duplicated or shared between agents{who}",
@@ -256,7 +256,7 @@ impl Scenario {
     }
 
     /// How late the generator was at most, if so late that it can have broken itself what this referee judges.
-    fn too_late_for(&self, report: &RefereeReport, result: &RunResult) -> Option<Micros> {
+    fn too_late_for(&self, report: &InvariantReport, result: &RunResult) -> Option<Micros> {
         let judges_durations =
             RefereeNumber::new(report.number).is_some_and(RefereeNumber::judges_durations);
         let latest = result.samples.lateness.max()?;
@@ -310,7 +310,7 @@ pub(crate) fn interrupted(result: &RunResult) -> Vec<String> {
 }
 
 /// A portal that did not answer a single request is not there, whatever was expected of it.
-pub(crate) fn never_answered(total: &Line) -> Vec<String> {
+pub(crate) fn never_answered(total: &EndpointCounters) -> Vec<String> {
     if total.started == 0 || total.of(Class::Answered) > 0 {
         return Vec::new();
     }
@@ -329,7 +329,7 @@ pub(crate) fn never_answered(total: &Line) -> Vec<String> {
 }
 
 /// What a referee has seen.
-fn breaches(report: &RefereeReport) -> String {
+fn breaches(report: &InvariantReport) -> String {
     let count = match report.breaches {
         1 => "1 violation".to_owned(),
         more => format!("{} violations", grouped(more)),
@@ -349,7 +349,7 @@ fn caveats(result: &RunResult, skipped: usize) -> String {
     let steps = result
         .timeline
         .iter()
-        .filter(|step| step.became == Became::LeftOut)
+        .filter(|step| step.became == StepStatus::LeftOut)
         .count();
     if skipped + steps > 0 {
         text.push_str(&format!(

@@ -49,7 +49,7 @@ pub fn scenario() -> String {
     let mut told = Told::default();
     describe(&mut page, &mut told, "", &written::Scenario::schema());
     for (key, all) in told.words {
-        let meaning = |word: &String| Outcome::from_label(word).and_then(Outcome::means);
+        let meaning = |word: &String| Outcome::from_label(word).and_then(Outcome::description);
         let (told, plain): (Vec<_>, Vec<_>) =
             (all.into_iter()).partition(|word| meaning(word).is_some());
         if !told.is_empty() {

@@ -32,7 +32,7 @@ impl Scenario {
             .timeline
             .iter()
             .zip(&result.timeline)
-            .filter_map(|(entry, step)| Some((step.done_until(end)?.at, &entry.action)));
+            .filter_map(|(entry, step)| Some((step.outcome_at(end)?.at, &entry.action)));
         let mut steps: Vec<_> = profile
             .iter()
             .map(|it| (Micros::ZERO, it))

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use record::micros::{Micros, Window};
+use record::offenders::ViolationRule;
 use record::result::{Protocol, RunInfo};
 use record::timeline::Capability;
-use record::unwanted::Unwanted;
 
 use crate::expect::{Expectation, Expected};
 use crate::fault::Injection;
@@ -230,9 +230,9 @@ impl Scenario {
     }
 
     /// What single agents should not do, by what is expected.
-    pub fn unwanted(&self) -> Vec<Unwanted> {
+    pub fn unwanted(&self) -> Vec<ViolationRule> {
         let expected = self.expect.iter().map(|expectation| &expectation.expected);
-        let mut all: Vec<Unwanted> = Vec::new();
+        let mut all: Vec<ViolationRule> = Vec::new();
         for unwanted in expected.filter_map(|expected| expected.unwanted(self.window())) {
             if !all.contains(&unwanted) {
                 all.push(unwanted);

@@ -1,7 +1,7 @@
 //! The steps, expectations and invariants that a run skips because its external target lacks a capability.
 
 use protocol::pbx::operation::OperationKind;
-use record::judgement::Judgement;
+use record::evaluation::Evaluation;
 use record::label::Label as _;
 use record::timeline::{Capability, Unavailable};
 use record::verdict::Verdict;
@@ -201,7 +201,7 @@ impl<'a> Skips<'a> {
 
 impl Skip<'_> {
     /// Replaces the verdict of `judgement` with `skipped`.
-    pub fn apply(self, judgement: &mut Judgement) {
+    pub fn apply(self, judgement: &mut Evaluation) {
         judgement.verdict = Verdict::Skipped;
         (judgement.figure, judgement.of, judgement.broke) = (None, None, None);
         self.reason.clone_into(&mut judgement.place);

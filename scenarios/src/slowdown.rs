@@ -1,8 +1,8 @@
 //! Detects a portal that slows down over time although its load does not grow.
 
 use record::capacity::Measurement;
-use record::judgement::grouped;
-use record::latencies::Kept;
+use record::evaluation::grouped;
+use record::latencies::LatencyKind;
 use record::micros::Window;
 use record::series::Gauge;
 use record::{Endpoint, Micros, RunResult, Verdict};
@@ -77,7 +77,7 @@ fn trend(result: &RunResult, endpoint: Endpoint, steps: &[Window]) -> Option<Str
     let at = |window, quantile| {
         series
             .latencies()
-            .quantile(Kept::Response(Some(endpoint)), window, quantile)
+            .quantile(LatencyKind::Response(Some(endpoint)), window, quantile)
     };
     let (before, after) = (at(early, 0.5)?, at(late, 0.5)?);
     // Three standard errors of the median's rank.
@@ -89,7 +89,9 @@ fn trend(result: &RunResult, endpoint: Endpoint, steps: &[Window]) -> Option<Str
     };
     let is_lasting = halves(thirds[1])?.iter().min()?.0 as f64
         >= 1.5 * halves(thirds[0])?.iter().max()?.0 as f64;
-    let lateness = series.latencies().quantile(Kept::Lateness, late, 0.5);
+    let lateness = series
+        .latencies()
+        .quantile(LatencyKind::Lateness, late, 0.5);
     (is_slower(before, after, 2, lateness) && is_significant && is_lasting).then(|| {
         format!(
             "the portal slowed down: the median {endpoint} took {before} from {} to {}, and {after} from {} to {}",

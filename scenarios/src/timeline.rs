@@ -10,11 +10,11 @@ use protocol::id::{AddonName, AgentVersion, NodeName, OperationId, ReleaseVersio
 use protocol::json::JsonError;
 use protocol::pbx::operation::{OperationKind, OperationOffer, ParamsError};
 use protocol::seal::Sealed;
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use record::label::{ByLabel, Label as _};
 use record::result::Protocol;
 use record::series::Gauge;
-use record::{Account, Outcome};
+use record::{Outcome, RequestCounters};
 
 use crate::fault::Injection;
 use crate::form::leaf::{Count, Span, duration_text, words};
@@ -78,16 +78,21 @@ table! {
 
 impl Condition {
     /// Whether a fleet of `agents` with these gauges and counters meets it.
-    pub fn is_met(&self, agents: u64, gauges: &ByLabel<Gauge, u64>, account: &Account) -> bool {
+    pub fn is_met(
+        &self,
+        agents: u64,
+        gauges: &ByLabel<Gauge, u64>,
+        account: &RequestCounters,
+    ) -> bool {
         self.is_reached(agents, self.progress(gauges, account))
     }
 
     /// The number of agents or requests that count towards it. The numbers of several shards add up.
-    pub fn progress(&self, gauges: &ByLabel<Gauge, u64>, account: &Account) -> u64 {
+    pub fn progress(&self, gauges: &ByLabel<Gauge, u64>, account: &RequestCounters) -> u64 {
         match self {
             Self::Agents(it) => gauges[it.state],
             Self::Requests(it) => match it.endpoint {
-                Some(endpoint) => account.line(endpoint).ended[it.outcome],
+                Some(endpoint) => account.endpoint(endpoint).ended[it.outcome],
                 None => account.total().ended[it.outcome],
             },
         }

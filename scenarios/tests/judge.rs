@@ -13,11 +13,11 @@ use protocol::time::Timestamp;
 use record::agents::AgentName;
 use record::fleet::{Fleet, Recovery};
 use record::micros::Micros;
+use record::offenders::Offenders;
 use record::outcome::Outcome;
 use record::recorder::Recorder;
-use record::result::{IndexRange, PopulationPart, Protocol, RefereeReport, RunInfo, RunResult};
+use record::result::{IndexRange, InvariantReport, PopulationPart, Protocol, RunInfo, RunResult};
 use record::samples::Sample;
-use record::unwanted::Offenders;
 use record::verdict::Verdict;
 use scenario::{Evidence, Overrides, Scenario};
 
@@ -99,8 +99,8 @@ fn run(change: impl Fn(u64) -> (u64, Outcome)) -> RunResult {
         enrolled: 10,
         ..Fleet::default()
     };
-    result.fill(recorder.recorded().clone(), fleet);
-    result.referees = vec![RefereeReport {
+    result.fill(recorder.metrics().clone(), fleet);
+    result.referees = vec![InvariantReport {
         number: 6,
         name: "pace".to_owned(),
         owed: true,
@@ -134,7 +134,7 @@ fn name(agent: u64) -> AgentName {
 /// Two syncs a second; from the 40th on they fail; in the 60th and the 61st everybody is back at once, and late.
 fn bad_day(scenario: &Scenario) -> RunResult {
     let mut result = run(well);
-    let mut recorder = Recorder::new(result.run.window).with_excerpts(scenario.excerpts());
+    let mut recorder = Recorder::new(result.run.window).with_windows(scenario.excerpts());
     for second in 0..100 {
         let (count, late_ms, outcome) = match second {
             40..60 => (2, 1, Outcome::Reset),
@@ -152,27 +152,27 @@ fn bad_day(scenario: &Scenario) -> RunResult {
     recovery.owed = 10;
     for agent in 0..9 {
         let took = Micros::from_seconds(agent + 1);
-        recovery.is_back(|| name(agent), took);
+        recovery.record(|| name(agent), took);
         let (since, until) = (Micros::from_seconds(40), recovery.after + took);
         fleet.syncs.staleness.gap(until.since(since));
-        for excerpt in recorder.excerpts_mut() {
-            if let Some(gap) = excerpt.window.lasted(since, until) {
+        for excerpt in recorder.windows_mut() {
+            if let Some(gap) = excerpt.window.clamped_duration(since, until) {
                 excerpt.syncs.staleness.gap(gap);
             }
         }
         for offenders in &mut fleet.unwanted {
-            if let Some((at, gap)) = offenders.of.gap(since, until, result.run.window) {
-                offenders.agents.see_since(at, gap, || name(agent));
+            if let Some((at, gap)) = offenders.of.check_sync_gap(since, until, result.run.window) {
+                offenders.agents.record_at(at, gap, || name(agent));
             }
         }
     }
-    recovery.worst.see(Micros::from_seconds(40), || name(9));
+    recovery.worst.record(Micros::from_seconds(40), || name(9));
     fleet.recoveries.push(recovery);
     fleet.enrolled = 9;
-    fleet.not_enrolled.see(Micros::ZERO, || name(3));
+    fleet.not_enrolled.record(Micros::ZERO, || name(3));
     fleet.results.once = 9;
     fleet.results.missing = 1;
-    result.fill(recorder.recorded().clone(), fleet);
+    result.fill(recorder.metrics().clone(), fleet);
     result
 }
 
@@ -299,7 +299,7 @@ fn without_data_there_is_no_verdict() {
 
     // A referee that is owed and saw nothing, or is not there at all.
     for referees in [
-        vec![RefereeReport {
+        vec![InvariantReport {
             judged: 0,
             ..run(well).referees.remove(0)
         }],
@@ -489,7 +489,7 @@ fn with_a_busy_second(count: u64) -> RunResult {
         agents: 100,
         ..result.fleet.clone()
     };
-    result.fill(recorder.recorded().clone(), fleet);
+    result.fill(recorder.metrics().clone(), fleet);
     result
 }
 
@@ -561,7 +561,7 @@ fn a_part_is_judged_by_what_is_in_it_in_a_run_of_any_length() {
         let scenario = scenario.unwrap_or_else(|e| panic!("{e}"));
         let mut result = run(well);
         result.run.window = scenario.window();
-        let mut recorder = Recorder::new(scenario.window()).with_excerpts(scenario.excerpts());
+        let mut recorder = Recorder::new(scenario.window()).with_windows(scenario.excerpts());
         for second in [60, 61, 62, 63, scenario.duration.as_secs() - 1] {
             let (late_ms, outcome) = match second {
                 60 => (1, Outcome::Reset),
@@ -570,10 +570,10 @@ fn a_part_is_judged_by_what_is_in_it_in_a_run_of_any_length() {
             };
             request(&mut recorder, second, late_ms, outcome);
         }
-        result.fill(recorder.recorded().clone(), result.fleet.clone());
+        result.fill(recorder.metrics().clone(), result.fleet.clone());
         scenario.judge(&mut result);
         let told = result.expectations.iter().map(|one| {
-            let came = one.came().unwrap_or_default();
+            let came = one.formatted_value().unwrap_or_default();
             format!("{} {came} ({})", one.verdict, one.place)
         });
         assert_eq!(
@@ -648,7 +648,7 @@ fn an_invariant_that_broke_outweighs_what_held() {
         "FAIL 1 identities are duplicated or shared between agents",
     );
     let (at, span) = (Micros::from_seconds(3), Micros::ZERO);
-    doubled.fleet.doubled.see_since(at, span, || name(7));
+    doubled.fleet.doubled.record_at(at, span, || name(7));
     let line =
         "FAIL 1 identities are duplicated or shared between agents, broken first at 3 s, by n-7";
     check(&mut doubled, 6, line);
@@ -658,7 +658,7 @@ fn an_invariant_that_broke_outweighs_what_held() {
 #[test]
 fn a_generator_that_was_late_is_no_proof_against_an_agent() {
     let leaders = |mut result: RunResult| {
-        result.referees.push(RefereeReport {
+        result.referees.push(InvariantReport {
             number: 13,
             name: "leaders".to_owned(),
             breaches: 1,

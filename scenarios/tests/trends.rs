@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
 use record::capacity::{Measurement, Purpose};
-use record::figures::Distribution;
 use record::micros::Window;
 use record::result::RunInfo;
 use record::series::Gauge;
+use record::statistics::Distribution;
 use record::{
     Decision, Endpoint, Exit, Fleet, Micros, Outcome, Recorder, RunResult, Sample, Verdict,
 };
@@ -91,7 +91,7 @@ fn run(mut at: impl FnMut(u64) -> Second) -> RunResult {
         agents: 100,
         ..Fleet::default()
     };
-    result.fill(recorder.recorded().clone(), fleet);
+    result.fill(recorder.metrics().clone(), fleet);
     scenario.judge(&mut result);
     result
 }

@@ -1,6 +1,7 @@
-//! Single agents, for whoever wants to see what one of them does: asked for by a live screen, answered by the fleet, and in
-//! no result, which has the names of a few at most. What is shown is a page of a list, so it costs the same in a fleet of
-//! any size.
+//! Per-agent details for the live dashboard, which queries them from the fleet.
+//!
+//! They are not stored in the result, which names only a few agents. Queries are paginated, so
+//! their cost does not depend on the fleet size.
 
 use std::collections::VecDeque;
 
@@ -14,133 +15,129 @@ use crate::micros::Micros;
 use crate::outcome::Outcome;
 use crate::series::Gauge;
 
-/// How many events of one agent are kept.
+/// Maximum number of events stored for one agent.
 pub const EVENTS_KEPT: usize = 500;
 
-/// What is to be shown of the agents.
+/// A request for one page of the agent list.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct AgentsAsked {
-    /// Only those that have this in their node's or cluster's name, in the name of their state, or in why they are idle;
-    /// all where it is empty. Capitals are as good as small letters.
+pub struct AgentQuery {
+    /// A case-insensitive substring of the node name, cluster name, state or idle reason. An empty
+    /// filter matches all agents.
     pub filter: String,
-    /// How many of those to leave out before the first that is shown.
+    /// The number of matching agents to skip.
     pub skip: u64,
-    /// How many to show at most.
+    /// The maximum number of agents to return.
     pub rows: u64,
-    /// The one whose events are followed from now on.
+    /// The agent whose events are recorded from now on.
     pub followed: Option<AgentName>,
 }
 
 /// An agent's cluster and node name, unique within a run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct AgentName {
-    /// Its cluster.
+    /// The cluster name.
     pub cluster: String,
-    /// Its node.
+    /// The node name.
     pub node: String,
 }
 
 labels! {
-    /// Why an agent is idle.
+    /// The reason that an agent is idle.
     pub enum IdleWhy as "idle reason" {
-        /// Its identity is revoked.
+        /// The identity was revoked.
         Revoked = "revoked",
-        /// Its token was refused too often.
+        /// The token was rejected too many times.
         TokenRefused = "token_refused",
-        /// Its enrollment was refused too often.
+        /// The enrollment was rejected too many times.
         EnrollmentRefused = "enrollment_refused",
-        /// Its node has booted another image than its release's.
+        /// The booted image does not match the node's release.
         ImageMismatch = "image_mismatch",
-        /// Who it was cannot be read any more.
+        /// The stored identity is unreadable.
         IdentityLost = "identity_lost",
-        /// It has neither an identity nor a token.
+        /// The agent has neither an identity nor a token.
         NoToken = "no_token",
     }
 }
 
-/// What was asked for.
+/// One page of the agent list, in response to an [`AgentQuery`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct AgentsShown {
-    /// The filter that this answers.
+pub struct AgentPage {
+    /// The query's filter.
     pub filter: String,
-    /// How many the filter lets through.
+    /// The number of agents that match the filter.
     pub matching: u64,
-    /// How many of those come before the first that is here.
+    /// The number of matching agents before this page.
     pub skipped: u64,
-    /// The agents.
     pub rows: Vec<AgentRow>,
-    /// The events of the one that is followed.
+    /// The events of the followed agent.
     pub followed: Option<AgentLog>,
 }
 
-/// An agent at a moment.
+/// An agent's current state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AgentRow {
-    /// Who it is.
     pub name: AgentName,
-    /// What it is.
     pub state: Gauge,
-    /// Why it is idle; none where it is not.
+    /// Set only if the agent is idle.
     #[serde(default)]
     pub idle: Option<IdleWhy>,
-    /// Whether it has an operation that runs.
+    /// Whether an operation is running.
     pub operating: bool,
-    /// How long ago it synced; none if it never has.
+    /// Time since the last sync; `None` if the agent has never synced.
     pub synced_ago: Option<Micros>,
-    /// The generation of the document that it has in force; 0 for none.
+    /// The generation of the applied document; 0 if there is none.
     pub generation: u64,
-    /// Its last call, and how it ended.
+    /// The endpoint and outcome of the last request.
     pub last_call: Option<(Endpoint, Outcome)>,
-    /// How far its clock was off when the run began.
+    /// The agent's clock offset at the start of the run.
     pub clock_offset_ms: i64,
 }
 
-/// The events of an agent since it is followed.
+/// An agent's events since it was selected for following.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentLog {
-    /// Who it is.
     pub name: AgentName,
-    /// The last [`EVENTS_KEPT`] of them.
+    /// The latest [`EVENTS_KEPT`] events.
     pub events: VecDeque<AgentEvent>,
 }
 
-/// Something that an agent has done, or that has happened to it.
+/// An event in an agent's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentEvent {
     /// Time since the start of the run.
     pub at: Micros,
-    /// A description.
+    /// A description of the event.
     pub what: String,
 }
 
-impl AgentsAsked {
-    /// Whether an agent is let through by the filter.
-    pub fn lets_through(&self, name: &AgentName, state: Gauge, idle: Option<IdleWhy>) -> bool {
-        let wanted = self.filter.to_lowercase();
-        let why = idle.map_or("", IdleWhy::label);
-        let words = [&name.node, &name.cluster, state.label(), why];
-        // A name is typed as it is read: `backing off` for `backing_off`.
-        let has = |word: &&str| {
-            let word = word.to_lowercase();
-            word.contains(&wanted) || word.replace('_', " ").contains(&wanted)
+impl AgentQuery {
+    /// Whether an agent matches the filter.
+    pub fn matches(&self, name: &AgentName, state: Gauge, idle: Option<IdleWhy>) -> bool {
+        let needle = self.filter.to_lowercase();
+        let idle_reason = idle.map_or("", IdleWhy::label);
+        let fields = [&name.node, &name.cluster, state.label(), idle_reason];
+        // Also match the displayed form of a label, such as `backing off` for `backing_off`.
+        let contains_needle = |field: &&str| {
+            let field = field.to_lowercase();
+            field.contains(&needle) || field.replace('_', " ").contains(&needle)
         };
-        wanted.is_empty() || words.iter().any(has)
+        needle.is_empty() || fields.iter().any(contains_needle)
     }
 
-    /// What is left to ask for where another part of the fleet has shown this.
+    /// The query for the next shard, after earlier shards have returned `page`.
     #[must_use]
-    pub fn beyond(&self, shown: &AgentsShown) -> Self {
+    pub fn remaining_after(&self, page: &AgentPage) -> Self {
         Self {
-            skip: self.skip.saturating_sub(shown.matching),
-            rows: self.rows.saturating_sub(shown.rows.len() as u64),
+            skip: self.skip.saturating_sub(page.matching),
+            rows: self.rows.saturating_sub(page.rows.len() as u64),
             ..self.clone()
         }
     }
 }
 
-impl AgentsShown {
-    /// Adds what the next part of the fleet shows.
-    pub fn add(&mut self, next: AgentsShown) {
+impl AgentPage {
+    /// Appends the next shard's page.
+    pub fn add(&mut self, next: AgentPage) {
         self.matching += next.matching;
         self.skipped += next.skipped;
         self.rows.extend(next.rows);
@@ -149,12 +146,15 @@ impl AgentsShown {
 }
 
 impl AgentLog {
-    /// Takes in an event; the oldest makes room.
-    pub fn push(&mut self, at: Micros, what: String) {
+    /// Appends an event, and evicts the oldest one if the log is full.
+    pub fn push(&mut self, at: Micros, description: String) {
         if self.events.len() == EVENTS_KEPT {
             self.events.pop_front();
         }
-        self.events.push_back(AgentEvent { at, what });
+        self.events.push_back(AgentEvent {
+            at,
+            what: description,
+        });
     }
 }
 
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_looks_at_names_and_states() {
+    fn filter_matches_names_and_states() {
         let rows = [
             ("", Gauge::Healthy, true),
             ("des-7", Gauge::Healthy, true),
@@ -181,38 +181,38 @@ mod tests {
             ("nodes-8", Gauge::Healthy, false),
         ];
         for (filter, state, expected) in rows {
-            let asked = AgentsAsked {
+            let query = AgentQuery {
                 filter: filter.to_owned(),
-                ..AgentsAsked::default()
+                ..AgentQuery::default()
             };
             assert_eq!(
-                asked.lets_through(&name("nodes-7"), state, None),
+                query.matches(&name("nodes-7"), state, None),
                 expected,
                 "{filter}"
             );
         }
         for (filter, expected) in [("revoked", true), ("idle", true), ("token", false)] {
-            let asked = AgentsAsked {
+            let query = AgentQuery {
                 filter: filter.to_owned(),
-                ..AgentsAsked::default()
+                ..AgentQuery::default()
             };
-            let why = Some(IdleWhy::Revoked);
-            let is_let = asked.lets_through(&name("nodes-7"), Gauge::Idle, why);
-            assert_eq!(is_let, expected, "{filter}");
+            let idle_reason = Some(IdleWhy::Revoked);
+            let is_match = query.matches(&name("nodes-7"), Gauge::Idle, idle_reason);
+            assert_eq!(is_match, expected, "{filter}");
         }
     }
 
-    // However a fleet is split, a page of it is the same page.
+    // A page must not depend on how the fleet is sharded.
     #[test]
-    fn parts_of_a_fleet_show_one_list() {
-        let all: Vec<AgentName> = (0..10).map(|at| name(&format!("n-{at}"))).collect();
-        let show = |agents: &[AgentName], asked: &AgentsAsked| {
-            let skipped = asked.skip.min(agents.len() as u64);
+    fn pagination_spans_shards() {
+        let all: Vec<AgentName> = (0..10).map(|index| name(&format!("n-{index}"))).collect();
+        let paginate = |agents: &[AgentName], query: &AgentQuery| {
+            let skipped = query.skip.min(agents.len() as u64);
             let rows = agents
                 .iter()
                 .skip(skipped as usize)
-                .take(asked.rows as usize);
-            AgentsShown {
+                .take(query.rows as usize);
+            AgentPage {
                 filter: String::new(),
                 matching: agents.len() as u64,
                 skipped,
@@ -232,29 +232,29 @@ mod tests {
             }
         };
         for (skip, rows) in [(0, 10), (0, 3), (2, 3), (3, 1), (4, 9), (9, 5), (12, 2)] {
-            let asked = AgentsAsked {
+            let query = AgentQuery {
                 skip,
                 rows,
-                ..AgentsAsked::default()
+                ..AgentQuery::default()
             };
-            for border in 0..=10 {
-                let (first, second) = all.split_at(border);
-                let mut shown = show(first, &asked);
-                let next = show(second, &asked.beyond(&shown));
-                shown.add(next);
-                assert_eq!(shown, show(&all, &asked), "{skip} {rows} {border}");
+            for split in 0..=10 {
+                let (first, second) = all.split_at(split);
+                let mut page = paginate(first, &query);
+                let next = paginate(second, &query.remaining_after(&page));
+                page.add(next);
+                assert_eq!(page, paginate(&all, &query), "{skip} {rows} {split}");
             }
         }
     }
 
     #[test]
-    fn the_oldest_event_makes_room() {
+    fn log_evicts_oldest_event() {
         let mut log = AgentLog {
             name: name("n"),
             events: VecDeque::new(),
         };
-        for at in 0..=EVENTS_KEPT as u64 {
-            log.push(Micros(at), at.to_string());
+        for time in 0..=EVENTS_KEPT as u64 {
+            log.push(Micros(time), time.to_string());
         }
         assert_eq!(log.events.len(), EVENTS_KEPT);
         assert_eq!(log.events[0].what, "1");

@@ -1,127 +1,125 @@
-//! The bucket of time that runs: a second, or in a long run as many as a bucket of its series spans. A request is counted
-//! here and nowhere else at first; once the bucket is over, its sums are added to whatever is kept by the second.
+//! The current time bucket: one second, or the series' bucket width in a long run. Requests are
+//! counted here first, and the totals are added to the time series when the bucket ends.
 //!
-//! So telling a request costs a few increments of counters that are close to each other, however much is kept, and a bucket
-//! in which little happens costs little.
+//! Recording a request therefore costs only a few increments of adjacent counters, regardless of
+//! the amount of stored data, and a nearly empty bucket is cheap to flush.
 
 use protocol::endpoint::Endpoint;
 
-use crate::account::Line;
+use crate::counters::EndpointCounters;
 use crate::label::ByLabel;
-use crate::latencies::Counters;
+use crate::latencies::DenseBins;
 use crate::micros::Micros;
 use crate::samples::Sample;
 use crate::series::Width;
 
-/// What one worker has counted of one bucket.
+/// One worker's counts for one time bucket.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Bucket {
-    /// The start time.
-    from: Micros,
+    start: Micros,
     length: Micros,
-    /// Intended → started, of requests that ended in it.
-    pub(crate) lateness: Counters,
-    calls: ByLabel<Endpoint, Calls>,
+    /// Delay from scheduled to actual start, for requests that finished in this bucket.
+    pub(crate) lateness: DenseBins,
+    endpoints: ByLabel<Endpoint, EndpointMetrics>,
 }
 
-/// What was counted of the requests of one endpoint.
+/// The counts of one endpoint in a bucket.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Calls {
-    /// Whether anything was.
-    any: bool,
-    /// Requests that were due, were started and ended.
-    pub(crate) line: Line,
-    /// Intended → last byte in, of those that got what they asked for.
-    pub(crate) response: Counters,
-    /// First byte out → last byte in, of the same.
-    pub(crate) service: Counters,
+pub(crate) struct EndpointMetrics {
+    /// Whether any request was counted.
+    is_used: bool,
+    pub(crate) counters: EndpointCounters,
+    /// Time from scheduled start to last byte received, for successful requests.
+    pub(crate) response: DenseBins,
+    /// Time from first byte sent to last byte received, for successful requests.
+    pub(crate) service: DenseBins,
 }
 
 impl Bucket {
-    /// The start time.
-    pub(crate) fn from(&self) -> Micros {
-        self.from
+    pub(crate) fn start(&self) -> Micros {
+        self.start
     }
 
-    /// Whether a moment is in it.
     #[inline]
-    pub(crate) fn holds(&self, at: Micros) -> bool {
-        at.0.wrapping_sub(self.from.0) < self.length.0
+    pub(crate) fn contains(&self, at: Micros) -> bool {
+        at.0.wrapping_sub(self.start.0) < self.length.0
     }
 
-    /// Counts a request that was due in it.
+    /// Counts a request that was scheduled in this bucket.
     #[inline]
     pub(crate) fn planned(&mut self, endpoint: Endpoint) {
-        self.of(endpoint).line.planned += 1;
+        self.endpoint_mut(endpoint).counters.planned += 1;
     }
 
-    /// Counts a request that was started in it.
+    /// Counts a request that started in this bucket.
     #[inline]
     pub(crate) fn started(&mut self, endpoint: Endpoint) {
-        self.of(endpoint).line.started += 1;
+        self.endpoint_mut(endpoint).counters.started += 1;
     }
 
-    /// Counts a request that ended in it.
+    /// Counts a request that finished in this bucket.
     #[inline]
     pub(crate) fn ended(&mut self, sample: &Sample) {
-        let calls = self.count_end(sample);
+        let metrics = self.count_end(sample);
         if sample.outcome.is_success() {
-            calls.response.count(sample.ended.since(sample.intended));
+            metrics.response.record(sample.ended.since(sample.intended));
             if let Some(first_byte_out) = sample.first_byte_out {
-                calls.service.count(sample.ended.since(first_byte_out));
+                metrics.service.record(sample.ended.since(first_byte_out));
             }
         }
     }
 
     /// Counts the end of a request without its latency.
     #[inline]
-    pub(crate) fn count_end(&mut self, sample: &Sample) -> &mut Calls {
-        self.lateness.count(sample.started.since(sample.intended));
-        let calls = self.of(sample.endpoint);
-        calls.line.ended[sample.outcome] += 1;
-        calls
+    pub(crate) fn count_end(&mut self, sample: &Sample) -> &mut EndpointMetrics {
+        self.lateness.record(sample.started.since(sample.intended));
+        let metrics = self.endpoint_mut(sample.endpoint);
+        metrics.counters.ended[sample.outcome] += 1;
+        metrics
     }
 
     #[inline]
-    fn of(&mut self, endpoint: Endpoint) -> &mut Calls {
-        let calls = &mut self.calls[endpoint];
-        calls.any = true;
-        calls
+    fn endpoint_mut(&mut self, endpoint: Endpoint) -> &mut EndpointMetrics {
+        let metrics = &mut self.endpoints[endpoint];
+        metrics.is_used = true;
+        metrics
     }
 
-    /// The endpoints of which anything was counted.
-    pub(crate) fn calls(&self) -> impl Iterator<Item = (Endpoint, &Calls)> {
-        self.calls.iter().filter(|(_, calls)| calls.any)
+    /// The endpoints with any counts.
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = (Endpoint, &EndpointMetrics)> {
+        self.endpoints.iter().filter(|(_, metrics)| metrics.is_used)
     }
 
-    /// Whether nothing was counted.
     pub(crate) fn is_empty(&self) -> bool {
-        self.calls().next().is_none()
+        self.endpoints().next().is_none()
     }
 
-    /// Forgets what it counted.
     pub(crate) fn clear(&mut self) {
         self.lateness.clear();
-        for (_, calls) in self.calls.iter_mut().filter(|(_, calls)| calls.any) {
-            calls.any = false;
-            calls.line.clear();
-            calls.response.clear();
-            calls.service.clear();
+        for (_, metrics) in self
+            .endpoints
+            .iter_mut()
+            .filter(|(_, metrics)| metrics.is_used)
+        {
+            metrics.is_used = false;
+            metrics.counters.clear();
+            metrics.response.clear();
+            metrics.service.clear();
         }
     }
 
-    /// Becomes the bucket of a moment, which it is not yet, with nothing counted.
-    pub(crate) fn become_that_of(&mut self, at: Micros, width: Width) {
+    /// Clears the bucket and moves it to the interval that contains `at`.
+    pub(crate) fn reset_to(&mut self, at: Micros, width: Width) {
         self.clear();
         self.length = Micros::from_seconds(width.seconds());
-        self.from = Micros(at.0 - at.0 % self.length.0);
+        self.start = Micros(at.0 - at.0 % self.length.0);
     }
 
-    /// One that has counted the end of one request.
+    /// A bucket with one finished request.
     #[cfg(test)]
-    pub(crate) fn of_one(sample: &Sample) -> Self {
+    pub(crate) fn from_sample(sample: &Sample) -> Self {
         let mut bucket = Bucket::default();
-        bucket.become_that_of(sample.ended, Width::default());
+        bucket.reset_to(sample.ended, Width::default());
         bucket.ended(sample);
         bucket
     }

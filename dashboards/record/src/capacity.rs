@@ -3,10 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::figures::Distribution;
-use crate::judgement::{Quantity, grouped};
+use crate::evaluation::{Quantity, grouped};
 use crate::label::labels;
 use crate::micros::{Micros, Window};
+use crate::statistics::Distribution;
 use crate::verdict::Verdict;
 
 labels! {
@@ -77,7 +77,7 @@ impl Measurement {
         self.verdict == Verdict::Pass
     }
 
-    /// Its row in a table of measurements.
+    /// The cells of this measurement's table row.
     pub fn cells(&self) -> [String; 8] {
         fn or_dash(value: Option<impl ToString>) -> String {
             value.map_or_else(|| "-".to_owned(), |it| it.to_string())

@@ -1,111 +1,70 @@
-//! The metric catalogue: every metric once, with its name, kind, unit, labels and help.
+//! The metric catalogue, which defines each metric's name, type, unit, labels and help text.
 //!
-//! Programs that expose metrics and machines that note things name them here, so that logs, metrics and dashboards
-//! cannot disagree, and a dashboard can be drawn from the catalogue. Names follow Prometheus: units last, in base units,
-//! counters end in `_total`. Labels are closed sets; an ID is never one.
+//! Binaries and state machines refer to metrics through this module, so that logs, metrics and
+//! dashboards agree and a dashboard can be generated from it. Names follow the Prometheus
+//! conventions: a suffix for the base unit, and `_total` for counters. Label values come from
+//! closed sets and are never IDs.
 
 use crate::label::{Label, labels};
 
 labels! {
-    /// A metric.
+    /// A metric. [`Metric::help`] describes each one.
     pub enum Metric as "metric" {
-        /// Scheduled requests.
         LoadgenRequestsPlanned = "loadgen_requests_planned_total",
-        /// Requests that were due and never started.
         LoadgenRequestsDropped = "loadgen_requests_dropped_total",
-        /// Requests that were started.
         LoadgenRequestsStarted = "loadgen_requests_started_total",
-        /// Requests that ended.
         LoadgenRequestsEnded = "loadgen_requests_ended_total",
-        /// Intended → started.
         LoadgenLateness = "loadgen_lateness_seconds",
-        /// First byte out → end.
         LoadgenService = "loadgen_service_seconds",
-        /// Intended → end.
         LoadgenResponse = "loadgen_response_seconds",
-        /// A connection, from the name to the end of TLS.
         LoadgenConnect = "loadgen_connect_seconds",
-        /// Agents by what they are at the moment.
         LoadgenAgents = "loadgen_agents",
 
-        /// Starts of an agent.
         AgentBoots = "agent_boots_total",
-        /// Calls that ended.
         AgentCalls = "agent_calls_total",
-        /// Waits after a failure.
         AgentBackoffs = "agent_backoffs_total",
-        /// Waits that the portal asked for.
         AgentPortalWaits = "agent_portal_waits_total",
-        /// Corrections of the clock offset.
         AgentClockCorrections = "agent_clock_corrections_total",
-        /// Requests signed again with the next timestamp.
         AgentResigns = "agent_resigns_total",
-        /// Times that an agent took itself as revoked.
         AgentRevocations = "agent_revocations_total",
-        /// Times that an agent gave up its enrollment.
         AgentEnrollmentsGivenUp = "agent_enrollments_given_up_total",
-        /// Enrollments completed.
         AgentEnrollments = "agent_enrollments_total",
-        /// Answers that said that the protocol is too old.
         AgentProtocolTooOld = "agent_protocol_too_old_total",
-        /// Documents that were dealt with.
         AgentDocuments = "agent_documents_total",
-        /// Operations that ended.
         AgentOperations = "agent_operations_total",
-        /// Steps that ended.
         AgentSteps = "agent_steps_total",
-        /// Rotations of the keys completed.
         AgentKeyRotations = "agent_key_rotations_total",
-        /// Events given up because the portal does not take them.
         AgentEventsUndeliverable = "agent_events_undeliverable_total",
-        /// Durable records that could not be written.
         AgentStoreFailures = "agent_store_failures_total",
-        /// Tasks of the host that failed.
         AgentTaskFailures = "agent_task_failures_total",
 
-        /// Requests that reached the portal.
         PortalRequests = "mock_portal_requests_total",
-        /// Answers that the portal gave.
         PortalAnswers = "mock_portal_answers_total",
-        /// From the whole request to the answer.
         PortalAnswer = "mock_portal_answer_seconds",
-        /// Agents by their state at the portal.
         PortalAgents = "mock_portal_agents",
-        /// Clusters that tokens have named.
         PortalClusters = "mock_portal_clusters",
-        /// Tokens that were made and not used yet.
         PortalTokens = "mock_portal_tokens",
-        /// Signatures in the replay memory.
         PortalReplayMemory = "mock_portal_replay_memory_entries",
-        /// Signatures for which the replay memory has room.
         PortalReplayCapacity = "mock_portal_replay_memory_capacity_entries",
-        /// Agents' connections that are open.
         PortalConnections = "mock_portal_connections",
-        /// Secrets that were sealed.
         PortalSeals = "mock_portal_seals_total",
-        /// Operations by kind and state.
         PortalOperations = "mock_portal_operations",
-        /// Events that came again.
         PortalEventsRepeated = "mock_portal_events_repeated_total",
-        /// Requests that the journal no longer has.
         PortalJournalDropped = "mock_portal_journal_dropped_total",
     }
 }
 
 labels! {
-    /// What a metric is.
+    /// A Prometheus metric type.
     pub enum Type as "metric type" {
-        /// It only grows.
         Counter = "counter",
-        /// It goes up and down.
         Gauge = "gauge",
-        /// A distribution.
         Histogram = "histogram",
     }
 }
 
 labels! {
-    /// By what a metric is told apart.
+    /// A Prometheus label name.
     pub enum Dimension as "dimension" {
         /// [`protocol::endpoint::Endpoint`].
         Endpoint = "endpoint",
@@ -113,7 +72,7 @@ labels! {
         Outcome = "outcome",
         /// `full` or `resumed`.
         Handshake = "handshake",
-        /// A state of what is counted: closed where it is defined.
+        /// The state of the counted item. Each metric has its own closed set of states.
         State = "state",
         /// [`protocol::pbx::sync::DocumentResult`].
         Result = "result",
@@ -125,12 +84,11 @@ labels! {
 }
 
 impl Metric {
-    /// The name, as it is scraped.
+    /// The name under which the metric is scraped.
     pub fn name(self) -> &'static str {
         self.label()
     }
 
-    /// What it is.
     pub fn kind(self) -> Type {
         match self {
             Metric::LoadgenAgents
@@ -175,7 +133,7 @@ impl Metric {
         }
     }
 
-    /// By what it is told apart.
+    /// The metric's label names, in order.
     pub fn dimensions(self) -> &'static [Dimension] {
         use Dimension::{Endpoint, Handshake, Kind, Outcome, Result, State, Step};
         match self {
@@ -219,7 +177,7 @@ impl Metric {
         }
     }
 
-    /// What it says, in one sentence.
+    /// A one-sentence description.
     pub fn help(self) -> &'static str {
         match self {
             Metric::LoadgenRequestsPlanned => "Scheduled requests.",
@@ -274,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_say_kind_and_unit() {
+    fn names_are_unique_and_have_conventional_suffixes() {
         let names: BTreeSet<&str> = Metric::ALL.iter().map(|m| m.name()).collect();
         assert_eq!(names.len(), Metric::ALL.len());
         for metric in Metric::ALL {

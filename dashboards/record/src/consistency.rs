@@ -1,33 +1,36 @@
-//! Whether a result agrees with itself: what was added up is the sum, and the verdict is one that the rest can have.
+//! Checks that a result is internally consistent: totals match their parts, and the verdict matches
+//! the data.
 //!
-//! A result file can come from anybody, and a run of this program writes none that contradicts itself. What follows from
-//! the scenario alone (limits of the generator, what may be empty) is not asked here.
+//! Result files are untrusted input, and a real run never writes an inconsistent one. Conditions
+//! that depend on the scenario, such as the generator's limits or the data that may be missing, are
+//! not checked.
 
 use std::fmt;
 
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::account::Line;
-use crate::figures::Figures;
+use crate::counters::EndpointCounters;
+use crate::evaluation::Evaluation;
 use crate::invariant;
-use crate::judgement::Judgement;
 use crate::label::Label as _;
 use crate::outcome::{Class, Outcome};
-use crate::result::{PopulationPart, RefereeReport, RunResult};
+use crate::result::{InvariantReport, PopulationPart, RunResult};
 use crate::series::BUCKETS_MAX;
-use crate::timeline::Became;
-use crate::verdict::{Exit, ORDER, Verdict};
+use crate::statistics::Statistics;
+use crate::timeline::StepStatus;
+use crate::verdict::{Exit, PRECEDENCE, Verdict};
 
-/// No run counts further, and sums of less do not wrap around. Numbers up to it are the same in every reader of JSON.
+/// The largest valid count. No run reaches it, sums of such counts do not overflow, and every JSON
+/// parser represents them exactly.
 pub const COUNT_MAX: u64 = 1 << 53;
 
-/// Where a result contradicts itself.
+/// An inconsistency in a result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contradiction {
-    /// The member, as `figures.endpoints.sync.ended`.
+    /// The field's path, such as `figures.endpoints.sync.ended`.
     pub field: String,
-    /// What it says, and what it should.
+    /// A description with the actual and the expected value.
     pub what: String,
 }
 
@@ -37,101 +40,105 @@ impl fmt::Display for Contradiction {
     }
 }
 
-/// Everything about a result that cannot be true at once.
+/// Returns every inconsistency in a result.
 pub(crate) fn contradictions(result: &RunResult) -> Vec<Contradiction> {
-    let mut found = Found::default();
-    found.more_than_counts(result);
-    if found.0.is_empty() {
-        found.sums(result);
-        found.figures(result);
-        for (at, judgement) in result.expectations.iter().enumerate() {
-            found.judgement(at, judgement);
+    let mut checker = Checker::default();
+    checker.check_count_limits(result);
+    if checker.0.is_empty() {
+        checker.check_sums(result);
+        checker.check_statistics(result);
+        for (index, evaluation) in result.expectations.iter().enumerate() {
+            checker.check_evaluation(index, evaluation);
         }
-        for (at, referee) in result.referees.iter().enumerate() {
-            found.referee(at, referee);
+        for (index, invariant) in result.referees.iter().enumerate() {
+            checker.check_invariant(index, invariant);
         }
-        for (at, population) in result.populations.iter().enumerate() {
-            found.population(at, population);
+        for (index, population) in result.populations.iter().enumerate() {
+            checker.check_population(index, population);
         }
-        found.verdict(result);
+        checker.check_verdict(result);
     }
-    found.0
+    checker.0
 }
 
 #[derive(Default)]
-struct Found(Vec<Contradiction>);
+struct Checker(Vec<Contradiction>);
 
-impl Found {
-    fn push(&mut self, field: impl Into<String>, what: impl Into<String>) {
+impl Checker {
+    fn push(&mut self, field: impl Into<String>, message: impl Into<String>) {
         self.0.push(Contradiction {
             field: field.into(),
-            what: what.into(),
+            what: message.into(),
         });
     }
 
-    /// Whatever is counted is small enough to be added up. Chance begins at any number.
-    fn more_than_counts(&mut self, result: &RunResult) {
+    /// Checks that all counts are small enough to be summed. The seed is exempt, because it can be
+    /// any number.
+    fn check_count_limits(&mut self, result: &RunResult) {
         let mut file = to_json(result);
         file["run"]["seed"] = Value::Null;
-        self.more_than_counts_in(&mut String::new(), &file);
-        let (len, kept) = (result.series.len(), result.series.kept());
-        if len > BUCKETS_MAX || kept > len {
-            let what = format!(
-                "the length is {len}, but {kept} entries exist; the limit is {BUCKETS_MAX}"
+        self.check_count_limits_in(&mut String::new(), &file);
+        let (len, stored_len) = (result.series.len(), result.series.stored_len());
+        if len > BUCKETS_MAX || stored_len > len {
+            let message = format!(
+                "the length is {len}, but {stored_len} entries exist; the limit is {BUCKETS_MAX}"
             );
-            self.push("series.len", what);
+            self.push("series.len", message);
         }
     }
 
-    fn more_than_counts_in(&mut self, path: &mut String, value: &Value) {
-        let before = path.len();
+    fn check_count_limits_in(&mut self, path: &mut String, value: &Value) {
+        let prefix_len = path.len();
         match value {
-            Value::Object(members) => {
-                for (name, member) in members {
-                    push_member(path, name);
-                    self.more_than_counts_in(path, member);
-                    path.truncate(before);
+            Value::Object(fields) => {
+                for (name, field) in fields {
+                    push_field(path, name);
+                    self.check_count_limits_in(path, field);
+                    path.truncate(prefix_len);
                 }
             }
             Value::Array(items) => {
-                for (at, item) in items.iter().enumerate() {
-                    path.push_str(&format!("[{at}]"));
-                    self.more_than_counts_in(path, item);
-                    path.truncate(before);
+                for (index, item) in items.iter().enumerate() {
+                    path.push_str(&format!("[{index}]"));
+                    self.check_count_limits_in(path, item);
+                    path.truncate(prefix_len);
                 }
             }
             Value::Number(number) if number.as_u64().is_some_and(|n| n > COUNT_MAX) => {
-                let what = format!("{number} exceeds the limit of {COUNT_MAX}");
-                self.push(path.clone(), what);
+                let message = format!("{number} exceeds the limit of {COUNT_MAX}");
+                self.push(path.clone(), message);
             }
             _ => {}
         }
     }
 
-    /// What is kept by the second, and what is kept inside the window, against the account of the whole run.
-    fn sums(&mut self, result: &RunResult) {
+    /// Compares the time series and the window's samples with the counters of the whole run.
+    fn check_sums(&mut self, result: &RunResult) {
         let (series, samples) = (&result.series, &result.samples);
         let buckets = 0..series.len();
-        for (endpoint, line) in result.account.lines() {
+        for (endpoint, counters) in result.account.by_endpoint() {
             let sum = |in_bucket: &dyn Fn(usize) -> u64| -> u128 {
-                buckets.clone().map(|at| u128::from(in_bucket(at))).sum()
+                buckets
+                    .clone()
+                    .map(|index| u128::from(in_bucket(index)))
+                    .sum()
             };
-            let planned = sum(&|at| series.planned_in(at, endpoint));
-            self.sum("planned", endpoint, planned, line.planned);
-            let started = sum(&|at| series.started_in(at, endpoint));
-            self.sum("started", endpoint, started, line.started);
-            for (outcome, count) in line.ended.iter() {
-                if series.knows_ends() {
-                    let ended = sum(&|at| series.ended_in(at, endpoint, outcome));
+            let planned = sum(&|index| series.planned_in(index, endpoint));
+            self.check_sum("planned", endpoint, planned, counters.planned);
+            let started = sum(&|index| series.started_in(index, endpoint));
+            self.check_sum("started", endpoint, started, counters.started);
+            for (outcome, count) in counters.ended.iter() {
+                if series.has_end_times() {
+                    let ended = sum(&|index| series.ended_in(index, endpoint, outcome));
                     let field = format!("ended.{endpoint}");
-                    self.sum(&field, outcome, ended, *count);
+                    self.check_sum(&field, outcome, ended, *count);
                 }
-                let inside = samples.count(endpoint, outcome);
-                if inside > *count {
+                let in_window = samples.count(endpoint, outcome);
+                if in_window > *count {
                     self.push(
                         format!("samples.cells.{endpoint}.{outcome}.count"),
                         format!(
-                            "{inside} requests in the measurement window, but {count} in the whole run"
+                            "{in_window} requests in the measurement window, but {count} in the whole run"
                         ),
                     );
                 }
@@ -141,116 +148,117 @@ impl Found {
             let field = format!("samples.cells.{endpoint}.{outcome}");
             let (response, service) = (cell.response.count(), cell.service.count());
             if outcome != Outcome::Aborted && response + cell.injected != cell.count {
-                let what = format!("{response} durations for {} requests", cell.count);
-                self.push(format!("{field}.response"), what);
+                let message = format!("{response} durations for {} requests", cell.count);
+                self.push(format!("{field}.response"), message);
             }
             if service > cell.count {
-                let what = format!("{service} durations for {} requests", cell.count);
-                self.push(format!("{field}.service"), what);
+                let message = format!("{service} durations for {} requests", cell.count);
+                self.push(format!("{field}.service"), message);
             }
         }
         let fleet = &result.fleet;
         if fleet.enrolled > fleet.agents {
-            let what = format!("{} of {} agents", fleet.enrolled, fleet.agents);
-            self.push("fleet.enrolled", what);
+            let message = format!("{} of {} agents", fleet.enrolled, fleet.agents);
+            self.push("fleet.enrolled", message);
         }
         let window = result.run.window;
         if window.from > window.until {
-            let what = format!("it begins at {} and ends at {}", window.from, window.until);
-            self.push("run.window", what);
+            let message = format!("it begins at {} and ends at {}", window.from, window.until);
+            self.push("run.window", message);
         }
     }
 
-    fn sum(&mut self, column: &str, label: impl fmt::Display, sum: u128, whole: u64) {
-        if sum != u128::from(whole) {
+    fn check_sum(&mut self, column: &str, label: impl fmt::Display, sum: u128, total: u64) {
+        if sum != u128::from(total) {
             self.push(
                 format!("series.{column}.{label}"),
-                format!("the time series adds up to {sum}, but the total is {whole}"),
+                format!("the time series adds up to {sum}, but the total is {total}"),
             );
         }
     }
 
-    /// What was computed from what was counted. Another version may have computed it otherwise.
-    fn figures(&mut self, result: &RunResult) {
+    /// Recomputes the statistics. This is skipped for results from another version, which may
+    /// compute them differently.
+    fn check_statistics(&mut self, result: &RunResult) {
         let version = result.run.versions.get("loadgen").map(String::as_str);
         if version != Some(env!("CARGO_PKG_VERSION")) {
             return;
         }
-        let due = Figures::of(
+        let expected = Statistics::of(
             result.run.window,
             &result.series,
             &result.samples,
             &result.fleet,
         );
-        if due != result.figures {
+        if expected != result.figures {
             let mut path = "figures".to_owned();
-            self.differs(&mut path, &to_json(&result.figures), &to_json(&due));
+            self.check_equal(&mut path, &to_json(&result.figures), &to_json(&expected));
         }
     }
 
-    fn differs(&mut self, path: &mut String, says: &Value, due: &Value) {
-        let before = path.len();
-        match (says, due) {
-            (Value::Object(says), Value::Object(due)) => {
-                let mut names: Vec<&String> = says.keys().chain(due.keys()).collect();
+    fn check_equal(&mut self, path: &mut String, actual: &Value, expected: &Value) {
+        let prefix_len = path.len();
+        match (actual, expected) {
+            (Value::Object(actual), Value::Object(expected)) => {
+                let mut names: Vec<&String> = actual.keys().chain(expected.keys()).collect();
                 names.sort_unstable();
                 names.dedup();
                 for name in names {
-                    push_member(path, name);
-                    let of = |object: &serde_json::Map<String, Value>| {
+                    push_field(path, name);
+                    let field_of = |object: &serde_json::Map<String, Value>| {
                         object.get(name).cloned().unwrap_or_default()
                     };
-                    self.differs(path, &of(says), &of(due));
-                    path.truncate(before);
+                    self.check_equal(path, &field_of(actual), &field_of(expected));
+                    path.truncate(prefix_len);
                 }
             }
-            (says, due) if says == due => {}
-            (says, due) => {
-                let what = format!("the value is {says}, but the counters give {due}");
-                self.push(path.clone(), what);
+            (actual, expected) if actual == expected => {}
+            (actual, expected) => {
+                let message = format!("the value is {actual}, but the counters give {expected}");
+                self.push(path.clone(), message);
             }
         }
     }
 
-    fn judgement(&mut self, at: usize, judgement: &Judgement) {
-        let (bound, verdict) = (&judgement.bound, judgement.verdict);
-        let due = bound.verdict(judgement.figure);
-        let may_be_chance = (due, verdict) == (Verdict::Fail, Verdict::NoData);
-        let is_skipped = (due, verdict) == (Verdict::NoData, Verdict::Skipped);
-        if due != verdict && !may_be_chance && !is_skipped {
-            let figure = match judgement.figure {
-                Some(figure) => figure.to_string(),
+    fn check_evaluation(&mut self, index: usize, evaluation: &Evaluation) {
+        let (bound, verdict) = (&evaluation.bound, evaluation.verdict);
+        let expected = bound.verdict(evaluation.figure);
+        let may_be_noise = (expected, verdict) == (Verdict::Fail, Verdict::NoData);
+        let is_skipped = (expected, verdict) == (Verdict::NoData, Verdict::Skipped);
+        if expected != verdict && !may_be_noise && !is_skipped {
+            let value = match evaluation.figure {
+                Some(value) => value.to_string(),
                 None => "nothing".to_owned(),
             };
             self.push(
-                format!("expectations[{at}].verdict"),
-                format!("the verdict is `{verdict}`, but {figure} for {bound} means `{due}`"),
+                format!("expectations[{index}].verdict"),
+                format!("the verdict is `{verdict}`, but {value} for {bound} means `{expected}`"),
             );
         }
     }
 
-    fn referee(&mut self, at: usize, referee: &RefereeReport) {
-        let told = referee.broken.len();
-        if told as u64 > referee.breaches {
+    fn check_invariant(&mut self, index: usize, report: &InvariantReport) {
+        let listed = report.broken.len();
+        if listed as u64 > report.breaches {
             self.push(
-                format!("referees[{at}].breaches"),
-                format!("the count is {}, but {told} are listed", referee.breaches),
+                format!("referees[{index}].breaches"),
+                format!("the count is {}, but {listed} are listed", report.breaches),
             );
         }
     }
 
-    fn population(&mut self, at: usize, population: &PopulationPart) {
-        let here: u128 = population.ranges.iter().map(|r| u128::from(r.count)).sum();
-        let count = population.count;
-        let is_beyond = population.ranges.iter().any(|range| range.end() > count);
-        if is_beyond || here > u128::from(count) {
-            let what = format!("more agents than the population's {count}");
-            self.push(format!("populations[{at}].ranges"), what);
+    fn check_population(&mut self, index: usize, part: &PopulationPart) {
+        let included: u128 = part.ranges.iter().map(|r| u128::from(r.count)).sum();
+        let count = part.count;
+        let is_out_of_range = part.ranges.iter().any(|range| range.end() > count);
+        if is_out_of_range || included > u128::from(count) {
+            let message = format!("more agents than the population's {count}");
+            self.push(format!("populations[{index}].ranges"), message);
         }
     }
 
-    /// The exit code against everything that it is made from.
-    fn verdict(&mut self, result: &RunResult) {
+    /// Checks the exit code against the data that determines it.
+    fn check_verdict(&mut self, result: &RunResult) {
         let (code, verdict) = (result.exit_code, result.verdict);
         let mut exits = Exit::ALL.iter();
         let Some(exit) = exits.find(|exit| exit.code() == code && exit.verdict().is_some()) else {
@@ -258,26 +266,27 @@ impl Found {
             return;
         };
         if exit.verdict() != Some(verdict) {
-            let due = exit.verdict().map_or("none", Verdict::label);
-            let what = format!("the verdict is `{verdict}`, but exit code {code} means `{due}`");
-            self.push("verdict", what);
+            let expected = exit.verdict().map_or("none", Verdict::label);
+            let message =
+                format!("the verdict is `{verdict}`, but exit code {code} means `{expected}`");
+            self.push("verdict", message);
             return;
         }
-        if result.is_unjudged() {
+        if result.is_unevaluated() {
             return;
         }
-        let rank = |exit: &Exit| ORDER.iter().position(|one| one == exit);
-        let rank = |exit: &Exit| rank(exit).unwrap_or(ORDER.len());
-        for (due, why) in facts(result) {
-            if rank(exit) > rank(&due) {
-                let what = format!(
-                    "the exit code is {code}, but {why}, which means {}",
-                    due.code()
+        let rank = |exit: &Exit| PRECEDENCE.iter().position(|one| one == exit);
+        let rank = |exit: &Exit| rank(exit).unwrap_or(PRECEDENCE.len());
+        for (expected, cause) in findings(result) {
+            if rank(exit) > rank(&expected) {
+                let message = format!(
+                    "the exit code is {code}, but {cause}, which means {}",
+                    expected.code()
                 );
-                self.push("exit_code", what);
+                self.push("exit_code", message);
             }
         }
-        if let Some(missing) = missing(*exit, result) {
+        if let Some(missing) = missing_cause(*exit, result) {
             self.push(
                 "exit_code",
                 format!("the exit code is {code}, but {missing}"),
@@ -286,95 +295,95 @@ impl Found {
     }
 }
 
-/// What is in the result that ends a run with this exit code, or one that counts more.
-fn facts(result: &RunResult) -> Vec<(Exit, String)> {
-    let mut facts = Vec::new();
-    let mut fact = |exit, holds: bool, why: &str| {
-        if holds {
-            facts.push((exit, why.to_owned()));
+/// Lists the findings in a result. Each requires its exit code or one with higher precedence.
+fn findings(result: &RunResult) -> Vec<(Exit, String)> {
+    let mut findings = Vec::new();
+    let mut add_finding = |exit, is_present: bool, cause: &str| {
+        if is_present {
+            findings.push((exit, cause.to_owned()));
         }
     };
-    fact(Exit::Interrupted, result.interrupted, "it was interrupted");
-    fact(
+    add_finding(Exit::Interrupted, result.interrupted, "it was interrupted");
+    add_finding(
         Exit::Preflight,
-        is_unanswered(&result.account.total()),
+        has_no_responses(&result.account.total()),
         "no request was answered",
     );
-    fact(
+    add_finding(
         Exit::NotHeld,
-        has_judged(result, Verdict::Fail),
+        has_verdict(result, Verdict::Fail),
         "an expectation failed",
     );
-    fact(
+    add_finding(
         Exit::NothingToJudge,
-        is_unrefereed(result),
+        has_unchecked_invariant(result),
         "a required invariant was never checked",
     );
-    fact(
+    add_finding(
         Exit::NothingToJudge,
         result.stopped.is_some(),
         "it was stopped early",
     );
     // A late generator can itself violate an invariant about durations, and the run is then overloaded.
     let is_excused = result.verdict == Verdict::Overloaded;
-    let broken = why_broken(result, is_excused).map(|why| (Exit::Broken, why));
-    facts.extend(broken);
-    facts
+    let violation = find_violation(result, is_excused).map(|cause| (Exit::Broken, cause));
+    findings.extend(violation);
+    findings
 }
 
-/// What must be in a result of this exit code, and is not.
-fn missing(exit: Exit, result: &RunResult) -> Option<&'static str> {
-    let (holds, missing) = match exit {
+/// Returns an error message if the result lacks the cause that this exit code requires.
+fn missing_cause(exit: Exit, result: &RunResult) -> Option<&'static str> {
+    let (has_cause, missing) = match exit {
         Exit::Interrupted => (result.interrupted, "it was not interrupted"),
         Exit::Broken => (
-            why_broken(result, false).is_some(),
+            find_violation(result, false).is_some(),
             "no invariant was violated",
         ),
-        Exit::NotHeld => (has_judged(result, Verdict::Fail), "no expectation failed"),
+        Exit::NotHeld => (has_verdict(result, Verdict::Fail), "no expectation failed"),
         Exit::NothingToJudge => (
-            is_unrefereed(result)
+            has_unchecked_invariant(result)
                 || result.stopped.is_some()
-                || has_judged(result, Verdict::NoData)
-                || has_judged(result, Verdict::Skipped)
+                || has_verdict(result, Verdict::NoData)
+                || has_verdict(result, Verdict::Skipped)
                 || result.timeline.iter().any(|step| match &step.became {
-                    Became::Done(done) => done.refused > 0 || step.became.came_to_nothing(),
-                    Became::ToCome | Became::LeftOut => true,
+                    StepStatus::Done(outcome) => outcome.refused > 0 || step.became.had_no_effect(),
+                    StepStatus::ToCome | StepStatus::LeftOut => true,
                 }),
             "everything was evaluated",
         ),
         Exit::Preflight => (
-            is_unanswered(&result.account.total()),
+            has_no_responses(&result.account.total()),
             "the portal responded",
         ),
-        // Only the scenario says how much the generator may be late.
+        // The limit on the generator's lateness is defined only in the scenario.
         Exit::Held | Exit::Overloaded | Exit::Usage => (true, ""),
     };
-    (!holds).then_some(missing)
+    (!has_cause).then_some(missing)
 }
 
-fn has_judged(result: &RunResult, verdict: Verdict) -> bool {
-    let mut judgements = result.expectations.iter();
-    judgements.any(|judgement| judgement.verdict == verdict)
+fn has_verdict(result: &RunResult, verdict: Verdict) -> bool {
+    let mut evaluations = result.expectations.iter();
+    evaluations.any(|evaluation| evaluation.verdict == verdict)
 }
 
-fn is_unanswered(total: &Line) -> bool {
+fn has_no_responses(total: &EndpointCounters) -> bool {
     total.started > 0 && total.of(Class::Answered) == 0
 }
 
-fn is_unrefereed(result: &RunResult) -> bool {
-    let mut owed = result.referees.iter().filter(|referee| referee.owed);
-    owed.any(|referee| referee.judged == 0)
+fn has_unchecked_invariant(result: &RunResult) -> bool {
+    let mut required = result.referees.iter().filter(|invariant| invariant.owed);
+    required.any(|invariant| invariant.judged == 0)
 }
 
-/// An invariant that broke.
-fn why_broken(result: &RunResult, excuse_durations: bool) -> Option<String> {
+/// Describes a violated invariant, if there is one.
+fn find_violation(result: &RunResult, excuse_durations: bool) -> Option<String> {
     let is_excused = |number| excuse_durations && invariant::checks_durations(number);
-    if let Some(error) = result.account_errors().first() {
+    if let Some(error) = result.counter_errors().first() {
         return Some(format!("its request counters are inconsistent ({error})"));
     }
-    let mut referees = result.referees.iter();
-    if let Some(referee) = referees.find(|it| it.breaches > 0 && !is_excused(it.number)) {
-        return Some(format!("invariant {} was violated", referee.number));
+    let mut invariants = result.referees.iter();
+    if let Some(invariant) = invariants.find(|it| it.breaches > 0 && !is_excused(it.number)) {
+        return Some(format!("invariant {} was violated", invariant.number));
     }
     if !result.fleet.responses.violations.is_empty() {
         return Some("the portal violated the protocol".to_owned());
@@ -383,7 +392,7 @@ fn why_broken(result: &RunResult, excuse_durations: bool) -> Option<String> {
     (duplicates > 0).then(|| "an identity is duplicated".to_owned())
 }
 
-fn push_member(path: &mut String, name: &str) {
+fn push_field(path: &mut String, name: &str) {
     if !path.is_empty() {
         path.push('.');
     }
@@ -391,28 +400,28 @@ fn push_member(path: &mut String, name: &str) {
 }
 
 fn to_json(part: &impl Serialize) -> Value {
-    serde_json::to_value(part).expect("a result holds only what JSON can say")
+    serde_json::to_value(part).expect("a result always serializes to JSON")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::result::ReadError;
-    use crate::result::tests::judged;
+    use crate::result::tests::passing_result;
 
     fn read(file: &Value) -> Result<RunResult, ReadError> {
         RunResult::read(file.to_string().as_bytes())
     }
 
     #[test]
-    fn a_result_of_a_run_agrees_with_itself() {
-        let result = judged();
+    fn valid_result_is_consistent() {
+        let result = passing_result();
         assert_eq!(contradictions(&result), []);
         assert_eq!(read(&to_json(&result)).unwrap(), result);
     }
 
     #[test]
-    fn what_contradicts_the_rest_is_told_by_field() {
+    fn contradictions_are_reported_by_field() {
         let rows: &[(&str, Value, &str)] = &[
             ("/exit_code", 7.into(), "exit_code: unknown exit code 7"),
             ("/exit_code", 2.into(), "exit_code: unknown exit code 2"),
@@ -507,18 +516,18 @@ mod tests {
                 "run.window: it begins at 10 s and ends at 0 s",
             ),
         ];
-        for (member, value, says) in rows {
-            let mut file = to_json(&judged());
-            let place = file.pointer_mut(member);
-            *place.unwrap_or_else(|| panic!("{member}")) = value.clone();
+        for (pointer, value, expected) in rows {
+            let mut file = to_json(&passing_result());
+            let target = file.pointer_mut(pointer);
+            *target.unwrap_or_else(|| panic!("{pointer}")) = value.clone();
             let error = read(&file).unwrap_err().to_string();
-            assert!(error.contains(says), "{member}: {error}");
+            assert!(error.contains(expected), "{pointer}: {error}");
         }
     }
 
-    // An exit code needs its reason: whoever writes a failure into a file has to say of what.
+    // A failing exit code requires a matching cause in the result.
     #[test]
-    fn an_exit_code_without_what_it_is_for_is_told() {
+    fn exit_code_without_cause_is_reported() {
         let rows = [
             (1, "fail", "no expectation failed"),
             (4, "aborted", "the portal responded"),
@@ -526,19 +535,19 @@ mod tests {
             (6, "fail", "no invariant was violated"),
             (130, "aborted", "it was not interrupted"),
         ];
-        for (code, verdict, says) in rows {
-            let mut file = to_json(&judged());
+        for (code, verdict, expected) in rows {
+            let mut file = to_json(&passing_result());
             file["exit_code"] = code.into();
             file["verdict"] = verdict.into();
             let error = read(&file).unwrap_err().to_string();
-            assert!(error.ends_with(says), "{code}: {error}");
+            assert!(error.ends_with(expected), "{code}: {error}");
         }
     }
 
-    // Figures may be reckoned otherwise by another version, and are its word.
+    // Another version may compute the statistics differently.
     #[test]
-    fn figures_of_another_version_are_believed() {
-        let mut file = to_json(&judged());
+    fn statistics_of_other_versions_are_not_checked() {
+        let mut file = to_json(&passing_result());
         file["figures"]["lateness"]["p99"] = 1.into();
         file["run"]["versions"]["loadgen"] = "0.0.9".into();
         assert_eq!(read(&file).unwrap().figures.lateness.unwrap().p99.0, 1);

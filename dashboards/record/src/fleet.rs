@@ -1,7 +1,7 @@
-//! What the fleet as a whole went through, as sums that add up exactly over shards.
+//! Fleet-wide counters that merge exactly across shards.
 //!
-//! A world fills it in while it watches its agents; [`figures`](crate::figures) says what it comes to. A request's
-//! durations are not here: those are [`samples`](crate::samples).
+//! The backend that runs the agents fills them in, and [`statistics`](crate::statistics) summarizes
+//! them. Request durations are in [`samples`](crate::samples).
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::agents::AgentName;
 use crate::histogram::Histogram;
 use crate::label::{ByLabel, Label, as_name, labels};
 use crate::micros::Micros;
-use crate::recorder::Recorded;
+use crate::offenders::Offenders;
+use crate::recorder::RequestMetrics;
 use crate::responses::Responses;
-use crate::unwanted::Offenders;
-use crate::worst::Worst;
+use crate::worst::WorstAgents;
 
 /// Fleet-wide counters.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -29,12 +29,12 @@ pub struct Fleet {
     pub enrolled: u64,
     /// Agents that are not enrolled.
     #[serde(default)]
-    pub not_enrolled: Worst,
+    pub not_enrolled: WorstAgents,
     /// Agents that were revoked or had given up by the end.
     pub idle: u64,
     /// Agents that crashed and booted again.
     pub crashes: u64,
-    /// How they kept their syncs.
+    /// Sync regularity.
     #[serde(flatten)]
     pub syncs: Syncs,
     /// How fast agents applied new documents.
@@ -53,17 +53,17 @@ pub struct Fleet {
     pub updated: BTreeMap<String, u64>,
     /// Agents that did not reach that version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub not_updated: BTreeMap<String, Worst>,
+    pub not_updated: BTreeMap<String, WorstAgents>,
     /// Surplus identities per agent, plus surplus agents per identity.
     pub duplicate_identities: u64,
     /// Agents with a duplicate or shared identity.
     #[serde(default)]
-    pub doubled: Worst,
+    pub doubled: WorstAgents,
     /// Assigned operations, by kind and final state.
     pub operations: ByLabel<Kind, ByLabel<OperationEnd, u64>>,
     /// Agents with an unsuccessful operation, by kind and state.
     #[serde(default)]
-    pub unsuccessful: ByLabel<Kind, ByLabel<OperationEnd, Worst>>,
+    pub unsuccessful: ByLabel<Kind, ByLabel<OperationEnd, WorstAgents>>,
     /// Agents that violated an expectation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unwanted: Vec<Offenders>,
@@ -71,7 +71,7 @@ pub struct Fleet {
     pub results: Results,
     /// Agents with a result that the portal does not have, or has more than once.
     #[serde(default)]
-    pub not_once: Worst,
+    pub not_once: WorstAgents,
     /// Injection counts of node faults, by rule name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub struck: BTreeMap<String, u64>,
@@ -92,9 +92,9 @@ pub struct Fleet {
 /// The metrics of one population.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PopulationMetrics {
-    /// Its requests.
-    pub requests: Recorded,
-    /// Its agents.
+    /// The population's request metrics.
+    pub requests: RequestMetrics,
+    /// The population's agent counters.
     pub fleet: Fleet,
 }
 
@@ -107,12 +107,12 @@ pub struct Syncs {
     /// enrolled or first failed to, over its mean interval. Stops and waits that the scenario intended are excluded.
     #[serde(rename = "syncs_expected_millionths")]
     pub expected_millionths: u64,
-    /// Expected syncs that are missing beyond what interval and jitter explain, in millionths.
+    /// Expected syncs that are missing and not explained by the interval and jitter, in millionths.
     #[serde(default, rename = "syncs_missing_millionths")]
     pub missing_millionths: u64,
     /// Agents with missing syncs, ranked by the time that those represent.
     #[serde(default, rename = "syncs_missing")]
-    pub missing: Worst,
+    pub missing: WorstAgents,
 }
 
 /// Time between successful syncs.
@@ -120,7 +120,7 @@ pub struct Syncs {
 pub struct Staleness {
     /// Gaps between an agent's successful syncs, and from its last one to the end.
     gaps: Histogram,
-    /// The longest of them, to the microsecond.
+    /// The longest gap, to the microsecond.
     longest: Micros,
 }
 
@@ -133,7 +133,7 @@ pub struct Convergence {
     pub reached: Histogram,
     /// The same for each document, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    documents: Vec<Followed>,
+    documents: Vec<DocumentConvergence>,
     /// Agents that an external target never sent a document. They count against the first document of the others.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub without_document: u64,
@@ -141,7 +141,8 @@ pub struct Convergence {
 
 /// Convergence on one document.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-struct Followed {
+#[schemars(rename = "Followed")]
+struct DocumentConvergence {
     owed: u64,
     reached: Histogram,
     /// How long the agents that never applied it had waited when the run ended or they became idle.
@@ -149,11 +150,12 @@ struct Followed {
     waited: Histogram,
 }
 
-impl Followed {
-    /// The share of the agents that had it within `limit`; none where nobody has waited for that long, nor got it.
+impl DocumentConvergence {
+    /// The share of agents that applied the document within `limit`. Returns `None` if no agent
+    /// applied it or waited that long.
     fn share_within(&self, limit: Micros, unserved: u64) -> Option<f64> {
-        let owed = self.owed.saturating_sub(self.waited.count_below(limit)) + unserved;
-        (owed > 0).then(|| self.reached.count_within(limit) as f64 / owed as f64)
+        let expected = self.owed.saturating_sub(self.waited.count_below(limit)) + unserved;
+        (expected > 0).then(|| self.reached.count_within(limit) as f64 / expected as f64)
     }
 }
 
@@ -167,7 +169,7 @@ pub struct Recovery {
     /// Time from then to each agent's first successful sync.
     pub back: Histogram,
     /// The agents that took longest or never recovered.
-    pub worst: Worst,
+    pub worst: WorstAgents,
 }
 
 /// Results of finished operations, by how often the portal has them.
@@ -182,17 +184,16 @@ pub struct Results {
 }
 
 labels! {
-    /// How an operation stands at the end of a run.
+    /// The state of an operation at the end of a run.
     pub enum OperationEnd as "operation state" {
-        /// Done.
         Succeeded = "succeeded",
         /// A step failed.
         Failed = "failed",
-        /// The agent refused it.
+        /// The agent declined to start the operation.
         Refused = "refused",
-        /// The agent does not know its kind.
+        /// The agent does not know the operation's kind.
         Unsupported = "unsupported",
-        /// No final event is at the portal.
+        /// The portal has no final event.
         Unfinished = "unfinished",
     }
 }
@@ -209,7 +210,8 @@ impl From<OperationState> for OperationEnd {
     }
 }
 
-/// A kind of operation as a label: the protocol's kinds, and one for all that it does not know.
+/// An operation kind as a label. All kinds that the protocol does not define share the label
+/// `unknown`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Kind(u8);
 
@@ -218,10 +220,10 @@ impl Kind {
 
     const ALL: [Kind; Self::COUNT] = {
         let mut all = [Kind(0); Self::COUNT];
-        let mut at = 0;
-        while at < Self::COUNT {
-            all[at] = Kind(at as u8);
-            at += 1;
+        let mut index = 0;
+        while index < Self::COUNT {
+            all[index] = Kind(index as u8);
+            index += 1;
         }
         all
     };
@@ -276,7 +278,7 @@ impl JsonSchema for Kind {
 }
 
 impl Fleet {
-    /// Counts an operation that was handed out, by how it stands at the end.
+    /// Counts an assigned operation by its final state.
     pub fn operation(&mut self, kind: &OperationKind, end: OperationEnd) {
         self.operations[Kind::from(kind)][end] += 1;
     }
@@ -289,7 +291,7 @@ impl Fleet {
         }
     }
 
-    /// Adds what another shard went through, exactly.
+    /// Merges another shard's counters.
     pub fn add(&mut self, other: &Fleet) {
         let Fleet {
             agents,
@@ -322,9 +324,9 @@ impl Fleet {
         self.cut_off.add(cut_off);
         self.responses.add(responses);
         for (name, theirs) in populations {
-            let mine = self.populations.entry(name.clone()).or_default();
-            mine.requests.add(&theirs.requests);
-            mine.fleet.add(&theirs.fleet);
+            let ours = self.populations.entry(name.clone()).or_default();
+            ours.requests.add(&theirs.requests);
+            ours.fleet.add(&theirs.fleet);
         }
         self.agents += agents;
         self.enrolled += enrolled;
@@ -334,9 +336,9 @@ impl Fleet {
         self.syncs.add(syncs);
         self.convergence.add(convergence);
         for theirs in recoveries {
-            let mut mine = self.recoveries.iter_mut();
-            match mine.find(|mine| mine.after == theirs.after) {
-                Some(mine) => mine.add(theirs),
+            let mut ours = self.recoveries.iter_mut();
+            match ours.find(|ours| ours.after == theirs.after) {
+                Some(ours) => ours.add(theirs),
                 None => self.recoveries.push(theirs.clone()),
             }
         }
@@ -348,8 +350,8 @@ impl Fleet {
         for (kind, theirs) in operations.iter() {
             self.operations[kind].add(theirs);
         }
-        for (kind, ends) in unsuccessful.iter() {
-            for (end, theirs) in ends.iter() {
+        for (kind, states) in unsuccessful.iter() {
+            for (end, theirs) in states.iter() {
                 self.unsuccessful[kind][end].add(theirs);
             }
         }
@@ -357,29 +359,29 @@ impl Fleet {
         self.results.add(results);
         self.not_once.add(not_once);
         for (version, theirs) in not_updated {
-            let mine = self.not_updated.entry(version.clone()).or_default();
-            mine.add(theirs);
+            let ours = self.not_updated.entry(version.clone()).or_default();
+            ours.add(theirs);
         }
         add_counts(&mut self.updated, updated);
         add_counts(&mut self.struck, struck);
     }
 }
 
-fn add_counts(mine: &mut BTreeMap<String, u64>, theirs: &BTreeMap<String, u64>) {
+fn add_counts(ours: &mut BTreeMap<String, u64>, theirs: &BTreeMap<String, u64>) {
     for (name, count) in theirs {
-        *mine.entry(name.clone()).or_default() += count;
+        *ours.entry(name.clone()).or_default() += count;
     }
 }
 
 impl Syncs {
-    /// The share of the expected syncs that is missing, agent by agent: one that makes more makes up for nobody. None if none was
-    /// expected.
+    /// The share of expected syncs that is missing. One agent's surplus does not offset another's
+    /// deficit. Returns `None` if no sync was expected.
     pub fn deficit(&self) -> Option<f64> {
         (self.expected_millionths > 0)
             .then(|| self.missing_millionths as f64 / self.expected_millionths as f64)
     }
 
-    /// Adds those of another part of the fleet.
+    /// Merges another shard's counters.
     pub(crate) fn add(&mut self, other: &Syncs) {
         self.staleness.add(&other.staleness);
         self.expected_millionths += other.expected_millionths;
@@ -389,23 +391,24 @@ impl Syncs {
 }
 
 impl Staleness {
-    /// Counts the span between two successful syncs of an agent, or from the last one to the end.
-    pub fn gap(&mut self, span: Micros) {
-        self.gaps.record(span);
-        self.longest = self.longest.max(span);
+    /// Records the time between two successful syncs of an agent, or from its last one to the end
+    /// of the run.
+    pub fn gap(&mut self, gap: Micros) {
+        self.gaps.record(gap);
+        self.longest = self.longest.max(gap);
     }
 
-    /// The span that the share `quantile` (0 to 1) of all did not exceed; none without any.
+    /// The gap at `quantile` (0 to 1). Returns `None` without samples.
     pub fn quantile(&self, quantile: f64) -> Option<Micros> {
-        // The histogram rounds up; the longest is known exactly.
+        // The histogram rounds up, but the longest gap is known exactly.
         match self.gaps.quantile(quantile) {
-            Some(span) if quantile < 1.0 => Some(span.min(self.longest)),
+            Some(gap) if quantile < 1.0 => Some(gap.min(self.longest)),
             Some(_) => Some(self.longest),
             None => None,
         }
     }
 
-    /// How many spans there are.
+    /// The number of recorded gaps.
     pub fn count(&self) -> u64 {
         self.gaps.count()
     }
@@ -417,61 +420,55 @@ impl Staleness {
 }
 
 impl Convergence {
-    /// An agent owes a document from now on: the first that was set, or the second …, counted from 0.
-    pub fn owe(&mut self, document: usize) {
+    /// Records that an agent must apply a document. Documents are numbered from 0, in the order in
+    /// which they were set.
+    pub fn record_expected(&mut self, document: usize) {
         self.owed += 1;
-        self.followed(document).owed += 1;
+        self.document_mut(document).owed += 1;
     }
 
-    /// An agent owes a document no more, for which it has waited so long: it asks for nothing.
-    pub fn forgive(&mut self, document: usize, waited: Micros) {
+    /// Exempts an agent that became idle after it had waited `waited` for a document.
+    pub fn record_exempt(&mut self, document: usize, waited: Micros) {
         self.owed -= 1;
-        self.ended_without(document, waited);
+        self.record_unapplied(document, waited);
     }
 
-    /// An agent has waited so long for a document when the run was over.
-    pub fn ended_without(&mut self, document: usize, waited: Micros) {
-        self.followed(document).waited.record(waited);
+    /// Records that an agent stopped waiting for a document after `waited`, without having applied
+    /// it.
+    pub fn record_unapplied(&mut self, document: usize, waited: Micros) {
+        self.document_mut(document).waited.record(waited);
     }
 
-    /// An agent has reported that document to be in force, so long after it was set.
-    pub fn reach(&mut self, document: usize, took: Micros) {
-        self.reached.record(took);
-        self.followed(document).reached.record(took);
+    /// Records that an agent reported a document as applied, `elapsed` after it was set.
+    pub fn record_applied(&mut self, document: usize, elapsed: Micros) {
+        self.reached.record(elapsed);
+        self.document_mut(document).reached.record(elapsed);
     }
 
-    fn followed(&mut self, document: usize) -> &mut Followed {
+    fn document_mut(&mut self, document: usize) -> &mut DocumentConvergence {
         if self.documents.len() <= document {
-            self.documents.resize(document + 1, Followed::default());
+            self.documents
+                .resize(document + 1, DocumentConvergence::default());
         }
         &mut self.documents[document]
     }
 
-    /// The share of the agents that had a document within `limit`, of the document that the fewest had; none if nothing was owed.
+    /// The lowest share, over all documents, of agents that applied the document within `limit`.
+    /// Returns `None` if no application was expected.
     pub fn share_within(&self, limit: Micros) -> Option<f64> {
         if self.documents.is_empty() {
-            // A result that was written before documents were told apart has one share for all.
+            // Older results have no per-document data, only one overall share.
             return (self.owed > 0)
                 .then(|| self.reached.count_within(limit) as f64 / self.owed as f64);
         }
-        let shares = self
-            .documents
-            .iter()
-            .enumerate()
-            .filter_map(|(number, it)| {
-                it.share_within(
-                    limit,
-                    if number == 0 {
-                        self.without_document
-                    } else {
-                        0
-                    },
-                )
-            });
+        let shares = self.documents.iter().enumerate().filter_map(|(index, it)| {
+            it.share_within(limit, if index == 0 { self.without_document } else { 0 })
+        });
         shares.reduce(f64::min)
     }
 
-    /// How long it took until the share `quantile` (0 to 1) of all that is owed was reached; none if it never was.
+    /// The time until the share `quantile` (0 to 1) of the expected applications was complete.
+    /// Returns `None` if that never happened.
     pub fn time_to(&self, quantile: f64) -> Option<Micros> {
         let rank = (quantile.clamp(0.0, 1.0) * self.owed as f64).ceil() as u64;
         self.reached.at_rank(rank.max(1))
@@ -481,39 +478,44 @@ impl Convergence {
         self.owed += other.owed;
         self.reached.add(&other.reached);
         self.without_document += other.without_document;
-        for (number, theirs) in other.documents.iter().enumerate() {
-            let mine = self.followed(number);
-            mine.owed += theirs.owed;
-            mine.reached.add(&theirs.reached);
-            mine.waited.add(&theirs.waited);
+        for (index, theirs) in other.documents.iter().enumerate() {
+            let ours = self.document_mut(index);
+            ours.owed += theirs.owed;
+            ours.reached.add(&theirs.reached);
+            ours.waited.add(&theirs.waited);
         }
     }
 }
 
 impl Recovery {
-    /// Of a moment that nobody has come back after yet.
-    pub fn after(moment: Micros) -> Self {
+    /// Starts tracking recovery after `time`.
+    pub fn after(time: Micros) -> Self {
         Recovery {
-            after: moment,
+            after: time,
             ..Recovery::default()
         }
     }
 
-    /// An agent was back so long after the moment.
-    pub fn is_back(&mut self, agent: impl FnOnce() -> AgentName, took: Micros) {
-        self.back.record(took);
-        self.worst.see(took, agent);
+    /// Records an agent's first successful sync, `elapsed` after the starting time.
+    pub fn record(&mut self, agent: impl FnOnce() -> AgentName, elapsed: Micros) {
+        self.back.record(elapsed);
+        self.worst.record(elapsed, agent);
     }
 
-    /// The share of the agents that were back within `limit`; none if nobody had to come back.
+    /// The share of agents that recovered within `limit`. Returns `None` if no agent had to
+    /// recover.
     pub fn share_within(&self, limit: Micros) -> Option<f64> {
         (self.owed > 0).then(|| self.back.count_within(limit) as f64 / self.owed as f64)
     }
 
-    /// The agents that were not: the worst by name, and how many they are.
-    pub fn beyond(&self, limit: Micros) -> (Vec<AgentName>, u64) {
+    /// The agents that did not recover within `limit`: the names of the slowest, and the total
+    /// count.
+    pub fn slower_than(&self, limit: Micros) -> (Vec<AgentName>, u64) {
         let within = self.back.count_within(limit);
-        (self.worst.beyond(limit), self.owed.saturating_sub(within))
+        (
+            self.worst.exceeding(limit),
+            self.owed.saturating_sub(within),
+        )
     }
 
     fn add(&mut self, other: &Recovery) {
@@ -524,7 +526,6 @@ impl Recovery {
 }
 
 impl Results {
-    /// All of them.
     pub fn total(&self) -> u64 {
         self.once + self.missing + self.repeated
     }
@@ -544,7 +545,7 @@ pub(crate) mod tests {
         Micros::from_seconds(s)
     }
 
-    /// The name of an agent of the fleet that was made from `seed`.
+    /// The name of an agent in `some_fleet(seed)`.
     fn name(seed: u64, agent: u64) -> impl Fn() -> AgentName {
         move || AgentName {
             cluster: format!("c-{seed}"),
@@ -552,7 +553,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// A fleet in which every member is a different number, made from `seed`.
+    /// A fleet in which every counter has a different value, derived from `seed`.
     pub(crate) fn some_fleet(seed: u64) -> Fleet {
         let mut fleet = Fleet {
             agents: seed + 1,
@@ -577,24 +578,24 @@ pub(crate) mod tests {
         for span in 0..seed {
             fleet.syncs.staleness.gap(seconds(span));
             fleet.convergence.reached.record(seconds(span));
-            recovery.is_back(name(seed, span), seconds(span));
+            recovery.record(name(seed, span), seconds(span));
         }
         fleet.recoveries.push(recovery);
-        fleet.not_enrolled.see(Micros::ZERO, name(seed, 0));
-        fleet.doubled.see(Micros::ZERO, name(seed, 1));
-        fleet.not_once.see(Micros::ZERO, name(seed, 2));
-        fleet.syncs.missing.see(seconds(seed), name(seed, 3));
+        fleet.not_enrolled.record(Micros::ZERO, name(seed, 0));
+        fleet.doubled.record(Micros::ZERO, name(seed, 1));
+        fleet.not_once.record(Micros::ZERO, name(seed, 2));
+        fleet.syncs.missing.record(seconds(seed), name(seed, 3));
         let kind = Kind::from(&OperationKind::SnapshotSave);
-        fleet.unsuccessful[kind][OperationEnd::Failed].see(Micros::ZERO, name(seed, 4));
-        let behind = fleet.not_updated.entry("1.5.0".to_owned()).or_default();
-        behind.see(Micros::ZERO, name(seed, 5));
+        fleet.unsuccessful[kind][OperationEnd::Failed].record(Micros::ZERO, name(seed, 4));
+        let not_updated = fleet.not_updated.entry("1.5.0".to_owned()).or_default();
+        not_updated.record(Micros::ZERO, name(seed, 5));
         fleet.convergence.owed = seed;
         fleet.operation(&OperationKind::SnapshotSave, OperationEnd::Succeeded);
         fleet
     }
 
     #[test]
-    fn every_member_adds_up() {
+    fn merge_adds_every_field() {
         let mut sum = some_fleet(10);
         sum.add(&some_fleet(20));
         let mut reversed = some_fleet(20);
@@ -622,7 +623,7 @@ pub(crate) mod tests {
         assert_eq!(sum.syncs.staleness.count(), 30);
         let kind = Kind::from(&OperationKind::SnapshotSave);
         assert_eq!(sum.operations[kind][OperationEnd::Succeeded], 2);
-        let seen = [
+        let rankings = [
             &sum.not_enrolled,
             &sum.doubled,
             &sum.not_once,
@@ -630,65 +631,66 @@ pub(crate) mod tests {
             &sum.unsuccessful[kind][OperationEnd::Failed],
             &sum.not_updated["1.5.0"],
         ];
-        assert_eq!(seen.map(Worst::agents), [2; 6]);
+        assert_eq!(rankings.map(WorstAgents::agents), [2; 6]);
         let [recovery] = &sum.recoveries[..] else {
             panic!("{:?}", sum.recoveries);
         };
         assert_eq!((recovery.owed, recovery.back.count()), (32, 30));
-        // Nobody of the smaller one is among the worst.
+        // No agent of the smaller fleet is among the worst.
         let worst: Vec<_> = (15..20).rev().map(|agent| name(20, agent)()).collect();
-        assert_eq!(recovery.beyond(seconds(14)), (worst, 7));
+        assert_eq!(recovery.slower_than(seconds(14)), (worst, 7));
     }
 
-    // The first document, which all have, makes up for no later one.
+    // Full convergence on the first document must not hide a failure on a later one.
     #[test]
-    fn each_document_has_to_reach_the_fleet() {
+    fn convergence_is_measured_per_document() {
         let mut convergence = Convergence::default();
         for _ in 0..4 {
-            (0..3).for_each(|document| convergence.owe(document));
-            convergence.reach(0, seconds(1));
-            convergence.reach(2, seconds(3));
+            (0..3).for_each(|document| convergence.record_expected(document));
+            convergence.record_applied(0, seconds(1));
+            convergence.record_applied(2, seconds(3));
         }
         assert_eq!(convergence.share_within(seconds(10)), Some(0.0));
-        (0..3).for_each(|_| convergence.reach(1, seconds(20)));
+        (0..3).for_each(|_| convergence.record_applied(1, seconds(20)));
         assert_eq!(convergence.share_within(seconds(20)), Some(0.75));
         let mut sum = Convergence::default();
-        sum.owe(0);
+        sum.record_expected(0);
         sum.add(&convergence);
         assert_eq!(sum.share_within(seconds(20)), Some(0.75));
         assert_eq!(sum.share_within(seconds(2)), Some(0.0));
         assert_eq!((sum.owed, sum.reached.count()), (13, 11));
     }
 
-    // Whoever is revoked, or finds the run over, before the time is up has not missed it; whoever is so afterwards has.
+    // An agent that is revoked, or whose run ends, counts as late only if it had already waited for
+    // the whole limit.
     #[test]
-    fn who_could_not_wait_for_a_document_has_not_missed_it() {
+    fn interrupted_wait_does_not_count_as_late() {
         let mut convergence = Convergence::default();
-        (0..4).for_each(|_| convergence.owe(0));
-        convergence.reach(0, seconds(5));
-        convergence.forgive(0, seconds(10));
-        convergence.ended_without(0, seconds(20));
-        convergence.ended_without(0, seconds(40));
+        (0..4).for_each(|_| convergence.record_expected(0));
+        convergence.record_applied(0, seconds(5));
+        convergence.record_exempt(0, seconds(10));
+        convergence.record_unapplied(0, seconds(20));
+        convergence.record_unapplied(0, seconds(40));
         let within = |limit| convergence.share_within(seconds(limit));
         let shares = [5, 10, 20, 30, 40].map(within);
         assert_eq!(shares, [0.25, 0.25, 1.0 / 3.0, 0.5, 0.5].map(Some));
         assert_eq!(convergence.owed, 3);
-        let mut nobody = Convergence::default();
-        nobody.owe(0);
-        nobody.ended_without(0, seconds(10));
-        assert_eq!(nobody.share_within(seconds(30)), None);
+        let mut no_waiters = Convergence::default();
+        no_waiters.record_expected(0);
+        no_waiters.record_unapplied(0, seconds(10));
+        assert_eq!(no_waiters.share_within(seconds(30)), None);
     }
 
-    // Outages of hours are what long runs are for.
+    // Long runs test outages that last for hours.
     #[test]
-    fn hours_are_told_apart() {
+    fn distinguishes_durations_of_hours() {
         let hours = |hours: u64| seconds(hours * 3_600);
         let mut recovery = Recovery::after(seconds(60));
         recovery.owed = 1;
-        recovery.is_back(name(1, 0), hours(6));
+        recovery.record(name(1, 0), hours(6));
         let mut convergence = Convergence::default();
-        convergence.owe(0);
-        convergence.reach(0, hours(6));
+        convergence.record_expected(0);
+        convergence.record_applied(0, hours(6));
         let mut staleness = Staleness::default();
         staleness.gap(hours(6));
         staleness.gap(hours(9));
@@ -696,38 +698,38 @@ pub(crate) mod tests {
             assert_eq!(recovery.share_within(hours(limit)), Some(share));
             assert_eq!(convergence.share_within(hours(limit)), Some(share));
         }
-        let half = staleness.quantile(0.5).unwrap().as_seconds();
-        assert!((half - 21_600.0).abs() < 21.6, "{half}");
+        let median = staleness.quantile(0.5).unwrap().as_seconds();
+        assert!((median - 21_600.0).abs() < 21.6, "{median}");
     }
 
     #[test]
-    fn who_is_not_back_in_time_is_told() {
+    fn recovery_names_late_agents() {
         let mut recovery = Recovery::after(seconds(60));
         assert_eq!(recovery.share_within(seconds(1)), None);
         recovery.owed = 4;
-        for (agent, took) in [(0, 5), (1, 30), (2, 31)] {
-            recovery.is_back(name(1, agent), seconds(took));
+        for (agent, elapsed) in [(0, 5), (1, 30), (2, 31)] {
+            recovery.record(name(1, agent), seconds(elapsed));
         }
-        // One is still away when the run ends, 100 s after the moment.
-        recovery.worst.see(seconds(100), name(1, 3));
+        // One agent has not recovered when the run ends 100 s later.
+        recovery.worst.record(seconds(100), name(1, 3));
         assert_eq!(recovery.share_within(seconds(30)), Some(0.5));
-        let (who, count) = recovery.beyond(seconds(30));
-        assert_eq!((who, count), (vec![name(1, 3)(), name(1, 2)()], 2));
+        let (names, count) = recovery.slower_than(seconds(30));
+        assert_eq!((names, count), (vec![name(1, 3)(), name(1, 2)()], 2));
     }
 
     #[test]
-    fn the_longest_gap_is_known_exactly() {
+    fn longest_gap_is_exact() {
         let mut staleness = Staleness::default();
         assert_eq!(staleness.quantile(1.0), None);
         staleness.gap(seconds(30));
         staleness.gap(seconds(86_399));
         assert_eq!(staleness.quantile(1.0), Some(seconds(86_399)));
-        let half = staleness.quantile(0.5).unwrap().as_seconds();
-        assert!((half - 30.0).abs() < 0.1, "{half}");
+        let median = staleness.quantile(0.5).unwrap().as_seconds();
+        assert!((median - 30.0).abs() < 0.1, "{median}");
     }
 
     #[test]
-    fn convergence_counts_those_that_never_got_there() {
+    fn convergence_counts_agents_that_never_applied() {
         let mut convergence = Convergence {
             owed: 4,
             ..Convergence::default()
@@ -738,13 +740,13 @@ pub(crate) mod tests {
         }
         assert_eq!(convergence.share_within(seconds(10)), Some(0.5));
         assert_eq!(convergence.share_within(seconds(60)), Some(0.75));
-        let half = convergence.time_to(0.5).unwrap().as_seconds();
-        assert!((half - 2.0).abs() < 0.01, "{half}");
+        let median = convergence.time_to(0.5).unwrap().as_seconds();
+        assert!((median - 2.0).abs() < 0.01, "{median}");
         assert_eq!(convergence.time_to(1.0), None);
     }
 
     #[test]
-    fn a_kind_that_the_protocol_does_not_know_has_one_label() {
+    fn unknown_operation_kinds_share_one_label() {
         let unknown = Kind::from(&OperationKind::Unknown("disk.wipe".to_owned()));
         assert_eq!(unknown.label(), "unknown");
         for kind in Kind::ALL {

@@ -1,11 +1,13 @@
-//! One distribution of durations: HDR, 1 µs to 31 days, three significant digits.
+//! An HDR histogram of durations from 1 µs to 31 days, the longest possible run, with three
+//! significant digits.
 //!
-//! Every histogram has the same shape, so adding two is adding their counters: exact, in any order. Recording touches
-//! one counter; after the first nothing grows, and one that stays empty costs nothing. No run is longer than that. It
-//! corrects nothing: what a stalled caller did not send is seen in lateness and in the sync deficit, not made up here.
+//! All histograms have the same layout, so merging adds their counters and is exact in any order.
+//! The first sample allocates all counters, and an empty histogram allocates nothing. There is no
+//! correction for coordinated omission: requests that a stalled agent did not send appear as
+//! lateness and as a sync deficit.
 //!
-//! Counting is ours, since every request does it three times; whatever is read of the counters, and how they are
-//! written to a file, is HdrHistogram's.
+//! Recording is implemented here for speed, because every request records three samples. Quantiles
+//! and serialization use the `hdrhistogram` crate.
 
 use std::fmt;
 
@@ -19,38 +21,39 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserialize, Deserializer};
 use serde::ser::{self, Serialize, Serializer};
 
-use crate::label::counted;
+use crate::label::nonzero_entries;
 use crate::micros::Micros;
 
-/// A distribution of durations.
+/// A distribution of durations, in µs.
 ///
-/// In a file it is the base64 of HDR's V2 form, deflated: what HdrHistogram of any language reads. Unit: µs.
+/// It serializes as the base64 of the deflated HDR V2 format, which HdrHistogram can read in any
+/// language.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// None if none has counted: a run in parts makes and adds up many that stay empty.
-    counters: Option<Box<[u64; PLACES]>>,
+    /// `None` until the first sample, because a sharded run creates and merges many empty
+    /// histograms.
+    counters: Option<Box<[u64; COUNTER_COUNT]>>,
 }
 
-/// The longest duration that is told apart from a longer one: as long as a run may be.
+/// The longest duration that can be recorded, equal to the maximum length of a run.
 pub const LONGEST: Micros = Micros::from_seconds(31 * 86_400);
 
 const DIGITS: u8 = 3;
 
-/// An octave has so many counters, as HDR lays them out for three digits.
-const AN_OCTAVE: usize = 1 << BITS;
+/// The number of counters per power of two in HDR's layout for three significant digits.
+const COUNTERS_PER_OCTAVE: usize = 1 << BITS;
 const BITS: u32 = 10;
 
-/// How many counters there are.
-const PLACES: usize = place(LONGEST) + 1;
+const COUNTER_COUNT: usize = counter_index(LONGEST) + 1;
 
-/// The counter of a duration. Longer than [`LONGEST`] counts as that.
+/// The index of a duration's counter. Durations are capped at [`LONGEST`].
 #[inline]
-const fn place(duration: Micros) -> usize {
+const fn counter_index(duration: Micros) -> usize {
     log_linear::<BITS>(duration)
 }
 
-/// The place of a duration where each octave has 2^`BITS` places, and below that many microseconds each duration has its own.
-/// Longer than [`LONGEST`] counts as that.
+/// Maps a duration to a log-linear index with 2^`BITS` steps per power of two. Below 2^`BITS` µs,
+/// each microsecond has its own index. Durations are capped at [`LONGEST`].
 #[inline]
 pub(crate) const fn log_linear<const BITS: u32>(duration: Micros) -> usize {
     let us = if duration.0 < LONGEST.0 {
@@ -61,151 +64,152 @@ pub(crate) const fn log_linear<const BITS: u32>(duration: Micros) -> usize {
     if us < 1 << BITS {
         return us as usize;
     }
-    // A float is laid out like that: the octave, and behind it how far into it. Looking for the highest bit instead takes
-    // some processors several times as long.
-    let places = (us as f64).to_bits() >> (f64::MANTISSA_DIGITS - 1 - BITS);
-    let before = (f64::MAX_EXP as u64 - 2 + BITS as u64) << BITS;
-    (places - before) as usize
+    // The exponent and top mantissa bits of a float are exactly this index. Counting leading zeros
+    // instead is several times slower on some CPUs.
+    let raw_index = (us as f64).to_bits() >> (f64::MANTISSA_DIGITS - 1 - BITS);
+    let bias = (f64::MAX_EXP as u64 - 2 + BITS as u64) << BITS;
+    (raw_index - bias) as usize
 }
 
-/// The shortest duration of a counter, in µs.
-const fn shortest(place: usize) -> u64 {
-    match place / AN_OCTAVE {
-        0 => place as u64,
-        octaves => ((AN_OCTAVE + place % AN_OCTAVE) as u64) << (octaves - 1),
+/// The lower bound of a counter, in µs.
+const fn lower_bound(index: usize) -> u64 {
+    match index / COUNTERS_PER_OCTAVE {
+        0 => index as u64,
+        octaves => ((COUNTERS_PER_OCTAVE + index % COUNTERS_PER_OCTAVE) as u64) << (octaves - 1),
     }
 }
 
 impl Histogram {
-    /// An empty one. Once it has counted it takes about 260 KiB, for good.
+    /// Creates an empty histogram. The first sample allocates about 260 KiB, and it never grows
+    /// after that.
     pub const fn new() -> Self {
         Self { counters: None }
     }
 
-    /// Counts one duration. Longer than [`LONGEST`] counts as that.
+    /// Records one duration, capped at [`LONGEST`].
     #[inline]
     pub fn record(&mut self, value: Micros) {
-        // One by one, it takes centuries to fill a counter.
-        self.counters()[place(value)] += 1;
+        // Overflowing a counter by single increments would take centuries.
+        self.counters_mut()[counter_index(value)] += 1;
     }
 
-    /// Adds what the other one counted, exactly.
+    /// Merges `other` into this histogram without loss.
     pub fn add(&mut self, other: &Histogram) {
         let Some(theirs) = &other.counters else {
             return;
         };
         match &mut self.counters {
             None => self.counters = Some(theirs.clone()),
-            Some(mine) => {
-                for (mine, theirs) in mine.iter_mut().zip(&theirs[..]) {
-                    *mine = mine.saturating_add(*theirs);
+            Some(ours) => {
+                for (ours, theirs) in ours.iter_mut().zip(&theirs[..]) {
+                    *ours = ours.saturating_add(*theirs);
                 }
             }
         }
     }
 
-    /// The counters, to count something.
+    /// Returns the counters, allocating them if necessary.
     #[inline]
-    fn counters(&mut self) -> &mut [u64; PLACES] {
+    fn counters_mut(&mut self) -> &mut [u64; COUNTER_COUNT] {
         self.counters.get_or_insert_with(|| {
-            let counters = vec![0; PLACES].into_boxed_slice();
-            counters.try_into().expect("it was made of this length")
+            let counters = vec![0; COUNTER_COUNT].into_boxed_slice();
+            counters
+                .try_into()
+                .expect("the vector has exactly this length")
         })
     }
 
-    /// The counters before a place.
-    fn before(&self, place: usize) -> &[u64] {
-        (self.counters.as_ref()).map_or(&[], |counters| &counters[..place])
+    /// The counters below `index`.
+    fn counters_below(&self, index: usize) -> &[u64] {
+        (self.counters.as_ref()).map_or(&[], |counters| &counters[..index])
     }
 
-    /// Each counter that has counted, from the shortest duration, with its count.
-    fn counted(&self) -> impl Iterator<Item = (usize, u64)> {
-        counted(self.before(PLACES))
+    /// The index and count of each non-zero counter, in ascending order.
+    fn nonzero_counters(&self) -> impl Iterator<Item = (usize, u64)> {
+        nonzero_entries(self.counters_below(COUNTER_COUNT))
     }
 
-    /// How many durations were counted.
     pub fn count(&self) -> u64 {
-        sum(self.before(PLACES))
+        sum(self.counters_below(COUNTER_COUNT))
     }
 
-    /// Whether none was.
     pub fn is_empty(&self) -> bool {
         self.counters.is_none()
     }
 
-    /// The duration that the share `quantile` (0 to 1) of all did not exceed; none if none was counted.
+    /// The duration at `quantile` (0 to 1). Returns `None` if the histogram is empty.
     pub fn quantile(&self, quantile: f64) -> Option<Micros> {
-        let [figure] = self.quantiles([quantile])?;
-        Some(figure)
+        let [value] = self.quantiles([quantile])?;
+        Some(value)
     }
 
-    /// Several of them, in one reading.
+    /// Computes several quantiles with one conversion.
     pub fn quantiles<const N: usize>(&self, quantiles: [f64; N]) -> Option<[Micros; N]> {
-        let hdr = self.read()?;
+        let hdr = self.to_hdr_if_nonempty()?;
         Some(quantiles.map(|quantile| Micros(hdr.value_at_quantile(quantile.clamp(0.0, 1.0)))))
     }
 
-    /// The duration of the `rank`-th fastest, counted from 1; none if fewer were counted.
+    /// The `rank`-th shortest duration, counting from 1. Returns `None` if there are fewer samples.
     pub fn at_rank(&self, rank: u64) -> Option<Micros> {
         if rank == 0 {
             return None;
         }
-        let hdr = self.read()?;
-        let mut seen = 0;
+        let hdr = self.to_hdr_if_nonempty()?;
+        let mut cumulative = 0;
         hdr.iter_recorded()
             .find(|step| {
-                seen += step.count_at_value();
-                seen >= rank
+                cumulative += step.count_at_value();
+                cumulative >= rank
             })
             .map(|step| Micros(hdr.highest_equivalent(step.value_iterated_to())))
     }
 
-    /// How many took at most `limit` (within the three digits).
+    /// The number of samples of at most `limit`, to three significant digits.
     pub fn count_within(&self, limit: Micros) -> u64 {
-        sum(self.before(place(limit) + 1))
+        sum(self.counters_below(counter_index(limit) + 1))
     }
 
-    /// How many took less than `limit` (within the three digits).
+    /// The number of samples below `limit`, to three significant digits.
     pub fn count_below(&self, limit: Micros) -> u64 {
-        sum(self.before(place(limit)))
+        sum(self.counters_below(counter_index(limit)))
     }
 
-    /// The longest; none if none was counted.
+    /// The longest duration. Returns `None` if the histogram is empty.
     pub fn max(&self) -> Option<Micros> {
-        Some(Micros(self.read()?.max()))
+        Some(Micros(self.to_hdr_if_nonempty()?.max()))
     }
 
-    /// As the library reads it; none if nothing was counted.
-    fn read(&self) -> Option<Hdr<u64>> {
+    /// Converts to the library's type, unless the histogram is empty.
+    fn to_hdr_if_nonempty(&self) -> Option<Hdr<u64>> {
         (!self.is_empty()).then(|| self.to_hdr())
     }
 
     fn to_hdr(&self) -> Hdr<u64> {
         let mut hdr = Hdr::new_with_bounds(1, LONGEST.0, DIGITS)
             .expect("the bounds are constants that the constructor accepts");
-        for (place, count) in self.counted() {
-            hdr.saturating_record_n(shortest(place), count);
+        for (index, count) in self.nonzero_counters() {
+            hdr.saturating_record_n(lower_bound(index), count);
         }
         hdr
     }
 
     fn from_text(text: &str) -> Result<Self, String> {
-        let read: Hdr<u64> = from_text(text)?;
-        // Counters of another shape would still add, but no longer exactly. How far they go is no part of it: versions before
-        // this one counted up to an hour.
-        if (read.low(), read.sigfig()) != (1, DIGITS) || read.high() > LONGEST.0 {
+        let hdr: Hdr<u64> = from_text(text)?;
+        // Merging a different layout would not be exact. A lower maximum is compatible, and earlier
+        // versions used one hour.
+        if (hdr.low(), hdr.sigfig()) != (1, DIGITS) || hdr.high() > LONGEST.0 {
             return Err(format!(
                 "its range is {} to {} with {} digits; this version keeps 1 to {} µs with {DIGITS}",
-                read.low(),
-                read.high(),
-                read.sigfig(),
+                hdr.low(),
+                hdr.high(),
+                hdr.sigfig(),
                 LONGEST.0
             ));
         }
         let mut histogram = Histogram::new();
-        for step in read.iter_recorded() {
-            let place = place(Micros(step.value_iterated_to()));
-            histogram.counters()[place] = step.count_at_value();
+        for step in hdr.iter_recorded() {
+            let index = counter_index(Micros(step.value_iterated_to()));
+            histogram.counters_mut()[index] = step.count_at_value();
         }
         Ok(histogram)
     }
@@ -215,7 +219,7 @@ fn sum(counters: &[u64]) -> u64 {
     (counters.iter()).fold(0, |sum, n| sum.saturating_add(*n))
 }
 
-/// Base64 of HDR's V2 form, deflated.
+/// Encodes as the base64 of the deflated HDR V2 format.
 fn to_text(histogram: &Hdr<u64>) -> Result<String, String> {
     let mut bytes = Vec::new();
     V2DeflateSerializer::new()
@@ -224,7 +228,7 @@ fn to_text(histogram: &Hdr<u64>) -> Result<String, String> {
     Ok(STANDARD.encode(bytes))
 }
 
-/// Reads what [`to_text`] has written.
+/// The inverse of [`to_text`].
 fn from_text(text: &str) -> Result<Hdr<u64>, String> {
     let bytes = STANDARD.decode(text).map_err(|e| e.to_string())?;
     HdrReader::new()
@@ -252,8 +256,9 @@ impl Serialize for Histogram {
 impl<'de> Deserialize<'de> for Histogram {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        Histogram::from_text(&text)
-            .map_err(|why| de::Error::custom(format_args!("not a histogram of this tool: {why}")))
+        Histogram::from_text(&text).map_err(|error| {
+            de::Error::custom(format_args!("not a histogram of this tool: {error}"))
+        })
     }
 }
 
@@ -277,7 +282,7 @@ mod tests {
 
     use super::*;
 
-    fn of(values: &[u64]) -> Histogram {
+    fn histogram_of(values: &[u64]) -> Histogram {
         let mut histogram = Histogram::new();
         for value in values {
             histogram.record(Micros(*value));
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_one_has_no_figure() {
+    fn empty_histogram_has_no_quantiles() {
         let empty = Histogram::new();
         assert_eq!(empty.quantile(0.99), None);
         assert_eq!(empty.max(), None);
@@ -297,13 +302,13 @@ mod tests {
     #[test]
     fn quantiles_are_within_three_digits() {
         let thousand: Vec<u64> = (1..=1_000).map(|ms| ms * 1_000).collect();
-        let histogram = of(&thousand);
+        let histogram = histogram_of(&thousand);
         for (quantile, ms) in [(0.0, 1), (0.5, 500), (0.95, 950), (0.99, 990), (1.0, 1_000)] {
-            let figure = histogram.quantile(quantile).unwrap().0 as f64;
-            let due = f64::from(ms) * 1_000.0;
+            let value = histogram.quantile(quantile).unwrap().0 as f64;
+            let expected = f64::from(ms) * 1_000.0;
             assert!(
-                (figure - due).abs() <= due / 1_000.0,
-                "p{quantile}: {figure} instead of {due}"
+                (value - expected).abs() <= expected / 1_000.0,
+                "p{quantile}: {value} instead of {expected}"
             );
         }
         assert_eq!(histogram.at_rank(1_000), histogram.max());
@@ -313,34 +318,34 @@ mod tests {
     }
 
     #[test]
-    fn more_than_any_run_lasts_counts_as_that() {
-        let histogram = of(&[u64::MAX, 0]);
+    fn durations_are_capped_at_longest() {
+        let histogram = histogram_of(&[u64::MAX, 0]);
         assert_eq!(histogram.count(), 2);
         let longest = histogram.max().unwrap().0 as f64;
         assert!((longest - LONGEST.0 as f64).abs() <= LONGEST.0 as f64 / 1_000.0);
         assert_eq!(histogram.quantile(0.0), Some(Micros(0)));
     }
 
-    // case L3, L7: nothing is interpolated, a long wait counts once.
+    // case L3, L7: there is no interpolation, so a long wait is one sample.
     #[test]
     fn one_recording_is_one_sample() {
-        let mut histogram = of(&[10; 99]);
+        let mut histogram = histogram_of(&[10; 99]);
         histogram.record(Micros::from_seconds(30));
         assert_eq!(histogram.count(), 100);
         assert_eq!(histogram.quantile(0.99), Some(Micros(10)));
     }
 
     #[test]
-    fn one_that_ends_at_an_hour_is_read() {
-        let mut before = Hdr::<u64>::new_with_bounds(1, 3_600_000_000, DIGITS).unwrap();
-        before.record(30_000_000).unwrap();
-        let text = serde_json::to_string(&to_text(&before).unwrap()).unwrap();
-        let read: Histogram = serde_json::from_str(&text).unwrap();
-        assert_eq!(read, of(&[30_000_000]));
+    fn reads_older_one_hour_range() {
+        let mut old = Hdr::<u64>::new_with_bounds(1, 3_600_000_000, DIGITS).unwrap();
+        old.record(30_000_000).unwrap();
+        let text = serde_json::to_string(&to_text(&old).unwrap()).unwrap();
+        let parsed: Histogram = serde_json::from_str(&text).unwrap();
+        assert_eq!(parsed, histogram_of(&[30_000_000]));
     }
 
     #[test]
-    fn another_shape_is_refused() {
+    fn rejects_different_layout() {
         let mut bytes = Vec::new();
         V2DeflateSerializer::new()
             .serialize(
@@ -361,32 +366,32 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counters_are_laid_out_as_hdrs_are(bits in 0..42_u32, noise in any::<u64>()) {
+        fn counter_layout_matches_hdr(bits in 0..42_u32, noise in any::<u64>()) {
             let hdr = Histogram::new().to_hdr();
             let us = ((1 << bits) + noise % (1 << bits)).min(LONGEST.0);
-            prop_assert_eq!(shortest(place(Micros(us))), hdr.lowest_equivalent(us));
-            prop_assert_eq!(place(Micros(hdr.lowest_equivalent(us))), place(Micros(us)));
+            prop_assert_eq!(lower_bound(counter_index(Micros(us))), hdr.lowest_equivalent(us));
+            prop_assert_eq!(counter_index(Micros(hdr.lowest_equivalent(us))), counter_index(Micros(us)));
         }
 
         #[test]
-        fn what_is_written_is_read_again(values in prop::collection::vec(0..3_000_000_000_000_u64, 0..200)) {
-            let histogram = of(&values);
+        fn serialization_round_trips(values in prop::collection::vec(0..3_000_000_000_000_u64, 0..200)) {
+            let histogram = histogram_of(&values);
             let text = serde_json::to_string(&histogram).unwrap();
-            let read: Histogram = serde_json::from_str(&text).unwrap();
-            prop_assert_eq!(&read, &histogram);
-            prop_assert_eq!(read.max(), histogram.max());
-            prop_assert_eq!(serde_json::to_string(&read).unwrap(), text);
+            let parsed: Histogram = serde_json::from_str(&text).unwrap();
+            prop_assert_eq!(&parsed, &histogram);
+            prop_assert_eq!(parsed.max(), histogram.max());
+            prop_assert_eq!(serde_json::to_string(&parsed).unwrap(), text);
         }
 
         #[test]
-        fn two_halves_added_are_the_whole(
+        fn merged_halves_equal_whole(
             values in prop::collection::vec((0..3_000_000_000_000_u64, any::<bool>()), 0..200),
         ) {
             let side = |left: bool| -> Vec<u64> {
                 values.iter().filter(|(_, l)| *l == left).map(|(v, _)| *v).collect()
             };
-            let whole = of(&values.iter().map(|(v, _)| *v).collect::<Vec<_>>());
-            let (mut one, other) = (of(&side(true)), of(&side(false)));
+            let whole = histogram_of(&values.iter().map(|(v, _)| *v).collect::<Vec<_>>());
+            let (mut one, other) = (histogram_of(&side(true)), histogram_of(&side(false)));
             let reversed = {
                 let mut sum = other.clone();
                 sum.add(&one);

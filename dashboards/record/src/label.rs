@@ -1,8 +1,8 @@
-//! Closed sets of labels, and tables over them.
+//! Closed sets of labels, and tables indexed by them.
 //!
-//! A label is a variant of an enum, never a string that somebody measured: so memory is fixed before the run begins,
-//! and an agent's or operation's ID cannot become one. In memory a table is a plain array; in a file it is a map from
-//! label to value that leaves out what is as at the start, in the order of the set.
+//! A label is an enum variant, never a string from run-time data. Memory use is therefore fixed
+//! before the run, and an agent or operation ID cannot become a label. A table is an array in
+//! memory. It serializes as a map in label order, without default values.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -12,27 +12,27 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-/// A member of a closed set.
+/// A value from a closed set of labels.
 pub trait Label: Copy + PartialEq + 'static {
-    /// What the set is called in an error.
+    /// The name of the set, for error messages.
     const WHAT: &'static str;
 
-    /// Every member, each at its [`index`](Self::index).
+    /// All labels, ordered by [`index`](Self::index).
     fn all() -> &'static [Self];
 
-    /// The place in [`all`](Self::all).
+    /// The position in [`all`](Self::all).
     fn index(self) -> usize;
 
-    /// The name in files and on screens.
+    /// The name used in files and on screen.
     fn label(self) -> &'static str;
 
-    /// The member of that name.
+    /// Looks up a label by name.
     fn from_label(label: &str) -> Option<Self> {
         Self::all().iter().copied().find(|l| l.label() == label)
     }
 }
 
-/// One value for each member of a set.
+/// A table with one value for each label.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ByLabel<K, V> {
     values: Box<[V]>,
@@ -57,16 +57,16 @@ impl<K: Label, V> ByLabel<K, V> {
 }
 
 impl<K: Label> ByLabel<K, u64> {
-    /// Adds count by count.
+    /// Adds the other table's count for each label.
     pub fn add(&mut self, other: &Self) {
-        for (index, count) in counted(&other.values) {
+        for (index, count) in nonzero_entries(&other.values) {
             self.values[index] = self.values[index].saturating_add(count);
         }
     }
 
-    /// Each label that was counted, and how often, in the order of the set.
+    /// The labels with non-zero counts, in the order of the set.
     pub fn counted(&self) -> impl Iterator<Item = (K, u64)> {
-        counted(&self.values).map(|(index, count)| (K::all()[index], count))
+        nonzero_entries(&self.values).map(|(index, count)| (K::all()[index], count))
     }
 
     /// The sum of all counts.
@@ -75,22 +75,24 @@ impl<K: Label> ByLabel<K, u64> {
     }
 }
 
-/// The places of a table that are not zero, with what they hold. Most are, so they are looked at by several.
-pub(crate) fn counted<T: Copy + Default + PartialEq>(
+/// The index and value of each non-zero entry. Most entries are zero, so the table is scanned in
+/// chunks.
+pub(crate) fn nonzero_entries<T: Copy + Default + PartialEq>(
     table: &[T],
 ) -> impl DoubleEndedIterator<Item = (usize, T)> {
-    const TOGETHER: usize = 16;
-    let is_counted = |count: &T| *count != T::default();
-    let parts = table.chunks(TOGETHER).enumerate();
-    parts
-        .filter(move |(_, part)| {
-            part.iter()
-                .fold(false, |any, count| any | is_counted(count))
+    const CHUNK_SIZE: usize = 16;
+    let is_nonzero = |count: &T| *count != T::default();
+    let chunks = table.chunks(CHUNK_SIZE).enumerate();
+    chunks
+        .filter(move |(_, chunk)| {
+            chunk
+                .iter()
+                .fold(false, |any, count| any | is_nonzero(count))
         })
-        .flat_map(move |(number, part)| {
-            let places = part.iter().copied().enumerate();
-            let counted = places.filter(move |(_, count)| is_counted(count));
-            counted.map(move |(place, count)| (number * TOGETHER + place, count))
+        .flat_map(move |(chunk_index, chunk)| {
+            let entries = chunk.iter().copied().enumerate();
+            let nonzero = entries.filter(move |(_, count)| is_nonzero(count));
+            nonzero.map(move |(offset, count)| (chunk_index * CHUNK_SIZE + offset, count))
         })
 }
 
@@ -118,7 +120,7 @@ impl<K: Label, V> IndexMut<K> for ByLabel<K, V> {
 }
 
 impl<K: Label, V: Default> FromIterator<(K, V)> for ByLabel<K, V> {
-    /// The last value of a label counts; a label that does not come is as at the start.
+    /// The last value for a label wins. Missing labels get the default value.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(pairs: I) -> Self {
         let mut table = ByLabel::default();
         for (label, value) in pairs {
@@ -130,11 +132,11 @@ impl<K: Label, V: Default> FromIterator<(K, V)> for ByLabel<K, V> {
 
 impl<K: Label, V: fmt::Debug + Default + PartialEq> fmt::Debug for ByLabel<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let start = V::default();
+        let default_value = V::default();
         f.debug_map()
             .entries(
                 self.iter()
-                    .filter(|(_, value)| **value != start)
+                    .filter(|(_, value)| **value != default_value)
                     .map(|(label, value)| (label.label(), value)),
             )
             .finish()
@@ -143,9 +145,9 @@ impl<K: Label, V: fmt::Debug + Default + PartialEq> fmt::Debug for ByLabel<K, V>
 
 impl<K: Label, V: Serialize + Default + PartialEq> Serialize for ByLabel<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let start = V::default();
+        let default_value = V::default();
         let mut map = serializer.serialize_map(None)?;
-        for (label, value) in self.iter().filter(|(_, value)| **value != start) {
+        for (label, value) in self.iter().filter(|(_, value)| **value != default_value) {
             map.serialize_entry(label.label(), value)?;
         }
         map.end()
@@ -154,9 +156,9 @@ impl<K: Label, V: Serialize + Default + PartialEq> Serialize for ByLabel<K, V> {
 
 impl<'de, K: Label, V: Deserialize<'de> + Default> Deserialize<'de> for ByLabel<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Table<K, V>(PhantomData<(K, V)>);
+        struct TableVisitor<K, V>(PhantomData<(K, V)>);
 
-        impl<'de, K: Label, V: Deserialize<'de> + Default> Visitor<'de> for Table<K, V> {
+        impl<'de, K: Label, V: Deserialize<'de> + Default> Visitor<'de> for TableVisitor<K, V> {
             type Value = ByLabel<K, V>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -166,7 +168,8 @@ impl<'de, K: Label, V: Deserialize<'de> + Default> Deserialize<'de> for ByLabel<
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
                 let mut table = ByLabel::default();
                 while let Some(label) = map.next_key::<String>()? {
-                    // Dropping it would lose what was counted under it, so a merge would no longer be exact.
+                    // Ignoring the label would lose its counts, and a merge would no longer be
+                    // exact.
                     let Some(label) = K::from_label(&label) else {
                         return Err(de::Error::custom(format_args!(
                             "unknown {} `{label:.80}`: the file is from a newer version",
@@ -179,7 +182,7 @@ impl<'de, K: Label, V: Deserialize<'de> + Default> Deserialize<'de> for ByLabel<
             }
         }
 
-        deserializer.deserialize_map(Table(PhantomData))
+        deserializer.deserialize_map(TableVisitor(PhantomData))
     }
 }
 
@@ -198,25 +201,18 @@ impl<K: Label, V: JsonSchema> JsonSchema for ByLabel<K, V> {
     }
 }
 
-/// Writes a label as its name and reads it again, for use in `#[serde(with = "…")]`.
+/// Serializes a label as its name, for use in `#[serde(with = "…")]`.
 pub mod as_name {
     use serde::de::{self, Deserialize, Deserializer};
     use serde::ser::Serializer;
 
     use super::Label;
 
-    /// Writes the name.
-    ///
-    /// # Errors
-    /// The serialiser's own.
     pub fn serialize<K: Label, S: Serializer>(label: &K, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(label.label())
     }
 
-    /// Reads the name.
-    ///
-    /// # Errors
-    /// A name that is not in the set.
+    /// Fails if the name is not in the set.
     pub fn deserialize<'de, K: Label, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<K, D::Error> {
@@ -226,7 +222,7 @@ pub mod as_name {
     }
 }
 
-/// Declares a closed set with its names: an enum, its [`Label`], serde and schema as that name.
+/// Declares a label enum that implements [`Label`] and serializes as its name.
 macro_rules! labels {
     (
         $(#[$meta:meta])*
@@ -237,7 +233,7 @@ macro_rules! labels {
         $vis enum $name { $( $(#[$vmeta])* $variant ),+ }
 
         impl $name {
-            /// Every member, in order.
+            /// All labels, in order.
             pub const ALL: &'static [$name] = &[ $( $name::$variant ),+ ];
         }
 
@@ -261,7 +257,7 @@ macro_rules! labels {
     };
 }
 
-/// Display, serde and schema of a [`Label`] type as its name.
+/// Implements `Display`, serde and `JsonSchema` for a [`Label`] type, using its name.
 macro_rules! named {
     ($name:ident) => {
         impl std::fmt::Display for $name {

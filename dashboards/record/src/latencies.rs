@@ -1,9 +1,13 @@
-//! What calls took by the second, in bounded memory: what the curves of a finished run are drawn from.
+//! Request durations over time, in bounded memory. The charts of a finished run are drawn from
+//! them.
 //!
-//! For each bucket of time and each kind of duration, counts by size. Sizes are log-linear, eight to an octave, so what is
-//! read from them is within 6.25 % of what was measured; what a screen shows of a second is read from the same. After 512 buckets of time their width doubles. As everywhere in
-//! a series, a bucket is a sum: parts add up exactly, in any order and of any width. What is judged comes from the
-//! [`samples`](crate::samples); here is looked for the second in which it broke.
+//! Each time bucket has a small histogram for each kind of duration. Its bins are log-linear, eight
+//! per power of two, so values are accurate to 6.25 %. The live dashboard uses the same bins. After
+//! 512 time buckets, their width doubles. Buckets are sums, so shards merge exactly in any order
+//! and at any width.
+//!
+//! Expectations are evaluated on [`samples`](crate::samples). This data is used to find the second
+//! in which one was violated.
 
 use std::fmt;
 use std::ops::Range;
@@ -20,7 +24,7 @@ use crate::micros::{Micros, Window};
 use crate::series::Width;
 use crate::snapshot::Percentiles;
 
-/// How many buckets of time are kept before their width doubles.
+/// The maximum number of time buckets. Beyond it, their width doubles.
 pub const BUCKETS_MAX: usize = 512;
 
 /// Request durations, by the second in which they ended.
@@ -32,57 +36,56 @@ pub struct Latencies {
     lateness: Row,
     /// Response time of successful requests.
     response: ByLabel<Endpoint, Row>,
-    /// First byte out → last byte in, of the same.
+    /// Time from the first byte sent to the last byte received, for successful requests.
     service: ByLabel<Endpoint, Row>,
 }
 
-/// What is kept of what calls took.
+/// Selects a kind of duration. An endpoint of `None` means all endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kept {
+pub enum LatencyKind {
     /// Delay from scheduled to actual start, for all requests.
     Lateness,
-    /// Intended → last byte in, of requests that got what they asked for; of all endpoints if none is named.
+    /// Time from scheduled start to last byte received, for successful requests.
     Response(Option<Endpoint>),
-    /// First byte out → last byte in, of the same.
+    /// Time from first byte sent to last byte received, for successful requests.
     Service(Option<Endpoint>),
 }
 
 /// One kind of duration, by time bucket. Omitted trailing buckets are empty.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
-struct Row(Vec<Sizes>);
+struct Row(Vec<CompactBins>);
 
-/// How many durations of each size there were: from the shortest to the longest, both of which there were.
+/// A compact histogram that stores only the range from the first to the last non-empty bin.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<u64>", into = "Vec<u64>")]
-pub(crate) struct Sizes {
+pub(crate) struct CompactBins {
     first: usize,
     counts: Vec<u32>,
 }
 
-/// The same with a counter for every size, to count into.
+/// A histogram with a counter for every bin, for fast recording.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Counters {
-    counts: Box<[u32; SIZES]>,
-    /// A bit for each [`TOGETHER`] sizes, set where any was counted.
+pub(crate) struct DenseBins {
+    counts: Box<[u32; BIN_COUNT]>,
+    /// One bit for each group of [`BINS_PER_BIT`] bins, set if the group has any samples.
     touched: u64,
 }
 
-/// So many sizes share a bit.
-const TOGETHER: usize = SIZES.div_ceil(u64::BITS as usize);
+const BINS_PER_BIT: usize = BIN_COUNT.div_ceil(u64::BITS as usize);
 
 impl Latencies {
-    /// Adds what the requests took that ended in a bucket of the series, which are not wider than those here.
-    pub(crate) fn add_bucket(&mut self, counted: &Bucket) {
-        let bucket = self.bucket(counted.from());
-        self.lateness.add_counted(bucket, &counted.lateness);
-        for (endpoint, calls) in counted.calls() {
-            self.response[endpoint].add_counted(bucket, &calls.response);
-            self.service[endpoint].add_counted(bucket, &calls.service);
+    /// Adds the durations from a bucket of the series, which is never wider than the buckets here.
+    pub(crate) fn add_bucket(&mut self, source: &Bucket) {
+        let bucket = self.bucket(source.start());
+        self.lateness.add_dense(bucket, &source.lateness);
+        for (endpoint, metrics) in source.endpoints() {
+            self.response[endpoint].add_dense(bucket, &metrics.response);
+            self.service[endpoint].add_dense(bucket, &metrics.service);
         }
     }
 
-    /// Adds what the other one counted, exactly. The result is as coarse in time as the coarser of the two.
+    /// Merges `other` exactly. The result has the larger of the two bucket widths.
     pub fn add(&mut self, other: &Latencies) {
         let mut other = other.clone();
         while self.width_seconds < other.width_seconds {
@@ -92,38 +95,38 @@ impl Latencies {
             other.widen();
         }
         let theirs: Vec<&Row> = other.rows().collect();
-        for (mine, theirs) in self.rows_mut().zip(theirs) {
-            mine.add(theirs);
+        for (ours, theirs) in self.rows_mut().zip(theirs) {
+            ours.add(theirs);
         }
     }
 
-    /// How many seconds one bucket of time spans.
+    /// The width of a time bucket.
     pub fn width_seconds(&self) -> u64 {
         self.width_seconds.seconds()
     }
 
-    /// How late requests were started around a moment; none without any.
+    /// The lateness in the bucket that contains `at`, if it has samples.
     pub fn lateness(&self, at: Micros) -> Option<Percentiles> {
-        self.of(&self.lateness, at)
+        self.percentiles_at(&self.lateness, at)
     }
 
-    /// Response around a moment; none without any.
+    /// The response time in the bucket that contains `at`, if it has samples.
     pub fn response(&self, endpoint: Endpoint, at: Micros) -> Option<Percentiles> {
-        self.of(&self.response[endpoint], at)
+        self.percentiles_at(&self.response[endpoint], at)
     }
 
-    /// Service around a moment; none without any.
+    /// The service time in the bucket that contains `at`, if it has samples.
     pub fn service(&self, endpoint: Endpoint, at: Micros) -> Option<Percentiles> {
-        self.of(&self.service[endpoint], at)
+        self.percentiles_at(&self.service[endpoint], at)
     }
 
-    /// The duration that the share `quantile` (0 to 1) of all did not exceed in a part of the run, in all buckets of time
-    /// that lie in it; none without any.
-    pub fn quantile(&self, kept: Kept, window: Window, quantile: f64) -> Option<Micros> {
-        let (rows, endpoint) = match kept {
-            Kept::Lateness => (None, None),
-            Kept::Response(endpoint) => (Some(&self.response), endpoint),
-            Kept::Service(endpoint) => (Some(&self.service), endpoint),
+    /// The duration at `quantile` (0 to 1) over the buckets that are entirely inside `window`.
+    /// Returns `None` without samples.
+    pub fn quantile(&self, kind: LatencyKind, window: Window, quantile: f64) -> Option<Micros> {
+        let (rows, endpoint) = match kind {
+            LatencyKind::Lateness => (None, None),
+            LatencyKind::Response(endpoint) => (Some(&self.response), endpoint),
+            LatencyKind::Service(endpoint) => (Some(&self.service), endpoint),
         };
         let rows: Vec<&Row> = match (rows, endpoint) {
             (None, _) => vec![&self.lateness],
@@ -131,24 +134,24 @@ impl Latencies {
             (Some(rows), None) => rows.values().collect(),
         };
         let buckets = self.width_seconds.buckets(window, BUCKETS_MAX);
-        let mut all = Sizes::default();
+        let mut all = CompactBins::default();
         for row in rows {
-            let kept = row.0.iter().take(buckets.end).skip(buckets.start);
-            kept.for_each(|sizes| all.add_all(sizes));
+            let in_window = row.0.iter().take(buckets.end).skip(buckets.start);
+            in_window.for_each(|bins| all.add_all(bins));
         }
         all.quantile(quantile)
     }
 
-    /// The buckets of time that lie in a part of the run.
+    /// The time buckets that are entirely inside `window`.
     pub fn steps(&self, window: Window) -> impl Iterator<Item = Window> {
         self.width_seconds.steps(window, BUCKETS_MAX)
     }
 
-    fn of(&self, row: &Row, at: Micros) -> Option<Percentiles> {
+    fn percentiles_at(&self, row: &Row, at: Micros) -> Option<Percentiles> {
         row.0.get(self.width_seconds.bucket_of(at))?.percentiles()
     }
 
-    /// The bucket of a moment, made to fit.
+    /// Returns the index of the bucket for `at`, widening the buckets until it is in range.
     fn bucket(&mut self, at: Micros) -> usize {
         loop {
             let bucket = self.width_seconds.bucket_of(at);
@@ -179,15 +182,15 @@ impl Latencies {
 }
 
 impl Row {
-    fn add_counted(&mut self, bucket: usize, counted: &Counters) {
-        if counted.counted().is_some() {
-            self.at_mut(bucket).add_counted(counted);
+    fn add_dense(&mut self, bucket: usize, dense: &DenseBins) {
+        if dense.occupied_range().is_some() {
+            self.at_mut(bucket).add_dense(dense);
         }
     }
 
-    fn at_mut(&mut self, bucket: usize) -> &mut Sizes {
+    fn at_mut(&mut self, bucket: usize) -> &mut CompactBins {
         if self.0.len() <= bucket {
-            self.0.resize_with(bucket + 1, Sizes::default);
+            self.0.resize_with(bucket + 1, CompactBins::default);
         }
         &mut self.0[bucket]
     }
@@ -198,7 +201,7 @@ impl Row {
         }
     }
 
-    /// Each bucket becomes the sum of two.
+    /// Merges each pair of adjacent buckets.
     fn halve(&mut self) {
         let pairs = self.0.chunks_mut(2).map(|pair| match pair {
             [one, other] => {
@@ -215,97 +218,93 @@ impl Row {
     }
 }
 
-impl Counters {
-    /// Counts one duration.
+impl DenseBins {
     #[inline]
-    pub(crate) fn count(&mut self, duration: Micros) {
-        let size = size(duration);
-        // Nobody ends four billion requests in a bucket of time.
-        self.counts[size] += 1;
-        self.touched |= 1 << (size / TOGETHER);
+    pub(crate) fn record(&mut self, duration: Micros) {
+        let bin = bin_of(duration);
+        // A time bucket never has four billion requests, so this cannot overflow.
+        self.counts[bin] += 1;
+        self.touched |= 1 << (bin / BINS_PER_BIT);
     }
 
     pub(crate) fn clear(&mut self) {
-        if let Some(Range { start, end }) = self.counted() {
+        if let Some(Range { start, end }) = self.occupied_range() {
             self.counts[start..end].fill(0);
             self.touched = 0;
         }
     }
 
-    /// From the shortest size that was counted to the longest; none without any.
-    fn counted(&self) -> Option<Range<usize>> {
-        let is_counted = |size: &usize| self.counts[*size] > 0;
-        let from = self.touched.trailing_zeros() as usize * TOGETHER;
-        let to = (u64::BITS - self.touched.leading_zeros()) as usize * TOGETHER;
-        let shortest = (from..to).find(is_counted)?;
-        let longest = (from..to.min(SIZES)).rev().find(is_counted)?;
-        Some(shortest..longest + 1)
+    /// The range from the first to the last non-empty bin.
+    fn occupied_range(&self) -> Option<Range<usize>> {
+        let is_nonzero = |bin: &usize| self.counts[*bin] > 0;
+        let from = self.touched.trailing_zeros() as usize * BINS_PER_BIT;
+        let to = (u64::BITS - self.touched.leading_zeros()) as usize * BINS_PER_BIT;
+        let first = (from..to).find(is_nonzero)?;
+        let last = (from..to.min(BIN_COUNT)).rev().find(is_nonzero)?;
+        Some(first..last + 1)
     }
 }
 
-impl Default for Counters {
+impl Default for DenseBins {
     fn default() -> Self {
-        Counters {
-            counts: Box::new([0; SIZES]),
+        DenseBins {
+            counts: Box::new([0; BIN_COUNT]),
             touched: 0,
         }
     }
 }
 
-impl Sizes {
-    /// Counts one duration.
-    pub(crate) fn count(&mut self, duration: Micros) {
-        self.add(size(duration), 1);
+impl CompactBins {
+    pub(crate) fn record(&mut self, duration: Micros) {
+        self.add(bin_of(duration), 1);
     }
 
-    fn add(&mut self, size: usize, count: u32) {
-        self.reach(size);
-        let counter = &mut self.counts[size - self.first];
+    fn add(&mut self, bin: usize, count: u32) {
+        self.extend_to(bin);
+        let counter = &mut self.counts[bin - self.first];
         *counter = counter.saturating_add(count);
     }
 
-    /// Makes a counter for a size that there is.
-    fn reach(&mut self, size: usize) {
+    /// Extends the stored range to include `bin`.
+    fn extend_to(&mut self, bin: usize) {
         if self.counts.is_empty() {
-            self.first = size;
+            self.first = bin;
         }
-        if size < self.first {
-            let more = self.first - size;
+        if bin < self.first {
+            let more = self.first - bin;
             self.counts.splice(0..0, std::iter::repeat_n(0, more));
-            self.first = size;
+            self.first = bin;
         }
-        let place = size - self.first;
-        if self.counts.len() <= place {
-            self.counts.resize(place + 1, 0);
-        }
-    }
-
-    /// Adds what the other one counted, exactly.
-    pub(crate) fn add_all(&mut self, other: &Sizes) {
-        for (place, count) in other.counts.iter().enumerate().filter(|(_, n)| **n > 0) {
-            self.add(other.first + place, *count);
+        let offset = bin - self.first;
+        if self.counts.len() <= offset {
+            self.counts.resize(offset + 1, 0);
         }
     }
 
-    /// Adds what was counted, exactly.
-    pub(crate) fn add_counted(&mut self, counted: &Counters) {
-        let Some(Range { start, end }) = counted.counted() else {
+    pub(crate) fn add_all(&mut self, other: &CompactBins) {
+        for (offset, count) in other.counts.iter().enumerate().filter(|(_, n)| **n > 0) {
+            self.add(other.first + offset, *count);
+        }
+    }
+
+    pub(crate) fn add_dense(&mut self, dense: &DenseBins) {
+        let Some(Range { start, end }) = dense.occupied_range() else {
             return;
         };
         if self.counts.is_empty() {
-            // All at once: every second begins so.
-            (self.first, self.counts) = (start, counted.counts[start..end].to_vec());
+            // Copy in one step. This is the common case, because every second starts empty.
+            (self.first, self.counts) = (start, dense.counts[start..end].to_vec());
             return;
         }
-        self.reach(start);
-        self.reach(end - 1);
-        let mine = &mut self.counts[start - self.first..];
-        for (mine, theirs) in mine.iter_mut().zip(&counted.counts[start..end]) {
-            *mine = mine.saturating_add(*theirs);
+        self.extend_to(start);
+        self.extend_to(end - 1);
+        let ours = &mut self.counts[start - self.first..];
+        for (ours, theirs) in ours.iter_mut().zip(&dense.counts[start..end]) {
+            *ours = ours.saturating_add(*theirs);
         }
     }
 
-    /// What they come to; none without any.
+    /// Returns `None` without samples.
     pub(crate) fn percentiles(&self) -> Option<Percentiles> {
         Some(Percentiles {
             p50: self.quantile(0.5)?,
@@ -314,81 +313,84 @@ impl Sizes {
         })
     }
 
-    /// The duration that the share `quantile` (0 to 1) of all did not exceed; none without any.
+    /// The duration at `quantile` (0 to 1). Returns `None` without samples.
     fn quantile(&self, quantile: f64) -> Option<Micros> {
         let total: u64 = self.counts.iter().map(|count| u64::from(*count)).sum();
         let rank = ((quantile * total as f64).ceil() as u64).max(1);
-        let mut seen = 0;
-        let place = self.counts.iter().position(|count| {
-            seen += u64::from(*count);
-            seen >= rank
+        let mut cumulative = 0;
+        let offset = self.counts.iter().position(|count| {
+            cumulative += u64::from(*count);
+            cumulative >= rank
         })?;
-        Some(middle(self.first + place))
+        Some(midpoint(self.first + offset))
     }
 }
 
-/// Whether two durations are of different sizes: those of one size count as the same here.
-pub fn are_told_apart(one: Micros, other: Micros) -> bool {
-    size(one) != size(other)
+/// Whether two durations fall into different bins. Durations in the same bin are treated as equal.
+pub fn are_distinguishable(one: Micros, other: Micros) -> bool {
+    bin_of(one) != bin_of(other)
 }
 
-/// An octave has so many sizes; below eight microseconds each is a size of its own.
-const SIZES_AN_OCTAVE: usize = 8;
-/// How many bits of a duration its size within an octave takes.
-const BITS: u32 = SIZES_AN_OCTAVE.ilog2();
-/// How many sizes there are up to the longest duration.
-const SIZES: usize = size(LONGEST) + 1;
+/// The number of bins per power of two. Below 8 µs, each microsecond has its own bin.
+const BINS_PER_OCTAVE: usize = 8;
+/// The number of bits that select a bin within a power of two.
+const BITS: u32 = BINS_PER_OCTAVE.ilog2();
+/// The number of bins up to [`LONGEST`].
+const BIN_COUNT: usize = bin_of(LONGEST) + 1;
 
-/// The size of a duration. Longer than [`LONGEST`] counts as that.
+/// The bin of a duration. Durations are capped at [`LONGEST`].
 #[inline]
-const fn size(duration: Micros) -> usize {
+const fn bin_of(duration: Micros) -> usize {
     log_linear::<BITS>(duration)
 }
 
-/// The middle of a size.
-const fn middle(size: usize) -> Micros {
-    if size < SIZES_AN_OCTAVE {
-        return Micros(size as u64);
+/// The midpoint of a bin.
+const fn midpoint(bin: usize) -> Micros {
+    if bin < BINS_PER_OCTAVE {
+        return Micros(bin as u64);
     }
-    let octave = size / SIZES_AN_OCTAVE - 1;
-    let shortest = ((SIZES_AN_OCTAVE + size % SIZES_AN_OCTAVE) as u64) << octave;
-    Micros(shortest + ((1 << octave) - 1) / 2)
+    let octave = bin / BINS_PER_OCTAVE - 1;
+    let lower_bound = ((BINS_PER_OCTAVE + bin % BINS_PER_OCTAVE) as u64) << octave;
+    Micros(lower_bound + ((1 << octave) - 1) / 2)
 }
 
-impl From<Sizes> for Vec<u64> {
-    fn from(sizes: Sizes) -> Self {
-        match sizes.counts.is_empty() {
+impl From<CompactBins> for Vec<u64> {
+    fn from(bins: CompactBins) -> Self {
+        match bins.counts.is_empty() {
             true => Vec::new(),
-            false => std::iter::once(sizes.first as u64)
-                .chain(sizes.counts.into_iter().map(u64::from))
+            false => std::iter::once(bins.first as u64)
+                .chain(bins.counts.into_iter().map(u64::from))
                 .collect(),
         }
     }
 }
 
-impl TryFrom<Vec<u64>> for Sizes {
+impl TryFrom<Vec<u64>> for CompactBins {
     type Error = String;
 
     fn try_from(numbers: Vec<u64>) -> Result<Self, Self::Error> {
         let Some((first, counts)) = numbers.split_first() else {
-            return Ok(Sizes::default());
+            return Ok(CompactBins::default());
         };
-        let first = usize::try_from(*first).unwrap_or(SIZES);
-        if counts.len() > SIZES || first > SIZES - counts.len() {
-            return Err(format!("durations beyond the last bucket, {}", SIZES - 1));
+        let first = usize::try_from(*first).unwrap_or(BIN_COUNT);
+        if counts.len() > BIN_COUNT || first > BIN_COUNT - counts.len() {
+            return Err(format!(
+                "durations beyond the last bucket, {}",
+                BIN_COUNT - 1
+            ));
         }
-        // Whoever wrote zeros at either end meant the same.
-        let mut sizes = Sizes::default();
-        for (place, count) in counts.iter().enumerate().filter(|(_, n)| **n > 0) {
+        // Normalize by dropping leading and trailing zeros.
+        let mut bins = CompactBins::default();
+        for (offset, count) in counts.iter().enumerate().filter(|(_, n)| **n > 0) {
             let count =
                 u32::try_from(*count).map_err(|_| format!("{count} durations in one bucket"))?;
-            sizes.add(first + place, count);
+            bins.add(first + offset, count);
         }
-        Ok(sizes)
+        Ok(bins)
     }
 }
 
-impl JsonSchema for Sizes {
+impl JsonSchema for CompactBins {
     fn schema_name() -> std::borrow::Cow<'static, str> {
         "Sizes".into()
     }
@@ -403,7 +405,7 @@ impl JsonSchema for Sizes {
     }
 }
 
-impl fmt::Debug for Sizes {
+impl fmt::Debug for CompactBins {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}+{:?}", self.first, self.counts)
     }
@@ -420,16 +422,16 @@ mod tests {
 
     impl Latencies {
         fn record(&mut self, sample: &Sample) {
-            self.add_bucket(&Bucket::of_one(sample));
+            self.add_bucket(&Bucket::from_sample(sample));
         }
     }
 
-    /// A sync that was due, started and answered at these milliseconds.
-    fn sync(outcome: Outcome, due: u64, started: u64, ended: u64) -> Sample {
+    /// A sync with the given scheduled, start and end times in milliseconds.
+    fn sync(outcome: Outcome, scheduled: u64, started: u64, ended: u64) -> Sample {
         Sample {
             endpoint: Endpoint::Sync,
             outcome,
-            intended: Micros::from_ms(due),
+            intended: Micros::from_ms(scheduled),
             started: Micros::from_ms(started),
             first_byte_out: Some(Micros::from_ms(started)),
             ended: Micros::from_ms(ended),
@@ -438,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_has_the_latencies_of_what_ended_in_it() {
+    fn latencies_are_bucketed_by_end_time() {
         let mut latencies = Latencies::default();
         latencies.record(&sync(Outcome::Ok, 900, 910, 1_010));
         latencies.record(&sync(Outcome::Reset, 1_000, 1_500, 1_600));
@@ -454,36 +456,39 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_run_has_its_own_percentiles() {
+    fn quantiles_cover_only_requested_window() {
         let mut latencies = Latencies::default();
         for second in 0..100 {
-            let (at, took) = (second * 1_000, if second < 50 { 10 } else { 500 });
-            latencies.record(&sync(Outcome::Ok, at, at + 1, at + took));
+            let (at, duration) = (second * 1_000, if second < 50 { 10 } else { 500 });
+            latencies.record(&sync(Outcome::Ok, at, at + 1, at + duration));
         }
         let window = |from, until| Window {
             from: Micros::from_seconds(from),
             until: Micros::from_seconds(until),
         };
-        let of = |kept, (from, until), quantile| {
-            let told = latencies.quantile(kept, window(from, until), quantile);
-            told.map(|told| (told.0 as f64 / 1_000.0).round() as u64)
+        let quantile_ms = |kind, (from, until), quantile| {
+            let reported = latencies.quantile(kind, window(from, until), quantile);
+            reported.map(|reported| (reported.0 as f64 / 1_000.0).round() as u64)
         };
-        let response = Kept::Response(Some(Endpoint::Sync));
-        assert_eq!(of(response, (0, 50), 1.0), Some(10));
-        assert_eq!(of(response, (0, 51), 1.0), Some(508));
-        assert_eq!(of(Kept::Service(None), (0, 51), 0.9), Some(9));
-        assert_eq!(of(Kept::Lateness, (0, 100), 0.5), Some(1));
+        let response = LatencyKind::Response(Some(Endpoint::Sync));
+        assert_eq!(quantile_ms(response, (0, 50), 1.0), Some(10));
+        assert_eq!(quantile_ms(response, (0, 51), 1.0), Some(508));
         assert_eq!(
-            of(Kept::Response(Some(Endpoint::Enroll)), (0, 100), 0.5),
+            quantile_ms(LatencyKind::Service(None), (0, 51), 0.9),
+            Some(9)
+        );
+        assert_eq!(quantile_ms(LatencyKind::Lateness, (0, 100), 0.5), Some(1));
+        assert_eq!(
+            quantile_ms(LatencyKind::Response(Some(Endpoint::Enroll)), (0, 100), 0.5),
             None
         );
-        assert_eq!(of(response, (200, 300), 0.5), None);
+        assert_eq!(quantile_ms(response, (200, 300), 0.5), None);
         let ms = Micros::from_ms;
-        assert!(are_told_apart(ms(250), ms(300)) && !are_told_apart(ms(250), ms(251)));
+        assert!(are_distinguishable(ms(250), ms(300)) && !are_distinguishable(ms(250), ms(251)));
     }
 
     #[test]
-    fn a_day_is_told_in_few_buckets() {
+    fn day_long_run_stays_compact() {
         let mut latencies = Latencies::default();
         for second in 0..86_400 {
             let at = second * 1_000;
@@ -496,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_cannot_be_are_refused() {
+    fn rejects_out_of_range_bins() {
         for (text, ok) in [
             ("[]", true),
             ("[313,1]", true),
@@ -505,42 +510,42 @@ mod tests {
             ("[3,4294967296]", false),
             ("[18446744073709551615,1]", false),
         ] {
-            let read = serde_json::from_str::<Sizes>(text);
-            assert_eq!(read.is_ok(), ok, "{text}: {read:?}");
+            let parsed = serde_json::from_str::<CompactBins>(text);
+            assert_eq!(parsed.is_ok(), ok, "{text}: {parsed:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn a_duration_is_told_within_a_sixteenth(bits in 0..42_u32, noise in any::<u64>()) {
+        fn bin_midpoint_is_within_a_sixteenth(bits in 0..42_u32, noise in any::<u64>()) {
             let us = ((1 << bits) + noise % (1 << bits)).min(LONGEST.0);
-            let told = middle(size(Micros(us))).0;
-            prop_assert!(told.abs_diff(us) as f64 <= us as f64 / 16.0, "{us} told as {told}");
-            prop_assert!(size(Micros(us)) <= size(Micros(us + 1)));
+            let reported = midpoint(bin_of(Micros(us))).0;
+            prop_assert!(reported.abs_diff(us) as f64 <= us as f64 / 16.0, "{us} is reported as {reported}");
+            prop_assert!(bin_of(Micros(us)) <= bin_of(Micros(us + 1)));
         }
 
         #[test]
-        fn parts_of_any_width_add_up_to_the_whole(
+        fn shards_of_any_width_merge_exactly(
             rows in prop::collection::vec((any_sample(), 0..3_usize, 0..3_000_u64), 0..60),
         ) {
             let mut whole = Latencies::default();
-            let mut parts = vec![Latencies::default(); 3];
-            for (sample, part, seconds) in &rows {
+            let mut shards = vec![Latencies::default(); 3];
+            for (sample, shard, seconds) in &rows {
                 let mut sample = *sample;
                 sample.ended = sample.ended + Micros::from_seconds(*seconds);
                 whole.record(&sample);
-                parts[*part].record(&sample);
+                shards[*shard].record(&sample);
             }
             let mut forwards = Latencies::default();
-            parts.iter().for_each(|part| forwards.add(part));
+            shards.iter().for_each(|shard| forwards.add(shard));
             let mut backwards = Latencies::default();
-            parts.iter().rev().for_each(|part| backwards.add(part));
+            shards.iter().rev().for_each(|shard| backwards.add(shard));
             prop_assert_eq!(&forwards, &whole);
             prop_assert_eq!(&backwards, &whole);
 
             let text = serde_json::to_string(&whole).unwrap();
-            let read: Latencies = serde_json::from_str(&text).unwrap();
-            prop_assert_eq!(read, whole);
+            let parsed: Latencies = serde_json::from_str(&text).unwrap();
+            prop_assert_eq!(parsed, whole);
         }
     }
 }

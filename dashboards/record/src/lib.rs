@@ -3,21 +3,21 @@
 //! Workers record into fixed-size structures that merge exactly in any order. [`result`] defines the file from which every
 //! summary and dashboard is produced. [`catalogue`] lists the metrics. This crate does no I/O.
 
-pub mod account;
 pub mod agents;
 mod bucket;
 pub mod capacity;
 pub mod catalogue;
 pub mod consistency;
+pub mod counters;
+pub mod evaluation;
 pub mod exposition;
-pub mod figures;
 pub mod fleet;
 pub mod histogram;
 pub mod invariant;
-pub mod judgement;
 pub mod label;
 pub mod latencies;
 pub mod micros;
+pub mod offenders;
 pub mod outcome;
 pub mod recorder;
 pub mod replay;
@@ -28,29 +28,29 @@ pub mod samples;
 pub mod series;
 pub mod shard;
 pub mod snapshot;
+pub mod statistics;
 pub mod summary;
 pub mod timeline;
-pub mod unwanted;
 pub mod verdict;
 pub mod worst;
 
-/// The endpoints, for whoever knows this crate alone.
+/// Re-exported for crates that depend only on `record`.
 pub use protocol::endpoint::Endpoint;
 
-pub use account::{Account, AccountError, PortalCounters};
 pub use catalogue::Metric;
-pub use figures::Figures;
+pub use counters::{CounterMismatch, PortalCounters, RequestCounters};
+pub use evaluation::{Evaluation, Quantity};
 pub use fleet::Fleet;
 pub use histogram::Histogram;
-pub use judgement::{Judgement, Quantity};
 pub use label::{ByLabel, Label};
 pub use micros::Micros;
 pub use outcome::{Class, Outcome};
-pub use recorder::{Recorded, Recorder};
+pub use recorder::{Recorder, RequestMetrics};
 pub use result::{MergeError, RunResult};
 pub use samples::{ConnectTimes, Sample, Samples, TlsTimes};
 pub use series::Series;
 pub use snapshot::{Snapshot, progress_line};
+pub use statistics::Statistics;
 pub use verdict::{Decision, Exit, Findings, Verdict, decide};
 
 /// Keeps a field out of the result file while it has its default value.

@@ -1,7 +1,7 @@
-//! The unit of time in a record: whole microseconds.
+//! The time unit of all recorded data: whole microseconds.
 //!
-//! A [`Micros`] is a span, or a moment as the span since the start of the run; which of the two a field is, its name
-//! says (`started`, `intended` are moments). It comes from no clock: the world that measured it hands it in.
+//! A [`Micros`] is either a duration or a time since the start of the run, such as `started` or
+//! `intended`. This module reads no clock. The caller supplies all times.
 
 use std::fmt;
 use std::ops::Add;
@@ -29,25 +29,22 @@ use serde::{Deserialize, Serialize};
 pub struct Micros(pub u64);
 
 impl Micros {
-    /// No time at all; as a moment, the start of the run.
+    /// A zero duration, or the start of the run.
     pub const ZERO: Micros = Micros(0);
 
-    /// So many milliseconds.
     pub const fn from_ms(ms: u64) -> Self {
         Micros(ms.saturating_mul(1_000))
     }
 
-    /// So many seconds.
     pub const fn from_seconds(seconds: u64) -> Self {
         Micros(seconds.saturating_mul(1_000_000))
     }
 
-    /// The span from `earlier` to this moment; zero if `earlier` is the later one.
+    /// The time from `earlier` to `self`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Micros) -> Micros {
         Micros(self.0.saturating_sub(earlier.0))
     }
 
-    /// Seconds with their fraction.
     pub fn as_seconds(self) -> f64 {
         self.0 as f64 / 1e6
     }
@@ -66,32 +63,32 @@ pub struct Window {
 }
 
 impl Window {
-    /// Whether what was due at `intended` counts.
-    pub fn holds(&self, intended: Micros) -> bool {
+    /// Whether a request scheduled at `intended` is inside the window.
+    pub fn contains(&self, intended: Micros) -> bool {
         (self.from..self.until).contains(&intended)
     }
 
-    /// What there is of it in a run that has come no further than `now`.
+    /// The part of the window up to `now`.
     #[must_use]
-    pub fn by(self, now: Micros) -> Window {
+    pub fn truncated_at(self, now: Micros) -> Window {
         Window {
             until: self.until.min(now),
             ..self
         }
     }
 
-    /// How long something has lasted that began at `since` and ended at `at`, by when this part was over at the latest; none where
-    /// it was over before the part began, or began behind it.
-    pub fn lasted(&self, since: Micros, at: Micros) -> Option<Micros> {
+    /// The duration of the interval from `since` to `at`, with its end clamped to the end of the
+    /// window. Returns `None` if the interval does not overlap the window.
+    pub fn clamped_duration(&self, since: Micros, at: Micros) -> Option<Micros> {
         (since < self.until && self.from < at).then(|| at.min(self.until).since(since))
     }
 
-    /// How long it is; zero if the run ended before its warm-up did.
+    /// The window's length. It is zero if the run ended during the warm-up.
     pub fn length(&self) -> Micros {
         self.until.since(self.from)
     }
 
-    /// Events per second; none for an empty window, or a short run would divide by nothing.
+    /// Events per second. Returns `None` for an empty window, to avoid dividing by zero.
     pub fn rate(&self, count: u64) -> Option<f64> {
         (self.length() > Micros::ZERO).then(|| count as f64 / self.length().as_seconds())
     }
@@ -119,12 +116,13 @@ impl Add for Micros {
 }
 
 impl fmt::Display for Micros {
-    /// Three digits and a unit, as a person would say it: `850 µs`, `12.4 ms`, `1.25 s`, `3 min 20 s`, `2 h 5 min`.
+    /// Formats with three significant digits and a unit: `850 µs`, `12.4 ms`, `1.25 s`,
+    /// `3 min 20 s`, `2 h 5 min`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let us = self.0;
         let seconds = (us.saturating_add(500_000)) / 1_000_000;
         let text = match us {
-            // Nothing is nothing in any unit, and a start is at no microsecond.
+            // Zero usually means the start of the run, for which `0 s` reads better than `0 µs`.
             0 => "0 s".to_owned(),
             1..1_000 => format!("{us} µs"),
             // Rounding to three digits must not print `1000 ms`.
@@ -138,11 +136,12 @@ impl fmt::Display for Micros {
 }
 
 impl Micros {
-    /// As a moment of a run, which keeps its seconds behind hours: `2 h 0 min 10 s`.
-    pub fn as_moment(self) -> String {
+    /// Formats a time within a run. Unlike `Display`, it includes seconds even with hours:
+    /// `2 h 0 min 10 s`.
+    pub fn format_elapsed(self) -> String {
         let seconds = self.0 / 1_000_000;
         match seconds % 60 {
-            // Where minutes would be the last that is said.
+            // From this point on, `Display` rounds to minutes.
             rest @ 1.. if seconds >= 7_170 => {
                 format!("{} h {} min {rest} s", seconds / 3600, seconds / 60 % 60)
             }
@@ -177,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_reads_as_a_person_would_say_it() {
+    fn formats_durations_with_readable_units() {
         let rows = [
             (0, "0 s"),
             (1, "1 µs"),
@@ -204,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_keeps_its_seconds() {
+    fn elapsed_time_includes_seconds() {
         let rows = [
             (62, "62 s"),
             (3_650, "60 min 50 s"),
@@ -213,13 +212,14 @@ mod tests {
             (7_210, "2 h 0 min 10 s"),
         ];
         for (seconds, text) in rows {
-            assert_eq!(Micros::from_seconds(seconds).as_moment(), text);
+            assert_eq!(Micros::from_seconds(seconds).format_elapsed(), text);
         }
     }
 
-    // case L5: a rate is events over the window, and there is none over no window.
+    // case L5: a rate is the count divided by the window's length, and is undefined for an empty
+    // window.
     #[test]
-    fn a_rate_over_no_time_is_none() {
+    fn empty_window_has_no_rate() {
         let window = |from, until| Window {
             from: Micros::from_seconds(from),
             until: Micros::from_seconds(until),
@@ -228,12 +228,12 @@ mod tests {
         assert_eq!(window(25, 26).rate(0), Some(0.0));
         assert_eq!(window(25, 25).rate(7), None);
         assert_eq!(window(25, 3).rate(7), None);
-        assert!(window(25, 26).holds(Micros::from_seconds(25)));
-        assert!(!window(25, 26).holds(Micros::from_seconds(26)));
+        assert!(window(25, 26).contains(Micros::from_seconds(25)));
+        assert!(!window(25, 26).contains(Micros::from_seconds(26)));
     }
 
     #[test]
-    fn spans_do_not_wrap() {
+    fn arithmetic_saturates() {
         assert_eq!(Micros(5).since(Micros(7)), Micros::ZERO);
         assert_eq!(Micros(7).since(Micros(5)), Micros(2));
         assert_eq!(Micros(u64::MAX) + Micros(1), Micros(u64::MAX));

@@ -1,7 +1,8 @@
-//! Every way in which a request can end.
+//! The possible outcomes of a request.
 //!
-//! Closed, so that a table over it has a fixed size and nothing ends in a bucket called "other error". Codes go by
-//! their name, not only by status. What the outcome means for an agent is the engine's business, not decided here.
+//! The set is closed, so tables of outcomes have a fixed size and need no "other error" entry.
+//! Protocol errors are distinguished by code, not only by status. The agent's engine decides how to
+//! react to an outcome.
 
 use protocol::checkin;
 use protocol::endpoint::Endpoint;
@@ -15,27 +16,29 @@ use crate::label::{Label, named};
 pub enum Outcome {
     /// 200 with a valid body.
     Ok,
-    /// 304 of the check-in protocol: nothing has changed, which is a success.
+    /// 304 in the check-in protocol: nothing has changed. This is a success.
     NotModified,
     /// 200 whose body was short, not JSON or of the wrong shape.
     BrokenAnswer,
     /// A status from 300 to 399, except 304 to a check-in; a redirect is never followed (WIRE-3).
     Status3xx,
-    /// A status from 400 to 499 without a code of the table: not the portal's word.
+    /// A 4xx status without a protocol error code, so not from the portal itself.
     Status4xx,
-    /// A status from 500 to 599 without a code of the table: not the portal's word.
+    /// A 5xx status without a protocol error code, so not from the portal itself.
     Status5xx,
     /// Any other status: 1xx, a 2xx that is not 200, 600 and up.
     StatusOther,
-    /// The name of the portal did not resolve.
+    /// The portal's host name did not resolve.
     Dns,
     /// The connection was refused.
     ConnectRefused,
-    /// The connection could not be made for another reason.
+    /// Connecting failed for another reason.
     ConnectOther,
-    /// No source port was left for the portal's address (`EADDRNOTAVAIL`): the generator's limit, not the portal's.
+    /// No source port was available (`EADDRNOTAVAIL`). This is a limit of the generator, not the
+    /// portal.
     ClientPorts,
-    /// No file descriptor was left (`EMFILE`, `ENFILE`): the generator's limit, not the portal's.
+    /// No file descriptor was available (`EMFILE`, `ENFILE`). This is a limit of the generator, not
+    /// the portal.
     ClientFiles,
     /// The TLS handshake failed.
     Tls,
@@ -43,36 +46,36 @@ pub enum Outcome {
     Reset,
     /// The connection closed during the response, or before it on a new connection.
     ClosedEarly,
-    /// A kept connection was closed before any byte of the answer: the keep-alive race (a 30 s poll against a 30 s idle
-    /// time-out), no fault of the request.
+    /// A reused connection closed before the first response byte. This is the keep-alive race, as
+    /// with a 30 s poll interval and a 30 s idle timeout, and is not caused by the request.
     StaleConnection,
-    /// The answer was larger than WIRE-2 allows; reading stopped there.
+    /// The response exceeded the limit of WIRE-2, and the rest was not read.
     AnswerTooLarge,
-    /// No connection within the time-out of WIRE-7.
+    /// Connecting exceeded the timeout of WIRE-7.
     TimedOutConnect,
-    /// No whole answer within the time-out of WIRE-7.
+    /// The response was not complete within the timeout of WIRE-7.
     TimedOutAnswer,
-    /// The run ended while the request was under way.
+    /// The run ended while the request was in flight.
     Aborted,
-    /// The portal answered with a code of its table.
+    /// The portal responded with a protocol error code.
     Problem(ProblemCode),
 }
 
-/// What kind of an end it was: the four rows that add up to what was started.
+/// The four classes of outcome, whose counts add up to the number of started requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// An answer came, whatever it said.
+    /// A response arrived, with any status.
     Answered,
-    /// No connection, or it broke.
+    /// The connection could not be established or was lost.
     Transport,
-    /// Nobody waited any longer.
+    /// The request timed out.
     TimedOut,
-    /// The run was over first.
+    /// The run ended first.
     Aborted,
 }
 
 /// The outcomes without a code, in order.
-const PLAIN: [Outcome; 20] = [
+const WITHOUT_CODE: [Outcome; 20] = [
     Outcome::Ok,
     Outcome::NotModified,
     Outcome::BrokenAnswer,
@@ -96,30 +99,30 @@ const PLAIN: [Outcome; 20] = [
 ];
 
 impl Outcome {
-    /// How many there are.
-    pub const COUNT: usize = PLAIN.len() + ProblemCode::ALL.len();
+    /// The number of outcomes.
+    pub const COUNT: usize = WITHOUT_CODE.len() + ProblemCode::ALL.len();
 
     /// Every outcome, each at its [`index`](Label::index).
     pub const ALL: [Outcome; Self::COUNT] = {
         let mut all = [Outcome::Ok; Self::COUNT];
-        let mut at = 0;
-        while at < PLAIN.len() {
-            all[at] = PLAIN[at];
-            at += 1;
+        let mut index = 0;
+        while index < WITHOUT_CODE.len() {
+            all[index] = WITHOUT_CODE[index];
+            index += 1;
         }
-        while at < Self::COUNT {
-            all[at] = Outcome::Problem(ProblemCode::ALL[at - PLAIN.len()]);
-            at += 1;
+        while index < Self::COUNT {
+            all[index] = Outcome::Problem(ProblemCode::ALL[index - WITHOUT_CODE.len()]);
+            index += 1;
         }
         all
     };
 
-    /// The outcome of an answer that came.
+    /// The outcome of a portal response.
     pub const fn of(reply: &Reply) -> Outcome {
         match reply {
             Reply::Done(_) => Outcome::Ok,
             Reply::Broken { .. } => Outcome::BrokenAnswer,
-            Reply::Refused(refusal) => match (refusal.status, refusal.code) {
+            Reply::Refused(error) => match (error.status, error.code) {
                 // Agents treat every 429 as rate limiting, including a proxy's.
                 (429, _) => Outcome::Problem(ProblemCode::TooManyRequests),
                 (_, Some(code)) => Outcome::Problem(code),
@@ -130,17 +133,18 @@ impl Outcome {
         }
     }
 
-    /// The outcome of a Manager's answer that came; its codes are not the portal's.
+    /// The outcome of a Manager response. The Manager's error codes differ from the portal's and
+    /// are ignored.
     pub const fn of_check_in(reply: &checkin::Reply) -> Outcome {
         match reply {
             checkin::Reply::NotModified => Outcome::NotModified,
             checkin::Reply::Snapshot { .. } => Outcome::Ok,
-            checkin::Reply::Refused(refusal) if refusal.status == 200 => Outcome::BrokenAnswer,
-            checkin::Reply::Refused(refusal) => Outcome::of_check_in_status(refusal.status),
+            checkin::Reply::Refused(error) if error.status == 200 => Outcome::BrokenAnswer,
+            checkin::Reply::Refused(error) => Outcome::of_check_in_status(error.status),
         }
     }
 
-    /// The outcome of a Manager's answer by its status: there is one that says that it was too many.
+    /// The outcome for a Manager's HTTP status. Only 429 maps to a portal error code.
     pub const fn of_check_in_status(status: u16) -> Outcome {
         match status {
             429 => Outcome::Problem(ProblemCode::TooManyRequests),
@@ -148,7 +152,7 @@ impl Outcome {
         }
     }
 
-    /// The outcome of an answer that carried no code of the table.
+    /// The outcome of a response without a protocol error code.
     pub const fn of_status(status: u16) -> Outcome {
         match status {
             200 => Outcome::Ok,
@@ -160,8 +164,9 @@ impl Outcome {
         }
     }
 
-    /// What it means, in a sentence; a code of the portal's table says it by its name.
-    pub const fn means(self) -> Option<&'static str> {
+    /// A one-line description. Returns `None` for protocol error codes, whose names are
+    /// self-explanatory.
+    pub const fn description(self) -> Option<&'static str> {
         Some(match self {
             Outcome::Ok => "200 with a valid body",
             Outcome::NotModified => "304 to a check-in: nothing has changed, which is a success",
@@ -193,7 +198,6 @@ impl Outcome {
         })
     }
 
-    /// What kind of an end it is.
     pub const fn class(self) -> Class {
         match self {
             Outcome::Ok
@@ -219,22 +223,22 @@ impl Outcome {
         }
     }
 
-    /// Whether the caller got what it asked for. Throughput counts these alone.
+    /// Whether the request succeeded. Only successes count as throughput.
     pub const fn is_success(self) -> bool {
         matches!(self, Outcome::Ok | Outcome::NotModified)
     }
 
-    /// Whether the portal counts an answer under this very name. The others never left the portal in this form: a
-    /// proxy's word, an answer that was damaged, or none at all.
-    pub const fn is_portals_word(self) -> bool {
+    /// Whether the portal counts the response under this same outcome. The other outcomes are proxy
+    /// responses, damaged responses or missing responses.
+    pub const fn is_portal_response(self) -> bool {
         matches!(
             self,
             Outcome::Ok | Outcome::NotModified | Outcome::Problem(_)
         )
     }
 
-    /// Whether the portal may have received and even answered the request although this is all we saw.
-    pub const fn may_be_lost_answer(self) -> bool {
+    /// Whether the portal may have received the request, and even responded, despite this outcome.
+    pub const fn may_be_lost_response(self) -> bool {
         match self {
             Outcome::BrokenAnswer
             | Outcome::Reset
@@ -243,8 +247,8 @@ impl Outcome {
             | Outcome::AnswerTooLarge
             | Outcome::TimedOutAnswer
             | Outcome::Aborted => true,
-            // A status without a code comes from whatever stands before the portal, or from its HTTP library; the
-            // portal's own table may have answered first (a proxy that replaces the page).
+            // A status without a code comes from a proxy or from the portal's HTTP library. The
+            // portal may still have responded, because a proxy can replace an error page.
             Outcome::Status3xx | Outcome::Status4xx | Outcome::Status5xx | Outcome::StatusOther => {
                 true
             }
@@ -291,7 +295,7 @@ impl Label for Outcome {
             Outcome::TimedOutConnect => 17,
             Outcome::TimedOutAnswer => 18,
             Outcome::Aborted => 19,
-            Outcome::Problem(code) => PLAIN.len() + code as usize,
+            Outcome::Problem(code) => WITHOUT_CODE.len() + code as usize,
         }
     }
 
@@ -346,36 +350,36 @@ mod tests {
 
     use super::*;
 
-    fn dense<K: Label + std::fmt::Debug>() {
+    fn assert_dense<K: Label + std::fmt::Debug>() {
         let names: BTreeSet<&str> = K::all().iter().map(|l| l.label()).collect();
-        assert_eq!(names.len(), K::all().len(), "two members share a name");
-        for (at, label) in K::all().iter().enumerate() {
-            assert_eq!(label.index(), at, "{label:?}");
+        assert_eq!(names.len(), K::all().len(), "two labels share a name");
+        for (index, label) in K::all().iter().enumerate() {
+            assert_eq!(label.index(), index, "{label:?}");
             assert_eq!(K::from_label(label.label()), Some(*label));
         }
     }
 
     #[test]
-    fn the_index_is_the_place_and_names_are_unique() {
-        dense::<Outcome>();
-        dense::<Endpoint>();
+    fn indexes_are_dense_and_names_are_unique() {
+        assert_dense::<Outcome>();
+        assert_dense::<Endpoint>();
     }
 
     #[test]
-    fn an_answer_that_the_portal_counts_is_never_also_a_lost_one() {
+    fn portal_response_is_never_a_lost_response() {
         for outcome in Outcome::ALL {
             assert!(
-                !(outcome.is_portals_word() && outcome.may_be_lost_answer()),
+                !(outcome.is_portal_response() && outcome.may_be_lost_response()),
                 "{outcome}"
             );
-            if outcome.is_portals_word() {
+            if outcome.is_portal_response() {
                 assert_eq!(outcome.class(), Class::Answered, "{outcome}");
             }
         }
     }
 
     #[test]
-    fn a_status_without_a_code_has_its_own_name() {
+    fn maps_statuses_without_code() {
         let rows = [
             (100, "other_status"),
             (200, "ok"),
@@ -392,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_spells_an_outcome_by_its_name() {
+    fn outcome_serializes_as_its_name() {
         for outcome in Outcome::ALL {
             let text = serde_json::to_string(&outcome).unwrap();
             assert_eq!(text, format!("\"{}\"", outcome.label()));

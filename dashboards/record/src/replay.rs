@@ -1,58 +1,61 @@
-//! A finished run as the snapshots of its seconds: what a live screen has shown, as far as the result keeps it.
+//! Reconstructs the per-second snapshots of a finished run from its result, for replay in the
+//! dashboard.
 //!
-//! What a result does not keep is not made up. Expectations and the verdict are there at the end alone; last syncs and
-//! what the generator took by the second are nowhere. Latencies are as coarse as [`latencies`](crate::latencies), and
-//! where the series is told in buckets of several seconds, so is the run.
+//! Data that the result does not store is left empty. Evaluations and the verdict appear only in
+//! the last snapshot. Last-sync times and the generator's per-second resource usage are absent.
+//! Latencies have the resolution of [`latencies`](crate::latencies), and if the series has buckets
+//! of several seconds, there is one snapshot per bucket.
 
 use std::sync::Arc;
 
 use protocol::endpoint::Endpoint;
 
-use crate::account::Account;
+use crate::counters::RequestCounters;
 use crate::label::{ByLabel, Label as _};
 use crate::micros::Micros;
 use crate::result::RunResult;
 use crate::series::{BUCKETS_MAX, Gauge, Series};
-use crate::snapshot::{Arrivals, End, Rate, Snapshot};
+use crate::snapshot::{Arrivals, Rate, RunEnd, Snapshot};
 use crate::timeline::Step;
 
-/// The seconds of a run, or its buckets where they are wider; the last one is the run at its end. Of a result that does
-/// not say when requests ended, the end alone.
+/// Returns one snapshot per time bucket, the last of which is the end of the run. For an older
+/// result without end times, returns only the last one.
 pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
     let series = &result.series;
     let until = result.run.window.until;
     let agents = result.fleet.agents;
     let timeline: Arc<[Step]> = result.timeline.clone().into();
-    let mut account = Account::default();
+    let mut counters = RequestCounters::default();
     let mut gauges = ByLabel::default();
     let mut snapshots = Vec::new();
     for bucket in 0..series.len().clamp(1, BUCKETS_MAX) {
-        let begins = series.begins(bucket);
-        let ends = series.begins(bucket + 1).min(until);
-        account.add(&series.account_in(bucket));
-        // A reading is taken when a second is over; a mean is of its bucket.
-        let read_in = match series.width_seconds() {
+        let start = series.bucket_start(bucket);
+        let end = series.bucket_start(bucket + 1).min(until);
+        counters.add(&series.counters_in(bucket));
+        // A reading is taken at the end of a second, so it is stored in the next bucket. Wider
+        // buckets use their own mean.
+        let reading_bucket = match series.width_seconds() {
             1 => bucket + 1,
             _ => bucket,
         };
-        gauges = readings(series, read_in, agents).unwrap_or(gauges);
+        gauges = readings(series, reading_bucket, agents).unwrap_or(gauges);
         snapshots.push(Snapshot {
-            at: ends,
+            at: end,
             duration: until,
             agents,
             gauges: gauges.clone(),
-            account: account.clone(),
-            last_second: rates(series, bucket, begins, ends),
-            lateness: series.latencies().lateness(begins),
+            account: counters.clone(),
+            last_second: rates(series, bucket, start, end),
+            lateness: series.latencies().lateness(start),
             timeline: Arc::clone(&timeline),
             arrivals: arrivals(&gauges),
             ..Snapshot::default()
         });
-        if ends == until {
+        if end == until {
             break;
         }
     }
-    if !series.knows_ends() {
+    if !series.has_end_times() {
         snapshots.drain(..snapshots.len() - 1);
     }
     if let Some(last) = snapshots.last_mut() {
@@ -61,7 +64,7 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
         last.gauges[Gauge::Enrolled] = result.fleet.enrolled;
         last.judged_at = Some(until);
         last.judgements.clone_from(&result.expectations);
-        last.end = Some(End {
+        last.end = Some(RunEnd {
             verdict: result.verdict,
             reason: match result.figures.suspect {
                 true => format!(
@@ -75,7 +78,8 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
     snapshots
 }
 
-/// Whether anybody was still to come; that they were held back by hand is in no second of a result.
+/// Whether agents were still waiting to start. The result does not record when arrivals were paused
+/// manually.
 fn arrivals(gauges: &ByLabel<Gauge, u64>) -> Arrivals {
     match gauges[Gauge::Waiting] {
         0 => Arrivals::Over,
@@ -83,37 +87,39 @@ fn arrivals(gauges: &ByLabel<Gauge, u64>) -> Arrivals {
     }
 }
 
-/// What gauges were in a bucket; none without a reading in it. How many readings it has follows from the states: in each
-/// reading they are all agents.
+/// The mean gauge values in a bucket, or `None` if it has no readings. The number of readings is
+/// derived from the state gauges, which sum to the fleet size in each reading.
 fn readings(series: &Series, bucket: usize, agents: u64) -> Option<ByLabel<Gauge, u64>> {
-    let all: f64 = Gauge::STATES
+    let total: f64 = Gauge::STATES
         .iter()
         .map(|state| series.gauge_in(bucket, *state))
         .sum();
-    (all > 0.0).then(|| {
-        let share = agents as f64 / all;
-        let of = |gauge: Gauge| (series.gauge_in(bucket, gauge) * share).round() as u64;
+    (total > 0.0).then(|| {
+        let scale = agents as f64 / total;
+        let mean = |gauge: Gauge| (series.gauge_in(bucket, gauge) * scale).round() as u64;
         Gauge::all()
             .iter()
-            .map(|gauge| (*gauge, of(*gauge)))
+            .map(|gauge| (*gauge, mean(*gauge)))
             .collect()
     })
 }
 
-/// What was done in a bucket, a second.
-fn rates(series: &Series, bucket: usize, begins: Micros, ends: Micros) -> ByLabel<Endpoint, Rate> {
-    let seconds = ends.since(begins).as_seconds().max(1.0);
-    let a_second = |count: u64| (count as f64 / seconds).round() as u64;
+/// The per-second rates in a bucket.
+fn rates(series: &Series, bucket: usize, start: Micros, end: Micros) -> ByLabel<Endpoint, Rate> {
+    let seconds = end.since(start).as_seconds().max(1.0);
+    let per_second = |count: u64| (count as f64 / seconds).round() as u64;
     let latencies = series.latencies();
-    let account = series.account_in(bucket);
+    let counters = series.counters_in(bucket);
     let rate = |endpoint: Endpoint| {
-        let line = account.line(endpoint);
+        let endpoint_counters = counters.endpoint(endpoint);
         Rate {
-            planned: a_second(line.planned),
-            started: a_second(line.started),
-            successes: series.knows_ends().then(|| a_second(line.successes())),
-            response: latencies.response(endpoint, begins),
-            service: latencies.service(endpoint, begins),
+            planned: per_second(endpoint_counters.planned),
+            started: per_second(endpoint_counters.started),
+            successes: series
+                .has_end_times()
+                .then(|| per_second(endpoint_counters.successes())),
+            response: latencies.response(endpoint, start),
+            service: latencies.service(endpoint, start),
         }
     };
     Endpoint::ALL
@@ -128,14 +134,14 @@ mod tests {
     use crate::micros::Window;
     use crate::outcome::Outcome;
     use crate::recorder::Recorder;
-    use crate::result::tests::part;
+    use crate::result::tests::shard_result;
     use crate::samples::Sample;
-    use crate::timeline::{Became, Done};
+    use crate::timeline::{StepOutcome, StepStatus};
     use crate::verdict::Verdict;
 
-    /// A run of so many seconds of ten agents: each second ten syncs, of which one is reset.
+    /// A run of ten agents with ten syncs per second, one of which is reset.
     fn run_of(seconds: u64) -> RunResult {
-        let mut result = part(0, 10, &[]);
+        let mut result = shard_result(0, 10, &[]);
         let window = Window {
             from: Micros::ZERO,
             until: Micros::from_seconds(seconds),
@@ -168,14 +174,14 @@ mod tests {
         }
         result.run.window = window;
         let fleet = result.fleet.clone();
-        result.fill(recorder.recorded().clone(), fleet);
+        result.fill(recorder.metrics().clone(), fleet);
         result.fleet.agents = 10;
         result.fleet.enrolled = 9;
         result
     }
 
     #[test]
-    fn a_second_is_what_happened_until_then() {
+    fn snapshot_has_cumulative_counts() {
         let run = run_of(30);
         let seconds = snapshots(&run);
         assert_eq!(seconds.len(), 30);
@@ -191,29 +197,29 @@ mod tests {
         let response = sync.response.unwrap().p50.0;
         assert!(response.abs_diff(10_000) <= 10_000 / 16, "{response}");
         assert!(third.lateness.is_some());
-        // Nobody knows these any more.
+        // The result does not store these.
         assert_eq!((third.last_sync, third.generator), (None, None));
         assert!(third.judgements.is_empty() && third.end.is_none());
     }
 
     #[test]
-    fn a_step_of_the_time_line_is_done_from_its_moment_on() {
+    fn timeline_step_is_done_from_its_completion_time() {
         let mut run = run_of(30);
-        let done = Done::new(Micros::from_ms(10_300), 5, []);
+        let outcome = StepOutcome::new(Micros::from_ms(10_300), 5, []);
         run.timeline = vec![Step {
             due: Micros::from_seconds(10),
             what: "it happens".to_owned(),
-            became: Became::Done(done.clone()),
+            became: StepStatus::Done(outcome.clone()),
         }];
         let text = run.to_text();
         let run = RunResult::read(text.as_bytes()).unwrap();
         let seconds = snapshots(&run);
-        for (second, expected) in [(9, None), (10, Some(&done)), (29, Some(&done))] {
+        for (second, expected) in [(9, None), (10, Some(&outcome)), (29, Some(&outcome))] {
             let second = &seconds[second];
-            let seen = second.timeline[0].done_until(second.at);
-            assert_eq!(seen, expected, "{:?}", second.at);
+            let actual = second.timeline[0].outcome_at(second.at);
+            assert_eq!(actual, expected, "{:?}", second.at);
         }
-        // One from before steps were kept has none.
+        // Older results have no timeline.
         let mut file: serde_json::Value = serde_json::from_str(&text).unwrap();
         file.as_object_mut().unwrap().remove("timeline");
         let old = RunResult::read(file.to_string().as_bytes()).unwrap();
@@ -221,10 +227,10 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_as_it_was_judged() {
+    fn last_snapshot_has_final_evaluation() {
         let mut run = run_of(30);
         run.verdict = Verdict::Fail;
-        run.expectations = part(0, 10, &[]).expectations;
+        run.expectations = shard_result(0, 10, &[]).expectations;
         let last = snapshots(&run).pop().unwrap();
         assert_eq!(last.at, last.duration);
         assert_eq!(last.account, run.account);
@@ -233,7 +239,7 @@ mod tests {
         assert_eq!(last.gauges[Gauge::Enrolled], 9);
         let end = last.end.unwrap();
         assert_eq!(end.verdict, Verdict::Fail);
-        // Of ten syncs each one was reset.
+        // One sync in ten was reset.
         assert!(
             end.reason
                 .ends_with("; the run may be unreliable, see its notes")
@@ -241,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_is_told_in_wider_steps_and_by_the_same_figures() {
+    fn long_run_has_wider_buckets_with_same_rates() {
         let seconds = snapshots(&run_of(9_000));
         assert_eq!(seconds.len(), 4_500);
         for second in [&seconds[0], &seconds[2_000], &seconds[4_499]] {
@@ -251,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_ended_within_a_second_has_that_part_of_it() {
+    fn last_snapshot_may_cover_partial_second() {
         let mut run = run_of(3);
         run.run.window.until = Micros::from_ms(2_400);
         let seconds = snapshots(&run);
@@ -262,11 +268,11 @@ mod tests {
     }
 
     #[test]
-    fn a_result_without_its_seconds_has_its_end() {
+    fn result_without_end_times_has_only_final_snapshot() {
         let run = run_of(3);
         let mut file: serde_json::Value = serde_json::from_str(&run.to_text()).unwrap();
-        for member in ["ended", "latencies"] {
-            file["series"].as_object_mut().unwrap().remove(member);
+        for field in ["ended", "latencies"] {
+            file["series"].as_object_mut().unwrap().remove(field);
         }
         let old = RunResult::read(file.to_string().as_bytes()).unwrap();
         let seconds = snapshots(&old);

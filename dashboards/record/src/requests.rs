@@ -2,11 +2,11 @@
 
 use protocol::endpoint::Endpoint;
 
-use crate::figures::Distribution;
-use crate::latencies::Kept;
+use crate::latencies::LatencyKind;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
 use crate::result::RunResult;
+use crate::statistics::Distribution;
 
 /// The requests to one endpoint in one period.
 #[derive(Debug, Clone, PartialEq)]
@@ -48,12 +48,12 @@ pub fn approximate_quantile(
     quantile: f64,
 ) -> Option<Micros> {
     // Responses can arrive after the end of the measurement window.
-    let always = Window {
+    let all_time = Window {
         from: Micros::ZERO,
         until: Micros(u64::MAX),
     };
     let latencies = result.series.latencies();
-    latencies.quantile(Kept::Response(Some(endpoint)), always, quantile)
+    latencies.quantile(LatencyKind::Response(Some(endpoint)), all_time, quantile)
 }
 
 /// All requests of the run, including the warm-up.
@@ -62,29 +62,32 @@ pub fn whole_run(result: &RunResult) -> Vec<Row> {
         from: Micros::ZERO,
         ..result.run.window
     };
-    let lines = result.account.lines().filter(|(_, line)| line.started > 0);
-    lines
-        .map(|(endpoint, line)| {
-            let successes = line.successes();
+    let active_endpoints = result
+        .account
+        .by_endpoint()
+        .filter(|(_, counters)| counters.started > 0);
+    active_endpoints
+        .map(|(endpoint, counters)| {
+            let successes = counters.successes();
             let measured = &result.figures.endpoints[endpoint];
             let is_approximate = measured.successes != successes;
-            let at = |quantile| approximate_quantile(result, endpoint, quantile);
+            let time_at = |quantile| approximate_quantile(result, endpoint, quantile);
             let approximate = || {
                 Some(Distribution {
                     count: successes,
-                    p50: at(0.5)?,
-                    p95: at(0.95)?,
-                    p99: at(0.99)?,
-                    max: at(1.0)?,
+                    p50: time_at(0.5)?,
+                    p95: time_at(0.95)?,
+                    p99: time_at(0.99)?,
+                    max: time_at(1.0)?,
                 })
             };
             let errors = result.fleet.responses.errors.iter();
             Row {
                 endpoint,
-                requests: line.started,
-                rate: run.rate(line.started).unwrap_or_default(),
+                requests: counters.started,
+                rate: run.rate(counters.started).unwrap_or_default(),
                 successes,
-                errors: line.ended.total() - successes - line.ended[Outcome::Aborted],
+                errors: counters.ended.total() - successes - counters.ended[Outcome::Aborted],
                 injected: errors
                     .filter(|error| error.kind.injected && error.kind.endpoint == endpoint)
                     .map(|error| error.occurrences.count)
@@ -101,22 +104,31 @@ pub fn whole_run(result: &RunResult) -> Vec<Row> {
 
 /// The requests that were due in the measurement window.
 pub fn measured(result: &RunResult) -> Vec<Row> {
-    let rows = result.figures.endpoints.iter().map(|(endpoint, figures)| {
-        let requests = figures.ended + result.samples.count(endpoint, Outcome::Aborted);
-        let failures = result.samples.cells().filter(|(of, outcome, _)| {
-            *of == endpoint && !outcome.is_success() && *outcome != Outcome::Aborted
+    let rows = result
+        .figures
+        .endpoints
+        .iter()
+        .map(|(endpoint, statistics)| {
+            let requests = statistics.ended + result.samples.count(endpoint, Outcome::Aborted);
+            let failures = result
+                .samples
+                .cells()
+                .filter(|(cell_endpoint, outcome, _)| {
+                    *cell_endpoint == endpoint
+                        && !outcome.is_success()
+                        && *outcome != Outcome::Aborted
+                });
+            Row {
+                endpoint,
+                requests,
+                rate: result.run.window.rate(requests).unwrap_or_default(),
+                successes: statistics.successes,
+                errors: statistics.ended.saturating_sub(statistics.successes),
+                injected: failures.map(|(_, _, cell)| cell.injected).sum(),
+                response: statistics.response,
+                is_approximate: false,
+            }
         });
-        Row {
-            endpoint,
-            requests,
-            rate: result.run.window.rate(requests).unwrap_or_default(),
-            successes: figures.successes,
-            errors: figures.ended.saturating_sub(figures.successes),
-            injected: failures.map(|(_, _, cell)| cell.injected).sum(),
-            response: figures.response,
-            is_approximate: false,
-        }
-    });
     rows.filter(|row| row.requests > 0).collect()
 }
 

@@ -118,9 +118,9 @@ impl Responses {
             kind.code = None;
         }
         match find(&kind) {
-            Ok(at) => self.errors[at].occurrences.add(occurrences),
-            Err(at) => self.errors.insert(
-                at,
+            Ok(index) => self.errors[index].occurrences.add(occurrences),
+            Err(index) => self.errors.insert(
+                index,
                 ErrorCount {
                     kind,
                     occurrences: occurrences.clone(),

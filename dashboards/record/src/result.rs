@@ -1,10 +1,12 @@
-//! The result file of a run: everything that is known of it, and what every report is made from.
+//! The result file, which holds all data of a run and is the source of every report.
 //!
-//! Parts of one run (shards, each with a range of agents) merge exactly, in any order: sums, histograms and ranges are
-//! added, figures are computed anew from the sum, and what was judged is forgotten, since only the whole can be judged.
-//! The scenario's text is in it, so a merged result can be judged, and an old one understood, without another file.
-//! Members that this version does not know are skipped in reading; a name of a closed set that it does not know is an
-//! error, or a count would be lost. Nothing here touches a file: text in, text out.
+//! Shards of one run merge exactly, in any order. Counters, histograms and agent ranges are added,
+//! and the statistics are recomputed. Evaluations are discarded, because only the whole run can be
+//! evaluated. The file includes the scenario's text, so a merged or old result can be evaluated and
+//! understood without other files.
+//!
+//! Unknown fields are ignored. An unknown label is an error, because its counts would be lost. This
+//! module converts to and from text and does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,26 +19,26 @@ use thiserror::Error;
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
 
-use crate::account::{Account, AccountError, PortalCounters};
 use crate::capacity::Capacity;
 use crate::consistency::{Contradiction, contradictions};
-use crate::figures::Figures;
+use crate::counters::{CounterMismatch, PortalCounters, RequestCounters};
+use crate::evaluation::Evaluation;
 use crate::fleet::Fleet;
-use crate::judgement::Judgement;
 use crate::label::labels;
 use crate::micros::Window;
-use crate::recorder::Recorded;
-use crate::samples::{Excerpt, Samples};
+use crate::recorder::RequestMetrics;
+use crate::samples::{Samples, WindowMetrics};
 use crate::series::Series;
 use crate::shard::ShardInfo;
+use crate::statistics::Statistics;
 use crate::timeline::{self, Step, Unavailable};
 use crate::verdict::{Decision, Exit, Verdict};
 
-/// The version of the file's shape. A higher one is another shape; a new member is not.
+/// The version of the file format. Adding a field does not change it.
 pub const SCHEMA: u32 = 1;
 
-/// How many breaches of one referee are kept in words. All are counted.
-pub const BREACHES_KEPT: usize = 20;
+/// Maximum number of violation examples stored per invariant. All violations are counted.
+pub const VIOLATION_EXAMPLES_MAX: usize = 20;
 
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -53,18 +55,18 @@ pub struct RunResult {
     pub interrupted: bool,
     /// The scenario, times and hosts of the run.
     pub run: RunInfo,
-    /// The agents in it.
+    /// The agents in this result.
     pub populations: Vec<PopulationPart>,
     /// The evaluated expectations.
-    pub expectations: Vec<Judgement>,
+    pub expectations: Vec<Evaluation>,
     /// The checked invariants.
-    pub referees: Vec<RefereeReport>,
+    pub referees: Vec<InvariantReport>,
     /// Summary statistics.
-    pub figures: Figures,
+    pub figures: Statistics,
     /// Fleet-wide counters.
     pub fleet: Fleet,
     /// Request counters.
-    pub account: Account,
+    pub account: RequestCounters,
     /// The embedded portal's counters; null for an external target.
     pub portal: Option<PortalCounters>,
     /// The generator's resource usage.
@@ -73,7 +75,7 @@ pub struct RunResult {
     pub samples: Samples,
     /// Metrics for each time window that an expectation names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub excerpts: Vec<Excerpt>,
+    pub excerpts: Vec<WindowMetrics>,
     /// Per-second time series.
     pub series: Series,
     /// The timeline's steps and their outcomes, in order.
@@ -115,7 +117,7 @@ pub struct RunInfo {
     pub portal: Option<String>,
     /// Versions by program: `{"loadgen": "0.1.0"}`.
     pub versions: BTreeMap<String, String>,
-    /// The commit that the program was built from, where it is known.
+    /// The commit that the program was built from, if known.
     pub commit: Option<String>,
     /// The wall-clock start time.
     #[schemars(with = "String")]
@@ -123,7 +125,7 @@ pub struct RunInfo {
     /// The wall-clock end time.
     #[schemars(with = "String")]
     pub ended_at: Timestamp,
-    /// The machines that it ran on.
+    /// The machines that ran the load.
     pub hosts: BTreeSet<HostInfo>,
 }
 
@@ -134,7 +136,7 @@ pub struct HostInfo {
     pub cpus: u32,
     /// Main memory.
     pub memory_bytes: u64,
-    /// The limit of open files that it ran under.
+    /// The open file limit.
     pub files_limit: u64,
     /// The kernel's name and release.
     pub kernel: String,
@@ -153,7 +155,7 @@ labels! {
 /// The agents of one population that are in this result.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct PopulationPart {
-    /// Its name in the scenario.
+    /// The population's name in the scenario.
     pub name: String,
     /// The protocol.
     pub protocol: Protocol,
@@ -176,8 +178,9 @@ pub struct IndexRange {
 
 /// The result of one invariant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RefereeReport {
-    /// Its number.
+#[schemars(rename = "RefereeReport")]
+pub struct InvariantReport {
+    /// The invariant's number.
     pub number: u8,
     /// A description of the invariant.
     pub name: String,
@@ -196,70 +199,74 @@ pub struct RefereeReport {
 pub struct Generator {
     /// Processes.
     pub processes: u64,
-    /// CPU time of all of them, in microseconds.
+    /// Total CPU time, in microseconds.
     pub cpu_us: u64,
-    /// The highest resident memory, added up.
+    /// The sum of each process's peak resident memory.
     pub rss_bytes_peak: u64,
-    /// The most open files, added up.
+    /// The sum of each process's peak number of open files.
     pub files_peak: u64,
 }
 
-/// Two results that are not parts of one run.
+/// The reason that two results cannot be merged.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MergeError {
-    /// They differ in something that parts of one run have in common.
+    /// The results differ in a property that all shards of a run share.
     #[error("not parts of one run: {what} is {mine} in one and {theirs} in the other")]
     Differs {
-        /// What differs.
+        /// The name of the property.
         what: &'static str,
-        /// In the first.
+        /// The value in the first result.
         mine: String,
-        /// In the second.
+        /// The value in the second result.
         theirs: String,
     },
-    /// An agent is in both.
+    /// Both results contain the same agents.
     #[error(
         "population `{population}`: agents {first} to {last} are in both results and would count twice"
     )]
     Overlap {
-        /// Which population.
         population: String,
-        /// The first agent in both.
+        /// The index of the first overlapping agent.
         first: u64,
-        /// The last agent of that overlap.
+        /// The index of the last overlapping agent.
         last: u64,
     },
 }
 
-/// A text that is no result file.
+/// The reason that a result file cannot be read.
 #[derive(Debug, Error)]
 pub enum ReadError {
-    /// Not JSON, or not of this shape; says in which member.
+    /// The file is not JSON or has the wrong shape. The error names the field.
     #[error("not a result file: {0}")]
     Shape(#[from] serde_path_to_error::Error<serde_json::Error>),
     /// More than one JSON value.
     #[error("not a result file: {0}")]
     Syntax(#[from] serde_json::Error),
-    /// Written in another version of the shape.
+    /// The file has a different format version.
     #[error(
         "result file of schema {found}, this version reads {SCHEMA}: use the version that wrote it"
     )]
     Schema {
-        /// What it says.
+        /// The file's format version.
         found: u64,
     },
-    /// Not what a run can have come to.
-    #[error("the result is inconsistent; it was edited or damaged after the run:{}", lines(.0))]
+    /// The data is inconsistent, so no run can have produced it.
+    #[error("the result is inconsistent; it was edited or damaged after the run:{}", format_contradictions(.0))]
     Contradictory(Vec<Contradiction>),
 }
 
-/// How many contradictions are told. One sum that is wrong makes others wrong.
-const TOLD_MAX: usize = 20;
+/// Maximum number of contradictions in the error message. One wrong total often causes many.
+const LISTED_CONTRADICTIONS_MAX: usize = 20;
 
-fn lines(contradictions: &[Contradiction]) -> String {
-    let told = contradictions.iter().take(TOLD_MAX);
-    let mut lines: Vec<String> = told.map(|one| format!("\n  {one}")).collect();
-    if let more @ 1.. = contradictions.len().saturating_sub(TOLD_MAX) {
+fn format_contradictions(contradictions: &[Contradiction]) -> String {
+    let listed = contradictions.iter().take(LISTED_CONTRADICTIONS_MAX);
+    let mut lines: Vec<String> = listed
+        .map(|contradiction| format!("\n  {contradiction}"))
+        .collect();
+    if let more @ 1.. = contradictions
+        .len()
+        .saturating_sub(LISTED_CONTRADICTIONS_MAX)
+    {
         lines.push(format!("\n  and {more} more"));
     }
     lines.concat()
@@ -271,21 +278,21 @@ pub fn schema() -> Schema {
 }
 
 impl RunResult {
-    /// A result in which nothing has happened yet.
+    /// Creates an empty result.
     pub fn new(run: RunInfo, populations: Vec<PopulationPart>) -> Self {
         RunResult {
             schema: SCHEMA,
             verdict: Verdict::NoData,
             exit_code: Exit::NothingToJudge.code(),
-            reason: NOT_JUDGED.to_owned(),
+            reason: NOT_EVALUATED.to_owned(),
             interrupted: false,
             run,
             populations,
             expectations: Vec::new(),
             referees: Vec::new(),
-            figures: Figures::default(),
+            figures: Statistics::default(),
             fleet: Fleet::default(),
-            account: Account::default(),
+            account: RequestCounters::default(),
             portal: None,
             generator: Generator::default(),
             samples: Samples::default(),
@@ -300,18 +307,19 @@ impl RunResult {
         }
     }
 
-    /// Takes what a run's workers have counted and its fleet went through, and computes the figures.
-    pub fn fill(&mut self, recorded: Recorded, fleet: Fleet) {
-        self.account = recorded.account;
-        self.series = recorded.series;
-        self.samples = recorded.samples;
-        self.excerpts = recorded.excerpts;
+    /// Stores the workers' metrics and the fleet's counters, and computes the statistics.
+    pub fn fill(&mut self, metrics: RequestMetrics, fleet: Fleet) {
+        self.account = metrics.account;
+        self.series = metrics.series;
+        self.samples = metrics.samples;
+        self.excerpts = metrics.excerpts;
         self.fleet = fleet;
-        self.refigure();
+        self.update_statistics();
     }
 
-    /// Writes the verdict down. A decision without one (nothing ran) leaves no result and changes nothing here.
-    pub fn decided(&mut self, decision: &Decision) {
+    /// Stores the verdict, exit code and reason. A decision without a verdict means that nothing
+    /// ran, and is ignored.
+    pub fn set_decision(&mut self, decision: &Decision) {
         if let Some(verdict) = decision.verdict() {
             self.verdict = verdict;
             self.exit_code = decision.exit.code();
@@ -319,8 +327,8 @@ impl RunResult {
         }
     }
 
-    /// Where the account does not add up, in itself or against the embedded portal's.
-    pub fn account_errors(&self) -> Vec<AccountError> {
+    /// Inconsistencies within the request counters, and between them and the embedded portal's.
+    pub fn counter_errors(&self) -> Vec<CounterMismatch> {
         let mut errors = self.account.check();
         if let Some(portal) = &self.portal {
             errors.extend(self.account.check_against(portal));
@@ -328,18 +336,18 @@ impl RunResult {
         errors
     }
 
-    /// Adds another part of the same run, exactly; merging parts in any order gives the same result. What was judged is
-    /// forgotten.
+    /// Merges another shard of the same run. The result is exact and independent of the order.
+    /// Evaluations are discarded.
     ///
     /// # Errors
-    /// The two are not parts of one run, or an agent is in both. Then nothing has changed.
+    /// Fails, leaving `self` unchanged, if the results are from different runs or share an agent.
     pub fn merge(&mut self, other: RunResult) -> Result<(), MergeError> {
-        self.run.same_run(&other.run)?;
-        let populations = merged_populations(&self.populations, &other.populations)?;
-        let referees = merged_referees(&self.referees, &other.referees)?;
+        self.run.check_same_run(&other.run)?;
+        let populations = merge_populations(&self.populations, &other.populations)?;
+        let invariants = merge_invariants(&self.referees, &other.referees)?;
 
         self.populations = populations;
-        self.referees = referees;
+        self.referees = invariants;
         self.run.add(other.run);
         self.interrupted |= other.interrupted;
         self.stopped = self.stopped.take().into_iter().chain(other.stopped).min();
@@ -348,108 +356,109 @@ impl RunResult {
         self.account.add(&other.account);
         self.generator.add(&other.generator);
         self.samples.add(&other.samples);
-        Excerpt::add_all(&mut self.excerpts, &other.excerpts);
+        WindowMetrics::add_all(&mut self.excerpts, &other.excerpts);
         self.series.add(&other.series);
         timeline::add(&mut self.timeline, other.timeline);
         self.notes.extend(other.notes);
         self.unavailable.extend(other.unavailable);
         match (&mut self.portal, other.portal) {
-            (Some(mine), Some(theirs)) => mine.add(&theirs),
-            (mine @ None, theirs) => *mine = theirs,
+            (Some(ours), Some(theirs)) => ours.add(&theirs),
+            (ours @ None, theirs) => *ours = theirs,
             (Some(_), None) => {}
         }
         self.verdict = Verdict::NoData;
         self.exit_code = Exit::NothingToJudge.code();
-        self.reason = NOT_JUDGED.to_owned();
+        self.reason = NOT_EVALUATED.to_owned();
         self.expectations.clear();
-        self.refigure();
+        self.update_statistics();
         Ok(())
     }
 
-    /// Reads a result file, and believes it if it agrees with itself.
+    /// Parses and validates a result file.
     ///
     /// # Errors
-    /// It is none, one of another schema, or one that contradicts itself.
+    /// Fails if the file is malformed, has another format version or is inconsistent.
     pub fn read(text: &[u8]) -> Result<Self, ReadError> {
         #[derive(Deserialize)]
         struct Version {
             schema: u64,
         }
-        fn parsed<T: DeserializeOwned>(text: &[u8]) -> Result<T, ReadError> {
+        fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, ReadError> {
             let mut json = serde_json::Deserializer::from_slice(text);
             let value = serde_path_to_error::deserialize(&mut json)?;
             json.end()?;
             Ok(value)
         }
-        let Version { schema } = parsed(text)?;
+        let Version { schema } = parse(text)?;
         if schema != u64::from(SCHEMA) {
             return Err(ReadError::Schema { found: schema });
         }
-        let result: RunResult = parsed(text)?;
+        let result: RunResult = parse(text)?;
         match contradictions(&result) {
-            none if none.is_empty() => Ok(result),
-            some => Err(ReadError::Contradictory(some)),
+            errors if errors.is_empty() => Ok(result),
+            errors => Err(ReadError::Contradictory(errors)),
         }
     }
 
-    /// Whether nobody has judged it: a part of a run, or parts put together.
-    pub(crate) fn is_unjudged(&self) -> bool {
-        self.reason == NOT_JUDGED
+    /// Whether the result has not been evaluated, as with a shard or a fresh merge.
+    pub(crate) fn is_unevaluated(&self) -> bool {
+        self.reason == NOT_EVALUATED
     }
 
-    /// The result file's text: the same result is always the same text.
+    /// Serializes the result deterministically.
     pub fn to_text(&self) -> String {
-        serde_json::to_string(self).expect("a result holds only what JSON can say")
+        serde_json::to_string(self).expect("a result always serializes to JSON")
     }
 
-    fn refigure(&mut self) {
-        self.figures = Figures::of(self.run.window, &self.series, &self.samples, &self.fleet);
+    fn update_statistics(&mut self) {
+        self.figures = Statistics::of(self.run.window, &self.series, &self.samples, &self.fleet);
     }
 }
 
-const NOT_JUDGED: &str = "not evaluated yet";
+const NOT_EVALUATED: &str = "not evaluated yet";
 
 impl RunInfo {
-    fn same_run(&self, other: &RunInfo) -> Result<(), MergeError> {
-        fn same<T: PartialEq + fmt::Debug>(
-            what: &'static str,
-            mine: &T,
+    fn check_same_run(&self, other: &RunInfo) -> Result<(), MergeError> {
+        fn check_equal<T: PartialEq + fmt::Debug>(
+            property: &'static str,
+            ours: &T,
             theirs: &T,
         ) -> Result<(), MergeError> {
-            match mine == theirs {
+            match ours == theirs {
                 true => Ok(()),
                 false => Err(MergeError::Differs {
-                    what,
-                    mine: format!("{mine:?}"),
+                    what: property,
+                    mine: format!("{ours:?}"),
                     theirs: format!("{theirs:?}"),
                 }),
             }
         }
-        same("the scenario", &self.scenario, &other.scenario)?;
-        same(
+        check_equal("the scenario", &self.scenario, &other.scenario)?;
+        check_equal(
             "the scenario's hash",
             &self.scenario_sha256,
             &other.scenario_sha256,
         )?;
-        same(
+        check_equal(
             "the scenario's text",
             &self.scenario_toml,
             &other.scenario_toml,
         )?;
-        same("the command line", &self.overrides, &other.overrides)?;
-        same("the seed", &self.seed, &other.seed)?;
-        same(
+        check_equal("the command line", &self.overrides, &other.overrides)?;
+        check_equal("the seed", &self.seed, &other.seed)?;
+        check_equal(
             "the start of the window",
             &self.window.from,
             &other.window.from,
         )?;
-        same("the portal", &self.portal, &other.portal)?;
-        same("the versions", &self.versions, &other.versions)?;
-        same("the commit", &self.commit, &other.commit)
+        check_equal("the portal", &self.portal, &other.portal)?;
+        check_equal("the versions", &self.versions, &other.versions)?;
+        check_equal("the commit", &self.commit, &other.commit)
     }
 
     fn add(&mut self, other: RunInfo) {
-        // An interrupted part ends its window early; what the others counted after that still is theirs.
+        // An interrupted shard ends its window early, but the later counts of the other shards
+        // remain valid.
         self.window.until = self.window.until.max(other.window.until);
         self.started_at = self.started_at.min(other.started_at);
         self.ended_at = self.ended_at.max(other.ended_at);
@@ -467,44 +476,51 @@ impl Generator {
 }
 
 impl PopulationPart {
-    /// How many of its agents are here.
-    pub fn here(&self) -> u64 {
+    /// The number of the population's agents in this result.
+    pub fn agent_count(&self) -> u64 {
         self.ranges.iter().map(|range| range.count).sum()
     }
 }
 
-fn merged_populations(
-    mine: &[PopulationPart],
+fn merge_populations(
+    ours: &[PopulationPart],
     theirs: &[PopulationPart],
 ) -> Result<Vec<PopulationPart>, MergeError> {
     let mut merged: BTreeMap<String, PopulationPart> = BTreeMap::new();
-    for part in mine.iter().chain(theirs) {
+    for part in ours.iter().chain(theirs) {
         match merged.get_mut(&part.name) {
             None => {
                 let mut part = part.clone();
-                part.ranges = joined(&part.name, part.ranges)?;
+                part.ranges = join_ranges(&part.name, part.ranges)?;
                 merged.insert(part.name.clone(), part);
             }
-            Some(before) => {
-                let described =
-                    |p: &PopulationPart| format!("{} agents of {}", p.count, p.protocol);
-                if described(before) != described(part) {
+            Some(existing) => {
+                let describe = |p: &PopulationPart| format!("{} agents of {}", p.count, p.protocol);
+                if describe(existing) != describe(part) {
                     return Err(MergeError::Differs {
                         what: "a population",
-                        mine: described(before),
-                        theirs: described(part),
+                        mine: describe(existing),
+                        theirs: describe(part),
                     });
                 }
-                let both = before.ranges.iter().chain(&part.ranges).copied().collect();
-                before.ranges = joined(&part.name, both)?;
+                let both = existing
+                    .ranges
+                    .iter()
+                    .chain(&part.ranges)
+                    .copied()
+                    .collect();
+                existing.ranges = join_ranges(&part.name, both)?;
             }
         }
     }
     Ok(merged.into_values().collect())
 }
 
-/// The ranges in order, those that touch as one.
-fn joined(population: &str, mut ranges: Vec<IndexRange>) -> Result<Vec<IndexRange>, MergeError> {
+/// Sorts the ranges and joins adjacent ones. Fails if any overlap.
+fn join_ranges(
+    population: &str,
+    mut ranges: Vec<IndexRange>,
+) -> Result<Vec<IndexRange>, MergeError> {
     ranges.retain(|range| range.count > 0);
     ranges.sort_unstable();
     let mut joined: Vec<IndexRange> = Vec::new();
@@ -525,29 +541,29 @@ fn joined(population: &str, mut ranges: Vec<IndexRange>) -> Result<Vec<IndexRang
 }
 
 impl IndexRange {
-    /// The index behind the last one.
+    /// The index after the last one.
     pub const fn end(&self) -> u64 {
         self.first.saturating_add(self.count)
     }
 }
 
-fn merged_referees(
-    mine: &[RefereeReport],
-    theirs: &[RefereeReport],
-) -> Result<Vec<RefereeReport>, MergeError> {
-    let mut merged: BTreeMap<u8, RefereeReport> = BTreeMap::new();
-    for report in mine.iter().chain(theirs) {
+fn merge_invariants(
+    ours: &[InvariantReport],
+    theirs: &[InvariantReport],
+) -> Result<Vec<InvariantReport>, MergeError> {
+    let mut merged: BTreeMap<u8, InvariantReport> = BTreeMap::new();
+    for report in ours.iter().chain(theirs) {
         match merged.get_mut(&report.number) {
             None => {
                 merged.insert(report.number, report.clone());
             }
-            Some(before) => {
-                if (&before.name, before.owed) != (&report.name, report.owed) {
+            Some(existing) => {
+                if (&existing.name, existing.owed) != (&report.name, report.owed) {
                     return Err(MergeError::Differs {
                         what: "an invariant",
                         mine: format!(
                             "{} {} (required: {})",
-                            before.number, before.name, before.owed
+                            existing.number, existing.name, existing.owed
                         ),
                         theirs: format!(
                             "{} {} (required: {})",
@@ -555,14 +571,14 @@ fn merged_referees(
                         ),
                     });
                 }
-                before.judged += report.judged;
-                before.breaches += report.breaches;
-                before.broken.extend(report.broken.iter().cloned());
+                existing.judged += report.judged;
+                existing.breaches += report.breaches;
+                existing.broken.extend(report.broken.iter().cloned());
             }
         }
     }
     for report in merged.values_mut() {
-        while report.broken.len() > BREACHES_KEPT {
+        while report.broken.len() > VIOLATION_EXAMPLES_MAX {
             report.broken.pop_last();
         }
     }
@@ -576,8 +592,8 @@ pub(crate) mod tests {
     use protocol::endpoint::Endpoint;
 
     use super::*;
+    use crate::evaluation::{Bound, Quantity};
     use crate::fleet::tests::some_fleet;
-    use crate::judgement::{Bound, Quantity};
     use crate::micros::Micros;
     use crate::outcome::Outcome;
     use crate::samples::Sample;
@@ -588,8 +604,8 @@ pub(crate) mod tests {
         until: Micros::from_seconds(3_000),
     };
 
-    /// A part of a run of 1,000 agents: those from `first` on, with these requests.
-    pub(crate) fn part(first: u64, count: u64, samples: &[Sample]) -> RunResult {
+    /// A shard of a run of 1,000 agents, starting at index `first`, with these requests.
+    pub(crate) fn shard_result(first: u64, count: u64, samples: &[Sample]) -> RunResult {
         let run = RunInfo {
             scenario: "steady".to_owned(),
             scenario_toml: "name = \"steady\"".to_owned(),
@@ -624,14 +640,14 @@ pub(crate) mod tests {
             recorder.started(sample.endpoint, sample.started);
             recorder.ended(sample);
         }
-        result.fill(recorder.recorded().clone(), some_fleet(count));
+        result.fill(recorder.metrics().clone(), some_fleet(count));
         result.generator = Generator {
             processes: 1,
             cpu_us: count,
             rss_bytes_peak: 1 << 20,
             files_peak: count + 3,
         };
-        result.referees = vec![RefereeReport {
+        result.referees = vec![InvariantReport {
             number: 6,
             name: "pace".to_owned(),
             owed: true,
@@ -641,7 +657,7 @@ pub(crate) mod tests {
                 .map(|n| format!("agent {}: early", first + n))
                 .collect(),
         }];
-        result.expectations = vec![Judgement {
+        result.expectations = vec![Evaluation {
             text: "all enrolled".to_owned(),
             verdict: Verdict::Pass,
             figure: Some(Quantity::Count(1)),
@@ -654,32 +670,32 @@ pub(crate) mod tests {
         result
     }
 
-    /// A run of ten agents that was judged and passed: eight syncs, which ended as they should.
-    pub(crate) fn judged() -> RunResult {
-        let at = Micros::from_seconds(11);
+    /// A passing, evaluated run of ten agents with eight successful syncs.
+    pub(crate) fn passing_result() -> RunResult {
+        let index = Micros::from_seconds(11);
         let sync = Sample {
             endpoint: Endpoint::Sync,
             outcome: Outcome::Ok,
-            intended: at,
-            started: at + Micros::from_ms(2),
-            first_byte_out: Some(at + Micros::from_ms(3)),
-            ended: at + Micros::from_ms(9),
+            intended: index,
+            started: index + Micros::from_ms(2),
+            first_byte_out: Some(index + Micros::from_ms(3)),
+            ended: index + Micros::from_ms(9),
             connect: None,
         };
-        let mut result = part(0, 10, &[sync; 8]);
+        let mut result = shard_result(0, 10, &[sync; 8]);
         result.fleet.duplicate_identities = 0;
         result.referees[0].breaches = 0;
         result.referees[0].broken.clear();
         result.expectations[0].figure = Some(Quantity::Count(10));
         result.expectations[0].bound = Bound::Exactly(Quantity::Count(10));
-        result.decided(&Decision {
+        result.set_decision(&Decision {
             exit: Exit::Held,
             reason: "1 expectation passed".to_owned(),
         });
         result
     }
 
-    fn merged(parts: &[RunResult]) -> RunResult {
+    fn merge_all(parts: &[RunResult]) -> RunResult {
         let mut parts = parts.iter().cloned();
         let mut sum = parts.next().unwrap();
         parts.for_each(|part| sum.merge(part).unwrap());
@@ -687,8 +703,12 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_merged_result_is_of_the_union_and_not_judged() {
-        let sum = merged(&[part(500, 500, &[]), part(0, 200, &[]), part(200, 300, &[])]);
+    fn merge_combines_shards_and_discards_evaluations() {
+        let sum = merge_all(&[
+            shard_result(500, 500, &[]),
+            shard_result(0, 200, &[]),
+            shard_result(200, 300, &[]),
+        ]);
         assert_eq!(
             sum.populations[0].ranges,
             [IndexRange {
@@ -696,7 +716,7 @@ pub(crate) mod tests {
                 count: 1_000
             }]
         );
-        assert_eq!(sum.populations[0].here(), 1_000);
+        assert_eq!(sum.populations[0].agent_count(), 1_000);
         assert_eq!(sum.run.started_at, Timestamp::from_unix_ms(0));
         assert_eq!(sum.run.ended_at, Timestamp::from_unix_ms(90_500));
         assert_eq!((sum.run.hosts.len(), sum.notes.len()), (3, 3));
@@ -705,7 +725,7 @@ pub(crate) mod tests {
             (sum.referees[0].judged, sum.referees[0].breaches),
             (1_000, 1_000)
         );
-        assert_eq!(sum.referees[0].broken.len(), BREACHES_KEPT);
+        assert_eq!(sum.referees[0].broken.len(), VIOLATION_EXAMPLES_MAX);
         assert_eq!(
             (sum.verdict, sum.exit_code, sum.expectations.len()),
             (Verdict::NoData, 5, 0)
@@ -713,7 +733,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_not_a_part_of_the_same_run_is_refused_and_changes_nothing() {
+    fn merge_rejects_other_runs_without_changes() {
         type Change = fn(&mut RunResult);
         let rows: &[(Change, &str)] = &[
             (|r| r.run.scenario = "storm".to_owned(), "the scenario is"),
@@ -745,27 +765,27 @@ pub(crate) mod tests {
             ),
         ];
         for (change, text) in rows {
-            let mut sum = part(0, 500, &[]);
-            let before = sum.clone();
-            let mut other = part(500, 500, &[]);
+            let mut sum = shard_result(0, 500, &[]);
+            let original = sum.clone();
+            let mut other = shard_result(500, 500, &[]);
             change(&mut other);
             let error = sum.merge(other).unwrap_err().to_string();
             assert!(error.contains(text), "{error}");
-            assert_eq!(sum, before);
+            assert_eq!(sum, original);
         }
     }
 
     #[test]
-    fn the_portals_counters_add_up_too() {
+    fn merge_adds_portal_counters() {
         let counters = |n| {
             let mut counters = PortalCounters::default();
             counters.received[Endpoint::Sync] = n;
             counters.answered[Endpoint::Sync][Outcome::Ok] = n;
             Some(counters)
         };
-        let with = |first, portal| RunResult {
+        let with_portal = |first, portal| RunResult {
             portal,
-            ..part(first, 10, &[])
+            ..shard_result(first, 10, &[])
         };
         let rows = [
             (counters(3), counters(4), counters(7)),
@@ -773,34 +793,37 @@ pub(crate) mod tests {
             (counters(3), None, counters(3)),
             (None, None, None),
         ];
-        for (mine, theirs, sum) in rows {
-            assert_eq!(merged(&[with(0, mine), with(10, theirs)]).portal, sum);
+        for (ours, theirs, sum) in rows {
+            assert_eq!(
+                merge_all(&[with_portal(0, ours), with_portal(10, theirs)]).portal,
+                sum
+            );
         }
     }
 
     #[test]
-    fn an_account_that_does_not_add_up_is_found_in_the_result() {
-        let mut result = part(0, 10, &[]);
-        assert_eq!(result.account_errors(), []);
+    fn reports_inconsistent_counters() {
+        let mut result = shard_result(0, 10, &[]);
+        assert_eq!(result.counter_errors(), []);
         result.account.planned(Endpoint::Sync);
         result.portal = Some(PortalCounters {
             received: [(Endpoint::Sync, 1)].into_iter().collect(),
             ..PortalCounters::default()
         });
-        assert_eq!(result.account_errors().len(), 2);
+        assert_eq!(result.counter_errors().len(), 2);
     }
 
     #[test]
-    fn a_file_of_another_schema_or_with_unknown_names_is_refused_with_words() {
-        let text = part(0, 10, &[]).to_text();
+    fn rejects_other_schema_and_unknown_labels() {
+        let text = shard_result(0, 10, &[]).to_text();
         let newer = text.replacen("\"schema\":1", "\"schema\":2", 1);
         let error = RunResult::read(newer.as_bytes()).unwrap_err().to_string();
         assert_eq!(
             error,
             "result file of schema 2, this version reads 1: use the version that wrote it"
         );
-        let member = text.replacen("\"notes\":", "\"moods\":[1],\"notes\":", 1);
-        assert!(RunResult::read(member.as_bytes()).is_ok());
+        let unknown_field = text.replacen("\"notes\":", "\"moods\":[1],\"notes\":", 1);
+        assert!(RunResult::read(unknown_field.as_bytes()).is_ok());
         let endpoint = text.replacen("\"account\":{", "\"account\":{\"teleport\":{}", 1);
         let error = RunResult::read(endpoint.as_bytes())
             .unwrap_err()
@@ -822,24 +845,24 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_schema_names_every_member_of_a_result() {
+    fn schema_describes_every_field() {
         let schema = schema();
-        let described = schema.get("properties").unwrap().as_object().unwrap();
-        let text = part(0, 10, &[]).to_text();
-        let written: serde_json::Value = serde_json::from_str(&text).unwrap();
-        for member in written.as_object().unwrap().keys() {
-            assert!(described.contains_key(member), "{member}");
+        let properties = schema.get("properties").unwrap().as_object().unwrap();
+        let text = shard_result(0, 10, &[]).to_text();
+        let serialized: serde_json::Value = serde_json::from_str(&text).unwrap();
+        for field in serialized.as_object().unwrap().keys() {
+            assert!(properties.contains_key(field), "{field}");
         }
     }
 
-    /// Whether two results are the same text, told member by member: the whole text of one fills a screen.
-    fn same(one: &RunResult, other: &RunResult) -> Result<(), TestCaseError> {
-        let members = |result: &RunResult| -> serde_json::Map<String, serde_json::Value> {
+    /// Compares two results field by field first, to keep the failure output short.
+    fn assert_same(one: &RunResult, other: &RunResult) -> Result<(), TestCaseError> {
+        let fields = |result: &RunResult| -> serde_json::Map<String, serde_json::Value> {
             serde_json::from_str(&result.to_text()).unwrap()
         };
-        let (one_members, other_members) = (members(one), members(other));
-        for (name, value) in &one_members {
-            prop_assert_eq!(Some(value), other_members.get(name), "{}", name);
+        let (one_fields, other_fields) = (fields(one), fields(other));
+        for (name, value) in &one_fields {
+            prop_assert_eq!(Some(value), other_fields.get(name), "{}", name);
         }
         prop_assert!(one.to_text() == other.to_text());
         Ok(())
@@ -848,24 +871,24 @@ pub(crate) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        // case L23, L24: sixteen shards, merged in any order, are the run that was never split.
+        // case L23, L24: sixteen shards merged in any order equal the unsharded run.
         #[test]
-        fn shards_merged_in_any_order_are_the_whole(
+        fn shards_merge_exactly_in_any_order(
             rows in prop::collection::vec((any_sample(), 0..16_usize), 0..80),
             order in Just((0..16_usize).collect::<Vec<_>>()).prop_shuffle(),
         ) {
-            let of = |shard: Option<usize>| -> Vec<Sample> {
-                let mine = rows.iter().filter(|(_, s)| shard.is_none_or(|shard| *s == shard));
-                mine.map(|(sample, _)| *sample).collect()
+            let samples_of = |shard: Option<usize>| -> Vec<Sample> {
+                let selected = rows.iter().filter(|(_, s)| shard.is_none_or(|shard| *s == shard));
+                selected.map(|(sample, _)| *sample).collect()
             };
             let shards: Vec<RunResult> = (0..16)
-                .map(|shard| part(shard as u64 * 10, 10, &of(Some(shard))))
+                .map(|shard| shard_result(shard as u64 * 10, 10, &samples_of(Some(shard))))
                 .collect();
-            let shuffled: Vec<RunResult> = order.iter().map(|at| shards[*at].clone()).collect();
-            let sum = merged(&shuffled);
-            same(&sum, &merged(&shards))?;
+            let shuffled: Vec<RunResult> = order.iter().map(|index| shards[*index].clone()).collect();
+            let sum = merge_all(&shuffled);
+            assert_same(&sum, &merge_all(&shards))?;
 
-            let whole = part(0, 160, &of(None));
+            let whole = shard_result(0, 160, &samples_of(None));
             prop_assert_eq!(&sum.account, &whole.account);
             prop_assert_eq!(&sum.series, &whole.series);
             prop_assert_eq!(&sum.samples, &whole.samples);
@@ -873,8 +896,8 @@ pub(crate) mod tests {
             prop_assert_eq!(&sum.figures.peak, &whole.figures.peak);
             prop_assert_eq!(&sum.populations, &whole.populations);
 
-            let read = RunResult::read(sum.to_text().as_bytes()).unwrap();
-            same(&read, &sum)?;
+            let parsed = RunResult::read(sum.to_text().as_bytes()).unwrap();
+            assert_same(&parsed, &sum)?;
         }
     }
 }

@@ -1,10 +1,16 @@
-//! Durations of requests, per endpoint and outcome, in memory that is bounded before the run begins.
+//! Request durations by endpoint and outcome, in memory that is bounded before the run starts.
 //!
-//! Four times, never mixed: *lateness* (intended → started) is the generator's; *connect* (DNS, TCP, TLS, told apart,
-//! full and resumed handshakes apart) is the network's; *service* (first byte out → end) and *response* (intended → end)
-//! are the portal's. Verdicts use response: a portal that stalls its callers cannot hide behind requests they did not
-//! send (no coordinated omission). Each outcome has cells of its own, so a request that timed out counts with its whole
-//! wait and never brightens the successes.
+//! Four durations are recorded separately:
+//!
+//! - *Lateness*, from scheduled to actual start, measures the generator.
+//! - *Connect* measures the network. It is split into DNS, TCP and TLS, and into full and resumed
+//!   handshakes.
+//! - *Service*, from the first byte sent to the end, measures the portal.
+//! - *Response*, from the scheduled start to the end, also measures the portal.
+//!
+//! Verdicts use the response time, which avoids coordinated omission when the portal stalls its
+//! clients. Each outcome has its own histograms, so a timeout counts with its full wait and does
+//! not affect the statistics of successes.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,31 +23,29 @@ use crate::label::ByLabel;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
 
-/// One request that ended, and when. All moments count from the start of the run.
+/// The timing of one finished request. All times are relative to the start of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
-    /// What was called.
     pub endpoint: Endpoint,
-    /// How it ended.
     pub outcome: Outcome,
-    /// When it was due.
+    /// The scheduled start.
     pub intended: Micros,
-    /// When the generator got to it.
+    /// The actual start.
     pub started: Micros,
-    /// When the first byte of the request left; none if it never came to that.
+    /// The time when the first request byte was sent, if any was.
     pub first_byte_out: Option<Micros>,
-    /// When it ended: the last byte of the answer, the failure, or the end of the wait.
+    /// The time of the last response byte, the failure or the timeout.
     pub ended: Micros,
-    /// The connection that was made for it; none on a kept one, and none where it could not be made.
+    /// The setup times of a new connection. `None` if a connection was reused or connecting failed.
     pub connect: Option<ConnectTimes>,
 }
 
-/// How long it took to make a connection, by phase.
+/// The time to establish a connection, by phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectTimes {
     /// From the first phase to the end of the last.
     pub total: Micros,
-    /// Resolving the name; none for an address.
+    /// Name resolution; `None` for an IP address.
     pub dns: Option<Micros>,
     /// The TCP handshake.
     pub tcp: Option<Micros>,
@@ -52,7 +56,7 @@ pub struct ConnectTimes {
 /// A TLS handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TlsTimes {
-    /// How long it took.
+    /// The handshake's duration.
     pub took: Micros,
     /// Whether an earlier session was resumed.
     pub resumed: bool,
@@ -71,7 +75,8 @@ pub struct Samples {
 
 /// Metrics for a time window that an expectation names.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Excerpt {
+#[schemars(rename = "Excerpt")]
+pub struct WindowMetrics {
     /// The time window.
     pub window: Window,
     /// The durations of requests that ended in it.
@@ -113,7 +118,7 @@ pub struct Connections {
 }
 
 impl Samples {
-    /// Counts a request that ended.
+    /// Records a finished request.
     #[inline]
     pub fn record(&mut self, sample: &Sample) {
         self.lateness.record(sample.started.since(sample.intended));
@@ -139,7 +144,7 @@ impl Samples {
         cell.injected += 1;
     }
 
-    /// Adds what the other one counted, exactly.
+    /// Merges `other` exactly.
     pub fn add(&mut self, other: &Samples) {
         for (endpoint, theirs) in other.cells.iter() {
             for (outcome, theirs) in theirs.iter() {
@@ -154,12 +159,12 @@ impl Samples {
         self.connections.add(&other.connections);
     }
 
-    /// The durations of one outcome at one endpoint; none if none ended so.
+    /// The durations of one outcome at one endpoint, or `None` if no request had that outcome.
     pub fn cell(&self, endpoint: Endpoint, outcome: Outcome) -> Option<&Cell> {
         self.cells[endpoint][outcome].as_deref()
     }
 
-    /// Every cell that counted something.
+    /// All non-empty cells.
     pub fn cells(&self) -> impl Iterator<Item = (Endpoint, Outcome, &Cell)> {
         self.cells.iter().flat_map(|(endpoint, row)| {
             row.iter()
@@ -167,31 +172,30 @@ impl Samples {
         })
     }
 
-    /// The number of requests.
     pub fn count(&self, endpoint: Endpoint, outcome: Outcome) -> u64 {
         self.cell(endpoint, outcome).map_or(0, |cell| cell.count)
     }
 }
 
-impl Excerpt {
-    /// One in which nothing has happened yet.
-    pub(crate) fn of(window: Window) -> Self {
-        Excerpt {
+impl WindowMetrics {
+    /// Creates empty metrics for `window`.
+    pub(crate) fn new(window: Window) -> Self {
+        WindowMetrics {
             window,
             samples: Samples::default(),
             syncs: Syncs::default(),
         }
     }
 
-    /// Adds what others have counted of the same parts, exactly.
-    pub(crate) fn add_all(mine: &mut Vec<Excerpt>, theirs: &[Excerpt]) {
-        for excerpt in theirs {
-            match mine.iter_mut().find(|mine| mine.window == excerpt.window) {
-                Some(mine) => {
-                    mine.samples.add(&excerpt.samples);
-                    mine.syncs.add(&excerpt.syncs);
+    /// Merges metrics with the same window, and appends the others.
+    pub(crate) fn add_all(ours: &mut Vec<WindowMetrics>, theirs: &[WindowMetrics]) {
+        for metrics in theirs {
+            match ours.iter_mut().find(|ours| ours.window == metrics.window) {
+                Some(ours) => {
+                    ours.samples.add(&metrics.samples);
+                    ours.syncs.add(&metrics.syncs);
                 }
-                None => mine.push(excerpt.clone()),
+                None => ours.push(metrics.clone()),
             }
         }
     }
@@ -207,7 +211,7 @@ impl Cell {
 }
 
 impl Connections {
-    /// Most requests make none.
+    /// Marked cold because most requests reuse a connection.
     #[cold]
     fn record(&mut self, times: &ConnectTimes) {
         let resumed = times.tls.is_some_and(|tls| tls.resumed);
@@ -245,8 +249,8 @@ impl Connections {
         self.tls_resumed.add(tls_resumed);
     }
 
-    /// How many connections were made, full and resumed together.
-    pub fn made(&self) -> u64 {
+    /// The number of established connections, both full and resumed.
+    pub fn total(&self) -> u64 {
         self.full.count() + self.resumed.count()
     }
 }
@@ -259,7 +263,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A request of the sync endpoint: due at 0, begun after 2 ms, sent after 3 ms, ended after `ended_ms`.
+    /// A sync that is scheduled at 0, started at 2 ms, sent at 3 ms and finished at `ended_ms`.
     fn sync(outcome: Outcome, ended_ms: u64) -> Sample {
         Sample {
             endpoint: Endpoint::Sync,
@@ -276,7 +280,7 @@ pub(crate) mod tests {
         (micros.unwrap().0 + 500) / 1_000
     }
 
-    /// Any sample, with times that need not make sense.
+    /// Generates arbitrary samples, whose times may be out of order.
     pub(crate) fn any_sample() -> impl Strategy<Value = Sample> {
         let micros = || (0..4_000_000_000_u64).prop_map(Micros);
         let connect = (
@@ -310,9 +314,10 @@ pub(crate) mod tests {
             )
     }
 
-    // case L2, L4, L11: lateness is a figure of its own; response begins where the request was due.
+    // case L2, L4, L11: lateness is recorded separately, and response time starts at the scheduled
+    // time.
     #[test]
-    fn the_four_times_are_never_mixed() {
+    fn four_durations_are_recorded_separately() {
         let mut samples = Samples::default();
         samples.record(&Sample {
             connect: Some(ConnectTimes {
@@ -333,33 +338,33 @@ pub(crate) mod tests {
         assert_eq!(ms(cell.response.max()), 13);
     }
 
-    // case L10: a time-out counts with its whole wait, in its own series.
+    // case L10: a timeout counts with its full wait, in its own histogram.
     #[test]
-    fn a_time_out_never_brightens_the_successes() {
+    fn timeouts_do_not_affect_success_latency() {
         let mut samples = Samples::default();
         samples.record(&sync(Outcome::Ok, 13));
         samples.record(&sync(Outcome::TimedOutAnswer, 30_003));
         let ok = samples.cell(Endpoint::Sync, Outcome::Ok).unwrap();
         assert_eq!((ok.count, ms(ok.response.max())), (1, 13));
-        let late = samples
+        let timed_out = samples
             .cell(Endpoint::Sync, Outcome::TimedOutAnswer)
             .unwrap();
-        assert_eq!(late.count, 1);
-        assert_eq!(late.response.max().unwrap().as_seconds().round(), 30.0);
-        assert_eq!(late.service.max().unwrap().as_seconds().round(), 30.0);
+        assert_eq!(timed_out.count, 1);
+        assert_eq!(timed_out.response.max().unwrap().as_seconds().round(), 30.0);
+        assert_eq!(timed_out.service.max().unwrap().as_seconds().round(), 30.0);
     }
 
     #[test]
-    fn what_was_cut_off_is_counted_but_has_no_duration() {
+    fn aborted_request_is_counted_without_duration() {
         let mut samples = Samples::default();
         samples.record(&sync(Outcome::Aborted, 1));
         let cell = samples.cell(Endpoint::Sync, Outcome::Aborted).unwrap();
         assert_eq!((cell.count, cell.response.count()), (1, 0));
     }
 
-    // case L34: full and resumed handshakes are counted apart.
+    // case L34: full and resumed handshakes are counted separately.
     #[test]
-    fn a_resumed_session_is_not_a_full_handshake() {
+    fn resumed_and_full_handshakes_are_separate() {
         let mut samples = Samples::default();
         for resumed in [false, true, true] {
             samples.record(&Sample {
@@ -375,32 +380,36 @@ pub(crate) mod tests {
                 ..sync(Outcome::Ok, 13)
             });
         }
-        let made = &samples.connections;
+        let connections = &samples.connections;
         assert_eq!(
-            (made.full.count(), made.resumed.count(), made.made()),
+            (
+                connections.full.count(),
+                connections.resumed.count(),
+                connections.total()
+            ),
             (1, 2, 3)
         );
         assert_eq!(
             (
-                made.tls_full.count(),
-                made.tls_resumed.count(),
-                made.dns.count()
+                connections.tls_full.count(),
+                connections.tls_resumed.count(),
+                connections.dns.count()
             ),
             (1, 2, 3)
         );
     }
 
-    // case L28, L29: memory does not grow with requests, and no ID is a label.
+    // case L28, L29: memory does not grow with the number of requests, and IDs are not labels.
     #[test]
-    fn a_hundred_thousand_requests_take_the_cells_of_the_first() {
+    fn cell_count_does_not_grow_with_requests() {
         let mut samples = Samples::default();
-        for at in 0..100_000_u64 {
-            let outcome = match at % 3 {
+        for index in 0..100_000_u64 {
+            let outcome = match index % 3 {
                 0 => Outcome::Ok,
                 1 => Outcome::Problem(ProblemCode::Replayed),
                 _ => Outcome::Reset,
             };
-            samples.record(&sync(outcome, 3 + at));
+            samples.record(&sync(outcome, 3 + index));
         }
         assert_eq!(samples.cells().count(), 3);
         assert_eq!(samples.count(Endpoint::Sync, Outcome::Ok), 33_334);
@@ -409,28 +418,28 @@ pub(crate) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        // case L23, L24: parts that were counted apart come to the same as one that counted all.
+        // case L23, L24: merging separately recorded shards equals recording everything in one.
         #[test]
-        fn parts_add_up_to_the_whole(
+        fn shards_merge_exactly(
             rows in prop::collection::vec((any_sample(), 0..3_usize), 0..60),
         ) {
             let mut whole = Samples::default();
-            let mut parts = vec![Samples::default(); 3];
-            for (sample, part) in &rows {
+            let mut shards = vec![Samples::default(); 3];
+            for (sample, shard) in &rows {
                 whole.record(sample);
-                parts[*part].record(sample);
+                shards[*shard].record(sample);
             }
             let mut forwards = Samples::default();
-            parts.iter().for_each(|part| forwards.add(part));
+            shards.iter().for_each(|shard| forwards.add(shard));
             let mut backwards = Samples::default();
-            parts.iter().rev().for_each(|part| backwards.add(part));
+            shards.iter().rev().for_each(|shard| backwards.add(shard));
             prop_assert_eq!(&forwards, &whole);
             prop_assert_eq!(&backwards, &whole);
 
             let text = serde_json::to_string(&whole).unwrap();
-            let read: Samples = serde_json::from_str(&text).unwrap();
-            prop_assert_eq!(&read, &whole);
-            prop_assert_eq!(serde_json::to_string(&read).unwrap(), text);
+            let parsed: Samples = serde_json::from_str(&text).unwrap();
+            prop_assert_eq!(&parsed, &whole);
+            prop_assert_eq!(serde_json::to_string(&parsed).unwrap(), text);
         }
     }
 }

@@ -1,9 +1,10 @@
-//! The run by the second, in bounded memory.
+//! Per-second time series in bounded memory.
 //!
-//! One column for each thing counted, one bucket for each second. Behind two hours their width doubles, as often as it
-//! takes: a day is told in buckets of 16 s. Every column is a *sum* over its bucket, gauges too (one reading a
-//! second, added up), so widening a bucket and adding a shard are the same operation in any order, and both are exact.
-//! A gauge's value is that sum over the width.
+//! Each counter has a column with one bucket per second. After two hours, the bucket width doubles
+//! as often as necessary, so a day uses buckets of 16 s. Every column stores the *sum* over each
+//! bucket. This includes gauges, which are read once per second, so a gauge's value is its sum
+//! divided by the width. Widening buckets and merging shards are therefore exact and can happen in
+//! any order.
 
 use std::fmt;
 use std::ops::Range;
@@ -13,47 +14,48 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::account::{Account, Line};
 use crate::bucket::Bucket;
+use crate::counters::{EndpointCounters, RequestCounters};
 use crate::label::{ByLabel, labels};
 use crate::latencies::Latencies;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
 
-/// Of runs of up to so long each second is kept.
-pub const BY_THE_SECOND: Micros = Micros::from_seconds(7_200);
+/// The longest run that is stored with a resolution of one second.
+pub const FULL_RESOLUTION_MAX: Micros = Micros::from_seconds(7_200);
 
-/// How many buckets are kept before their width doubles: the last answers of such a run come behind its end.
+/// The maximum number of buckets before their width doubles. The extra minute is for responses that
+/// arrive after the end of a two-hour run.
 pub const BUCKETS_MAX: usize = 7_200 + 60;
 
 labels! {
-    /// What the fleet is at a moment: each agent is in exactly one of [`Gauge::STATES`].
+    /// A count of agents. Each agent is in exactly one of [`Gauge::STATES`].
     pub enum Gauge as "gauge" {
         /// Not started yet.
         Waiting = "waiting",
         /// Started, not yet enrolled.
         Enrolling = "enrolling",
-        /// Enrolled, and its last call succeeded.
+        /// Enrolled, and the last request succeeded.
         Healthy = "healthy",
-        /// As healthy, with its own update under way (UPD-1).
+        /// Healthy, with a self-update in progress (UPD-1).
         Updating = "updating",
-        /// Waits after a failure.
+        /// Waiting after a failure.
         BackingOff = "backing_off",
-        /// Waits because the portal has said for how long (ANS-7).
+        /// Waiting for a delay that the portal requested (ANS-7).
         ToldToWait = "told_to_wait",
-        /// Revoked or given up: sends nothing.
+        /// Sending no requests, after being revoked or giving up.
         Idle = "idle",
         /// Crashed or stopped by the scenario.
         Down = "down",
         /// Agents with an open connection.
         Connected = "connected",
-        /// Agents with a request under way.
+        /// Agents with a request in flight.
         InFlight = "in_flight",
-        /// Agents with an operation that runs.
+        /// Agents with a running operation.
         Operating = "operating",
         /// Agents that have applied the newest document.
         Converged = "converged",
-        /// Agents that hold an identity, and have not given it up because the portal refuses it.
+        /// Agents with an identity that they have not abandoned after rejections from the portal.
         Enrolled = "enrolled",
     }
 }
@@ -84,13 +86,13 @@ pub struct Series {
 #[serde(transparent)]
 struct Column(Vec<u64>);
 
-/// The width of a bucket in seconds, kept a power of two.
+/// The width of a bucket in seconds, always a power of two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub(crate) struct Width(u64);
 
 impl Series {
-    /// An empty one, in buckets of one second.
+    /// Creates an empty series with one-second buckets.
     pub fn new() -> Self {
         Series {
             width_seconds: Width::default(),
@@ -103,32 +105,33 @@ impl Series {
         }
     }
 
-    /// Counts a request as due at `at`.
+    /// Counts a request scheduled for `at`.
     pub fn planned(&mut self, endpoint: Endpoint, at: Micros) {
         let bucket = self.bucket(at);
         self.planned[endpoint].add_at(bucket, 1);
     }
 
-    /// Adds what was counted of a bucket that is not wider than its own.
-    pub(crate) fn add_bucket(&mut self, counted: &Bucket) {
-        let bucket = self.bucket(counted.from());
-        for (endpoint, calls) in counted.calls() {
-            self.planned[endpoint].add_at(bucket, calls.line.planned);
-            self.started[endpoint].add_at(bucket, calls.line.started);
-            for (outcome, count) in calls.line.ended.counted() {
+    /// Adds the counts of a bucket, which must not be wider than the series' buckets.
+    pub(crate) fn add_bucket(&mut self, source: &Bucket) {
+        let bucket = self.bucket(source.start());
+        for (endpoint, metrics) in source.endpoints() {
+            self.planned[endpoint].add_at(bucket, metrics.counters.planned);
+            self.started[endpoint].add_at(bucket, metrics.counters.started);
+            for (outcome, count) in metrics.counters.ended.counted() {
                 self.ended[endpoint][outcome].add_at(bucket, count);
             }
         }
-        self.latencies.add_bucket(counted);
+        self.latencies.add_bucket(source);
     }
 
-    /// Takes this second's reading of a gauge. One reading a second and shard: two would count as twice as many.
+    /// Records this second's reading of a gauge. Call it once per second and shard, because
+    /// readings are summed.
     pub fn gauge(&mut self, gauge: Gauge, at: Micros, reading: u64) {
         let bucket = self.bucket(at);
         self.gauges[gauge].add_at(bucket, reading);
     }
 
-    /// Adds what the other one counted, exactly. The result is as coarse as the coarser of the two.
+    /// Merges `other` exactly. The result has the larger of the two bucket widths.
     pub fn add(&mut self, other: &Series) {
         let mut other = other.clone();
         while self.width_seconds < other.width_seconds {
@@ -139,13 +142,13 @@ impl Series {
         }
         self.len = self.len.max(other.len);
         let theirs: Vec<&Column> = other.columns().collect();
-        for (mine, theirs) in self.columns_mut().zip(theirs) {
-            mine.add(theirs);
+        for (ours, theirs) in self.columns_mut().zip(theirs) {
+            ours.add(theirs);
         }
         self.latencies.add(&other.latencies);
     }
 
-    /// How many seconds one bucket spans.
+    /// The width of a bucket.
     pub fn width_seconds(&self) -> u64 {
         self.width_seconds.0
     }
@@ -154,43 +157,43 @@ impl Series {
         self.width_seconds
     }
 
-    /// How many buckets have begun.
+    /// The number of buckets so far.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// How many buckets are kept: none behind those that have begun, unless a file says otherwise.
-    pub(crate) fn kept(&self) -> usize {
+    /// The length of the longest column. It exceeds `len` only in an invalid file.
+    pub(crate) fn stored_len(&self) -> usize {
         let columns = self.columns().map(|column| column.0.len());
         columns.max().unwrap_or(0)
     }
 
-    /// Whether none has.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The moment at which a bucket begins.
-    pub fn begins(&self, bucket: usize) -> Micros {
+    /// The start time of a bucket.
+    pub fn bucket_start(&self, bucket: usize) -> Micros {
         Micros::from_seconds((bucket as u64).saturating_mul(self.width_seconds.0))
     }
 
-    /// Requests that were due in a bucket.
+    /// Requests that were scheduled in a bucket.
     pub fn planned_in(&self, bucket: usize, endpoint: Endpoint) -> u64 {
-        self.planned[endpoint].at(bucket)
+        self.planned[endpoint].get(bucket)
     }
 
     /// Requests that were started in a bucket.
     pub fn started_in(&self, bucket: usize, endpoint: Endpoint) -> u64 {
-        self.started[endpoint].at(bucket)
+        self.started[endpoint].get(bucket)
     }
 
-    /// Requests that ended so in a bucket.
+    /// Requests that finished in a bucket with this outcome.
     pub fn ended_in(&self, bucket: usize, endpoint: Endpoint, outcome: Outcome) -> u64 {
-        self.ended[endpoint][outcome].at(bucket)
+        self.ended[endpoint][outcome].get(bucket)
     }
 
-    /// How requests ended in a part of the run, in all buckets that lie in it; of all endpoints if none is named.
+    /// Counts outcomes in the buckets that are entirely inside `window`. An endpoint of `None`
+    /// means all endpoints.
     pub fn ended_during(
         &self,
         window: Window,
@@ -199,7 +202,9 @@ impl Series {
         let buckets = self.width_seconds.buckets(window, self.len);
         let mut sums: ByLabel<Outcome, u64> = ByLabel::default();
         let ended = self.ended.iter();
-        for (_, outcomes) in ended.filter(|(of, _)| endpoint.is_none_or(|one| one == *of)) {
+        for (_, outcomes) in
+            ended.filter(|(candidate, _)| endpoint.is_none_or(|selected| selected == *candidate))
+        {
             for (outcome, column) in outcomes.iter() {
                 sums[outcome] += column.sum(buckets.clone());
             }
@@ -207,77 +212,84 @@ impl Series {
         sums
     }
 
-    /// Requests of all endpoints that were started in a part of the run, in all buckets that lie in it.
+    /// Counts started requests, for all endpoints, in the buckets that are entirely inside
+    /// `window`.
     pub fn started_during(&self, window: Window) -> u64 {
         let buckets = self.width_seconds.buckets(window, self.len);
         buckets.map(|bucket| self.all_started_in(bucket)).sum()
     }
 
-    /// The buckets that lie in a part of the run.
+    /// The buckets that are entirely inside `window`.
     pub fn steps(&self, window: Window) -> impl Iterator<Item = Window> {
         self.width_seconds.steps(window, self.len)
     }
 
-    /// What happened to requests in a bucket, but for those that were dropped: when that was is not kept.
-    pub fn account_in(&self, bucket: usize) -> Account {
-        let line = |endpoint: Endpoint| Line {
+    /// The request counters of one bucket. `dropped` is always 0, because the time of a drop is not
+    /// stored.
+    pub fn counters_in(&self, bucket: usize) -> RequestCounters {
+        let endpoint_counters = |endpoint: Endpoint| EndpointCounters {
             planned: self.planned_in(bucket, endpoint),
             started: self.started_in(bucket, endpoint),
             dropped: 0,
             ended: self.ended[endpoint]
                 .iter()
-                .map(|(outcome, column)| (outcome, column.at(bucket)))
+                .map(|(outcome, column)| (outcome, column.get(bucket)))
                 .collect(),
         };
         Endpoint::ALL
             .iter()
-            .map(|endpoint| (*endpoint, line(*endpoint)))
+            .map(|endpoint| (*endpoint, endpoint_counters(*endpoint)))
             .collect()
     }
 
-    /// Whether it is known when requests ended: whatever was started has ended at the latest with the run.
-    pub fn knows_ends(&self) -> bool {
+    /// Whether the series records when requests finished, which older files do not. Every started
+    /// request finishes by the end of the run.
+    pub fn has_end_times(&self) -> bool {
         let is_used = |column: &Column| !column.0.is_empty();
         let mut ended = self.ended.values().flat_map(ByLabel::values);
         ended.any(is_used) || !self.started.values().any(is_used)
     }
 
-    /// What calls took.
+    /// Request durations over time.
     pub fn latencies(&self) -> &Latencies {
         &self.latencies
     }
 
-    /// A gauge over a bucket: the mean of its readings, all shards together.
+    /// The mean of a gauge's readings in a bucket, summed over all shards.
     pub fn gauge_in(&self, bucket: usize, gauge: Gauge) -> f64 {
-        self.gauges[gauge].at(bucket) as f64 / self.width_seconds.0 as f64
+        self.gauges[gauge].get(bucket) as f64 / self.width_seconds.0 as f64
     }
 
-    /// Which share of all agents a gauge counts, in each bucket that lies in a part of the run and has readings. Of a run without
-    /// connections, as all in virtual time are, none tells who was connected.
+    /// A gauge's share of the fleet, for each bucket that is entirely inside `window` and has
+    /// readings. `Connected` yields nothing for a run without connections, such as any run in
+    /// virtual time.
     pub fn shares_during(&self, window: Window, gauge: Gauge) -> impl Iterator<Item = f64> {
         let is_known = gauge != Gauge::Connected || !self.gauges[gauge].0.is_empty();
         let buckets = self.width_seconds.buckets(window, self.len);
         let buckets = buckets.filter(move |_| is_known);
         buckets.filter_map(move |bucket| {
-            // Each agent is in one state, so their sum is the fleet, once for each reading.
+            // Each agent is in exactly one state, so this sum is the fleet size times the number of
+            // readings.
             let states = Gauge::STATES.iter();
-            let all: u64 = states.map(|state| self.gauges[*state].at(bucket)).sum();
-            (all > 0).then(|| self.gauges[gauge].at(bucket) as f64 / all as f64)
+            let all: u64 = states.map(|state| self.gauges[*state].get(bucket)).sum();
+            (all > 0).then(|| self.gauges[gauge].get(bucket) as f64 / all as f64)
         })
     }
 
-    /// Requests started over the run, drawn in so many columns at most: the highest is the busiest bucket, and empty is
-    /// none at all. A herd and its echoes are seen at a glance.
-    pub fn drawn(&self, columns: usize) -> String {
-        // What every terminal and every log can show.
+    /// Draws the started requests as a sparkline of at most `columns` characters, to make bursts
+    /// visible. The highest level is the busiest bucket, and a space means no requests.
+    pub fn sparkline(&self, columns: usize) -> String {
+        // ASCII only, so that every terminal and log can show it.
         const LEVELS: [char; 8] = ['.', ':', '-', '=', '+', '*', '#', '@'];
-        let started: Vec<u64> = (0..self.len).map(|at| self.all_started_in(at)).collect();
+        let started: Vec<u64> = (0..self.len)
+            .map(|bucket| self.all_started_in(bucket))
+            .collect();
         let busiest = started.iter().copied().max().unwrap_or(0);
         let columns = started.chunks(self.len.div_ceil(columns.max(1)).max(1));
         let column = |buckets: &[u64]| match buckets.iter().max() {
             None | Some(0) => ' ',
-            Some(most) => {
-                let level = (*most as usize * LEVELS.len()).div_ceil(busiest as usize);
+            Some(peak) => {
+                let level = (*peak as usize * LEVELS.len()).div_ceil(busiest as usize);
                 LEVELS[level - 1]
             }
         };
@@ -286,10 +298,10 @@ impl Series {
 
     /// Requests of all endpoints that were started in a bucket.
     pub fn all_started_in(&self, bucket: usize) -> u64 {
-        self.started.values().map(|column| column.at(bucket)).sum()
+        self.started.values().map(|column| column.get(bucket)).sum()
     }
 
-    /// The bucket of a moment, made to exist.
+    /// Returns the index of the bucket for `at`, extending or widening the series as needed.
     fn bucket(&mut self, at: Micros) -> usize {
         loop {
             let bucket = self.width_seconds.bucket_of(at);
@@ -329,7 +341,7 @@ impl Series {
 }
 
 impl Gauge {
-    /// Where an agent can be: in exactly one of these.
+    /// The mutually exclusive agent states.
     pub const STATES: [Gauge; 8] = [
         Gauge::Waiting,
         Gauge::Enrolling,
@@ -349,7 +361,7 @@ impl Default for Series {
 }
 
 impl Column {
-    fn at(&self, bucket: usize) -> u64 {
+    fn get(&self, bucket: usize) -> u64 {
         self.0.get(bucket).copied().unwrap_or(0)
     }
 
@@ -375,7 +387,7 @@ impl Column {
         }
     }
 
-    /// Each bucket becomes the sum of two.
+    /// Merges each pair of adjacent buckets.
     fn halve(&mut self) {
         self.0 = self
             .0
@@ -392,31 +404,30 @@ impl fmt::Debug for Column {
 }
 
 impl Width {
-    /// In seconds.
     pub(crate) const fn seconds(self) -> u64 {
         self.0
     }
 
-    /// The bucket that a moment falls into.
+    /// The index of the bucket that contains `at`.
     pub(crate) const fn bucket_of(self, at: Micros) -> usize {
         ((at.0 / 1_000_000) >> self.0.trailing_zeros()) as usize
     }
 
-    /// Those of the first `len` buckets that lie in a part of the run: what one counts that lies in it by half may have been
-    /// outside.
+    /// The buckets, among the first `len`, that are entirely inside `window`. A partly covered
+    /// bucket is excluded, because its counts may be from outside the window.
     pub(crate) fn buckets(self, window: Window, len: usize) -> Range<usize> {
         let width = Micros::from_seconds(self.0).0;
         let first = window.from.0.div_ceil(width) as usize;
         first..self.bucket_of(window.until).min(len).max(first)
     }
 
-    /// The same buckets, each as a part of the run.
+    /// The same buckets as [`Self::buckets`], as time windows.
     pub(crate) fn steps(self, window: Window, len: usize) -> impl Iterator<Item = Window> {
-        let begins =
+        let bucket_start =
             move |bucket: usize| Micros::from_seconds((bucket as u64).saturating_mul(self.0));
         self.buckets(window, len).map(move |bucket| Window {
-            from: begins(bucket),
-            until: begins(bucket + 1),
+            from: bucket_start(bucket),
+            until: bucket_start(bucket + 1),
         })
     }
 
@@ -470,13 +481,13 @@ mod tests {
     impl Series {
         fn started(&mut self, endpoint: Endpoint, at: Micros) {
             let mut bucket = Bucket::default();
-            bucket.become_that_of(at, Width::default());
+            bucket.reset_to(at, Width::default());
             bucket.started(endpoint);
             self.add_bucket(&bucket);
         }
 
         fn ended(&mut self, sample: &Sample) {
-            self.add_bucket(&Bucket::of_one(sample));
+            self.add_bucket(&Bucket::from_sample(sample));
         }
     }
 
@@ -497,35 +508,35 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_does_not_say_when_requests_ended_is_known_for_it() {
+    fn detects_files_without_end_times() {
         let mut series = Series::new();
-        assert!(series.knows_ends());
+        assert!(series.has_end_times());
         series.started(Endpoint::Sync, seconds(1));
-        assert!(!series.knows_ends());
+        assert!(!series.has_end_times());
         let mut file = serde_json::to_value(&series).unwrap();
         file.as_object_mut().unwrap().remove("latencies");
         file.as_object_mut().unwrap().remove("ended");
-        // What versions before this one wrote in its place.
+        // Earlier versions wrote this field instead.
         file["done"] = serde_json::json!({ "sync": { "refused": [0, 1] } });
         let old: Series = serde_json::from_value(file).unwrap();
         assert_eq!(old, series);
         series.ended(&ended(Endpoint::Sync, Outcome::Aborted, seconds(2)));
-        assert!(series.knows_ends());
+        assert!(series.has_end_times());
     }
 
     #[test]
-    fn a_herd_is_seen_in_one_line() {
+    fn sparkline_shows_bursts() {
         let mut series = Series::new();
         for (second, requests) in [(0, 1), (1, 8), (3, 4), (4, 3), (5, 2)] {
             (0..requests).for_each(|_| series.started(Endpoint::Sync, seconds(second)));
         }
-        assert_eq!(series.drawn(60), ".@ =-:");
-        assert_eq!(series.drawn(3), "@=-");
-        assert_eq!(Series::new().drawn(60), "");
+        assert_eq!(series.sparkline(60), ".@ =-:");
+        assert_eq!(series.sparkline(3), "@=-");
+        assert_eq!(Series::new().sparkline(60), "");
     }
 
     #[test]
-    fn a_second_is_told_by_what_fell_into_it() {
+    fn events_are_counted_in_their_second() {
         let mut series = Series::new();
         series.planned(Endpoint::Sync, Micros(999_999));
         series.started(Endpoint::Sync, seconds(1));
@@ -543,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_run_has_what_ended_in_the_buckets_that_lie_in_it() {
+    fn window_includes_only_whole_buckets() {
         let mut series = Series::new();
         for second in 0..10 {
             series.ended(&ended(Endpoint::Sync, Outcome::Ok, seconds(second)));
@@ -564,19 +575,25 @@ mod tests {
         ];
         for ((from, until), ok, reset) in rows {
             let window = window(from, until);
-            let of_all = series.ended_during(window, None);
-            assert_eq!((of_all[Outcome::Ok], of_all[Outcome::Reset]), (ok, reset));
-            let of_sync = series.ended_during(window, Some(Endpoint::Sync));
-            assert_eq!((of_sync[Outcome::Ok], of_sync[Outcome::Reset]), (ok, 0));
+            let all_outcomes = series.ended_during(window, None);
+            assert_eq!(
+                (all_outcomes[Outcome::Ok], all_outcomes[Outcome::Reset]),
+                (ok, reset)
+            );
+            let sync_outcomes = series.ended_during(window, Some(Endpoint::Sync));
+            assert_eq!(
+                (sync_outcomes[Outcome::Ok], sync_outcomes[Outcome::Reset]),
+                (ok, 0)
+            );
         }
         let steps: Vec<Window> = series.steps(window(2_500, 4_100)).collect();
-        let due = [(3_000, 4_000)];
-        assert_eq!(steps, due.map(|(from, until)| window(from, until)));
+        let expected = [(3_000, 4_000)];
+        assert_eq!(steps, expected.map(|(from, until)| window(from, until)));
         assert_eq!(series.steps(window(50_000, 90_000)).count(), 0);
     }
 
     #[test]
-    fn a_day_fits_in_wider_buckets_and_loses_nothing() {
+    fn day_fits_in_wider_buckets_without_loss() {
         let mut series = Series::new();
         for second in 0..86_400 {
             series.started(Endpoint::Sync, seconds(second));
@@ -587,26 +604,26 @@ mod tests {
         let started: u64 = (0..series.len()).map(|b| series.all_started_in(b)).sum();
         assert_eq!(started, 86_400);
         assert!((0..series.len()).all(|b| series.gauge_in(b, Gauge::Healthy) == 1_000.0));
-        assert_eq!(series.begins(5_399), seconds(86_384));
+        assert_eq!(series.bucket_start(5_399), seconds(86_384));
     }
 
     #[test]
-    fn the_last_answers_of_two_hours_widen_nothing() {
+    fn late_responses_do_not_widen_two_hour_run() {
         let mut series = Series::new();
-        let end = BY_THE_SECOND + seconds(30);
+        let end = FULL_RESOLUTION_MAX + seconds(30);
         series.ended(&ended(Endpoint::Sync, Outcome::Ok, end));
         assert_eq!(series.width_seconds(), 1);
     }
 
     #[test]
-    fn a_moment_at_the_end_of_time_is_a_bucket_too() {
+    fn maximum_time_stays_within_bucket_limit() {
         let mut series = Series::new();
         series.started(Endpoint::Sync, Micros(u64::MAX));
         assert!(series.len() <= BUCKETS_MAX);
     }
 
     #[test]
-    fn a_width_that_is_no_power_of_two_is_refused() {
+    fn rejects_width_that_is_not_power_of_two() {
         let text = serde_json::to_string(&Series::new())
             .unwrap()
             .replace("\"width_seconds\":1", "\"width_seconds\":3");
@@ -614,10 +631,10 @@ mod tests {
         assert!(error.to_string().contains("power of two"), "{error}");
     }
 
-    /// One event: which column, when (up to four widths beyond the first), and which shard saw it.
+    /// (column, second, shard). The seconds span four bucket widths.
     type Event = (usize, u64, usize);
 
-    fn see(series: &mut Series, (kind, second, _): &Event) {
+    fn record(series: &mut Series, (kind, second, _): &Event) {
         let at = seconds(*second);
         match kind {
             0 => series.planned(Endpoint::Sync, at),
@@ -632,14 +649,14 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn shards_of_any_width_add_up_to_the_whole(
+        fn shards_of_any_width_merge_exactly(
             events in prop::collection::vec((0..5_usize, 0..40_000_u64, 0..3_usize), 0..60),
         ) {
             let mut whole = Series::new();
             let mut shards = vec![Series::new(); 3];
             for event in &events {
-                see(&mut whole, event);
-                see(&mut shards[event.2], event);
+                record(&mut whole, event);
+                record(&mut shards[event.2], event);
             }
             let mut forwards = Series::new();
             shards.iter().for_each(|shard| forwards.add(shard));
@@ -649,8 +666,8 @@ mod tests {
             prop_assert_eq!(&backwards, &whole);
 
             let text = serde_json::to_string(&whole).unwrap();
-            let read: Series = serde_json::from_str(&text).unwrap();
-            prop_assert_eq!(read, whole);
+            let parsed: Series = serde_json::from_str(&text).unwrap();
+            prop_assert_eq!(parsed, whole);
         }
     }
 }

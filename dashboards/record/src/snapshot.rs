@@ -1,7 +1,7 @@
-//! The run at this second: what a live screen draws and a progress line says.
+//! The current state of a run, for the live dashboard and the progress line.
 //!
-//! A world makes one a second from its workers' counts. Percentiles here are of the last second alone, and for the eye. What
-//! is judged comes from the samples.
+//! The backend builds one snapshot per second from its workers' counts. Percentiles cover only the
+//! last second and are for display. Expectations are evaluated on the samples instead.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -10,237 +10,234 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::account::Account;
-use crate::agents::AgentsShown;
+use crate::agents::AgentPage;
 use crate::bucket::Bucket;
-use crate::judgement::{Judgement, grouped};
+use crate::counters::RequestCounters;
+use crate::evaluation::{Evaluation, grouped};
 use crate::label::{ByLabel, Label};
-use crate::latencies::Sizes;
+use crate::latencies::CompactBins;
 use crate::micros::Micros;
 use crate::outcome::Outcome;
 use crate::series::Gauge;
 use crate::timeline::Step;
 use crate::verdict::Verdict;
 
-/// The run at one second.
+/// The state of a run at one second.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// How long it has run.
+    /// The elapsed time.
     pub at: Micros,
-    /// How long it will.
+    /// The planned length of the run.
     pub duration: Micros,
     /// Agents in the scenario.
     pub agents: u64,
-    /// What the fleet is right now.
+    /// The current agent counts.
     pub gauges: ByLabel<Gauge, u64>,
-    /// Where every request went so far.
-    pub account: Account,
+    /// The request counters so far.
+    pub account: RequestCounters,
     /// The last second, by endpoint.
     pub last_second: ByLabel<Endpoint, Rate>,
-    /// How late the generator was in the last second; none if it had nothing to do.
+    /// The generator's lateness in the last second; `None` without requests.
     pub lateness: Option<Percentiles>,
-    /// When it was last judged and agents' last syncs were looked at, which is done every few seconds; none before.
+    /// The time when `judgements` and `last_sync` were last updated, which happens every few
+    /// seconds. `None` before the first update.
     #[serde(default)]
     pub judged_at: Option<Micros>,
-    /// How long ago agents had synced last by then; none while nobody had.
+    /// The time since the agents' last syncs; `None` until an agent has synced.
     pub last_sync: Option<LastSync>,
-    /// What the generator takes of its machine; none where nobody knows it any more.
-    pub generator: Option<GeneratorNow>,
-    /// What is expected, as it stood by then.
-    pub judgements: Vec<Judgement>,
-    /// What was to happen when. A step counts as done from the moment on at which it was.
+    /// The generator's resource usage; `None` in a replay.
+    pub generator: Option<GeneratorUsage>,
+    /// The evaluated expectations as of `judged_at`.
+    pub judgements: Vec<Evaluation>,
+    /// The timeline. A step counts as done only from its completion time on.
     #[serde(default)]
     pub timeline: Arc<[Step]>,
-    /// Whether agents still arrive.
+    /// Whether new agents are still starting.
     #[serde(default)]
     pub arrivals: Arrivals,
-    /// Single agents, where they were asked for.
+    /// A page of the agent list, if one was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub agents_shown: Option<AgentsShown>,
-    /// How it ended; none while it goes on.
+    pub agents_shown: Option<AgentPage>,
+    /// The final verdict; `None` while the run is in progress.
     #[serde(default)]
-    pub end: Option<End>,
+    pub end: Option<RunEnd>,
 }
 
-/// Whether agents still arrive. Those that have go on in any case.
+/// Whether new agents are still starting. Running agents are not affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Arrivals {
-    /// Some are still to arrive.
+    /// More agents will start.
     #[default]
     GoOn,
-    /// Some are still to arrive, and are held back by hand.
+    /// More agents are waiting, but the user has paused arrivals.
     Held,
-    /// Everybody has arrived.
+    /// All agents have started.
     Over,
 }
 
-/// How a run ended.
+/// The final verdict of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct End {
-    /// The word for it all.
+pub struct RunEnd {
     pub verdict: Verdict,
-    /// Why, in one line.
+    /// A one-line reason for the verdict.
     pub reason: String,
 }
 
 /// The last second of one endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Rate {
-    /// Requests that were due.
+    /// Scheduled requests.
     pub planned: u64,
-    /// Requests that were started.
+    /// Started requests.
     pub started: u64,
-    /// Requests that got what they asked for; none where nobody knows it any more.
+    /// Successful requests; `None` when replaying an older result.
     pub successes: Option<u64>,
-    /// Intended → last byte of those; none without any.
+    /// Time from scheduled start to last byte, for successful requests.
     pub response: Option<Percentiles>,
-    /// First byte out → last byte of those; none without any.
+    /// Time from first byte sent to last byte received, for successful requests.
     pub service: Option<Percentiles>,
 }
 
-/// How long ago agents synced last, of those that ever have: those that are revoked or down count, too.
+/// The time since each agent's last sync. It covers all agents that have ever synced, including
+/// those that are revoked or down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastSync {
-    /// Agents that have missed a sync: their last one is longer ago than two of their intervals.
+    /// Agents whose last sync is more than two intervals ago.
     pub behind: u64,
-    /// How long ago it is.
+    /// The distribution of the time since the last sync.
     pub ago: Percentiles,
-    /// How long ago it is for the one that waits longest.
+    /// The longest time since a last sync.
     pub longest: Micros,
 }
 
-/// What the generator takes of its machine: one process and everything in it, the embedded portal too.
+/// The generator's current resource usage, including the embedded portal in its process.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
-pub struct GeneratorNow {
-    /// Processes.
+pub struct GeneratorUsage {
     pub processes: u64,
-    /// Processor time of the last second, as a share of one core: 1.5 is a core and a half.
+    /// CPU usage in the last second, in cores. For example, 1.5 is one and a half cores.
     pub cpu_share: f64,
     /// Resident memory.
     pub rss_bytes: u64,
     /// Open files, counted every few seconds.
     pub files: u64,
-    /// How many it may have open.
+    /// The open file limit.
     pub files_limit: u64,
 }
 
-/// A distribution for the eye: within 6.25 %, as [`latencies`](crate::latencies) are kept.
+/// Percentiles for display, accurate to 6.25 % like [`latencies`](crate::latencies).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Percentiles {
-    /// Half of them took no longer.
     pub p50: Micros,
-    /// 95 % of them took no longer.
     pub p95: Micros,
-    /// 99 % of them took no longer.
     pub p99: Micros,
 }
 
-/// What workers saw since the last look. Never part of a result.
+/// Request metrics since the previous snapshot. They are not stored in the result.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Recent {
-    lateness: Sizes,
-    calls: ByLabel<Endpoint, RecentCalls>,
+pub struct RecentMetrics {
+    lateness: CompactBins,
+    calls: ByLabel<Endpoint, RecentRequests>,
 }
 
-/// The requests of one endpoint since the last look.
+/// One endpoint's requests since the previous snapshot.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-struct RecentCalls {
+struct RecentRequests {
     planned: u64,
     started: u64,
     successes: u64,
-    response: Sizes,
-    service: Sizes,
+    response: CompactBins,
+    service: CompactBins,
 }
 
-impl Recent {
-    /// A request was due in a second that is over.
+impl RecentMetrics {
+    /// Counts a request that was scheduled in an earlier second.
     pub(crate) fn planned(&mut self, endpoint: Endpoint) {
         self.calls[endpoint].planned += 1;
     }
 
-    /// Adds what was counted of a bucket of time.
+    /// Adds the counts of a time bucket.
     pub(crate) fn add_bucket(&mut self, bucket: &Bucket) {
-        self.lateness.add_counted(&bucket.lateness);
-        for (endpoint, counted) in bucket.calls() {
-            let calls = &mut self.calls[endpoint];
-            calls.planned += counted.line.planned;
-            calls.started += counted.line.started;
-            calls.successes += counted.line.successes();
-            calls.response.add_counted(&counted.response);
-            calls.service.add_counted(&counted.service);
+        self.lateness.add_dense(&bucket.lateness);
+        for (endpoint, metrics) in bucket.endpoints() {
+            let requests = &mut self.calls[endpoint];
+            requests.planned += metrics.counters.planned;
+            requests.started += metrics.counters.started;
+            requests.successes += metrics.counters.successes();
+            requests.response.add_dense(&metrics.response);
+            requests.service.add_dense(&metrics.service);
         }
     }
 
-    /// Adds what another worker saw in the same time.
-    pub fn add(&mut self, other: &Recent) {
+    /// Merges another worker's metrics for the same period.
+    pub fn add(&mut self, other: &RecentMetrics) {
         self.lateness.add_all(&other.lateness);
         for (endpoint, theirs) in other.calls.iter() {
-            let calls = &mut self.calls[endpoint];
-            calls.planned += theirs.planned;
-            calls.started += theirs.started;
-            calls.successes += theirs.successes;
-            calls.response.add_all(&theirs.response);
-            calls.service.add_all(&theirs.service);
+            let requests = &mut self.calls[endpoint];
+            requests.planned += theirs.planned;
+            requests.started += theirs.started;
+            requests.successes += theirs.successes;
+            requests.response.add_all(&theirs.response);
+            requests.service.add_all(&theirs.service);
         }
     }
 
-    /// What was seen, by endpoint.
+    /// The counts and percentiles by endpoint.
     pub fn rates(&self) -> ByLabel<Endpoint, Rate> {
-        let rate = |(endpoint, calls): (Endpoint, &RecentCalls)| {
+        let rate = |(endpoint, requests): (Endpoint, &RecentRequests)| {
             let rate = Rate {
-                planned: calls.planned,
-                started: calls.started,
-                successes: Some(calls.successes),
-                response: calls.response.percentiles(),
-                service: calls.service.percentiles(),
+                planned: requests.planned,
+                started: requests.started,
+                successes: Some(requests.successes),
+                response: requests.response.percentiles(),
+                service: requests.service.percentiles(),
             };
             (endpoint, rate)
         };
         self.calls.iter().map(rate).collect()
     }
 
-    /// How late the generator was; none if it had nothing to do.
+    /// The generator's lateness; `None` without requests.
     pub fn lateness(&self) -> Option<Percentiles> {
         self.lateness.percentiles()
     }
 }
 
 impl Snapshot {
-    /// The snapshot as JSON, for whoever wants to keep one.
+    /// Serializes the snapshot as JSON.
     pub fn to_text(&self) -> String {
-        serde_json::to_string(self).expect("a snapshot holds only what JSON can say")
+        serde_json::to_string(self).expect("a snapshot always serializes to JSON")
     }
 }
 
-/// The last syncs of a part of the fleet, to be added up.
+/// Accumulates the time since each agent's last sync, for merging across shards.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct LastSyncs {
     behind: u64,
-    ago: Sizes,
+    ago: CompactBins,
     longest: Micros,
 }
 
 impl LastSyncs {
-    /// An agent has synced so long ago, and does so every `interval`.
-    pub fn see(&mut self, ago: Micros, interval: Micros) {
+    /// Records an agent that syncs every `interval` and last synced `ago`.
+    pub fn record(&mut self, ago: Micros, interval: Micros) {
         self.behind += u64::from(ago > interval + interval);
         self.longest = self.longest.max(ago);
-        self.ago.count(ago);
+        self.ago.record(ago);
     }
 
-    /// Adds those of another part.
+    /// Merges another shard's data.
     pub fn add(&mut self, other: &Self) {
         self.behind += other.behind;
         self.longest = self.longest.max(other.longest);
         self.ago.add_all(&other.ago);
     }
 
-    /// What they come to; none while nobody has synced.
-    pub fn sum(self) -> Option<LastSync> {
+    /// Returns `None` if no agent has synced.
+    pub fn summary(self) -> Option<LastSync> {
         let ago = self.ago.percentiles()?;
-        // They are known within 6.25 %, the longest exactly.
-        let at_most = |figure: Micros| figure.min(self.longest);
+        // Percentiles are accurate only to 6.25 %, so cap them at the exact maximum.
+        let at_most = |value: Micros| value.min(self.longest);
         Some(LastSync {
             behind: self.behind,
             ago: Percentiles {
@@ -253,11 +250,12 @@ impl LastSyncs {
     }
 }
 
-/// The longest progress line.
+/// The maximum width of a progress line.
 const COLUMNS_MAX: usize = 120;
 
-/// The run at this second in one plain line of at most 120 columns, without control characters:
-/// `30s/120s 1,000/1,000 enrolled | ok 1,930 | 3 of 9 pass | 33/s done | sync p50 1.2 ms p99 4.1 ms | late p99 1.1 ms`.
+/// Formats a snapshot as one line of at most 120 columns, without control characters: `30s/120s
+/// 1,000/1,000 enrolled | ok 1,930 | 3 of 9 pass | 33/s done | sync p50 1.2 ms p99 4.1 ms | late
+/// p99 1.1 ms`.
 pub fn progress_line(snapshot: &Snapshot) -> String {
     let mut line = format!(
         "{:.0}s/{:.0}s {}/{} enrolled",
@@ -266,51 +264,51 @@ pub fn progress_line(snapshot: &Snapshot) -> String {
         grouped(snapshot.gauges[Gauge::Enrolled]),
         grouped(snapshot.agents),
     );
-    for (gauge, word) in [
+    for (gauge, label) in [
         (Gauge::BackingOff, "backing off"),
         (Gauge::ToldToWait, "rate limited"),
         (Gauge::Idle, "idle"),
         (Gauge::Down, "down"),
     ] {
         if snapshot.gauges[gauge] > 0 {
-            let _ = write!(line, ", {} {word}", grouped(snapshot.gauges[gauge]));
+            let _ = write!(line, ", {} {label}", grouped(snapshot.gauges[gauge]));
         }
     }
-    let mut parts = vec![line, outcomes(snapshot)];
+    let mut parts = vec![line, format_outcomes(snapshot)];
     if !snapshot.judgements.is_empty() {
-        parts.push(standing(&snapshot.judgements));
+        parts.push(format_verdict_counts(&snapshot.judgements));
     }
-    parts.push(done(snapshot));
-    parts.extend(sync_times(snapshot));
+    parts.push(format_throughput(snapshot));
+    parts.extend(format_sync_times(snapshot));
     if let Some(late) = snapshot.lateness {
         parts.push(format!("late p99 {}", late.p99));
     }
-    fitted(parts)
+    join_to_fit(parts)
 }
 
-/// What got what it asked for, all together; none where that is known of nobody.
+/// Sums the successful requests. Returns `None` if no rate has a known count.
 pub fn successes<'a>(rates: impl Iterator<Item = &'a Rate>) -> Option<u64> {
     rates
         .filter_map(|rate| rate.successes)
         .reduce(u64::saturating_add)
 }
 
-/// What was done in the last second, at all endpoints.
-fn done(snapshot: &Snapshot) -> String {
+/// Formats the successes of the last second, over all endpoints.
+fn format_throughput(snapshot: &Snapshot) -> String {
     match successes(snapshot.last_second.values()) {
         Some(successes) => format!("{}/s done", grouped(successes)),
         None => "-/s done".to_owned(),
     }
 }
 
-/// How long the syncs of the last second took.
-fn sync_times(snapshot: &Snapshot) -> Option<String> {
+/// Formats the sync response times of the last second.
+fn format_sync_times(snapshot: &Snapshot) -> Option<String> {
     let sync = snapshot.last_second[Endpoint::Sync].response?;
     Some(format!("sync p50 {} p99 {}", sync.p50, sync.p99))
 }
 
-/// Successes so far and what else came, the most frequent first.
-fn outcomes(snapshot: &Snapshot) -> String {
+/// Formats the successes so far, followed by the other outcomes, the most frequent first.
+fn format_outcomes(snapshot: &Snapshot) -> String {
     let total = snapshot.account.total();
     let mut text = format!("ok {}", grouped(total.successes()));
     let mut others: Vec<(Outcome, u64)> = total
@@ -330,10 +328,10 @@ fn outcomes(snapshot: &Snapshot) -> String {
     text
 }
 
-/// How many expectations hold, and what the others are: `3 of 5 pass, 1 FAIL, 1 SO FAR`.
-pub fn standing(judgements: &[Judgement]) -> String {
-    let count = |verdict: Verdict| judgements.iter().filter(|j| j.verdict == verdict).count();
-    let mut text = format!("{} of {} pass", count(Verdict::Pass), judgements.len());
+/// Counts the expectations by verdict: `3 of 5 pass, 1 FAIL, 1 SO FAR`.
+pub fn format_verdict_counts(evaluations: &[Evaluation]) -> String {
+    let count = |verdict: Verdict| evaluations.iter().filter(|j| j.verdict == verdict).count();
+    let mut text = format!("{} of {} pass", count(Verdict::Pass), evaluations.len());
     for verdict in [
         Verdict::Fail,
         Verdict::NoData,
@@ -341,15 +339,15 @@ pub fn standing(judgements: &[Judgement]) -> String {
         Verdict::Skipped,
     ] {
         if count(verdict) > 0 {
-            let word = verdict.capitals().replace('_', " ");
-            let _ = write!(text, ", {} {word}", count(verdict));
+            let label = verdict.capitals().replace('_', " ");
+            let _ = write!(text, ", {} {label}", count(verdict));
         }
     }
     text
 }
 
-/// The parts with bars between them; the last ones are left out where the line would get too long.
-fn fitted(parts: Vec<String>) -> String {
+/// Joins the parts with bars, and omits trailing parts that do not fit.
+fn join_to_fit(parts: Vec<String>) -> String {
     let mut line = String::new();
     for part in parts {
         let separator = if line.is_empty() { "" } else { " | " };
@@ -368,7 +366,7 @@ mod tests {
 
     use super::*;
     use crate::Recorder;
-    use crate::judgement::{Bound, Quantity};
+    use crate::evaluation::{Bound, Quantity};
     use crate::micros::Window;
     use crate::samples::Sample;
 
@@ -384,8 +382,8 @@ mod tests {
         }
     }
 
-    fn judgement(verdict: Verdict) -> Judgement {
-        Judgement {
+    fn evaluation(verdict: Verdict) -> Evaluation {
+        Evaluation {
             text: String::new(),
             verdict,
             figure: None,
@@ -396,7 +394,7 @@ mod tests {
         }
     }
 
-    /// The 30th second of a run that mostly goes well.
+    /// The 30th second of a mostly successful run.
     fn snapshot() -> Snapshot {
         let mut snapshot = Snapshot {
             at: Micros(30_700_000),
@@ -418,15 +416,15 @@ mod tests {
                 snapshot.account.ended(Endpoint::Sync, outcome);
             }
         }
-        let recent = seen(&[sample(Outcome::Ok, 1, 4); 33]);
+        let recent = recent_from(&[sample(Outcome::Ok, 1, 4); 33]);
         snapshot.last_second = recent.rates();
         snapshot.lateness = recent.lateness();
-        snapshot.judgements = vec![judgement(Verdict::Pass), judgement(Verdict::NoData)];
+        snapshot.judgements = vec![evaluation(Verdict::Pass), evaluation(Verdict::NoData)];
         snapshot
     }
 
     #[test]
-    fn a_progress_line_says_how_it_stands() {
+    fn formats_progress_line() {
         assert_eq!(
             progress_line(&snapshot()),
             "30s/120s 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | 1 of 2 pass, 1 NO DATA | 33/s done"
@@ -436,7 +434,7 @@ mod tests {
             "0s/0s 0/0 enrolled | ok 0 | -/s done"
         );
         let short = Snapshot {
-            account: Account::default(),
+            account: RequestCounters::default(),
             ..snapshot()
         };
         assert!(
@@ -448,9 +446,9 @@ mod tests {
         );
     }
 
-    // case L42: nothing a log could be garbled by.
+    // case L42: the line contains nothing that could garble a log.
     #[test]
-    fn a_progress_line_is_plain_and_short_however_large_the_fleet() {
+    fn progress_line_is_short_and_printable_for_any_fleet() {
         let mut huge = snapshot();
         huge.agents = u64::MAX;
         huge.at = Micros(u64::MAX);
@@ -464,21 +462,21 @@ mod tests {
     }
 
     #[test]
-    fn who_has_missed_a_sync_is_behind() {
+    fn agent_that_missed_a_sync_is_behind() {
         let seconds = Micros::from_seconds;
         let parts = [[(1, 6), (12, 6)], [(13, 6), (40, 30)]];
         let mut all = LastSyncs::default();
         for part in parts {
             let mut last = LastSyncs::default();
             for (ago, interval) in part {
-                last.see(seconds(ago), seconds(interval));
+                last.record(seconds(ago), seconds(interval));
             }
-            all.add(&sent(&last));
+            all.add(&round_trip(&last));
         }
-        let last = all.sum().unwrap();
+        let last = all.summary().unwrap();
         assert_eq!((last.behind, last.longest), (1, seconds(40)));
         assert_eq!(last.ago.p50.as_seconds().round(), 12.0);
-        assert_eq!(LastSyncs::default().sum(), None);
+        assert_eq!(LastSyncs::default().summary(), None);
     }
 
     fn recorder() -> Recorder {
@@ -488,22 +486,24 @@ mod tests {
         })
     }
 
-    fn seen(samples: &[Sample]) -> Recent {
+    fn recent_from(samples: &[Sample]) -> RecentMetrics {
         let mut recorder = recorder();
         samples.iter().for_each(|sample| recorder.ended(sample));
         recorder.recent()
     }
 
-    /// As another process gets it.
-    fn sent<T: Serialize + serde::de::DeserializeOwned + PartialEq + std::fmt::Debug>(of: &T) -> T {
-        let got = serde_json::from_str(&serde_json::to_string(of).unwrap()).unwrap();
-        assert_eq!(&got, of);
-        got
+    /// Serializes and parses a value, as when it is sent to another process.
+    fn round_trip<T: Serialize + serde::de::DeserializeOwned + PartialEq + std::fmt::Debug>(
+        value: &T,
+    ) -> T {
+        let parsed = serde_json::from_str(&serde_json::to_string(value).unwrap()).unwrap();
+        assert_eq!(&parsed, value);
+        parsed
     }
 
     #[test]
-    fn service_counts_from_the_first_byte_and_response_from_when_it_was_due() {
-        let recent = seen(&[Sample {
+    fn service_starts_at_first_byte_and_response_at_schedule() {
+        let recent = recent_from(&[Sample {
             first_byte_out: Some(Micros::from_ms(90)),
             ..sample(Outcome::Ok, 80, 100)
         }]);
@@ -515,26 +515,26 @@ mod tests {
         );
     }
 
-    // An endpoint and a gauge that a snapshot does not name are as at the start, and so is what it did not have once.
+    // Endpoints, gauges and newer fields that are absent from the JSON get their default values.
     #[test]
-    fn a_snapshot_that_was_kept_is_read_again() {
+    fn snapshot_round_trips() {
         let text = snapshot().to_text();
         assert_eq!(serde_json::from_str::<Snapshot>(&text).unwrap(), snapshot());
     }
 
     #[test]
-    fn what_is_looked_at_was_seen_since_the_last_look() {
+    fn recent_covers_only_requests_since_previous_call() {
         let mut recorder = recorder();
         let timed_out = sample(Outcome::TimedOutAnswer, 0, 30_000);
         recorder.planned(Endpoint::Sync, timed_out.intended);
         recorder.started(Endpoint::Sync, timed_out.started);
         recorder.ended(&timed_out);
-        // Told when the second in which it was due is over.
+        // This request is reported after its scheduled second has ended.
         recorder.planned(Endpoint::Sync, timed_out.intended);
         let recent = recorder.recent();
-        let mut sum = Recent::default();
+        let mut sum = RecentMetrics::default();
         sum.add(&recent);
-        sum.add(&sent(&recent));
+        sum.add(&round_trip(&recent));
         let sync = sum.rates()[Endpoint::Sync];
         assert_eq!(
             (sync.planned, sync.started, sync.successes),
@@ -542,7 +542,7 @@ mod tests {
         );
         assert_eq!(sync.response, None);
         assert!(sum.lateness().is_some());
-        assert_eq!(recorder.recent(), Recent::default());
-        assert_eq!(recorder.recorded().account.total().planned, 2);
+        assert_eq!(recorder.recent(), RecentMetrics::default());
+        assert_eq!(recorder.metrics().account.total().planned, 2);
     }
 }

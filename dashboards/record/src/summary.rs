@@ -4,7 +4,7 @@
 
 use std::cmp::Reverse;
 
-use crate::judgement::{Quantity, grouped};
+use crate::evaluation::{Quantity, grouped};
 use crate::requests::{Row, has_warm_up, measured, whole_run};
 use crate::responses::ErrorCount;
 use crate::result::RunResult;
@@ -106,12 +106,12 @@ fn error_list(title: &str, mut errors: Vec<&ErrorCount>) -> Vec<String> {
 pub fn violations(result: &RunResult) -> Vec<String> {
     let violations = result.fleet.responses.violations.iter();
     violations
-        .map(|(violation, found)| {
+        .map(|(violation, occurrences)| {
             format!(
                 "{}: {} (count: {})",
                 violation.text(),
-                found.example.as_deref().unwrap_or_default(),
-                grouped(found.count)
+                occurrences.example.as_deref().unwrap_or_default(),
+                grouped(occurrences.count)
             )
         })
         .collect()
@@ -123,24 +123,26 @@ pub fn invariants(result: &RunResult) -> Vec<String> {
         .iter()
         .map(|text| format!("fail    {text}"))
         .collect();
-    let mut held = Vec::new();
-    for referee in &result.referees {
+    let mut passed = Vec::new();
+    for report in &result.referees {
         let name = format!(
             "invariant {} ({})",
-            crate::invariant::name(referee.number),
-            referee.name
+            crate::invariant::name(report.number),
+            report.name
         );
-        match (referee.judged, referee.breaches) {
-            (judged, breaches @ 1..) => {
-                lines.push(format!("{name}: {judged} checks, {breaches} violations"));
+        match (report.judged, report.breaches) {
+            (checks, violation_count @ 1..) => {
+                lines.push(format!(
+                    "{name}: {checks} checks, {violation_count} violations"
+                ));
             }
-            (0, _) if referee.owed => lines.push(format!("{name}: not checked")),
+            (0, _) if report.owed => lines.push(format!("{name}: not checked")),
             (0, _) => {}
-            _ => held.push(crate::invariant::name(referee.number)),
+            _ => passed.push(crate::invariant::name(report.number)),
         }
     }
-    if !held.is_empty() {
-        lines.push(format!("invariants passed: {}", held.join(", ")));
+    if !passed.is_empty() {
+        lines.push(format!("invariants passed: {}", passed.join(", ")));
     }
     lines
 }

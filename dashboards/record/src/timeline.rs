@@ -1,4 +1,4 @@
-//! The time line of a run: what was to happen when, and what came of each step.
+//! The timeline of a run: the scheduled steps and their outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -6,11 +6,11 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::judgement::grouped;
+use crate::evaluation::grouped;
 use crate::label::labels;
 use crate::micros::Micros;
 
-/// How many reasons of one step's refusals are kept in words. All are counted.
+/// Maximum number of rejection reasons stored per step. All rejections are counted.
 pub const REASONS_KEPT: usize = 20;
 
 labels! {
@@ -39,30 +39,32 @@ pub type Unavailable = BTreeMap<Capability, String>;
 /// A timeline step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Step {
-    /// When it is due, from the start of the run.
+    /// The scheduled time, from the start of the run.
     pub due: Micros,
     /// A description of the step.
     pub what: String,
     /// The step's status.
-    pub became: Became,
+    pub became: StepStatus,
 }
 
 /// The status of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Became {
+#[schemars(rename = "Became")]
+pub enum StepStatus {
     /// Pending; in a finished run, never reached.
     ToCome,
-    /// It was skipped because the external target cannot perform it.
+    /// Skipped because the external target cannot perform it.
     LeftOut,
     /// Performed.
-    Done(Done),
+    Done(StepOutcome),
 }
 
 /// The outcome of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Done {
-    /// When it was done, from the start of the run.
+#[schemars(rename = "Done")]
+pub struct StepOutcome {
+    /// The completion time, from the start of the run.
     pub at: Micros,
     /// The number of targets: clusters, agents or portals.
     pub meant: u64,
@@ -76,86 +78,90 @@ pub struct Done {
 }
 
 impl Step {
-    /// How it went, if it was done until `now`.
-    pub fn done_until(&self, now: Micros) -> Option<&Done> {
+    /// The outcome, if the step had completed by `now`.
+    pub fn outcome_at(&self, now: Micros) -> Option<&StepOutcome> {
         match &self.became {
-            Became::Done(done) if done.at <= now => Some(done),
-            Became::Done(_) | Became::ToCome | Became::LeftOut => None,
+            StepStatus::Done(outcome) if outcome.at <= now => Some(outcome),
+            StepStatus::Done(_) | StepStatus::ToCome | StepStatus::LeftOut => None,
         }
     }
 }
 
-impl Done {
-    /// Done to so many, and refused for these reasons.
-    pub fn new(at: Micros, meant: u64, refused: impl IntoIterator<Item = String>) -> Self {
-        let mut done = Done {
+impl StepOutcome {
+    /// Creates an outcome for `targets` targets, with one reason for each rejection.
+    pub fn new(at: Micros, targets: u64, rejections: impl IntoIterator<Item = String>) -> Self {
+        let mut outcome = StepOutcome {
             at,
-            meant,
+            meant: targets,
             refused: 0,
             why: BTreeSet::new(),
             struck: None,
         };
-        for why in refused {
-            done.refused += 1;
-            done.why.insert(why);
-            done.keep_first_reasons();
+        for reason in rejections {
+            outcome.refused += 1;
+            outcome.why.insert(reason);
+            outcome.truncate_reasons();
         }
-        done
+        outcome
     }
 
-    fn keep_first_reasons(&mut self) {
+    fn truncate_reasons(&mut self) {
         while self.why.len() > REASONS_KEPT {
             self.why.pop_last();
         }
     }
 
-    fn add(&mut self, other: Done) {
+    fn add(&mut self, other: StepOutcome) {
         self.at = self.at.max(other.at);
         self.meant += other.meant;
         self.refused += other.refused;
         self.why.extend(other.why);
         self.struck = match (self.struck, other.struck) {
-            (Some(mine), Some(theirs)) => Some(mine + theirs),
-            (mine, theirs) => mine.or(theirs),
+            (Some(ours), Some(theirs)) => Some(ours + theirs),
+            (ours, theirs) => ours.or(theirs),
         };
-        self.keep_first_reasons();
+        self.truncate_reasons();
     }
 }
 
-impl Became {
-    /// Whether nothing came of it: it never came, it was for nobody, all of it was refused, or it is a fault that struck
-    /// nobody.
-    pub fn came_to_nothing(&self) -> bool {
+impl StepStatus {
+    /// Whether the step had no effect: it was never reached, had no targets, was rejected for all
+    /// targets, or is a fault that never triggered.
+    pub fn had_no_effect(&self) -> bool {
         match self {
-            Became::ToCome => true,
-            Became::LeftOut => false,
-            Became::Done(done) => done.struck == Some(0) || done.refused == done.meant,
+            StepStatus::ToCome => true,
+            StepStatus::LeftOut => false,
+            StepStatus::Done(outcome) => {
+                outcome.struck == Some(0) || outcome.refused == outcome.meant
+            }
         }
     }
 
-    fn add(&mut self, other: Became) {
+    fn add(&mut self, other: StepStatus) {
         match (&mut *self, other) {
-            (Became::Done(mine), Became::Done(theirs)) => mine.add(theirs),
-            (Became::ToCome | Became::LeftOut, theirs @ Became::Done(_)) => *self = theirs,
-            (_, Became::ToCome | Became::LeftOut) => {}
+            (StepStatus::Done(ours), StepStatus::Done(theirs)) => ours.add(theirs),
+            (StepStatus::ToCome | StepStatus::LeftOut, theirs @ StepStatus::Done(_)) => {
+                *self = theirs
+            }
+            (_, StepStatus::ToCome | StepStatus::LeftOut) => {}
         }
     }
 }
 
-/// Adds what became of the same steps in another part of the run.
-pub(crate) fn add(mine: &mut Vec<Step>, theirs: Vec<Step>) {
-    let more = theirs.len().saturating_sub(mine.len());
+/// Merges the outcomes of the same steps from another shard.
+pub(crate) fn add(ours: &mut Vec<Step>, theirs: Vec<Step>) {
+    let more = theirs.len().saturating_sub(ours.len());
     let mut theirs = theirs.into_iter();
-    for (mine, theirs) in mine.iter_mut().zip(&mut theirs) {
-        mine.became.add(theirs.became);
+    for (ours, theirs) in ours.iter_mut().zip(&mut theirs) {
+        ours.became.add(theirs.became);
     }
-    // One that was written before steps were kept has none.
-    mine.extend(theirs.take(more));
+    // An older result has no timeline, so `ours` may be shorter.
+    ours.extend(theirs.take(more));
 }
 
-impl fmt::Display for Done {
+impl fmt::Display for StepOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let done = self.meant.saturating_sub(self.refused);
+        let applied = self.meant.saturating_sub(self.refused);
         match (self.meant, self.refused) {
             (0, 0) => return f.write_str("done, but its share selected no agents"),
             (1, 0) => {
@@ -163,24 +169,24 @@ impl fmt::Display for Done {
                 return match self.struck {
                     None => Ok(()),
                     Some(0) => f.write_str(", never triggered"),
-                    Some(struck) => write!(f, ", triggered {} times", grouped(struck)),
+                    Some(injections) => write!(f, ", triggered {} times", grouped(injections)),
                 };
             }
             (0 | 1, _) => f.write_str("refused")?,
-            (_, 0) => return write!(f, "applied to all {}", grouped(done)),
-            (meant, refused) => write!(
+            (_, 0) => return write!(f, "applied to all {}", grouped(applied)),
+            (targets, rejected) => write!(
                 f,
                 "applied to {} of {}, {} rejected",
-                grouped(done),
-                grouped(meant),
-                grouped(refused)
+                grouped(applied),
+                grouped(targets),
+                grouped(rejected)
             )?,
         }
-        let mut why = self.why.iter();
-        if let Some(first) = why.next() {
+        let mut reasons = self.why.iter();
+        if let Some(first) = reasons.next() {
             write!(f, ": {first}")?;
         }
-        match why.len() {
+        match reasons.len() {
             0 => Ok(()),
             more => write!(f, " (and {more} more)"),
         }
@@ -191,63 +197,66 @@ impl fmt::Display for Done {
 mod tests {
     use super::*;
 
-    fn done(at: u64, meant: u64, refused: &[&str]) -> Done {
-        let refused = refused.iter().map(|why| (*why).to_owned());
-        Done::new(Micros::from_seconds(at), meant, refused)
+    fn outcome_of(at: u64, targets: u64, rejections: &[&str]) -> StepOutcome {
+        let rejections = rejections.iter().map(|reason| (*reason).to_owned());
+        StepOutcome::new(Micros::from_seconds(at), targets, rejections)
     }
 
     #[test]
-    fn how_a_step_went_is_said() {
-        let struck = |times| Done {
-            struck: Some(times),
-            ..done(1, 1, &[])
+    fn formats_step_outcomes() {
+        let with_injections = |count| StepOutcome {
+            struck: Some(count),
+            ..outcome_of(1, 1, &[])
         };
         let rows = [
-            (done(1, 1, &[]), "done"),
-            (done(1, 1_000, &[]), "applied to all 1,000"),
-            (done(1, 0, &[]), "done, but its share selected no agents"),
-            (done(1, 1, &["why"]), "refused: why"),
-            (struck(0), "done, never triggered"),
-            (struck(1_200), "done, triggered 1,200 times"),
+            (outcome_of(1, 1, &[]), "done"),
+            (outcome_of(1, 1_000, &[]), "applied to all 1,000"),
             (
-                done(1, 50, &["why", "why", "z"]),
+                outcome_of(1, 0, &[]),
+                "done, but its share selected no agents",
+            ),
+            (outcome_of(1, 1, &["why"]), "refused: why"),
+            (with_injections(0), "done, never triggered"),
+            (with_injections(1_200), "done, triggered 1,200 times"),
+            (
+                outcome_of(1, 50, &["why", "why", "z"]),
                 "applied to 47 of 50, 3 rejected: why (and 1 more)",
             ),
         ];
-        for (done, said) in rows {
-            assert_eq!(done.to_string(), said);
+        for (outcome, expected) in rows {
+            assert_eq!(outcome.to_string(), expected);
         }
     }
 
-    // Whichever part comes first, the sum is the same, and what one of them has not done yet another may have.
+    // The order does not matter, and a step is done if any shard has performed it.
     #[test]
-    fn parts_of_a_run_have_one_time_line() {
-        let step = |became: Became| Step {
+    fn merges_shard_timelines() {
+        let step = |status: StepStatus| Step {
             due: Micros::from_seconds(1),
             what: "it happens".to_owned(),
-            became,
+            became: status,
         };
         let one = vec![
-            step(Became::Done(done(2, 10, &["a"]))),
-            step(Became::ToCome),
+            step(StepStatus::Done(outcome_of(2, 10, &["a"]))),
+            step(StepStatus::ToCome),
         ];
         let other = vec![
-            step(Became::Done(done(3, 20, &["b", "b"]))),
-            step(Became::Done(done(4, 1, &[]))),
+            step(StepStatus::Done(outcome_of(3, 20, &["b", "b"]))),
+            step(StepStatus::Done(outcome_of(4, 1, &[]))),
         ];
         let sum = vec![
-            step(Became::Done(done(3, 30, &["a", "b", "b"]))),
+            step(StepStatus::Done(outcome_of(3, 30, &["a", "b", "b"]))),
             other[1].clone(),
         ];
-        for (mine, theirs) in [(&one, &other), (&other, &one)] {
-            let mut mine = mine.clone();
-            add(&mut mine, theirs.clone());
-            assert_eq!(mine, sum);
-            add(&mut mine, Vec::new());
-            assert_eq!(mine, sum);
+        for (ours, theirs) in [(&one, &other), (&other, &one)] {
+            let mut ours = ours.clone();
+            add(&mut ours, theirs.clone());
+            assert_eq!(ours, sum);
+            add(&mut ours, Vec::new());
+            assert_eq!(ours, sum);
         }
-        let mut before = Vec::new();
-        add(&mut before, sum.clone());
-        assert_eq!(before, sum);
+        let mut empty = Vec::new();
+        add(&mut empty, sum.clone());
+        assert_eq!(empty, sum);
     }
 }

@@ -1,23 +1,24 @@
-//! One word and one exit code for a whole run.
+//! The verdict and exit code of a run.
 //!
-//! [`decide`] is the only place where a run gets its verdict. It weighs what was found; finding it is others' work.
+//! [`decide`] is the only function that assigns a run's verdict. It ranks the findings that other
+//! crates collect.
 
 use crate::label::labels;
 
 labels! {
-    /// The word a run, or one expectation of it, ends with.
+    /// The result of a run or of one expectation.
     pub enum Verdict as "verdict" {
-        /// What was expected held.
+        /// The expectations were met.
         Pass = "pass",
-        /// It did not, or an invariant broke.
+        /// An expectation failed, or an invariant was violated.
         Fail = "fail",
-        /// There was nothing to judge.
+        /// There was no data to evaluate.
         NoData = "no_data",
-        /// The generator could not keep up, so nothing is judged.
+        /// The generator could not keep up, so the run is not evaluated.
         Overloaded = "overloaded",
-        /// The run did not come about, or was ended from outside.
+        /// The run could not start or was interrupted.
         Aborted = "aborted",
-        /// The run goes on, and only its end will tell: neither held nor failed.
+        /// The run is in progress, and the result is not known until it ends.
         SoFar = "so_far",
         /// The expectation depends on a step that the target could not perform. Never the verdict of a whole run.
         Skipped = "skipped",
@@ -25,29 +26,30 @@ labels! {
 }
 
 labels! {
-    /// What a program that ran it exits with.
+    /// The exit status of a command that runs a scenario.
     pub enum Exit as "exit" {
-        /// 0: what was expected held.
+        /// 0: all expectations were met.
         Held = "held",
-        /// 1: an expectation did not hold.
+        /// 1: an expectation failed.
         NotHeld = "not_held",
-        /// 2: wrong usage, or a scenario with mistakes; nothing ran.
+        /// 2: invalid arguments or an invalid scenario. Nothing ran.
         Usage = "usage",
         /// 3: the generator could not keep up.
         Overloaded = "overloaded",
-        /// 4: the preflight failed, or the portal never answered.
+        /// 4: the preflight check failed, or the portal never responded.
         Preflight = "preflight",
-        /// 5: there was nothing to judge.
+        /// 5: there was no data to evaluate.
         NothingToJudge = "nothing_to_judge",
-        /// 6: an invariant broke: the account, a referee, two agents with one identity.
+        /// 6: inconsistent request counters, a violated invariant, or two agents with the same
+        /// identity.
         Broken = "broken",
-        /// 130: interrupted, with the report so far.
+        /// 130: the run was interrupted, and the report is partial.
         Interrupted = "interrupted",
     }
 }
 
 impl Exit {
-    /// The number.
+    /// The process exit code.
     pub const fn code(self) -> u8 {
         match self {
             Exit::Held => 0,
@@ -61,7 +63,7 @@ impl Exit {
         }
     }
 
-    /// The verdict that goes with it; none where nothing ran.
+    /// The corresponding verdict, or `None` if nothing ran.
     pub const fn verdict(self) -> Option<Verdict> {
         match self {
             Exit::Held => Some(Verdict::Pass),
@@ -75,7 +77,7 @@ impl Exit {
 }
 
 impl Verdict {
-    /// The word in capitals: the first one of a program's last line.
+    /// The verdict in upper case, as it starts the last line of output.
     pub const fn capitals(self) -> &'static str {
         match self {
             Verdict::Pass => "PASS",
@@ -89,38 +91,37 @@ impl Verdict {
     }
 }
 
-/// What was found about a run, each as a sentence for a person. Nothing found means that it passed.
+/// The problems found in a run, as human-readable messages. A run without any has passed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Findings {
-    /// Who ended it from outside, and when.
+    /// The cause and time of an interruption.
     pub interrupted: Vec<String>,
-    /// Mistakes in arguments or scenario.
+    /// Errors in the arguments or the scenario.
     pub usage: Vec<String>,
-    /// What kept it from starting, and a portal that never answered.
+    /// Failed preflight checks, or a portal that never responded.
     pub preflight: Vec<String>,
-    /// Invariants that broke.
+    /// Violated invariants.
     pub broken: Vec<String>,
-    /// Where the generator could not keep up.
+    /// Signs that the generator could not keep up.
     pub overloaded: Vec<String>,
-    /// Expectations that did not hold.
+    /// Failed expectations.
     pub not_held: Vec<String>,
-    /// What could not be judged for want of data.
+    /// Checks that lacked the data to be evaluated.
     pub no_data: Vec<String>,
-    /// What held: said in the reason of a pass.
+    /// The number of expectations that passed, which the reason for a pass includes.
     pub held: u64,
 }
 
-/// The verdict on a run.
+/// The exit status of a run, with its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// What the program exits with.
     pub exit: Exit,
-    /// Why, in one line.
+    /// A one-line reason.
     pub reason: String,
 }
 
-/// Which exit code comes first when several hold.
-pub(crate) const ORDER: [Exit; 7] = [
+/// The exit statuses in order of precedence.
+pub(crate) const PRECEDENCE: [Exit; 7] = [
     Exit::Interrupted,
     Exit::Usage,
     Exit::Preflight,
@@ -130,10 +131,10 @@ pub(crate) const ORDER: [Exit; 7] = [
     Exit::NothingToJudge,
 ];
 
-/// Weighs what was found: of several, the first of 130, 2, 4, 6, 3, 1, 5 counts.
+/// Selects the exit status. With several kinds of finding, the precedence is 130, 2, 4, 6, 3, 1, 5.
 pub fn decide(findings: &Findings) -> Decision {
-    for exit in ORDER {
-        if let [first, rest @ ..] = findings.behind(exit) {
+    for exit in PRECEDENCE {
+        if let [first, rest @ ..] = findings.messages_for(exit) {
             let reason = match rest.len() {
                 0 => first.clone(),
                 more => format!("{first} (and {more} more)"),
@@ -143,7 +144,7 @@ pub fn decide(findings: &Findings) -> Decision {
     }
     let reason = match findings.held {
         1 => "1 expectation passed".to_owned(),
-        held => format!("{held} expectations passed"),
+        passed => format!("{passed} expectations passed"),
     };
     Decision {
         exit: Exit::Held,
@@ -152,9 +153,9 @@ pub fn decide(findings: &Findings) -> Decision {
 }
 
 impl Findings {
-    /// Takes over what was decided about one of several runs, under its name.
+    /// Adds the decision for one of several runs, prefixed with the run's name.
     pub fn add(&mut self, run: &str, decision: &Decision) {
-        let found = match decision.exit {
+        let messages = match decision.exit {
             Exit::Held => {
                 self.held += 1;
                 return;
@@ -167,10 +168,10 @@ impl Findings {
             Exit::NotHeld => &mut self.not_held,
             Exit::NothingToJudge => &mut self.no_data,
         };
-        found.push(format!("{run}: {}", decision.reason));
+        messages.push(format!("{run}: {}", decision.reason));
     }
 
-    fn behind(&self, exit: Exit) -> &[String] {
+    fn messages_for(&self, exit: Exit) -> &[String] {
         match exit {
             Exit::Held => &[],
             Exit::Interrupted => &self.interrupted,
@@ -185,15 +186,16 @@ impl Findings {
 }
 
 impl Decision {
-    /// The verdict; none where nothing ran.
+    /// The verdict, or `None` if nothing ran.
     pub fn verdict(&self) -> Option<Verdict> {
         self.exit.verdict()
     }
 
-    /// The last line of a run: the word in capitals and the reason. None where nothing ran.
+    /// The last line of output: the verdict in upper case and the reason. Returns `None` if nothing
+    /// ran.
     pub fn line(&self) -> Option<String> {
-        let word = self.verdict()?.capitals();
-        Some(format!("{word} {}", self.reason))
+        let verdict = self.verdict()?.capitals();
+        Some(format!("{verdict} {}", self.reason))
     }
 }
 
@@ -201,9 +203,9 @@ impl Decision {
 mod tests {
     use super::*;
 
-    /// Which findings there are, one flag a list, in the order of this table: 130, 2, 4, 6, 3, 1, 5.
+    /// Builds findings with one flag per list, in the order 130, 2, 4, 6, 3, 1, 5.
     fn findings(flags: [bool; 7]) -> Findings {
-        let list = |at: usize, text: &str| match flags[at] {
+        let list = |index: usize, text: &str| match flags[index] {
             true => vec![text.to_owned()],
             false => Vec::new(),
         };
@@ -219,9 +221,9 @@ mod tests {
         }
     }
 
-    // case L18: every combination of findings, all 128 of them, has the exit code of the table.
+    // case L18: all 128 combinations of findings give the documented exit code.
     #[test]
-    fn of_several_findings_the_first_of_the_order_counts() {
+    fn exit_code_follows_precedence() {
         let table = [
             (130, Some("ABORTED interrupted")),
             (2, None),
@@ -232,9 +234,9 @@ mod tests {
             (5, Some("NO_DATA no data")),
         ];
         for bits in 0..128_u8 {
-            let flags: [bool; 7] = std::array::from_fn(|at| bits & (1 << at) != 0);
+            let flags: [bool; 7] = std::array::from_fn(|index| bits & (1 << index) != 0);
             let decision = decide(&findings(flags));
-            let (code, line) = match flags.iter().position(|found| *found) {
+            let (code, line) = match flags.iter().position(|is_set| *is_set) {
                 Some(first) => table[first],
                 None => (0, Some("PASS 3 expectations passed")),
             };
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_runs_the_worst_counts() {
+    fn worst_of_several_runs_wins() {
         let mut findings = Findings::default();
         for (run, exit) in [
             ("1", Exit::Held),
@@ -259,7 +261,7 @@ mod tests {
         assert_eq!(findings.held, 2);
         let decision = decide(&findings);
         assert_eq!(decision.line().unwrap(), "FAIL 3: why (and 1 more)");
-        for exit in ORDER {
+        for exit in PRECEDENCE {
             let mut findings = Findings::default();
             let reason = "why".to_owned();
             findings.add("1", &Decision { exit, reason });
@@ -268,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_names_the_first_and_counts_the_rest() {
+    fn reason_names_first_finding_and_counts_rest() {
         let decision = decide(&Findings {
             not_held: vec!["p99".to_owned(), "share".to_owned(), "count".to_owned()],
             ..Findings::default()
@@ -281,9 +283,9 @@ mod tests {
         assert_eq!(one.line().unwrap(), "PASS 1 expectation passed");
     }
 
-    // case L19: the file's word is the verdict's, and reads back as it.
+    // case L19: the serialized verdict matches the printed one, and round-trips.
     #[test]
-    fn the_word_in_a_file_is_the_word_of_the_last_line() {
+    fn serialized_verdict_matches_printed_verdict() {
         for verdict in Verdict::ALL {
             let text = serde_json::to_string(verdict).unwrap();
             assert_eq!(text.trim_matches('"').to_uppercase(), verdict.capitals());

@@ -1,6 +1,6 @@
-//! The agents that are worst off in something: all of them by number, a few by name, however large the fleet is.
+//! Counts the agents with a problem and names the worst few, in constant memory.
 //!
-//! Who is among the worst does not depend on the order in which agents are looked at, so parts of a fleet add up exactly.
+//! The ranking does not depend on the order in which agents are recorded, so shards merge exactly.
 
 use std::cmp::Reverse;
 
@@ -10,58 +10,60 @@ use serde::{Deserialize, Serialize};
 use crate::agents::AgentName;
 use crate::micros::Micros;
 
-/// How many of them are named.
+/// The maximum number of named agents.
 pub const NAMED: usize = 5;
 
 /// The agents with the worst values of a metric.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Worst {
+#[schemars(rename = "Worst")]
+pub struct WorstAgents {
     /// The number of agents counted.
     agents: u64,
     /// The time of the first occurrence; null if it is known only at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     since: Option<Micros>,
-    /// The worst five of them, the worst first.
-    named: Vec<Off>,
+    /// The five worst agents, the worst first.
+    named: Vec<RankedAgent>,
 }
 
 /// An agent and the duration of its violation; zero if no duration applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-struct Off {
+#[schemars(rename = "Off")]
+struct RankedAgent {
     span: Micros,
     agent: AgentName,
 }
 
-impl Off {
+impl RankedAgent {
     fn rank(&self) -> (Reverse<Micros>, &AgentName) {
         (Reverse(self.span), &self.agent)
     }
 }
 
-impl Worst {
-    /// Looks at an agent that was so long without what it should have; at zero where that is no question of time.
-    pub fn see(&mut self, span: Micros, agent: impl FnOnce() -> AgentName) {
+impl WorstAgents {
+    /// Records an agent with the duration of its violation, or zero if no duration applies.
+    pub fn record(&mut self, span: Micros, agent: impl FnOnce() -> AgentName) {
         self.agents += 1;
-        let is_among = |last: &Off| self.named.len() < NAMED || span >= last.span;
-        if self.named.last().is_none_or(is_among) {
+        let qualifies = |last: &RankedAgent| self.named.len() < NAMED || span >= last.span;
+        if self.named.last().is_none_or(qualifies) {
             let agent = agent();
-            self.named.push(Off { span, agent });
-            self.keep_worst();
+            self.named.push(RankedAgent { span, agent });
+            self.sort_and_truncate();
         }
     }
 
-    /// The same of one of which it is known since when it was so.
-    pub fn see_since(&mut self, at: Micros, span: Micros, agent: impl FnOnce() -> AgentName) {
+    /// Like [`Self::record`], for a violation that is known to have started at `at`.
+    pub fn record_at(&mut self, at: Micros, span: Micros, agent: impl FnOnce() -> AgentName) {
         self.since = earlier(self.since, Some(at));
-        self.see(span, agent);
+        self.record(span, agent);
     }
 
-    /// Adds those of another part of the fleet.
-    pub fn add(&mut self, other: &Worst) {
+    /// Merges another shard's ranking.
+    pub fn add(&mut self, other: &WorstAgents) {
         self.agents += other.agents;
         self.since = earlier(self.since, other.since);
         self.named.extend(other.named.iter().cloned());
-        self.keep_worst();
+        self.sort_and_truncate();
     }
 
     /// The number of agents counted.
@@ -69,23 +71,23 @@ impl Worst {
         self.agents
     }
 
-    /// Since when the first of them was so, from the start of the run; none where that is not known.
+    /// The time of the first occurrence since the start of the run, if known.
     pub fn since(&self) -> Option<Micros> {
         self.since
     }
 
-    /// The names of the worst, as far as they were longer without it than `limit`.
-    pub fn beyond(&self, limit: Micros) -> Vec<AgentName> {
-        let beyond = self.named.iter().filter(|off| off.span > limit);
-        beyond.map(|off| off.agent.clone()).collect()
+    /// The names of the worst agents whose duration exceeds `limit`.
+    pub fn exceeding(&self, limit: Micros) -> Vec<AgentName> {
+        let exceeding = self.named.iter().filter(|entry| entry.span > limit);
+        exceeding.map(|entry| entry.agent.clone()).collect()
     }
 
-    /// The names of the worst.
+    /// The names of the worst agents.
     pub fn names(&self) -> Vec<AgentName> {
-        self.named.iter().map(|off| off.agent.clone()).collect()
+        self.named.iter().map(|entry| entry.agent.clone()).collect()
     }
 
-    fn keep_worst(&mut self) {
+    fn sort_and_truncate(&mut self) {
         self.named
             .sort_by(|one, other| one.rank().cmp(&other.rank()));
         self.named.truncate(NAMED);
@@ -110,40 +112,40 @@ mod tests {
     }
 
     proptest! {
-        // However a fleet is split, and in whatever order it is looked at, the same agents are named.
+        // The same agents are named regardless of sharding and recording order.
         #[test]
-        fn parts_name_whom_the_whole_names(
+        fn ranking_is_independent_of_sharding(
             spans in prop::collection::vec((0..9_u64, 0..3_usize), 0..30),
         ) {
-            let mut whole = Worst::default();
-            let mut parts = vec![Worst::default(); 3];
-            for (number, (span, part)) in spans.iter().enumerate().rev() {
-                parts[*part].see_since(Micros(number as u64), Micros(*span), || name(number));
+            let mut whole = WorstAgents::default();
+            let mut shards = vec![WorstAgents::default(); 3];
+            for (number, (span, shard)) in spans.iter().enumerate().rev() {
+                shards[*shard].record_at(Micros(number as u64), Micros(*span), || name(number));
             }
             for (number, (span, _)) in spans.iter().enumerate() {
-                whole.see_since(Micros(number as u64), Micros(*span), || name(number));
+                whole.record_at(Micros(number as u64), Micros(*span), || name(number));
             }
-            let mut sum = Worst::default();
-            parts.iter().rev().for_each(|part| sum.add(part));
+            let mut sum = WorstAgents::default();
+            shards.iter().rev().for_each(|shard| sum.add(shard));
             prop_assert_eq!(&sum, &whole);
 
-            let mut due: Vec<_> = spans.iter().enumerate().map(|(n, (span, _))| (Reverse(*span), name(n))).collect();
-            due.sort();
-            let due: Vec<_> = due.into_iter().take(NAMED).map(|(_, name)| name).collect();
-            prop_assert_eq!(whole.names(), due);
+            let mut expected: Vec<_> = spans.iter().enumerate().map(|(n, (span, _))| (Reverse(*span), name(n))).collect();
+            expected.sort();
+            let expected: Vec<_> = expected.into_iter().take(NAMED).map(|(_, name)| name).collect();
+            prop_assert_eq!(whole.names(), expected);
             prop_assert_eq!(whole.agents(), spans.len() as u64);
         }
     }
 
     #[test]
-    fn only_who_is_beyond_a_limit_breaks_it() {
-        let mut worst = Worst::default();
+    fn exceeding_excludes_agents_at_limit() {
+        let mut worst = WorstAgents::default();
         for (number, seconds) in [30, 90, 60].into_iter().enumerate() {
-            worst.see(Micros::from_seconds(seconds), || name(number));
+            worst.record(Micros::from_seconds(seconds), || name(number));
         }
-        let beyond = |seconds| worst.beyond(Micros::from_seconds(seconds));
-        assert_eq!(beyond(59), [name(1), name(2)]);
-        assert_eq!(beyond(60), [name(1)]);
-        assert_eq!(beyond(90), []);
+        let exceeding = |seconds| worst.exceeding(Micros::from_seconds(seconds));
+        assert_eq!(exceeding(59), [name(1), name(2)]);
+        assert_eq!(exceeding(60), [name(1)]);
+        assert_eq!(exceeding(90), []);
     }
 }

@@ -6,7 +6,7 @@ use std::error::Error;
 
 use plotters::prelude::*;
 use record::capacity::{Capacity, Measurement};
-use record::latencies::Kept;
+use record::latencies::LatencyKind;
 use record::micros::Window;
 use record::series::Gauge;
 use record::{Label as _, Micros, RunResult};
@@ -120,12 +120,15 @@ pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
     let charts: [(&str, Vec<Line>); 5] = [
         (
             "Response time of successful requests (ms)",
-            percentiles(Kept::Response(None)),
+            percentiles(LatencyKind::Response(None)),
         ),
         ("Requests per second", rates.collect()),
         ("Errors per second", errors.collect()),
         ("Agents by state", states.collect()),
-        ("Generator lateness (ms)", percentiles(Kept::Lateness)),
+        (
+            "Generator lateness (ms)",
+            percentiles(LatencyKind::Lateness),
+        ),
     ];
     charts
         .into_iter()

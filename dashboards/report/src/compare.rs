@@ -258,7 +258,7 @@ fn percentile(times: &Histogram, quantile: f64) -> Option<Estimate> {
 }
 
 fn enrolls_in_warm_up(result: &RunResult) -> bool {
-    result.account.line(Endpoint::Enroll).successes()
+    result.account.endpoint(Endpoint::Enroll).successes()
         > result.figures.endpoints[Endpoint::Enroll].successes
 }
 
@@ -266,7 +266,7 @@ fn enrolls_in_warm_up(result: &RunResult) -> bool {
 fn enrollment_percentile(result: &RunResult, quantile: f64) -> Option<Estimate> {
     let at = |quantile| requests::approximate_quantile(result, Endpoint::Enroll, quantile);
     let value = at(quantile)?;
-    let count = result.account.line(Endpoint::Enroll).successes() as f64;
+    let count = result.account.endpoint(Endpoint::Enroll).successes() as f64;
     let margin = Z * (quantile * (1.0 - quantile) / count).sqrt() + 1.0 / count;
     let bound = |quantile: f64| {
         at(quantile)

@@ -1,6 +1,6 @@
 //! The CSV report: one value per row, with unformatted numbers.
 
-use record::figures::Distribution;
+use record::statistics::Distribution;
 use record::{RunResult, requests};
 
 use crate::{tables, text};

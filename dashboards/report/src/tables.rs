@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use record::capacity::Measurement;
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use record::responses::ErrorKind;
 use record::series::Gauge;
-use record::timeline::Became;
+use record::timeline::StepStatus;
 use record::{
     Label as _, Micros, Outcome, Quantity, RunResult, Verdict, invariant, requests, summary,
 };
@@ -52,7 +52,7 @@ pub(crate) fn checks(result: &RunResult) -> Vec<Check> {
         name: it.text.clone(),
         detail: format!(
             "{} ({}){}",
-            it.came().unwrap_or_else(|| "no data".to_owned()),
+            it.formatted_value().unwrap_or_else(|| "no data".to_owned()),
             it.place,
             it.broke
                 .as_ref()
@@ -122,7 +122,7 @@ pub(crate) fn capacity(result: &RunResult) -> Table {
 
 /// Only in virtual time do requests succeed without any connection.
 pub(crate) fn is_virtual(result: &RunResult) -> bool {
-    let is_pbx = result.account.line(record::Endpoint::Sync).successes() > 0;
+    let is_pbx = result.account.endpoint(record::Endpoint::Sync).successes() > 0;
     is_pbx
         && result.series.len() > 2
         && (0..result.series.len())
@@ -153,11 +153,11 @@ pub(crate) fn about(result: &RunResult) -> String {
 pub(crate) fn details(result: &RunResult) -> Vec<Table> {
     let steps = result.timeline.iter().map(|step| {
         let (at, status) = match &step.became {
-            Became::Done(done) => (done.at, done.to_string()),
-            Became::LeftOut => (step.due, "skipped".to_owned()),
-            Became::ToCome => (step.due, "never reached".to_owned()),
+            StepStatus::Done(done) => (done.at, done.to_string()),
+            StepStatus::LeftOut => (step.due, "skipped".to_owned()),
+            StepStatus::ToCome => (step.due, "never reached".to_owned()),
         };
-        [at.as_moment(), step.what.clone(), status]
+        [at.format_elapsed(), step.what.clone(), status]
     });
     let errors = errors(result)
         .into_iter()
@@ -280,7 +280,7 @@ pub(crate) fn errors(result: &RunResult) -> Vec<(String, u64, String)> {
         .collect();
     // Results of version 0.1.0 have only counts.
     if errors.is_empty() {
-        for (endpoint, line) in result.account.lines() {
+        for (endpoint, line) in result.account.by_endpoint() {
             errors.extend(
                 line.ended
                     .counted()

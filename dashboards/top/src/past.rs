@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use record::label::ByLabel;
-use record::snapshot::{GeneratorNow, Percentiles, Rate, successes};
+use record::snapshot::{GeneratorUsage, Percentiles, Rate, successes};
 use record::{Endpoint, Micros, Snapshot};
 
 /// How many points are kept.
@@ -24,7 +24,7 @@ pub struct Point {
     /// How late the generator was.
     pub lateness: Option<Percentiles>,
     /// What it took of its machine, where that is known.
-    pub generator: Option<GeneratorNow>,
+    pub generator: Option<GeneratorUsage>,
 }
 
 /// What calls of one endpoint took in one second.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use ratatui::Frame;
 use record::Snapshot;
-use record::agents::AgentsAsked;
+use record::agents::AgentQuery;
 use record::snapshot::Arrivals;
 
 use crate::key::Key;
@@ -138,7 +138,7 @@ impl Screen {
     }
 
     /// What the fleet is asked for while its agents are seen one by one; none in another view.
-    pub fn asks(&self) -> Option<AgentsAsked> {
+    pub fn asks(&self) -> Option<AgentQuery> {
         (self.view == View::Agents).then(|| self.looking.asks())
     }
 

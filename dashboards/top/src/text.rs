@@ -7,7 +7,7 @@ use ratatui::layout::Rect;
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 use record::Micros;
-use record::judgement::grouped;
+use record::evaluation::grouped;
 
 use crate::look::{Look, Tone};
 

@@ -11,15 +11,13 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
 use ratatui::style::Color;
-use record::agents::{
-    AgentEvent, AgentLog, AgentName, AgentRow, AgentsAsked, AgentsShown, IdleWhy,
-};
-use record::judgement::{Bound, Broke};
+use record::agents::{AgentEvent, AgentLog, AgentName, AgentPage, AgentQuery, AgentRow, IdleWhy};
+use record::evaluation::{Bound, ViolationDetails};
 use record::label::Label as _;
 use record::series::Gauge;
-use record::snapshot::{Arrivals, GeneratorNow, LastSync, Percentiles, Rate};
-use record::timeline::{Became, Done, Step};
-use record::{Endpoint, Judgement, Micros, Outcome, Quantity, Snapshot, Verdict};
+use record::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate};
+use record::timeline::{Step, StepOutcome, StepStatus};
+use record::{Endpoint, Evaluation, Micros, Outcome, Quantity, Snapshot, Verdict};
 use top::{Key, Look, Screen, Wish};
 
 const COLORS: Look = Look {
@@ -35,8 +33,8 @@ fn percentiles(p50: u64, p95: u64, p99: u64) -> Option<Percentiles> {
     })
 }
 
-fn judgement(text: &str, verdict: Verdict, figure: Option<Quantity>) -> Judgement {
-    Judgement {
+fn judgement(text: &str, verdict: Verdict, figure: Option<Quantity>) -> Evaluation {
+    Evaluation {
         text: text.to_owned(),
         verdict,
         figure,
@@ -53,8 +51,8 @@ fn timeline() -> Vec<Step> {
         due: Micros::from_seconds(due),
         what: what.to_owned(),
         became: match done {
-            Some(done) => Became::Done(done),
-            None => Became::ToCome,
+            Some(done) => StepStatus::Done(done),
+            None => StepStatus::ToCome,
         },
     };
     let moment = |ms| Micros::from_ms(ms);
@@ -63,12 +61,12 @@ fn timeline() -> Vec<Step> {
         step(
             25,
             "operation `snapshot.save` for 100 % of the clusters",
-            Some(Done::new(moment(25_040), 1_000, [])),
+            Some(StepOutcome::new(moment(25_040), 1_000, [])),
         ),
         step(
             45,
             "operation `cluster.restore` for 10 % of the clusters, run by the first server",
-            Some(Done::new(moment(45_100), 100, vec![why; 3])),
+            Some(StepOutcome::new(moment(45_100), 100, vec![why; 3])),
         ),
         step(75, "the portal restarts and keeps its state", None),
     ]
@@ -95,7 +93,7 @@ fn second(second: u64) -> Snapshot {
             ago: percentiles(3_100_000, 5_800_000, 6_000_000).unwrap(),
             longest: Micros(6_400_000),
         }),
-        generator: Some(GeneratorNow {
+        generator: Some(GeneratorUsage {
             processes: 1,
             cpu_share: 0.2 + (second % 7) as f64 / 50.0,
             rss_bytes: (40 << 20) + started * 30_000,
@@ -188,7 +186,7 @@ fn second(second: u64) -> Snapshot {
         }
     }
     snapshot.judgements = vec![
-        Judgement {
+        Evaluation {
             of: Some(1_000),
             ..judgement(
                 "all agents are enrolled",
@@ -201,8 +199,8 @@ fn second(second: u64) -> Snapshot {
             Verdict::Pass,
             Some(Quantity::Micros(Micros(48_200))),
         ),
-        Judgement {
-            broke: Broke::new(
+        Evaluation {
+            broke: ViolationDetails::new(
                 (second >= 30).then_some(Micros::from_seconds(30)),
                 (Vec::new(), 0),
             ),
@@ -290,7 +288,7 @@ fn the_other_views() {
 }
 
 /// As a fleet answers what the screen asks.
-fn agents(asked: &AgentsAsked) -> AgentsShown {
+fn agents(asked: &AgentQuery) -> AgentPage {
     let row = |index: u64| AgentRow {
         name: AgentName {
             cluster: format!("clu_nodes-{index}"),
@@ -311,9 +309,9 @@ fn agents(asked: &AgentsAsked) -> AgentsShown {
     };
     let all = (1..=300).map(row);
     let matching: Vec<AgentRow> = all
-        .filter(|row| asked.lets_through(&row.name, row.state, row.idle))
+        .filter(|row| asked.matches(&row.name, row.state, row.idle))
         .collect();
-    AgentsShown {
+    AgentPage {
         filter: asked.filter.clone(),
         matching: matching.len() as u64,
         skipped: asked.skip.min(matching.len() as u64),
@@ -610,7 +608,7 @@ fn a_time_line_says_what_is_done_and_what_is_to_come() {
         picture(&screen, 80, 24)
     };
     let over = shown(&|next| {
-        next.end = Some(record::snapshot::End {
+        next.end = Some(record::snapshot::RunEnd {
             verdict: Verdict::Aborted,
             reason: "interrupted".to_owned(),
         });
@@ -625,7 +623,7 @@ fn a_time_line_says_what_is_done_and_what_is_to_come() {
     let foreign = shown(&|next| {
         let steps = timeline().into_iter();
         let left_out = steps.map(|step| Step {
-            became: Became::LeftOut,
+            became: StepStatus::LeftOut,
             ..step
         });
         next.timeline = left_out.collect();
@@ -672,7 +670,7 @@ fn a_replay_tells_the_verdict_at_the_end() {
     replay.see(Snapshot::default());
     assert!(!picture(&replay, 80, 24).contains("9 of 10"));
     replay.see(Snapshot {
-        end: Some(record::snapshot::End {
+        end: Some(record::snapshot::RunEnd {
             verdict: Verdict::Fail,
             reason: String::new(),
         }),
@@ -795,7 +793,7 @@ fn huge() -> Snapshot {
         rate.response = percentiles(u64::MAX, u64::MAX, u64::MAX);
         rate.service = rate.response;
     }
-    huge.generator = Some(GeneratorNow {
+    huge.generator = Some(GeneratorUsage {
         processes: u64::MAX,
         cpu_share: f64::INFINITY,
         rss_bytes: u64::MAX,

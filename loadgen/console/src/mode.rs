@@ -4,7 +4,7 @@ use fleet::capacity::{Event, Plan, Settings};
 use fleet::distributed::{PreparedShard, Start, prepare_shard};
 use fleet::run::{ExternalOptions, NotStarted, Options, Prepared, Run, prepare_with};
 use protocol::time::Timestamp;
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use record::series::Gauge;
 use record::shard::ShardId;
 use record::{Micros, Snapshot, progress_line};

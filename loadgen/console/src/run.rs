@@ -16,10 +16,10 @@ use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::room_for_threads;
 use fleet::worker::Program;
 use record::capacity::Capacity;
-use record::figures::Peak;
-use record::judgement::Quantity;
+use record::evaluation::Quantity;
 use record::micros::Window;
-use record::timeline::{Became, Step};
+use record::statistics::Peak;
+use record::timeline::{Step, StepStatus};
 use record::{Decision, Exit, Findings, Micros, RunResult, decide, summary};
 use scenario::Scenario;
 use serde_json::{Value, json};
@@ -341,7 +341,7 @@ async fn look_on(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
 pub fn tell_steps(timeline: &[Step], told: &mut BTreeSet<usize>) {
     let mut new = Vec::new();
     for (number, step) in timeline.iter().enumerate() {
-        if let Became::Done(done) = &step.became
+        if let StepStatus::Done(done) = &step.became
             && told.insert(number)
         {
             // One that waits for a condition comes when that is met.
@@ -354,7 +354,7 @@ pub fn tell_steps(timeline: &[Step], told: &mut BTreeSet<usize>) {
     }
     new.sort_by_key(|(at, _)| *at);
     for (at, what) in new {
-        tell(&format!("timeline, {}: {what}", at.as_moment()));
+        tell(&format!("timeline, {}: {what}", at.format_elapsed()));
     }
 }
 
@@ -423,13 +423,13 @@ pub fn told_beside(result: &RunResult, kept: Option<Kept>, decision: Decision) -
     // Of all that is drawn, the warm-up too.
     let whole = Window {
         from: Micros::ZERO,
-        until: result.series.begins(result.series.len()),
+        until: result.series.bucket_start(result.series.len()),
     };
     if let Some(peak) = Peak::of(whole, whole, &result.series) {
         let busiest = Quantity::PerSecond(peak.per_second);
         tell(&format!(
             "load: {}  peak {busiest}, at {}",
-            result.series.drawn(LOAD_COLUMNS),
+            result.series.sparkline(LOAD_COLUMNS),
             peak.at
         ));
     }

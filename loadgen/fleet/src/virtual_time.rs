@@ -28,7 +28,7 @@ use record::label::ByLabel;
 use record::micros::Window;
 use record::result::{Generator, Protocol, RunInfo};
 use record::series::Gauge;
-use record::{Account, Decision, Micros, RunResult};
+use record::{Decision, Micros, RequestCounters, RunResult};
 use scenario::{Population, Scenario};
 
 use fleet_sim::simulation::STARTED_AT;
@@ -346,13 +346,13 @@ fn go_through(parts: &mut [Part<'_>], due: Vec<Due<'_>>) {
 }
 
 /// How things stand in all parts together.
-fn stand(parts: &mut [Part<'_>]) -> (ByLabel<Gauge, u64>, Account) {
-    let (mut gauges, mut account) = (ByLabel::<Gauge, u64>::default(), Account::default());
+fn stand(parts: &mut [Part<'_>]) -> (ByLabel<Gauge, u64>, RequestCounters) {
+    let (mut gauges, mut account) = (ByLabel::<Gauge, u64>::default(), RequestCounters::default());
     for tally in parts.iter_mut().flat_map(Part::tallies_mut) {
         for (gauge, count) in tally.gauges.iter() {
             gauges[gauge] += count;
         }
-        account.add(&tally.recorder.recorded().account);
+        account.add(&tally.recorder.metrics().account);
     }
     (gauges, account)
 }

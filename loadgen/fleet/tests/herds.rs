@@ -15,7 +15,7 @@ use std::path::Path;
 
 use fleet::virtual_time::{Options, Processors, Progress, Simulated, Wire, simulate};
 use record::Exit;
-use record::judgement::{Bound, Quantity};
+use record::evaluation::{Bound, Quantity};
 use scenario::expect::{Expected, PeakLimit};
 use scenario::{Overrides, Scenario};
 use serde_json::json;
@@ -81,7 +81,7 @@ fn whoever_was_kept_away_comes_back_in_its_own_time() {
         let told: Vec<_> = (result.expectations.iter())
             .map(ToString::to_string)
             .collect();
-        println!("{}: {}", scenario.name, result.series.drawn(100));
+        println!("{}: {}", scenario.name, result.series.sparkline(100));
         println!("{told:#?}");
         assert_eq!(decision.exit, Exit::Held, "{}: {told:#?}", scenario.name);
         if whole().is_some() {

@@ -143,10 +143,10 @@ fn a_week_takes_no_more_memory_than_its_first_days() {
         taken.push(rss_bytes());
     }
     let kept = &mut *kept.borrow_mut();
-    let account = &kept.recorder.recorded().account;
-    let syncs = account.line(Endpoint::Sync).ended[Outcome::Ok];
+    let account = &kept.recorder.metrics().account;
+    let syncs = account.endpoint(Endpoint::Sync).ended[Outcome::Ok];
     assert!(syncs > 190_000, "{syncs} syncs are no week");
-    let events = account.line(Endpoint::Events).ended[Outcome::Ok];
+    let events = account.endpoint(Endpoint::Events).ended[Outcome::Ok];
     assert!(events >= DAYS * u64::from(AGENTS), "{events} events");
     let growth = taken[6].saturating_sub(taken[1]);
     assert!(growth <= GROWTH_MAX, "{growth} bytes more: {taken:?}");

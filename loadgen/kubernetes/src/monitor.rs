@@ -1,6 +1,6 @@
 //! Decides from statuses and pods whether each shard is active, finished or lost.
 
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use serde_json::Value;
 
 use crate::state::{Phase, State, Status};

@@ -27,7 +27,7 @@ use agent_core::pbx::durable::Durable;
 use agent_core::time::Now;
 use protocol::id::{NodeName, OperationId};
 use protocol::verified::ReleaseKeys;
-use record::result::{BREACHES_KEPT, RefereeReport};
+use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
 
 pub use self::convergence::Peace;
 use crate::trace::{Event, Tap};
@@ -125,7 +125,7 @@ impl Bench<'_> {
         seen.judged += 1;
         let Some(breach) = breach else { return };
         seen.breaches += 1;
-        if seen.broken.len() < BREACHES_KEPT {
+        if seen.broken.len() < VIOLATION_EXAMPLES_MAX {
             let at_ms = self.now.monotonic.as_ms();
             seen.broken
                 .insert(format!("{} at {at_ms} ms: {breach}", self.place));
@@ -232,17 +232,17 @@ impl Referees {
             seen.judged += found.judged;
             seen.breaches += found.breaches;
             seen.broken.extend(found.broken);
-            while seen.broken.len() > BREACHES_KEPT {
+            while seen.broken.len() > VIOLATION_EXAMPLES_MAX {
                 seen.broken.pop_last();
             }
         }
     }
 
     /// What they have seen so far, a report for each referee that is here; `owed` are those that the scenario owes.
-    pub fn reports(&self, owed: &BTreeSet<u8>) -> Vec<RefereeReport> {
+    pub fn reports(&self, owed: &BTreeSet<u8>) -> Vec<InvariantReport> {
         let report = |&(number, name): &(u8, &str)| {
             let seen = self.tallies[usize::from(number)].clone();
-            RefereeReport {
+            InvariantReport {
                 number,
                 name: name.to_owned(),
                 owed: owed.contains(&number),

@@ -145,7 +145,7 @@ fn live_and_virtual_runs_come_to_the_same() {
                     );
                 }
                 for endpoint in Endpoint::ALL {
-                    let ended = |result: &RunResult| result.account.line(*endpoint).ended.clone();
+                    let ended = |result: &RunResult| result.account.endpoint(*endpoint).ended.clone();
                     let (live, simulated) = (ended(&live), ended(&simulated));
                     for (outcome, count) in live.iter() {
                         let theirs = simulated[outcome];

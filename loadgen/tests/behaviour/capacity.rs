@@ -85,7 +85,7 @@ fn a_known_limit_is_found_with_one_enrollment_per_agent() {
     );
     let result = place.result();
     adds_up(&result);
-    assert_eq!(result.account.line(Endpoint::Enroll).started, 12);
+    assert_eq!(result.account.endpoint(Endpoint::Enroll).started, 12);
     assert_eq!(result.run.window, capacity.steps[4].window);
     let report = fs::read_to_string(place.path("out/report.html")).unwrap();
     assert!(report.contains("Response time against agents") && report.contains(">recheck<"));

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use jsonschema::Validator;
 use record::Micros;
-use record::timeline::Became;
+use record::timeline::StepStatus;
 use serde_json::Value;
 
 use super::program::{DOCUMENT, Done, ENROLLED, Place, expecting, small};
@@ -156,7 +156,7 @@ fn each_step_of_the_time_line_is_told_and_is_in_the_result() {
     let timeline = place.result().timeline;
     assert_eq!(timeline.len(), 2);
     for (step, ms) in timeline.iter().zip([500, 1_000]) {
-        let Became::Done(how) = &step.became else {
+        let StepStatus::Done(how) = &step.became else {
             panic!("{step:?}");
         };
         assert_eq!((step.due, how.meant), (Micros::from_ms(ms), 5));

@@ -382,7 +382,7 @@ fn an_account_that_does_not_agree_with_the_portals_6() {
         last.starts_with("FAIL request counters are inconsistent: sync: the portal "),
         "{last}"
     );
-    assert!(!place.result().account_errors().is_empty());
+    assert!(!place.result().counter_errors().is_empty());
 }
 
 #[test]

@@ -229,7 +229,7 @@ fn documents_are_believed_with_the_release_key_alone() {
             .told
             .contains("so every document will be manifest_rejected (--release-key)");
         assert_eq!(warned, !with_key, "{done:#?}");
-        let fetched = place.result().account.line(Endpoint::Manifest).started;
+        let fetched = place.result().account.endpoint(Endpoint::Manifest).started;
         assert_eq!(fetched, 5 * u64::from(with_key));
         let agents = portal.agents();
         let newest: Vec<u64> = agents
@@ -311,7 +311,7 @@ fn every_agent_is_somebody_and_stays_it() {
     assert_eq!(last, told);
     let why = "5 agents have given up (`token_refused`) and send no more requests; the first: its last request ended as `token_used`";
     assert!(done.told.contains(why), "{done:#?}");
-    let line = place.result().account.line(Endpoint::Enroll).clone();
+    let line = place.result().account.endpoint(Endpoint::Enroll).clone();
     let used = Outcome::Problem(protocol::problem::ProblemCode::TokenUsed);
     assert_eq!(line.ended[used], line.started, "{line:?}");
     assert_eq!(portal.agents().len(), 5);
@@ -361,8 +361,8 @@ fn identities_outlive_a_run_its_seed_and_its_tokens() {
     run(&["--seed", "2"]).ended(0, "PASS");
     let result = place.result();
     adds_up(&result);
-    assert_eq!(result.account.line(Endpoint::Enroll).started, 0);
-    let syncs = result.account.line(Endpoint::Sync);
+    assert_eq!(result.account.endpoint(Endpoint::Enroll).started, 0);
+    let syncs = result.account.endpoint(Endpoint::Sync);
     assert_eq!(syncs.ended[Outcome::Ok], syncs.started, "{syncs:?}");
     let id = |agents: &[serde_json::Value]| -> Vec<String> {
         agents.iter().map(|agent| agent["id"].to_string()).collect()

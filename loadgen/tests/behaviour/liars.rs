@@ -89,7 +89,7 @@ fn a_lost_answer_of_each_endpoint_ends_well() {
         Endpoint::Manifest,
         Endpoint::RotateKey,
     ] {
-        let line = result.account.line(endpoint);
+        let line = result.account.endpoint(endpoint);
         assert!(
             line.ended[Outcome::ClosedEarly] + line.ended[Outcome::StaleConnection] >= 5,
             "{endpoint}: {line:?}"
@@ -155,7 +155,7 @@ fn answers_that_are_none_fail_a_run_and_break_nothing() {
         assert!(last.starts_with(told), "{last}");
         let result = place.result();
         adds_up(&result);
-        let line = result.account.line(Endpoint::Sync);
+        let line = result.account.endpoint(Endpoint::Sync);
         assert_eq!(line.ended[outcome], line.started, "{outcome:?}: {line:?}");
         assert!(line.started >= 5, "{line:?}");
     }
@@ -197,7 +197,10 @@ fn what_comes_after_the_end_is_not_the_runs() {
     assert_eq!(last, told);
     let result = place.result();
     adds_up(&result);
-    assert_eq!(result.account.line(Endpoint::Enroll).ended[Outcome::Ok], 5);
+    assert_eq!(
+        result.account.endpoint(Endpoint::Enroll).ended[Outcome::Ok],
+        5
+    );
 }
 
 /// One agent's call keeps the run open for its grace. The others are not without a sync for that.
@@ -242,9 +245,12 @@ fn a_portal_of_its_own_that_restarts_with_its_data_knows_its_agents() {
     let result = place.result();
     adds_up(&result);
     assert_eq!(result.fleet.idle, 0);
-    assert_eq!(result.account.line(Endpoint::Enroll).ended[Outcome::Ok], 5);
+    assert_eq!(
+        result.account.endpoint(Endpoint::Enroll).ended[Outcome::Ok],
+        5
+    );
     let made = &result.samples.connections;
-    assert!(made.tls_full.count() >= 5 && made.made() >= 10, "{made:?}");
+    assert!(made.tls_full.count() >= 5 && made.total() >= 10, "{made:?}");
 }
 
 #[test]
@@ -306,7 +312,7 @@ fn a_foreign_portal_that_forgets_under_load_ends_in_a_verdict() {
         adds_up(&result);
         assert_eq!(result.fleet.idle, 5, "restarted: {restarted}");
         let unknown = Outcome::Problem(ProblemCode::UnknownAgent);
-        assert!(result.account.line(Endpoint::Sync).ended[unknown] >= 5);
+        assert!(result.account.endpoint(Endpoint::Sync).ended[unknown] >= 5);
     }
 }
 

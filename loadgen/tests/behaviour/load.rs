@@ -94,7 +94,7 @@ fn any_number_of_threads_asks_as_often() {
         adds_up(&result);
         // Every 250 to 350 ms, and the first at once. How much less often a busy machine asks is not said here.
         let most = AGENTS * (4_000 / 250 + 1);
-        let asked = result.account.line(Endpoint::Sync).started;
+        let asked = result.account.endpoint(Endpoint::Sync).started;
         let range = 2 * AGENTS..=most;
         assert!(range.contains(&asked), "{threads} threads: {asked} syncs");
     }

@@ -72,7 +72,7 @@ fn shards_merge_exactly_and_only_together() {
     shards.iter().for_each(|it| all.add(&syncs(it)));
     assert_eq!(syncs(&merged), all);
     assert_eq!(
-        merged.account.line(Endpoint::Enroll).ended[Outcome::Ok],
+        merged.account.endpoint(Endpoint::Enroll).ended[Outcome::Ok],
         portal.agents().len() as u64
     );
     adds_up(&merged);

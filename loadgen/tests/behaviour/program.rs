@@ -310,7 +310,7 @@ impl Done {
 
 /// A result whose own account adds up, and agrees with the portal's where that is known.
 pub(crate) fn adds_up(result: &RunResult) {
-    let errors = result.account_errors();
+    let errors = result.counter_errors();
     assert!(errors.is_empty(), "{errors:?}");
 }
 

@@ -38,7 +38,7 @@ do = { revoke = { share = 0.3 } }
 
 /// What does not hang on the moment of a sync.
 fn counts(result: &RunResult) -> impl PartialEq + std::fmt::Debug + use<> {
-    let ended = |endpoint| result.account.line(endpoint).ended.clone();
+    let ended = |endpoint| result.account.endpoint(endpoint).ended.clone();
     let rotated = (&result.fleet.operations, &result.fleet.results);
     (
         [Endpoint::Enroll, Endpoint::RotateKey].map(ended),
@@ -88,7 +88,7 @@ fn a_fleet_is_the_same_however_it_is_split() {
             .filter(|line| line.starts_with("portal: embedded, "))
             .collect();
         assert_eq!(portals.len() as u64, shards, "a portal each: {}", done.told);
-        let syncs = |result: &RunResult| result.account.line(Endpoint::Sync).planned;
+        let syncs = |result: &RunResult| result.account.endpoint(Endpoint::Sync).planned;
         let (here, there) = (syncs(result), syncs(&whole));
         // Three runs share this machine, so what each is given of it differs; a shard counted twice would be more than that.
         assert!(here.abs_diff(there) * 2 < there, "{here} and {there} syncs");
@@ -246,7 +246,7 @@ fn an_interrupt_ends_all_shards_with_their_report_130() {
     let result = place.result();
     adds_up(&result);
     assert!(result.interrupted);
-    assert_eq!(result.populations[0].here(), 5);
+    assert_eq!(result.populations[0].agent_count(), 5);
     assert_eq!(result.fleet.enrolled, 5);
 }
 
@@ -265,7 +265,7 @@ fn at_once_does_not_wait_for_a_shard_that_does_not_answer_130() {
     let note = "the shard 0 is lost: it did not respond immediately";
     assert!(result.notes.contains(note), "{:?}", result.notes);
     adds_up(&result);
-    assert_eq!(result.populations[0].here(), 3);
+    assert_eq!(result.populations[0].agent_count(), 3);
 }
 
 // Identities are the agents', not the shards': another number of them takes the same ones up.
@@ -278,7 +278,7 @@ fn identities_are_taken_up_in_however_many_shards() {
         place.run_keeping(&portal, more).ended(0, "PASS");
         let result = place.result();
         adds_up(&result);
-        result.account.line(Endpoint::Enroll).ended[Outcome::Ok]
+        result.account.endpoint(Endpoint::Enroll).ended[Outcome::Ok]
     };
     assert_eq!(run(&["--tokens", "tokens", "--shards", "2"]), 5);
     assert_eq!(run(&["--seed", "2", "--shards", "5"]), 0);

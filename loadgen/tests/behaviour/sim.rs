@@ -41,7 +41,7 @@ fn every_shipped_scenario_passes() {
         let result = place.result();
         adds_up(&result);
         assert_eq!(result.fleet.agents, agents, "{name}");
-        assert_eq!(result.samples.connections.made(), 0, "{name}");
+        assert_eq!(result.samples.connections.total(), 0, "{name}");
     }
 }
 
@@ -141,7 +141,7 @@ fn the_time_line_is_done_as_in_a_live_run() {
         adds_up(&result);
         let steps = result.timeline.into_iter();
         let steps = steps.map(|step| match step.became {
-            record::timeline::Became::Done(done) => format!("{}: {done}", step.what),
+            record::timeline::StepStatus::Done(done) => format!("{}: {done}", step.what),
             other => format!("{}: {other:?}", step.what),
         });
         steps.collect::<Vec<_>>()

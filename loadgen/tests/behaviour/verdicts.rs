@@ -115,7 +115,7 @@ fn expectations_can_be_limited_to_a_population() {
     let came: Vec<_> = result
         .expectations
         .iter()
-        .filter_map(|it| it.came())
+        .filter_map(|it| it.formatted_value())
         .collect();
     assert_eq!(came, ["0 of 15", "5 of 20"]);
 }

@@ -4,7 +4,7 @@
 //! of it: one that a fault strikes may break the limit although nothing is wrong. A limit on the busiest second allows for chance
 //! in a fleet of any size, until there are too few requests to tell.
 
-use record::judgement::Quantity;
+use record::evaluation::Quantity;
 use record::outcome::Outcome;
 
 use super::figure::{durations, ended};

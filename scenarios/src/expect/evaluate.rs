@@ -1,7 +1,7 @@
 //! The verdict on one expectation, during and after a run.
 
+use record::evaluation::{Bound, Evaluation, Quantity, grouped};
 use record::fleet::{Kind, OperationEnd, PopulationMetrics};
-use record::judgement::{Bound, Judgement, Quantity, grouped};
 use record::micros::Micros;
 use record::verdict::Verdict;
 
@@ -19,7 +19,7 @@ impl Expectation {
 
     /// Returns `pass`, `fail` or `no_data`, regardless of `allow_empty`. A failure is `no_data` if chance explains it in a
     /// reduced fleet, or if operations cut off by the end of the run could have prevented it.
-    pub fn judge(&self, evidence: &Evidence<'_>) -> Judgement {
+    pub fn judge(&self, evidence: &Evidence<'_>) -> Evaluation {
         self.within_population(evidence, |evidence| self.evaluate(evidence))
     }
 
@@ -47,7 +47,7 @@ impl Expectation {
         })
     }
 
-    fn evaluate(&self, evidence: &Evidence<'_>) -> Judgement {
+    fn evaluate(&self, evidence: &Evidence<'_>) -> Evaluation {
         let mut figure = self.expected.figure(evidence);
         let mut place = self.expected.place(evidence);
         let bound = self.expected.bound(evidence);
@@ -63,7 +63,7 @@ impl Expectation {
             Verdict::Fail if figure.is_some_and(may_be_chance) => Verdict::NoData,
             verdict => verdict,
         };
-        Judgement {
+        Evaluation {
             text: self.text(),
             verdict,
             figure,
@@ -78,13 +78,13 @@ impl Expectation {
     }
 
     /// Judges it over a run that has ended before its time: what the rest of it could have fulfilled has not failed.
-    pub fn judge_cut_short(&self, evidence: &Evidence<'_>) -> Judgement {
+    pub fn judge_cut_short(&self, evidence: &Evidence<'_>) -> Evaluation {
         let judgement = self.judge(evidence);
         let now = evidence.window.until;
         let is_open =
             self.expected.is_open(now) && !self.expected.is_failure_final(&judgement, now);
         match judgement.verdict {
-            Verdict::Fail if is_open => Judgement {
+            Verdict::Fail if is_open => Evaluation {
                 verdict: Verdict::NoData,
                 figure: None,
                 of: None,
@@ -96,7 +96,7 @@ impl Expectation {
     }
 
     /// Evaluates it during the run. The verdict is `fail` only once the expectation can no longer pass.
-    pub fn judge_so_far(&self, evidence: &Evidence<'_>) -> Judgement {
+    pub fn judge_so_far(&self, evidence: &Evidence<'_>) -> Evaluation {
         let mut judgement = self.judge(evidence);
         let now = evidence.window.until;
         let is_open = match judgement.verdict {
@@ -130,7 +130,7 @@ impl Expected {
     }
 
     /// Whether a failure at `now` stays one, whatever the rest of the run brings.
-    fn is_failure_final(&self, failed: &Judgement, now: Micros) -> bool {
+    fn is_failure_final(&self, failed: &Evaluation, now: Micros) -> bool {
         let is_over =
             |to: Option<std::time::Duration>| to.is_some_and(|to| Micros::from(to) <= now);
         let is_exceeded = failed

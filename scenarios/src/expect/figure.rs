@@ -7,20 +7,20 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::account::Line;
 use record::agents::AgentName;
-use record::figures::Peak;
+use record::counters::EndpointCounters;
+use record::evaluation::{Bound, Quantity, ViolationDetails};
 use record::fleet::{Kind, OperationEnd, Recovery, Syncs};
 use record::histogram::Histogram;
-use record::judgement::{Bound, Broke, Quantity};
 use record::label::ByLabel;
-use record::latencies::{Kept, are_told_apart};
+use record::latencies::{LatencyKind, are_distinguishable};
 use record::micros::{Micros, Window};
+use record::offenders::{Period, ViolationKind, ViolationRule};
 use record::outcome::Outcome;
-use record::samples::{Excerpt, Samples};
+use record::samples::{Samples, WindowMetrics};
 use record::series::Gauge;
-use record::unwanted::{During, Unwanted, Wrong};
-use record::worst::Worst;
+use record::statistics::Peak;
+use record::worst::WorstAgents;
 
 use super::chance::BusiestSecond;
 use super::{Evidence, Expected, Limit, PeakLimit, Time};
@@ -93,7 +93,8 @@ impl Expected {
                 back.map(Quantity::Share)
             }
             Expected::DuplicateIdentities { .. } => {
-                let has_enrolled = evidence.account.line(Endpoint::Enroll).ended[Outcome::Ok] > 0;
+                let has_enrolled =
+                    evidence.account.endpoint(Endpoint::Enroll).ended[Outcome::Ok] > 0;
                 let is_known = fleet.enrolled > 0 || has_enrolled;
                 is_known.then_some(Quantity::Count(fleet.duplicate_identities))
             }
@@ -150,7 +151,7 @@ impl Expected {
     }
 
     /// Where it broke, if it did: the first second that breaks the bound by itself, or the agents that break it.
-    pub(super) fn broke(&self, bound: &Bound, evidence: &Evidence<'_>) -> Option<Broke> {
+    pub(super) fn broke(&self, bound: &Bound, evidence: &Evidence<'_>) -> Option<ViolationDetails> {
         let (series, fleet) = (evidence.series, evidence.fleet);
         let window = self.window(evidence.window);
         let breaks = |step: &Window| {
@@ -158,48 +159,52 @@ impl Expected {
             figure.is_some_and(|figure| !bound.holds(figure))
         };
         // Where there may be some, the first one has broken nothing yet.
-        let first = |agents: &Worst, allowed: u64| {
+        let first = |agents: &WorstAgents, allowed: u64| {
             (agents.since()).filter(|_| bound.limit() == Quantity::Count(allowed))
         };
         let step = match self {
             Expected::Enrolled { .. } => {
                 return match bound.limit() {
-                    Quantity::Count(due) if fleet.enrolled < due => Broke::by(&fleet.not_enrolled),
+                    Quantity::Count(due) if fleet.enrolled < due => {
+                        ViolationDetails::from_agents(&fleet.not_enrolled)
+                    }
                     // Too many are: that is nobody's fault.
                     _ => None,
                 };
             }
             Expected::Staleness { .. } | Expected::Convergence { .. } => {
-                return Broke::by(self.offenders(evidence)?);
+                return ViolationDetails::from_agents(self.offenders(evidence)?);
             }
             Expected::Recovery { after, within, .. } => {
-                let late = evidence.recovery(*after)?.beyond((*within).into());
-                return Broke::new(Some((*after + *within).into()), late);
+                let late = evidence.recovery(*after)?.slower_than((*within).into());
+                return ViolationDetails::new(Some((*after + *within).into()), late);
             }
             Expected::DuplicateIdentities { .. } => {
-                return Broke::new(first(&fleet.doubled, 0), who(&fleet.doubled));
+                return ViolationDetails::new(first(&fleet.doubled, 0), who(&fleet.doubled));
             }
             // A sum over all that is judged, which no moment breaks by itself.
-            Expected::SyncDeficit { .. } => return Broke::by(&self.syncs(evidence)?.missing),
-            Expected::Results { .. } => return Broke::by(&fleet.not_once),
+            Expected::SyncDeficit { .. } => {
+                return ViolationDetails::from_agents(&self.syncs(evidence)?.missing);
+            }
+            Expected::Results { .. } => return ViolationDetails::from_agents(&fleet.not_once),
             Expected::Operations { kind, state, .. } => {
                 let ends = &fleet.unsuccessful[Kind::from(kind)];
                 return match (state, short_of(bound, self.figure(evidence)?)) {
                     (OperationEnd::Succeeded, Some(short)) => {
-                        let mut all = Worst::default();
+                        let mut all = WorstAgents::default();
                         ends.iter().for_each(|(_, agents)| all.add(agents));
                         let due = self.whole(evidence)?;
-                        Broke::new(first(&all, due), (all.names(), short))
+                        ViolationDetails::new(first(&all, due), (all.names(), short))
                     }
                     // Nobody is to blame for an operation that went well, or did not go as badly as it should.
                     (OperationEnd::Succeeded, None) | (_, Some(_)) => None,
-                    (_, None) => Broke::new(first(&ends[*state], 0), who(&ends[*state])),
+                    (_, None) => ViolationDetails::new(first(&ends[*state], 0), who(&ends[*state])),
                 };
             }
             Expected::Updated { to, .. } => {
                 let short = short_of(bound, self.figure(evidence)?)?;
                 let others = fleet.not_updated.get(to.as_str())?;
-                return Broke::new(others.since(), (others.names(), short));
+                return ViolationDetails::new(others.since(), (others.names(), short));
             }
             // The one in which they became too many.
             Expected::Count {
@@ -235,22 +240,22 @@ impl Expected {
         let offenders = self.offenders(evidence).filter(|_| too_few.is_none());
         let at = step.map(|step| step.from);
         // What is not kept by the second is known of whoever did it.
-        let at = at.or(offenders.and_then(Worst::since));
-        Broke::new(at, offenders.map_or_else(Default::default, who))
+        let at = at.or(offenders.and_then(WorstAgents::since));
+        ViolationDetails::new(at, offenders.map_or_else(Default::default, who))
     }
 
     /// The agents that did what it does not want.
-    fn offenders<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Worst> {
+    fn offenders<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WorstAgents> {
         let now = evidence.window.until;
         let unwanted = self.unwanted(evidence.window)?;
         let mut offenders = evidence.fleet.unwanted.iter();
-        let offenders = offenders.find(|offenders| offenders.of.by(now) == unwanted)?;
+        let offenders = offenders.find(|offenders| offenders.of.truncated_at(now) == unwanted)?;
         Some(&offenders.agents)
     }
 
     /// What it does not want of single agents, where so much of the run is judged; none where it is about something else, or asks
     /// for more of it.
-    pub(crate) fn unwanted(&self, judged: Window) -> Option<Unwanted> {
+    pub(crate) fn unwanted(&self, judged: Window) -> Option<ViolationRule> {
         let what = match *self {
             Expected::Latency {
                 of,
@@ -260,9 +265,9 @@ impl Expected {
             } => match of {
                 // That is the generator's.
                 Time::Lateness => return None,
-                Time::Connect => Wrong::Connect(at_most.into()),
-                Time::Service => Wrong::Service(outcome, at_most.into()),
-                Time::Response => Wrong::Response(outcome, at_most.into()),
+                Time::Connect => ViolationKind::Connect(at_most.into()),
+                Time::Service => ViolationKind::Service(outcome, at_most.into()),
+                Time::Response => ViolationKind::Response(outcome, at_most.into()),
             },
             Expected::Count {
                 outcome,
@@ -273,25 +278,25 @@ impl Expected {
                 outcome,
                 limit: Limit::AtMost(_),
                 ..
-            } => Wrong::Ended(outcome),
-            Expected::Share { outcome, .. } if outcome.is_success() => Wrong::Unsuccessful,
-            Expected::Retries { .. } => Wrong::Unsuccessful,
+            } => ViolationKind::Ended(outcome),
+            Expected::Share { outcome, .. } if outcome.is_success() => ViolationKind::Unsuccessful,
+            Expected::Retries { .. } => ViolationKind::Unsuccessful,
             Expected::Agents { state, limit, .. } => match limit {
-                Limit::AtMost(_) => Wrong::Is(state),
-                Limit::AtLeast(_) | Limit::Exactly(_) => Wrong::IsNot(state),
+                Limit::AtMost(_) => ViolationKind::Is(state),
+                Limit::AtLeast(_) | Limit::Exactly(_) => ViolationKind::IsNot(state),
             },
-            Expected::Staleness { at_most, .. } => Wrong::WithoutSync(at_most.into()),
-            Expected::Convergence { within, .. } => Wrong::WithoutDocument(within.into()),
+            Expected::Staleness { at_most, .. } => ViolationKind::WithoutSync(at_most.into()),
+            Expected::Convergence { within, .. } => ViolationKind::WithoutDocument(within.into()),
             _ => return None,
         };
         let during = match self {
-            _ if !self.during().is_all() => During::Part(self.window(judged)),
+            _ if !self.during().is_all() => Period::Part(self.window(judged)),
             Expected::Count { .. } | Expected::Staleness { .. } | Expected::Convergence { .. } => {
-                During::Run
+                Period::Run
             }
-            _ => During::Window,
+            _ => Period::Window,
         };
-        Some(Unwanted {
+        Some(ViolationRule {
             endpoint: self.endpoint(),
             what,
             during,
@@ -313,16 +318,16 @@ impl Expected {
                 ..
             } => {
                 let kept = match of {
-                    Time::Lateness => Kept::Lateness,
-                    Time::Service => Kept::Service(*endpoint),
-                    Time::Response => Kept::Response(*endpoint),
+                    Time::Lateness => LatencyKind::Lateness,
+                    Time::Service => LatencyKind::Service(*endpoint),
+                    Time::Response => LatencyKind::Response(*endpoint),
                     Time::Connect => return None,
                 };
                 let latencies = evidence.series.latencies();
                 let figure = latencies.quantile(kept, window, percentile / 100.0)?;
                 let limit = Micros::from(*at_most);
                 // What cannot be told apart from the limit keeps it.
-                Some(Quantity::Micros(match are_told_apart(figure, limit) {
+                Some(Quantity::Micros(match are_distinguishable(figure, limit) {
                     true => figure,
                     false => figure.min(limit),
                 }))
@@ -405,9 +410,9 @@ impl Expected {
     }
 
     /// Where all of the requests went that it is about.
-    fn line(&self, evidence: &Evidence<'_>) -> Line {
+    fn line(&self, evidence: &Evidence<'_>) -> EndpointCounters {
         match self.endpoint() {
-            Some(endpoint) => evidence.account.line(endpoint).clone(),
+            Some(endpoint) => evidence.account.endpoint(endpoint).clone(),
             None => evidence.account.total(),
         }
     }
@@ -489,12 +494,12 @@ impl Expected {
     }
 
     /// What was kept of the part of the run that it names.
-    fn kept<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Excerpt> {
+    fn kept<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WindowMetrics> {
         let window = self.window(evidence.window);
         // A run that has not come to its end begins nothing beyond that.
         let now = evidence.window.until;
         let mut excerpts = evidence.excerpts.iter();
-        let kept = excerpts.find(|excerpt| excerpt.window.by(now) == window);
+        let kept = excerpts.find(|excerpt| excerpt.window.truncated_at(now) == window);
         kept.filter(|_| window.length() > Micros::ZERO)
     }
 }
@@ -509,7 +514,7 @@ fn short_of(bound: &Bound, figure: Quantity) -> Option<u64> {
     }
 }
 
-fn who(agents: &Worst) -> (Vec<AgentName>, u64) {
+fn who(agents: &WorstAgents) -> (Vec<AgentName>, u64) {
     (agents.names(), agents.agents())
 }
 

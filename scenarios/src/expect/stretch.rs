@@ -100,7 +100,7 @@ pub(super) fn tell_after_end(
 impl fmt::Display for Stretch {
     /// As a person would begin a sentence: `from 60 s to 3 min `; nothing where nothing is named.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let moment = |at: Duration| Micros::from(at).as_moment();
+        let moment = |at: Duration| Micros::from(at).format_elapsed();
         match (self.from.map(moment), self.to.map(moment)) {
             (None, None) => Ok(()),
             (Some(from), None) => write!(f, "from {from} on "),

@@ -2,8 +2,8 @@
 
 use ratatui::layout::Rect;
 use ratatui::text::Line;
-use record::agents::{AgentRow, AgentsAsked, AgentsShown, IdleWhy};
-use record::judgement::grouped;
+use record::agents::{AgentPage, AgentQuery, AgentRow, IdleWhy};
+use record::evaluation::grouped;
 use record::label::Label as _;
 use record::series::Gauge;
 use record::{Micros, agents::AgentName};
@@ -35,8 +35,8 @@ pub(crate) struct Looking {
 
 impl Looking {
     /// What the fleet is asked for.
-    pub(crate) fn asks(&self) -> AgentsAsked {
-        AgentsAsked {
+    pub(crate) fn asks(&self) -> AgentQuery {
+        AgentQuery {
             filter: self.filter.clone(),
             skip: self.chosen.saturating_sub(AROUND),
             rows: 2 * AROUND,
@@ -50,23 +50,23 @@ impl Looking {
     }
 
     /// Takes in what the fleet has answered.
-    pub(crate) fn see(&mut self, shown: &AgentsShown) {
+    pub(crate) fn see(&mut self, shown: &AgentPage) {
         if self.is_answered_by(shown) && std::mem::take(&mut self.follows_next) {
             self.follow(shown);
         }
     }
 
     /// Whether this is the list that is looked for.
-    fn is_answered_by(&self, shown: &AgentsShown) -> bool {
+    fn is_answered_by(&self, shown: &AgentPage) -> bool {
         shown.filter == self.filter
     }
 
-    fn follow(&mut self, shown: &AgentsShown) {
+    fn follow(&mut self, shown: &AgentPage) {
         self.followed = chosen(self.chosen, shown).map(|row| row.name.clone());
     }
 
     /// Takes in a key while the list is seen; tells whether it meant something here.
-    pub(crate) fn press(&mut self, key: Key, shown: Option<&AgentsShown>) -> bool {
+    pub(crate) fn press(&mut self, key: Key, shown: Option<&AgentPage>) -> bool {
         let last = shown.map_or(0, |shown| shown.matching.saturating_sub(1));
         match (key, self.is_typing) {
             (Key::Char(char), true) => {
@@ -106,7 +106,7 @@ impl Looking {
 }
 
 /// The one that is chosen.
-fn chosen(chosen: u64, shown: &AgentsShown) -> Option<&AgentRow> {
+fn chosen(chosen: u64, shown: &AgentPage) -> Option<&AgentRow> {
     let at = usize::try_from(chosen.checked_sub(shown.skipped)?).ok()?;
     shown.rows.get(at)
 }
@@ -150,7 +150,7 @@ pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
     lines
 }
 
-fn list(scene: &Scene<'_>, shown: &AgentsShown, width: u16, height: u16) -> Vec<Line<'static>> {
+fn list(scene: &Scene<'_>, shown: &AgentPage, width: u16, height: u16) -> Vec<Line<'static>> {
     let looking = scene.looking;
     let filter = match (looking.is_typing, looking.filter.as_str()) {
         (true, filter) => format!(" with /{filter}_"),

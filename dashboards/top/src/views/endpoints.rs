@@ -1,8 +1,8 @@
 //! Where every request went: a column for each endpoint that was called, a row for each outcome that came.
 
 use ratatui::text::Line;
-use record::account::Line as Account;
-use record::judgement::grouped;
+use record::counters::EndpointCounters as Account;
+use record::evaluation::grouped;
 use record::label::Label as _;
 use record::{Endpoint, Outcome};
 
@@ -17,7 +17,7 @@ const NAME: usize = 19;
 /// Endpoints that a request was due at.
 pub(super) fn called(scene: &Scene<'_>) -> Vec<Endpoint> {
     let all = Endpoint::ALL.iter().copied();
-    all.filter(|endpoint| scene.now.account.line(*endpoint).planned > 0)
+    all.filter(|endpoint| scene.now.account.endpoint(*endpoint).planned > 0)
         .collect()
 }
 
@@ -51,7 +51,7 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let mut left = usize::from(width).saturating_sub(NAME + column_width(&all));
     let mut columns: Vec<(&str, &Account)> = called
         .iter()
-        .map(|endpoint| (endpoint.label(), scene.now.account.line(*endpoint)))
+        .map(|endpoint| (endpoint.label(), scene.now.account.endpoint(*endpoint)))
         .take_while(|column| {
             let fits = column_width(column) <= left;
             left = left.saturating_sub(column_width(column));

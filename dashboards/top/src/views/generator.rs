@@ -3,7 +3,7 @@
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 use record::Micros;
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use record::series::Gauge;
 
 use super::Scene;

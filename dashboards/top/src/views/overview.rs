@@ -6,10 +6,10 @@
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
-use record::judgement::grouped;
+use record::evaluation::grouped;
 use record::label::Label as _;
 use record::series::Gauge;
-use record::{Endpoint, Judgement, Outcome, Snapshot, Verdict, snapshot};
+use record::{Endpoint, Evaluation, Outcome, Snapshot, Verdict, snapshot};
 
 use super::endpoints::called;
 use super::{Scene, latency, log, second};
@@ -271,7 +271,12 @@ fn answers(scene: &Scene<'_>, codes: &[(Outcome, u64)], area: Rect) -> Vec<Line<
         let share = *count as f64 / ended as f64 * 100.0;
         let places: Vec<String> = called(scene)
             .iter()
-            .map(|endpoint| (endpoint, scene.now.account.line(*endpoint).ended[*outcome]))
+            .map(|endpoint| {
+                (
+                    endpoint,
+                    scene.now.account.endpoint(*endpoint).ended[*outcome],
+                )
+            })
             .filter(|(_, count)| *count > 0)
             .map(|(endpoint, count)| format!("{endpoint} {}", grouped(count)))
             .collect();
@@ -325,7 +330,7 @@ fn standing(now: &Snapshot) -> String {
     match (&now.end, now.judged_at) {
         (Some(end), _) => format!("Expectations: {} {}", end.verdict.capitals(), end.reason),
         (None, Some(at)) => {
-            let standing = snapshot::standing(&now.judgements);
+            let standing = snapshot::format_verdict_counts(&now.judgements);
             format!("Expectations at {}: {standing}", second(at))
         }
         (None, None) => "Expectations: not evaluated yet".to_owned(),
@@ -333,8 +338,8 @@ fn standing(now: &Snapshot) -> String {
 }
 
 /// Those that fail first, then those without data, then those that are open.
-fn worst_first(judgements: &[Judgement]) -> Vec<&Judgement> {
-    let mut sorted: Vec<&Judgement> = judgements.iter().collect();
+fn worst_first(judgements: &[Evaluation]) -> Vec<&Evaluation> {
+    let mut sorted: Vec<&Evaluation> = judgements.iter().collect();
     sorted.sort_by_key(|judgement| match judgement.verdict {
         Verdict::Fail | Verdict::Overloaded | Verdict::Aborted => 0,
         Verdict::NoData => 1,
@@ -345,8 +350,10 @@ fn worst_first(judgements: &[Judgement]) -> Vec<&Judgement> {
 }
 
 /// What came of an expectation, and what it is.
-fn judged(judgement: &Judgement, width: usize, figures: usize) -> String {
-    let came = judgement.came().unwrap_or_else(|| "-".to_owned());
+fn judged(judgement: &Evaluation, width: usize, figures: usize) -> String {
+    let came = judgement
+        .formatted_value()
+        .unwrap_or_else(|| "-".to_owned());
     match width {
         // Where there is room, which part of the run the figure is of, and where it broke.
         100.. => {
@@ -362,12 +369,12 @@ fn judged(judgement: &Judgement, width: usize, figures: usize) -> String {
 /// Columns of a verdict.
 const VERDICT: usize = 9;
 
-fn verdict(scene: &Scene<'_>, judgement: &Judgement) -> Span<'static> {
+fn verdict(scene: &Scene<'_>, judgement: &Evaluation) -> Span<'static> {
     let text = format!(" {:<width$}", word(judgement.verdict), width = VERDICT - 1);
     span(scene.look, tone(judgement.verdict), text)
 }
 
-fn expectations(scene: &Scene<'_>, judgements: &[Judgement], area: Rect) -> Vec<Line<'static>> {
+fn expectations(scene: &Scene<'_>, judgements: &[Evaluation], area: Rect) -> Vec<Line<'static>> {
     let look = scene.look;
     let width = usize::from(area.width);
     let heading = fitted(look, &standing(scene.now), width.saturating_sub(5));
@@ -382,7 +389,7 @@ fn expectations(scene: &Scene<'_>, judgements: &[Judgement], area: Rect) -> Vec<
     let figures = match columns {
         1 => sorted
             .iter()
-            .filter_map(|judgement| judgement.came())
+            .filter_map(|judgement| judgement.formatted_value())
             .map(|came| came.len())
             .max(),
         _ => None,

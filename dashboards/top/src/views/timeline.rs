@@ -1,7 +1,7 @@
 //! What happens to the run and when: the steps of its time line, done or to come, and how those went that are done.
 
 use ratatui::text::Line;
-use record::timeline::{Became, Step};
+use record::timeline::{Step, StepStatus};
 
 use super::Scene;
 use crate::look::Tone;
@@ -56,10 +56,10 @@ pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
 /// How many steps are done, and when the next one is due; in more words and in fewer.
 fn standing(scene: &Scene<'_>) -> [String; 2] {
     let steps = &scene.now.timeline;
-    if steps.iter().all(|step| step.became == Became::LeftOut) {
+    if steps.iter().all(|step| step.became == StepStatus::LeftOut) {
         return ["skipped, the target cannot perform it", "skipped"].map(str::to_owned);
     }
-    let is_done = |step: &&Step| step.done_until(scene.now.at).is_some();
+    let is_done = |step: &&Step| step.outcome_at(scene.now.at).is_some();
     let done = steps.iter().filter(is_done).count();
     let standing = format!("{done} of {} done", steps.len());
     match (steps.get(done), &scene.now.end) {
@@ -78,7 +78,7 @@ fn standing(scene: &Scene<'_>) -> [String; 2] {
 fn told(scene: &Scene<'_>, step: &Step) -> (Tone, String, String) {
     let now = scene.now.at;
     let what = step.what.clone();
-    match (&step.became, step.done_until(now)) {
+    match (&step.became, step.outcome_at(now)) {
         (_, Some(done)) => {
             let tone = match done.refused {
                 0 => Tone::Good,
@@ -86,11 +86,11 @@ fn told(scene: &Scene<'_>, step: &Step) -> (Tone, String, String) {
             };
             (tone, format!("at {}", done.at), format!("{what}: {done}"))
         }
-        (Became::LeftOut, None) => (Tone::Open, "skipped".to_owned(), what),
-        (Became::ToCome | Became::Done(_), None) if scene.now.end.is_some() => {
+        (StepStatus::LeftOut, None) => (Tone::Open, "skipped".to_owned(), what),
+        (StepStatus::ToCome | StepStatus::Done(_), None) if scene.now.end.is_some() => {
             (Tone::Open, "not reached".to_owned(), what)
         }
-        (Became::ToCome | Became::Done(_), None) => {
+        (StepStatus::ToCome | StepStatus::Done(_), None) => {
             (Tone::Quiet, format!("in {}", step.due.since(now)), what)
         }
     }

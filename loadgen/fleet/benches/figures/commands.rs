@@ -50,7 +50,7 @@ fn run(loadgen: &str, arguments: &[&str]) -> Result<(f64, RunResult)> {
 }
 
 fn syncs(result: &RunResult) -> f64 {
-    result.account.line(Endpoint::Sync).ended[Outcome::Ok] as f64
+    result.account.endpoint(Endpoint::Sync).ended[Outcome::Ok] as f64
 }
 
 /// Shipped scenarios in virtual time, as they are.
@@ -183,7 +183,7 @@ pub(crate) fn large_fleet(loadgen: &str) -> Result<Figures> {
             "errors",
             failed(&result).iter().map(|(_, count)| *count as f64).sum(),
         ),
-        ("account_errors", result.account_errors().len() as f64),
+        ("account_errors", result.counter_errors().len() as f64),
         ("response_p99_ms", response.p99.0 as f64 / 1e3),
         ("lateness_p99_ms", lateness.p99.0 as f64 / 1e3),
     ]

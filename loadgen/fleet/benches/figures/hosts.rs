@@ -26,7 +26,7 @@ pub(crate) fn measure(loadgen: &str) -> Result<Figures> {
     let result = fs::read(folder.path().join("result.json"));
     let result = result.with_context(|| String::from_utf8_lossy(&run.stderr).into_owned())?;
     let result = RunResult::read(&result)?;
-    let errors = result.account_errors();
+    let errors = result.counter_errors();
     ensure!(
         errors.is_empty(),
         "request counters are inconsistent: {errors:?}"

@@ -79,7 +79,7 @@ pub(crate) fn measure() -> Result<Figures> {
             }
         }
     }
-    let recorded = recorder.recorded().account.total();
+    let recorded = recorder.metrics().account.total();
     let told = (REQUESTS * (ROUNDS + 1)) as u64;
     ensure!(
         (recorded.started, recorded.ended.total()) == (told, told),

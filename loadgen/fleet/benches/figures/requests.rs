@@ -111,7 +111,7 @@ impl Watch<Agent> for Counting {
 }
 
 fn ended(recorder: &Mutex<Recorder>) -> u64 {
-    let total = lock(recorder).recorded().account.total();
+    let total = lock(recorder).metrics().account.total();
     total.ended.total()
 }
 

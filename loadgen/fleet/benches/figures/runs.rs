@@ -29,7 +29,7 @@ pub(crate) struct Second {
 
 impl Second {
     fn of(snapshot: &Snapshot) -> Self {
-        let syncs = &snapshot.account.line(Endpoint::Sync).ended;
+        let syncs = &snapshot.account.endpoint(Endpoint::Sync).ended;
         Self {
             seconds: snapshot.at.as_seconds(),
             generator_us: cpu_us(Part::Agents) as f64,
@@ -68,7 +68,7 @@ pub(crate) fn run(
     enough: impl FnMut(Second) -> bool,
 ) -> Result<RunResult> {
     let result = run_a_bad_day(scenario, portal, enough)?;
-    let syncs = &result.account.line(Endpoint::Sync).ended;
+    let syncs = &result.account.endpoint(Endpoint::Sync).ended;
     let failed: Vec<_> = syncs
         .iter()
         .filter(|(outcome, count)| {
@@ -110,7 +110,7 @@ pub(crate) fn run_a_bad_day(
         }
     });
     let (result, _) = run.wait();
-    let errors = result.account_errors();
+    let errors = result.counter_errors();
     ensure!(
         errors.is_empty(),
         "request counters are inconsistent: {errors:?}"

@@ -82,7 +82,7 @@ pub(crate) fn measure(loadgen: &str) -> Result<Figures> {
             (last.portal_kib - empty.portal_kib) / AGENTS as f64,
         ),
         ("errors", errors as f64),
-        ("account_errors", result.account_errors().len() as f64),
+        ("account_errors", result.counter_errors().len() as f64),
         (
             "screen_percent",
             (last.screen_ns - warm.screen_ns) as f64 / 1e7 / seconds,

@@ -23,7 +23,7 @@ use fleet::virtual_time::{Options, Processors, Progress, Simulated, Wire, simula
 use fleet_sim::referee::{Context, Referees, Seat};
 use fleet_sim::simulation::{NewMember, Nodes, Settings, Simulation, release_keys};
 use protocol::endpoint::Endpoint;
-use record::account::Account;
+use record::counters::RequestCounters;
 use record::{Exit, Outcome};
 use scenario::expect::Expected;
 use scenario::fault::Injection;
@@ -64,12 +64,12 @@ pub(crate) fn hour() -> Result<Figures> {
 /// A run that is over.
 struct Run {
     cpu_seconds: f64,
-    account: Account,
+    account: RequestCounters,
 }
 
 impl Run {
     fn syncs(&self) -> f64 {
-        self.account.line(Endpoint::Sync).ended[Outcome::Ok] as f64
+        self.account.endpoint(Endpoint::Sync).ended[Outcome::Ok] as f64
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use record::invariant::UNCHECKED;
-use record::result::{BREACHES_KEPT, RefereeReport};
+use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
 use serde::{Deserialize, Serialize};
 
 /// The invariants of a portal's content. Their numbers follow those of the agent's invariants.
@@ -121,7 +121,7 @@ impl Findings {
         counts.checks += more.checks;
         counts.violations += more.violations;
         counts.examples.extend(more.examples);
-        while counts.examples.len() > BREACHES_KEPT {
+        while counts.examples.len() > VIOLATION_EXAMPLES_MAX {
             counts.examples.pop_last();
         }
     }
@@ -141,15 +141,17 @@ impl Findings {
     }
 
     /// A report for each invariant that was checked.
-    pub(crate) fn reports(&self) -> impl Iterator<Item = RefereeReport> {
-        self.counts.iter().map(|(invariant, counts)| RefereeReport {
-            number: *invariant as u8,
-            name: invariant.description().to_owned(),
-            owed: false,
-            judged: counts.checks,
-            breaches: counts.violations,
-            broken: counts.examples.clone(),
-        })
+    pub(crate) fn reports(&self) -> impl Iterator<Item = InvariantReport> {
+        self.counts
+            .iter()
+            .map(|(invariant, counts)| InvariantReport {
+                number: *invariant as u8,
+                name: invariant.description().to_owned(),
+                owed: false,
+                judged: counts.checks,
+                breaches: counts.violations,
+                broken: counts.examples.clone(),
+            })
     }
 
     pub(crate) fn notes(&self) -> impl Iterator<Item = String> {

@@ -16,7 +16,7 @@ use agent_drive::SystemClock;
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
 use record::exposition::Exposition;
-use record::timeline::{Became, Done, Step, Unavailable};
+use record::timeline::{Step, StepOutcome, StepStatus, Unavailable};
 use record::{Decision, Micros, RunResult, Snapshot};
 use scenario::{Action, Scenario};
 use tokio::sync::watch;
@@ -200,7 +200,7 @@ impl Coordinator {
         snapshot: &watch::Sender<Snapshot>,
     ) {
         while let Some((number, action)) = due.pop_front() {
-            if self.timeline[number].became == Became::LeftOut {
+            if self.timeline[number].became == StepStatus::LeftOut {
                 continue;
             }
             if self
@@ -219,7 +219,7 @@ impl Coordinator {
                     action.text()
                 ));
             }
-            Arc::make_mut(&mut self.timeline)[number].became = Became::Done(done);
+            Arc::make_mut(&mut self.timeline)[number].became = StepStatus::Done(done);
             snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
         }
     }
@@ -296,7 +296,7 @@ impl Coordinator {
     }
 
     /// Performs an action in every shard.
-    async fn act(&mut self, action: &Action) -> Done {
+    async fn act(&mut self, action: &Action) -> StepOutcome {
         let (scenario, clock) = (Arc::clone(&self.scenario), self.clock);
         let results = self
             .each(async |pair| pair.perform(&scenario, action, clock).await)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use agent_drive::client::ClientOptions;
-use record::agents::AgentsAsked;
+use record::agents::AgentQuery;
 
 use crate::plan::credentials::{TokenCommand, TokenSource};
 use crate::target::external::adapter::ControlSource;
@@ -82,7 +82,7 @@ pub enum Interrupt {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Wanted {
     /// Single agents that its snapshots are to show.
-    pub agents: Option<AgentsAsked>,
+    pub agents: Option<AgentQuery>,
     /// Whether arrivals are to be held: agents that have arrived go on.
     pub held: bool,
 }

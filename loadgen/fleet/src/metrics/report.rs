@@ -8,13 +8,15 @@ use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
-use record::figures::SUSPECT_SHARE;
-use record::judgement::Quantity;
+use record::evaluation::Quantity;
 use record::micros::Window;
 use record::responses::Responses;
 use record::result::RunInfo;
-use record::timeline::{Became, Step, Unavailable};
-use record::{Account, Figures, Fleet, Outcome, PortalCounters, Recorded, RunResult};
+use record::statistics::SUSPECT_SHARE;
+use record::timeline::{Step, StepStatus, Unavailable};
+use record::{
+    Fleet, Outcome, PortalCounters, RequestCounters, RequestMetrics, RunResult, Statistics,
+};
 use scenario::Scenario;
 
 use crate::metrics::GRACE;
@@ -54,8 +56,8 @@ pub(crate) fn timeline(scenario: &Scenario, unavailable: &Unavailable) -> Vec<St
         due: entry.at.into(),
         what: entry.text(),
         became: match scenario.skips(unavailable).step(&entry.action).is_some() {
-            true => Became::LeftOut,
-            false => Became::ToCome,
+            true => StepStatus::LeftOut,
+            false => StepStatus::ToCome,
         },
     });
     steps.collect()
@@ -88,7 +90,7 @@ pub(crate) fn run_info(
 pub(crate) struct Merged {
     /// It has no figures yet, and nothing that they follow from.
     pub(crate) result: RunResult,
-    recorded: Recorded,
+    recorded: RequestMetrics,
     fleet: Fleet,
     complaints: Complaints,
     /// The identities that agents of the parts hold so far.
@@ -100,7 +102,7 @@ impl Merged {
     pub(crate) fn into(result: RunResult) -> Self {
         Self {
             result,
-            recorded: Recorded::default(),
+            recorded: RequestMetrics::default(),
             fleet: Fleet::default(),
             complaints: Complaints::default(),
             identities: BTreeSet::new(),
@@ -171,7 +173,7 @@ impl Merged {
 }
 
 /// What all other figures are to be read with.
-fn suspect(figures: &Figures) -> Option<String> {
+fn suspect(figures: &Statistics) -> Option<String> {
     figures.suspect.then(|| {
         format!(
             "this run may be unreliable: more than {} of its requests failed to connect or timed out",
@@ -196,7 +198,7 @@ fn idle_timeout(responses: &Responses) -> Option<String> {
 }
 
 /// What is behind `unknown_agent`: nobody has revoked these.
-fn not_known(account: &Account) -> Option<String> {
+fn not_known(account: &RequestCounters) -> Option<String> {
     let unknown = Outcome::Problem(ProblemCode::UnknownAgent);
     let count = account.total().ended[unknown];
     (count > 0).then(|| {
@@ -208,9 +210,9 @@ fn not_known(account: &Account) -> Option<String> {
 }
 
 /// Explains `conflict` responses to enrollments.
-fn known_from_before(account: &Account) -> Option<String> {
+fn known_from_before(account: &RequestCounters) -> Option<String> {
     let conflict = Outcome::Problem(ProblemCode::Conflict);
-    let count = account.line(Endpoint::Enroll).ended[conflict];
+    let count = account.endpoint(Endpoint::Enroll).ended[conflict];
     (count > 0).then(|| {
         format!(
             "{count} enrollments were refused with `conflict`: the portal may already know these nodes or keys; use fresh \

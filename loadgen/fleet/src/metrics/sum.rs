@@ -6,9 +6,9 @@ use agent_core::time::Now;
 use fleet_sim::referee::{Context, Referees};
 use protocol::id::{AgentId, OperationId};
 use record::agents::AgentName;
-use record::result::{Generator, PopulationPart, RefereeReport};
-use record::worst::Worst;
-use record::{Fleet, Micros, Recorded};
+use record::result::{Generator, InvariantReport, PopulationPart};
+use record::worst::WorstAgents;
+use record::{Fleet, Micros, RequestMetrics};
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::complaint::Complaints;
@@ -29,11 +29,11 @@ pub struct Reported {
     /// Who was in it.
     pub populations: Vec<PopulationPart>,
     /// Requests.
-    pub recorded: Recorded,
+    pub recorded: RequestMetrics,
     /// What its agents went through, but for operations.
     pub fleet: Fleet,
     /// The rules that hold in every run, judged on its agents.
-    pub referees: Vec<RefereeReport>,
+    pub referees: Vec<InvariantReport>,
     /// What its agents complained of.
     pub complaints: Complaints,
     /// The identities that they hold.
@@ -57,9 +57,9 @@ impl Report {
         let takers: BTreeSet<AgentName> = operations
             .filter_map(|(operation, _)| tallies.iter().find_map(|tally| tally.taker(operation)))
             .collect();
-        let mut not_once = Worst::default();
+        let mut not_once = WorstAgents::default();
         for taker in takers {
-            not_once.see(Micros::ZERO, || taker);
+            not_once.record(Micros::ZERO, || taker);
         }
         let mut sum = Sum::of(tallies, self.at);
         sum.fleet.not_once = not_once;
@@ -81,7 +81,7 @@ impl Report {
 
 /// All tallies together.
 pub(crate) struct Sum {
-    pub(crate) recorded: Recorded,
+    pub(crate) recorded: RequestMetrics,
     pub(crate) fleet: Fleet,
     complaints: Complaints,
     referees: Referees,
@@ -90,7 +90,7 @@ pub(crate) struct Sum {
 impl Sum {
     pub(crate) fn of(tallies: impl IntoIterator<Item = Tally>, at: Micros) -> Self {
         let mut sum = Self {
-            recorded: Recorded::default(),
+            recorded: RequestMetrics::default(),
             fleet: Fleet::default(),
 
             complaints: Complaints::default(),
@@ -105,14 +105,14 @@ impl Sum {
                         fleet.duplicate_identities += 1;
                     });
                     let name = || tally.name(member);
-                    sum.fleet.doubled.see(Micros::ZERO, name);
+                    sum.fleet.doubled.record(Micros::ZERO, name);
                 }
             }
-            sum.recorded.add(tally.recorder.recorded());
+            sum.recorded.add(tally.recorder.metrics());
             sum.fleet.add(&tally.fleet);
             if let Some(name) = &tally.scope {
                 let population = sum.fleet.populations.entry(name.clone()).or_default();
-                population.requests.add(tally.recorder.recorded());
+                population.requests.add(tally.recorder.metrics());
                 population.fleet.add(&tally.fleet);
             }
             sum.complaints.add(tally.complaints);

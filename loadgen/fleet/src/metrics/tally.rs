@@ -32,8 +32,8 @@ use record::agents::{AgentLog, AgentName};
 use record::fleet::{Fleet, OperationEnd, Recovery};
 use record::label::ByLabel;
 use record::micros::Window;
+use record::offenders::{Offenders, ViolationRule};
 use record::series::Gauge;
-use record::unwanted::{Offenders, Unwanted};
 use record::{Micros, Recorder};
 use scenario::Scenario;
 
@@ -96,11 +96,11 @@ impl Tally {
         window: Window,
         excerpts: impl IntoIterator<Item = Window>,
         recoveries: impl IntoIterator<Item = Micros>,
-        unwanted: impl IntoIterator<Item = Unwanted>,
+        unwanted: impl IntoIterator<Item = ViolationRule>,
         context: Context,
     ) -> Self {
         Self {
-            recorder: Recorder::new(window).with_excerpts(excerpts),
+            recorder: Recorder::new(window).with_windows(excerpts),
             fleet: Fleet {
                 recoveries: recoveries.into_iter().map(Recovery::after).collect(),
                 unwanted: unwanted.into_iter().map(Offenders::of).collect(),
@@ -198,7 +198,7 @@ impl Tally {
         self.content.admit(cluster.clone(), node.clone());
         self.gauges[Gauge::Waiting] += 1;
         self.fleet.agents += 1;
-        let parts = 1 + self.recorder.excerpts_mut().len();
+        let parts = 1 + self.recorder.windows_mut().len();
         self.standings.push(Standing {
             cluster,
             node,

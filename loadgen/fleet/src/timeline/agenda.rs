@@ -7,7 +7,7 @@ use std::iter::{Enumerate, Peekable};
 use std::slice;
 use std::time::Duration;
 
-use record::Account;
+use record::RequestCounters;
 use record::label::ByLabel;
 use record::series::Gauge;
 use scenario::{Action, Scenario, TimelineEntry};
@@ -60,7 +60,11 @@ impl<'a> Agenda<'a> {
     }
 
     /// What has waited for this, in its order.
-    pub(crate) fn once(&mut self, gauges: &ByLabel<Gauge, u64>, account: &Account) -> Vec<Due<'a>> {
+    pub(crate) fn once(
+        &mut self,
+        gauges: &ByLabel<Gauge, u64>,
+        account: &RequestCounters,
+    ) -> Vec<Due<'a>> {
         let is_met = |(_, entry): &mut (usize, &TimelineEntry)| {
             (entry.once).is_none_or(|condition| condition.is_met(self.agents, gauges, account))
         };
@@ -103,7 +107,7 @@ mod tests {
         "#;
         let scenario = Scenario::parse("agenda.toml", text).unwrap();
         let seconds = Duration::from_secs;
-        let (mut gauges, mut account) = (ByLabel::default(), Account::default());
+        let (mut gauges, mut account) = (ByLabel::default(), RequestCounters::default());
         let mut agenda = Agenda::of(&scenario);
         let numbers = |due: Vec<Due<'_>>| due.iter().map(|(number, _)| *number).collect::<Vec<_>>();
 

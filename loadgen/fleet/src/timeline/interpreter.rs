@@ -9,7 +9,7 @@ use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation};
 use protocol::time::Timestamp;
 use record::Micros;
-use record::timeline::Done;
+use record::timeline::StepOutcome;
 use scenario::fault::Injection;
 use scenario::{Action, OperationSpec, Scenario};
 
@@ -63,9 +63,9 @@ pub(crate) struct StepResult {
 
 impl StepResult {
     /// Combines the results of several parts.
-    pub(crate) fn combine(at: Micros, parts: &[Self]) -> Done {
+    pub(crate) fn combine(at: Micros, parts: &[Self]) -> StepOutcome {
         let failures = parts.iter().flat_map(|part| &part.failures);
-        Done::new(
+        StepOutcome::new(
             at,
             parts.iter().map(|part| part.targets).sum(),
             failures.map(ToString::to_string),

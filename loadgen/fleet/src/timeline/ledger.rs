@@ -179,7 +179,7 @@ impl Ledger {
                     if end != OperationEnd::Succeeded
                         && at_agent.is_none_or(|end| end == OperationEnd::Succeeded)
                     {
-                        fleet.unsuccessful[kind][end].see(Micros::ZERO, server);
+                        fleet.unsuccessful[kind][end].record(Micros::ZERO, server);
                     }
                     match (finals, conflicts, result) {
                         (0, ..) => {
@@ -189,11 +189,11 @@ impl Ledger {
                         (1, 0, StoredResult::NotShown) => {}
                         (1, 0, StoredResult::Lost) => {
                             fleet.results.missing += 1;
-                            fleet.not_once.see(Micros::ZERO, server);
+                            fleet.not_once.record(Micros::ZERO, server);
                         }
                         (1, ..) => {
                             fleet.results.repeated += 1;
-                            fleet.not_once.see(Micros::ZERO, server);
+                            fleet.not_once.record(Micros::ZERO, server);
                         }
                         _ => fleet.results.repeated += 1,
                     }

@@ -16,8 +16,8 @@ use portal_core::Portal;
 use protocol::id::Generation;
 use protocol::pbx::operation::{EventState, OperationKind};
 use record::PortalCounters;
-use record::result::{Generator, IndexRange, RefereeReport};
-use record::timeline::{Became, Step, Unavailable};
+use record::result::{Generator, IndexRange, InvariantReport};
+use record::timeline::{Step, StepStatus, Unavailable};
 use scenario::{Action, Scenario};
 
 use self::backend::immediately;
@@ -255,7 +255,7 @@ impl<'a> Part<'a> {
         let done = StepResult::combine(moment(self.simulation.now()), &[self.perform(action)]);
         self.notes
             .extend(done.why.first().map(|why| format!("timeline: {why}")));
-        self.timeline[number].became = Became::Done(done);
+        self.timeline[number].became = StepStatus::Done(done);
     }
 
     fn perform(&mut self, action: &Action) -> StepResult {
@@ -399,7 +399,7 @@ fn is_stopped_by_a_restore(durable: &Durable) -> bool {
 const WAITS_KEEP_THEIR_BOUNDS: u8 = 6;
 
 /// A rule is broken that a referee watches over, and the referee could not see it.
-fn breaks(referees: &mut [RefereeReport], number: u8, what: &str) {
+fn breaks(referees: &mut [InvariantReport], number: u8, what: &str) {
     if let Some(referee) = referees.iter_mut().find(|referee| referee.number == number) {
         referee.judged += 1;
         referee.breaches += 1;

@@ -113,7 +113,7 @@ impl Run {
         }
     }
 
-    fn report(&self, number: u8) -> RefereeReport {
+    fn report(&self, number: u8) -> InvariantReport {
         let reports = self.referees.reports(&BTreeSet::new());
         reports
             .into_iter()

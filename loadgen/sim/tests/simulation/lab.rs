@@ -28,7 +28,7 @@ use protocol::seal::SealingSecretKey;
 use protocol::sign::VerifyingKey;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
-use record::result::RefereeReport;
+use record::result::InvariantReport;
 use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
@@ -113,7 +113,7 @@ impl Lab {
     }
 
     /// What the referees have seen.
-    pub(crate) fn reports(&self) -> Vec<RefereeReport> {
+    pub(crate) fn reports(&self) -> Vec<InvariantReport> {
         self.referees.borrow().reports(&BTreeSet::new())
     }
 

@@ -13,7 +13,7 @@ use fleet_sim::simulation::{Digest, Nodes, Settings, Trouble, Troubles, Wire};
 use portal_core::control::{AgentsQuery, OperationStatus};
 use protocol::id::ClusterId;
 use protocol::pbx::operation::OperationKind;
-use record::result::RefereeReport;
+use record::result::InvariantReport;
 use serde_json::{Value, json};
 
 use crate::lab::{Lab, MINUTE_MS, OTHER_KINDS, quirks};
@@ -191,7 +191,7 @@ pub(crate) fn check(lab: &Lab) -> Ends {
     }
     let struck = struck(lab);
     for report in lab.reports() {
-        let RefereeReport { number, broken, .. } = &report;
+        let InvariantReport { number, broken, .. } = &report;
         if struck.keys().all(|trouble| is_judge_of(*number, *trouble)) {
             assert_eq!(
                 report.breaches, 0,

@@ -7,7 +7,7 @@ use record::capacity::{Measurement, Purpose};
 use record::label::ByLabel;
 use record::micros::Window;
 use record::series::Gauge;
-use record::{Decision, Judgement, Micros, RunResult, Snapshot};
+use record::{Decision, Evaluation, Micros, RunResult, Snapshot};
 use scenario::Action;
 use scenario::capacity::Settling;
 use scenario::fault::Injection;
@@ -92,7 +92,7 @@ impl Searcher<'_> {
         agents: u64,
         purpose: Purpose,
         after_overload: bool,
-    ) -> Option<(Measurement, Vec<Judgement>)> {
+    ) -> Option<(Measurement, Vec<Evaluation>)> {
         // Otherwise the portal's backlog and the agents' backoffs would count against the next size.
         if after_overload {
             self.pause_all().await?;

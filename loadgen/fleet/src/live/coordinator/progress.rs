@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use record::agents::AgentsShown;
+use record::agents::AgentPage;
 use record::exposition::Exposition;
 use record::result::Protocol;
-use record::snapshot::{Arrivals, GeneratorNow, LastSync, LastSyncs};
-use record::{Fleet, Micros, Recorded, Snapshot};
+use record::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs};
+use record::{Fleet, Micros, RequestMetrics, Snapshot};
 use scenario::{Evidence, Expectation};
 use tokio::sync::watch;
 
@@ -112,11 +112,11 @@ impl Coordinator {
     }
 
     /// The requested agent rows, filled from one shard after another.
-    async fn agents_shown(&mut self, at: Micros) -> Option<AgentsShown> {
+    async fn agents_shown(&mut self, at: Micros) -> Option<AgentPage> {
         let mut asked = self.wanted.agents.clone()?;
-        let mut shown = AgentsShown {
+        let mut shown = AgentPage {
             filter: asked.filter.clone(),
-            ..AgentsShown::default()
+            ..AgentPage::default()
         };
         for pair in &mut self.shards {
             let show = Show {
@@ -125,7 +125,7 @@ impl Coordinator {
             };
             // The next sample reports a lost shard.
             if let Ok(next) = pair.agents.ask(show).await {
-                asked = asked.beyond(&next);
+                asked = asked.remaining_after(&next);
                 shown.add(next);
             }
         }
@@ -133,7 +133,7 @@ impl Coordinator {
     }
 
     /// The resource use of all processes, with the CPU time since the previous sample.
-    async fn generator_now(&mut self, count_files: bool) -> GeneratorNow {
+    async fn generator_now(&mut self, count_files: bool) -> GeneratorUsage {
         let theirs = self
             .each(async |pair| pair.processes(count_files).await)
             .await;
@@ -147,7 +147,7 @@ impl Coordinator {
         let at = self.now();
         let (since, before) = std::mem::replace(&mut self.cpu, (at, cpu_us));
         let taken = cpu_us.saturating_sub(before);
-        let now = GeneratorNow {
+        let now = GeneratorUsage {
             processes: all.len() as u64,
             // After a late sample, the next interval is very short.
             cpu_share: (taken as f64 / at.since(since).0.max(1) as f64).min(self.headroom.cores.of),
@@ -164,7 +164,7 @@ impl Coordinator {
     /// The sum of all shards' metrics up to `at`.
     pub(super) async fn totals(&mut self, at: Micros) -> Weighed {
         let mut total = Weighed {
-            recorded: Recorded::default(),
+            recorded: RequestMetrics::default(),
             fleet: Fleet::default(),
             last_syncs: LastSyncs::default(),
         };
@@ -202,7 +202,7 @@ impl Coordinator {
     }
 
     /// Evaluates the expectations so far, and stops the run if it has failed and is to abort.
-    async fn judged_so_far(&mut self, at: Micros) -> (Vec<record::Judgement>, Option<LastSync>) {
+    async fn judged_so_far(&mut self, at: Micros) -> (Vec<record::Evaluation>, Option<LastSync>) {
         let totals = self.totals(at).await;
         let evidence = self.evidence(&totals, at, self.scenario.agents());
         let scenario = Arc::clone(&self.scenario);
@@ -231,6 +231,6 @@ impl Coordinator {
             self.stopped = (has_failed || is_broken)
                 .then(|| format!("--abort-on-failure ended the run at {at}"));
         }
-        (judgements, totals.last_syncs.sum())
+        (judgements, totals.last_syncs.summary())
     }
 }

@@ -7,7 +7,7 @@ use protocol::time::Timestamp;
 use record::RunResult;
 use record::result::{Generator, PopulationPart, RunInfo};
 use record::shard::ShardInfo;
-use record::timeline::Became;
+use record::timeline::StepStatus;
 use scenario::Action;
 
 use super::{Coordinator, wall};
@@ -27,7 +27,7 @@ impl Coordinator {
         let last = steps
             .rev()
             .find_map(|(entry, step)| match (&entry.action, &mut step.became) {
-                (Action::Operation(_), Became::Done(done)) => Some(done),
+                (Action::Operation(_), StepStatus::Done(done)) => Some(done),
                 _ => None,
             });
         if let (Some(done), Some(error)) = (last, errors.first()) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use record::series::Gauge;
-use record::timeline::Became;
+use record::timeline::StepStatus;
 use record::{Micros, Outcome, Snapshot};
 use scenario::Scenario;
 use serde::{Deserialize, Serialize};
@@ -54,8 +54,8 @@ impl Progress {
             .enumerate()
         {
             match (&step.became, entry.once) {
-                (Became::Done(_), _) => drop(self.performed.insert(number)),
-                (Became::ToCome, Some(condition)) if step.due <= snapshot.at => {
+                (StepStatus::Done(_), _) => drop(self.performed.insert(number)),
+                (StepStatus::ToCome, Some(condition)) if step.due <= snapshot.at => {
                     self.waiting.insert(
                         number,
                         condition.progress(&snapshot.gauges, &snapshot.account),

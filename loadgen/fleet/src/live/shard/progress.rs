@@ -1,11 +1,11 @@
 //! Queries for the progress line and the dashboard.
 
-use record::agents::{AgentsAsked, AgentsShown};
+use record::agents::{AgentPage, AgentQuery};
 use record::exposition::Exposition;
 use record::label::ByLabel;
 use record::series::Gauge;
-use record::snapshot::{LastSyncs, Recent};
-use record::{Account, Fleet, Micros, Recorded};
+use record::snapshot::{LastSyncs, RecentMetrics};
+use record::{Fleet, Micros, RequestCounters, RequestMetrics};
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
@@ -30,7 +30,7 @@ impl Ask<Shard> for Look {
         for tally in &shard.tallies {
             let mut tally = lock(tally);
             seen.recent.add(&tally.recorder.recent());
-            seen.account.add(&tally.recorder.recorded().account);
+            seen.account.add(&tally.recorder.metrics().account);
             tally.read_gauges(self.at);
             for (gauge, count) in tally.gauges.iter() {
                 seen.gauges[gauge] += count;
@@ -44,19 +44,19 @@ impl Ask<Shard> for Look {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Show {
     /// Which.
-    pub asked: AgentsAsked,
+    pub asked: AgentQuery,
     /// When, from the start of the run.
     pub at: Micros,
 }
 
 impl Ask<Shard> for Show {
-    type Answer = AgentsShown;
+    type Answer = AgentPage;
 
-    async fn done_by(self, shard: &mut Shard) -> AgentsShown {
+    async fn done_by(self, shard: &mut Shard) -> AgentPage {
         let Self { asked, at } = self;
-        let mut shown = AgentsShown {
+        let mut shown = AgentPage {
             filter: asked.filter.clone(),
-            ..AgentsShown::default()
+            ..AgentPage::default()
         };
         let mut followed = None;
         let populations = shard.scenario.populations.iter().zip(&shard.rosters);
@@ -68,7 +68,7 @@ impl Ask<Shard> for Show {
                     followed = Some((*seat, name.clone()));
                 }
                 let (state, idle) = tally.state(seat.member);
-                if !asked.lets_through(&name, state, idle) {
+                if !asked.matches(&name, state, idle) {
                     continue;
                 }
                 shown.matching += 1;
@@ -113,7 +113,7 @@ impl Ask<Shard> for Weigh {
                 let copy = lock(tally).without_referees();
                 copy.count_operations(at, &mut operations);
                 for (ago, interval) in copy.last_syncs(at) {
-                    last_syncs.see(ago, interval);
+                    last_syncs.record(ago, interval);
                 }
                 copy
             });
@@ -136,9 +136,9 @@ pub struct Seen {
     /// What its agents are.
     pub gauges: ByLabel<Gauge, u64>,
     /// Where every request went so far.
-    pub account: Account,
+    pub account: RequestCounters,
     /// The requests since the last look.
-    pub recent: Recent,
+    pub recent: RecentMetrics,
 }
 
 impl Seen {
@@ -156,7 +156,7 @@ impl Seen {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Weighed {
     /// Requests.
-    pub recorded: Recorded,
+    pub recorded: RequestMetrics,
     /// What its agents went through.
     pub fleet: Fleet,
     /// How long ago they synced.

@@ -7,8 +7,8 @@ use protocol::id::EnrollmentToken;
 use protocol::id::{AgentId, AgentVersion, ClusterId, Generation, NodeName};
 use protocol::pbx::sync::DocumentReport;
 use record::agents::{AgentName, IdleWhy};
+use record::offenders::{Offenders, ViolationRule};
 use record::series::Gauge;
-use record::unwanted::{Offenders, Unwanted};
 use record::{Micros, Outcome};
 
 /// How faults in front of an external target affected a request.
@@ -212,7 +212,7 @@ impl Offences {
     pub(super) fn weigh(
         &mut self,
         unwanted: &[Offenders],
-        weigh: impl Fn(&Unwanted) -> Option<(Micros, Micros)>,
+        weigh: impl Fn(&ViolationRule) -> Option<(Micros, Micros)>,
     ) {
         for (number, offenders) in unwanted.iter().enumerate() {
             if let Some((since, lasted)) = weigh(&offenders.of) {

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
-use record::account::Line;
+use record::counters::EndpointCounters;
 use record::fleet::{Kind, OperationEnd};
+use record::offenders::ViolationRule;
 use record::series::Gauge;
-use record::unwanted::Unwanted;
 use record::{Micros, Outcome};
 
 use super::syncs::parts;
@@ -27,22 +27,24 @@ impl Tally {
                 let convergence = &mut self.fleet.convergence;
                 // A lost agent would not have applied it with more time either.
                 if !standing.is_lost() {
-                    convergence.ended_without(document.number, missing);
+                    convergence.record_unapplied(document.number, missing);
                 }
-                let wait = |unwanted: &Unwanted| unwanted.wait(document.since, missing);
+                let wait = |unwanted: &ViolationRule| {
+                    unwanted.check_document_wait(document.since, missing)
+                };
                 standing.offences.weigh(&self.fleet.unwanted, wait);
             }
             let standing = &self.standings[member];
             let name = || standing.name();
             for moment in &standing.away_since {
                 let recovery = &mut self.fleet.recoveries[*moment];
-                recovery.worst.see(not_by(at, recovery.after), name);
+                recovery.worst.record(not_by(at, recovery.after), name);
             }
             // A host that checks in updates nothing of itself.
             let is_agent = standing.site.is_none();
             for (version, not_updated) in self.fleet.not_updated.iter_mut().filter(|_| is_agent) {
                 if (standing.updated.as_ref()).is_none_or(|to| to.as_str() != version) {
-                    not_updated.see(Micros::ZERO, name);
+                    not_updated.record(Micros::ZERO, name);
                 }
             }
             let parts = parts(self.window, &mut self.fleet.syncs, &mut self.recorder);
@@ -55,7 +57,7 @@ impl Tally {
                 syncs.expected_millionths += millionths(own.owed, standing.interval);
                 let missing = own.owed.since(own.made);
                 if missing > chance {
-                    syncs.missing.see(missing, name);
+                    syncs.missing.record(missing, name);
                     syncs.missing_millionths += millionths(missing, standing.interval);
                 }
             }
@@ -63,11 +65,11 @@ impl Tally {
             let in_time = |at: Micros| at <= self.window.until;
             match standing.enrolled && standing.enrolled_at.is_some_and(in_time) {
                 true => self.fleet.enrolled += 1,
-                false => self.fleet.not_enrolled.see(Micros::ZERO, name),
+                false => self.fleet.not_enrolled.record(Micros::ZERO, name),
             }
             for offence in &standing.offences.0 {
                 let offenders = &mut self.fleet.unwanted[offence.number].agents;
-                offenders.see_since(offence.since, offence.lasted, name);
+                offenders.record_at(offence.since, offence.lasted, name);
             }
             self.fleet.lost += u64::from(standing.is_lost());
             self.fleet.responses.agents_with_document += u64::from(standing.received_document);
@@ -109,12 +111,13 @@ impl Tally {
             if *end != OperationEnd::Succeeded && told.insert((kind, *end, *by)) {
                 let unsuccessful = &mut self.fleet.unsuccessful[Kind::from(kind)];
                 let name = || self.standings[*by].name();
-                unsuccessful[*end].see_since(*since, Micros::ZERO, name);
+                unsuccessful[*end].record_at(*since, Micros::ZERO, name);
             }
         }
-        let account = &self.recorder.recorded().account;
-        let replayed = |(_, line): (_, &Line)| line.ended[Outcome::Problem(ProblemCode::Replayed)];
-        self.fleet.replays = account.lines().map(replayed).sum();
+        let account = &self.recorder.metrics().account;
+        let replayed =
+            |(_, line): (_, &EndpointCounters)| line.ended[Outcome::Problem(ProblemCode::Replayed)];
+        self.fleet.replays = account.by_endpoint().map(replayed).sum();
     }
 }
 

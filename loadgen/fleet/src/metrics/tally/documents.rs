@@ -3,7 +3,7 @@
 use protocol::checkin::EntityTag;
 use protocol::id::Generation;
 use record::Micros;
-use record::unwanted::Unwanted;
+use record::offenders::ViolationRule;
 
 use super::Tally;
 use super::agent::Owed;
@@ -37,7 +37,7 @@ impl Tally {
         if standing.is_exempt() {
             return self.forgive_documents(member, at);
         }
-        self.fleet.convergence.owe(number);
+        self.fleet.convergence.record_expected(number);
         standing.documents.push(Owed {
             generation,
             number,
@@ -53,8 +53,11 @@ impl Tally {
         standing.has_document = false;
         for document in standing.documents.drain(..) {
             let waited = at.since(document.since);
-            self.fleet.convergence.forgive(document.number, waited);
-            let wait = |unwanted: &Unwanted| unwanted.wait(document.since, waited);
+            self.fleet
+                .convergence
+                .record_exempt(document.number, waited);
+            let wait =
+                |unwanted: &ViolationRule| unwanted.check_document_wait(document.since, waited);
             standing.offences.weigh(&self.fleet.unwanted, wait);
         }
     }

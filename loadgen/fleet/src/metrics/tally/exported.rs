@@ -81,7 +81,7 @@ impl Tally {
         for (state, count) in self.gauges.iter() {
             total.series(Metric::LoadgenAgents, &[state.label()]).count += count;
         }
-        for (endpoint, line) in self.recorder.recorded().account.lines() {
+        for (endpoint, line) in self.recorder.metrics().account.by_endpoint() {
             for (metric, count) in [
                 (Metric::LoadgenRequestsPlanned, line.planned),
                 (Metric::LoadgenRequestsDropped, line.dropped),

@@ -133,7 +133,7 @@ impl Tally {
             standing.identities_before += 1;
             if standing.identities_before == 1 {
                 let doubled = &mut self.fleet.doubled;
-                doubled.see_since(at, Micros::ZERO, || standing.name());
+                doubled.record_at(at, Micros::ZERO, || standing.name());
             }
         }
     }

@@ -5,8 +5,8 @@ use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
 use protocol::pbx::call::Reply;
 use protocol::problem::ProblemCode;
+use record::offenders::ViolationRule;
 use record::responses::{ErrorKind, Occurrences, Violation};
-use record::unwanted::Unwanted;
 use record::{Micros, Outcome, Sample};
 
 use super::{Interference, Tally};
@@ -51,8 +51,8 @@ impl Tally {
             (is_injected || !self.is_external) && self.intent.stops(outcome);
         standing.last_call = Some((call.endpoint, call.outcome));
         standing.missed_manifest |= standing.last_call == Some(NO_MANIFEST);
-        let weigh = |unwanted: &Unwanted| {
-            let took = unwanted.weigh(call, self.window)?;
+        let weigh = |unwanted: &ViolationRule| {
+            let took = unwanted.check_request(call, self.window)?;
             Some((call.ended, took))
         };
         standing.offences.weigh(&self.fleet.unwanted, weigh);

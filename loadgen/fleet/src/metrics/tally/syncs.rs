@@ -2,8 +2,8 @@
 
 use record::fleet::Syncs;
 use record::micros::Window;
+use record::offenders::ViolationRule;
 use record::series::Gauge;
-use record::unwanted::Unwanted;
 use record::{Micros, Recorder};
 
 use super::Tally;
@@ -58,7 +58,7 @@ impl Tally {
             ..self.window
         };
         for (part, syncs) in parts(run, &mut self.fleet.syncs, &mut self.recorder) {
-            if let Some(gap) = part.lasted(since, at) {
+            if let Some(gap) = part.clamped_duration(since, at) {
                 // A healthy agent adds one gap per interval. A lost one must weigh as much, or percentiles would hide it.
                 let inside = at.min(part.until).since(since.max(part.from));
                 let weight = if standing.is_lost() {
@@ -69,7 +69,7 @@ impl Tally {
                 (0..weight.max(1)).for_each(|_| syncs.staleness.gap(gap));
             }
         }
-        let gap = |unwanted: &Unwanted| unwanted.gap(since, at, run);
+        let gap = |unwanted: &ViolationRule| unwanted.check_sync_gap(since, at, run);
         standing.offences.weigh(&self.fleet.unwanted, gap);
     }
 
@@ -78,7 +78,7 @@ impl Tally {
         let standing = &mut self.standings[member];
         let parts = parts(self.window, &mut self.fleet.syncs, &mut self.recorder);
         for ((part, _), own) in parts.zip(&mut standing.syncs) {
-            if part.holds(at) {
+            if part.contains(at) {
                 own.made = own.made + standing.interval;
             }
         }
@@ -87,7 +87,7 @@ impl Tally {
         let standing = &mut self.standings[member];
         for moment in std::mem::take(&mut standing.away_since) {
             let recovery = &mut self.fleet.recoveries[moment];
-            recovery.is_back(|| standing.name(), at.since(recovery.after));
+            recovery.record(|| standing.name(), at.since(recovery.after));
         }
         let reached = standing.reporting;
 
@@ -95,8 +95,9 @@ impl Tally {
             let is_there = document.generation <= reached;
             if is_there {
                 let took = at.since(document.since);
-                self.fleet.convergence.reach(document.number, took);
-                let wait = |unwanted: &Unwanted| unwanted.wait(document.since, took);
+                self.fleet.convergence.record_applied(document.number, took);
+                let wait =
+                    |unwanted: &ViolationRule| unwanted.check_document_wait(document.since, took);
                 standing.offences.weigh(&self.fleet.unwanted, wait);
             }
             !is_there
@@ -111,7 +112,7 @@ pub(super) fn parts<'a>(
     all: &'a mut Syncs,
     recorder: &'a mut Recorder,
 ) -> impl Iterator<Item = (Window, &'a mut Syncs)> {
-    let excerpts = recorder.excerpts_mut().iter_mut();
+    let excerpts = recorder.windows_mut().iter_mut();
     let excerpts = excerpts.map(|excerpt| (excerpt.window, &mut excerpt.syncs));
     std::iter::once((window, all)).chain(excerpts)
 }

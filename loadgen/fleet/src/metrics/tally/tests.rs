@@ -13,10 +13,10 @@ use protocol::pbx::operation::OperationKind;
 use record::agents::AgentName;
 use record::fleet::{Kind, OperationEnd};
 use record::micros::Window;
+use record::offenders::{Offenders, ViolationRule};
+use record::offenders::{Period, ViolationKind};
 use record::series::Gauge;
-use record::unwanted::{During, Wrong};
-use record::unwanted::{Offenders, Unwanted};
-use record::worst::Worst;
+use record::worst::WorstAgents;
 use record::{Micros, Outcome, Recorder, Sample};
 
 use super::*;
@@ -31,17 +31,17 @@ fn tally(agents: usize) -> Tally {
         from: Micros::ZERO,
         until: seconds(100),
     };
-    let resets = |during| Unwanted {
+    let resets = |during| ViolationRule {
         endpoint: None,
-        what: Wrong::Ended(Outcome::Reset),
+        what: ViolationKind::Ended(Outcome::Reset),
         during,
     };
-    let slow = Unwanted {
+    let slow = ViolationRule {
         endpoint: Some(Endpoint::Sync),
-        what: Wrong::Response(Outcome::Ok, seconds(1)),
-        during: During::Run,
+        what: ViolationKind::Response(Outcome::Ok, seconds(1)),
+        during: Period::Run,
     };
-    let unwanted = [resets(During::Run), resets(During::Window), slow];
+    let unwanted = [resets(Period::Run), resets(Period::Window), slow];
     let mut tally = Tally::new(window, [], [seconds(30)], unwanted, Context::of_nobody());
     for agent in 0..agents {
         let node = format!("n-{agent}").parse().unwrap();
@@ -57,10 +57,10 @@ fn names((agents, count): (Vec<AgentName>, u64)) -> (Vec<String>, u64) {
 }
 
 /// Watches for agents that go longer than this without a successful sync.
-fn silent(limit: u64, during: During) -> Offenders {
-    Offenders::of(Unwanted {
+fn silent(limit: u64, during: Period) -> Offenders {
+    Offenders::of(ViolationRule {
         endpoint: None,
-        what: Wrong::WithoutSync(seconds(limit)),
+        what: ViolationKind::WithoutSync(seconds(limit)),
         during,
     })
 }
@@ -69,10 +69,10 @@ fn silent(limit: u64, during: During) -> Offenders {
 #[test]
 fn who_falls_short_is_named() {
     let mut tally = tally(3);
-    tally.fleet.unwanted = vec![Offenders::of(Unwanted {
+    tally.fleet.unwanted = vec![Offenders::of(ViolationRule {
         endpoint: None,
-        what: Wrong::WithoutDocument(seconds(10)),
-        during: During::Run,
+        what: ViolationKind::WithoutDocument(seconds(10)),
+        during: Period::Run,
     })];
     let version: AgentVersion = "1.5.0".parse().unwrap();
     for agent in 0..3 {
@@ -95,11 +95,11 @@ fn who_falls_short_is_named() {
     let fleet = &tally.fleet;
     let saves = &fleet.unsuccessful[Kind::from(&OperationKind::SnapshotSave)];
     let saves = &saves[OperationEnd::Unfinished];
-    let of = |worst: &Worst| names((worst.names(), worst.agents()));
+    let of = |worst: &WorstAgents| names((worst.names(), worst.agents()));
     let both = (vec!["n-0".to_owned(), "n-2".to_owned()], 2);
     assert_eq!(of(&fleet.unwanted[0].agents), both);
     // The document was due by then, the operation was taken then.
-    let since = [&fleet.unwanted[0].agents, saves].map(Worst::since);
+    let since = [&fleet.unwanted[0].agents, saves].map(WorstAgents::since);
     assert_eq!(since, [15, 30].map(|second| Some(seconds(second))));
     assert_eq!(of(&fleet.syncs.missing), both);
     assert_eq!(of(&fleet.not_updated["1.5.0"]), both);
@@ -143,7 +143,7 @@ fn who_is_told_to_wait_owes_no_sync_until_it_goes_on() {
 #[test]
 fn who_was_there_is_to_be_back() {
     let mut tally = tally(6);
-    tally.fleet.unwanted = vec![silent(60, During::Run)];
+    tally.fleet.unwanted = vec![silent(60, Period::Run)];
     for agent in 0..4 {
         tally.moved(agent, Gauge::Healthy, seconds(1));
         tally.synced(agent, seconds(10));
@@ -166,7 +166,7 @@ fn who_was_there_is_to_be_back() {
 
     let recovery = &tally.fleet.recoveries[0];
     assert_eq!((recovery.owed, recovery.back.count()), (3, 2));
-    let late = names(recovery.beyond(seconds(10)));
+    let late = names(recovery.slower_than(seconds(10)));
     assert_eq!(late, (vec!["n-3".to_owned(), "n-2".to_owned()], 2));
     // 70 s of the one that was down; for those that ask for nothing any more nobody waits.
     let stale = tally.fleet.unwanted[0].agents.names();
@@ -182,8 +182,8 @@ fn syncs_are_judged_in_parts_of_the_run() {
         until: seconds(until),
     });
     let mut tally = tally(0);
-    tally.recorder = Recorder::new(tally.window).with_excerpts(parts);
-    tally.fleet.unwanted = parts.map(|part| silent(30, During::Part(part))).into();
+    tally.recorder = Recorder::new(tally.window).with_windows(parts);
+    tally.fleet.unwanted = parts.map(|part| silent(30, Period::Part(part))).into();
     for node in ["n-0", "n-1"] {
         let (node, limits) = (node.parse().unwrap(), Arc::new(Limits::REAL));
         let member = tally.admit("c".parse().unwrap(), node, 0, &limits);
@@ -194,10 +194,10 @@ fn syncs_are_judged_in_parts_of_the_run() {
         tally.synced(0, seconds(second));
     }
     tally.close(seconds(100));
-    let named = |worst: &Worst| names((worst.names(), worst.agents())).0.join(" ");
+    let named = |worst: &WorstAgents| names((worst.names(), worst.agents())).0.join(" ");
     let stale = tally.fleet.unwanted.iter().map(|it| named(&it.agents));
     assert_eq!(stale.collect::<Vec<_>>(), ["n-1", "n-1 n-0", "n-1"]);
-    let kept = tally.recorder.excerpts_mut().iter().map(|it| &it.syncs);
+    let kept = tally.recorder.windows_mut().iter().map(|it| &it.syncs);
     let longest = kept.clone().map(|it| it.staleness.quantile(1.0));
     let due = [50, 100, 100].map(|gap| Some(seconds(gap)));
     assert_eq!(longest.collect::<Vec<_>>(), due);
@@ -208,7 +208,7 @@ fn syncs_are_judged_in_parts_of_the_run() {
 #[test]
 fn who_never_synced_is_without_since_it_began() {
     let mut tally = tally(4);
-    tally.fleet.unwanted = vec![silent(5, During::Run), silent(60, During::Run)];
+    tally.fleet.unwanted = vec![silent(5, Period::Run), silent(60, Period::Run)];
     for agent in 0..3 {
         tally.moved(agent, Gauge::Enrolling, seconds(10));
     }
@@ -312,15 +312,15 @@ fn who_is_not_what_it_should_be_is_named_the_longest_first() {
             from: seconds(from),
             until: seconds(until),
         };
-        Offenders::of(Unwanted {
+        Offenders::of(ViolationRule {
             endpoint: None,
             what,
-            during: During::Part(part),
+            during: Period::Part(part),
         })
     };
     tally.fleet.unwanted = vec![
-        healthy(Wrong::IsNot(Gauge::Healthy), 10, 20),
-        healthy(Wrong::Is(Gauge::Healthy), 0, 2),
+        healthy(ViolationKind::IsNot(Gauge::Healthy), 10, 20),
+        healthy(ViolationKind::Is(Gauge::Healthy), 0, 2),
     ];
     for second in 0..100 {
         for (agent, well_since) in [(0, 0), (1, 12), (2, 15), (3, 50)] {

@@ -82,7 +82,7 @@ fn canonical_response<'a>(
 fn injected(outcome: Outcome) -> NoResponse {
     NoResponse {
         outcome,
-        reason: outcome.means().unwrap_or_default().to_owned(),
+        reason: outcome.description().unwrap_or_default().to_owned(),
     }
 }
 

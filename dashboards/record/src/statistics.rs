@@ -1,7 +1,8 @@
-//! What a person asks about a run, computed from merged data.
+//! Summary statistics of a run, computed from the merged data.
 //!
-//! Nothing here is measured: each figure follows from the window, the series, the samples and the fleet's sums, so a
-//! merged result has the figures of the whole and not the mean of its parts. Reports print these and compute none.
+//! Every value is derived from the window, the series, the samples and the fleet's counters. A
+//! merged result therefore has the statistics of the whole run, not an average of its shards.
+//! Reports only display these values.
 
 use std::cmp::Reverse;
 
@@ -20,15 +21,16 @@ use crate::series::Series;
 
 /// Summary statistics of a run.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Figures {
+#[schemars(rename = "Figures")]
+pub struct Statistics {
     /// Successes, throughput and errors by endpoint, inside the window.
-    pub endpoints: ByLabel<Endpoint, EndpointFigures>,
+    pub endpoints: ByLabel<Endpoint, EndpointStatistics>,
     /// Delay between scheduled and actual request starts, inside the window.
     pub lateness: Option<Distribution>,
     /// Time between successful syncs.
     pub staleness: Option<Distribution>,
     /// How long documents took to reach the fleet; none if none was set.
-    pub convergence: Option<ConvergenceFigures>,
+    pub convergence: Option<ConvergenceStatistics>,
     /// The peak request rate compared with the mean, inside the window; null without requests.
     pub peak: Option<Peak>,
     /// Expected and completed syncs; null if none was expected.
@@ -39,7 +41,8 @@ pub struct Figures {
 
 /// One endpoint, inside the window.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct EndpointFigures {
+#[schemars(rename = "EndpointFigures")]
+pub struct EndpointStatistics {
     /// Finished requests, excluding those cut off by the end of the run.
     pub ended: u64,
     /// Successful requests.
@@ -69,7 +72,8 @@ pub struct Distribution {
 
 /// How long documents took to reach the fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ConvergenceFigures {
+#[schemars(rename = "ConvergenceFigures")]
+pub struct ConvergenceStatistics {
     /// Expected applications: one per agent and document.
     pub owed: u64,
     /// Completed applications.
@@ -108,21 +112,26 @@ pub struct SyncDeficit {
     pub share: f64,
 }
 
-/// The share of transport errors above which a run's other figures say little.
+/// The share of transport errors above which a run's other statistics are unreliable.
 pub const SUSPECT_SHARE: f64 = 0.01;
 
-impl Figures {
-    /// What the data of a run come to.
-    pub fn of(window: Window, series: &Series, samples: &Samples, fleet: &Fleet) -> Figures {
-        let (ended, failed_in_transport) = transport(samples);
-        Figures {
+impl Statistics {
+    /// Computes the statistics from a run's data.
+    pub fn of(window: Window, series: &Series, samples: &Samples, fleet: &Fleet) -> Statistics {
+        let (ended, failed_in_transport) = count_transport_failures(samples);
+        Statistics {
             endpoints: Endpoint::ALL
                 .iter()
-                .map(|endpoint| (*endpoint, EndpointFigures::of(*endpoint, window, samples)))
+                .map(|endpoint| {
+                    (
+                        *endpoint,
+                        EndpointStatistics::of(*endpoint, window, samples),
+                    )
+                })
                 .collect(),
             lateness: Distribution::of(&samples.lateness),
             staleness: Distribution::of_staleness(fleet),
-            convergence: ConvergenceFigures::of(fleet),
+            convergence: ConvergenceStatistics::of(fleet),
             peak: Peak::of(window, window, series),
             sync_deficit: SyncDeficit::of(samples, fleet),
             suspect: failed_in_transport as f64 > SUSPECT_SHARE * ended as f64,
@@ -130,8 +139,9 @@ impl Figures {
     }
 }
 
-/// How many requests ended inside the window, and how many of them without a connection or by a time-out.
-fn transport(samples: &Samples) -> (u64, u64) {
+/// Returns the number of requests that finished inside the window, and how many of them failed in
+/// transport or timed out.
+fn count_transport_failures(samples: &Samples) -> (u64, u64) {
     let mut ended = 0;
     let mut failed = 0;
     for (_, outcome, cell) in samples.cells() {
@@ -147,31 +157,31 @@ fn transport(samples: &Samples) -> (u64, u64) {
     (ended, failed)
 }
 
-impl EndpointFigures {
+impl EndpointStatistics {
     fn of(endpoint: Endpoint, window: Window, samples: &Samples) -> Self {
-        let mut figures = EndpointFigures::default();
+        let mut statistics = EndpointStatistics::default();
         let mut response = Histogram::new();
         for (_, outcome, cell) in samples.cells().filter(|(e, _, _)| *e == endpoint) {
             if outcome != Outcome::Aborted {
-                figures.ended += cell.count;
+                statistics.ended += cell.count;
             }
             if outcome.is_success() {
-                figures.successes += cell.count;
+                statistics.successes += cell.count;
                 response.add(&cell.response);
             }
         }
-        if figures.ended > 0 {
-            let errors = figures.ended - figures.successes;
-            figures.error_share = Some(errors as f64 / figures.ended as f64);
-            figures.successes_per_second = window.rate(figures.successes);
+        if statistics.ended > 0 {
+            let errors = statistics.ended - statistics.successes;
+            statistics.error_share = Some(errors as f64 / statistics.ended as f64);
+            statistics.successes_per_second = window.rate(statistics.successes);
         }
-        figures.response = Distribution::of(&response);
-        figures
+        statistics.response = Distribution::of(&response);
+        statistics
     }
 }
 
 impl Distribution {
-    /// The five figures of a histogram; none of an empty one.
+    /// Summarizes a histogram. Returns `None` if it is empty.
     pub fn of(histogram: &Histogram) -> Option<Self> {
         let [p50, p95, p99, max] = histogram.quantiles([0.5, 0.95, 0.99, 1.0])?;
         Some(Distribution {
@@ -195,10 +205,10 @@ impl Distribution {
     }
 }
 
-impl ConvergenceFigures {
+impl ConvergenceStatistics {
     fn of(fleet: &Fleet) -> Option<Self> {
         let convergence = &fleet.convergence;
-        (convergence.owed > 0).then(|| ConvergenceFigures {
+        (convergence.owed > 0).then(|| ConvergenceStatistics {
             owed: convergence.owed,
             reached: convergence.reached.count(),
             p50: convergence.time_to(0.5),
@@ -210,19 +220,19 @@ impl ConvergenceFigures {
 }
 
 impl Peak {
-    /// The busiest second of a part of the run against the mean one of a steady part, each over the buckets that lie wholly
-    /// inside of it; none without a request in either.
+    /// Compares the busiest second of `window` with the mean rate of `steady`. Only buckets that
+    /// are entirely inside each window count. Returns `None` if either has no requests.
     pub fn of(window: Window, steady: Window, series: &Series) -> Option<Self> {
         let width = series.width_seconds() as f64;
         let started = |window: Window| {
             let inside = (0..series.len()).filter(move |b| {
-                series.begins(*b) >= window.from && series.begins(b + 1) <= window.until
+                series.bucket_start(*b) >= window.from && series.bucket_start(b + 1) <= window.until
             });
             inside.map(move |bucket| (bucket, series.all_started_in(bucket)))
         };
-        // Of several as busy ones the first.
+        // The earliest bucket wins a tie.
         let busiest = started(window).min_by_key(|(_, count)| Reverse(*count));
-        let (bucket, most) = busiest.filter(|(_, most)| *most > 0)?;
+        let (bucket, peak_count) = busiest.filter(|(_, peak_count)| *peak_count > 0)?;
         let (buckets, sum) = started(steady).fold((0_u64, 0), |(buckets, sum), (_, count)| {
             (buckets + 1, sum + count)
         });
@@ -230,9 +240,9 @@ impl Peak {
             return None;
         }
         let mean_per_second = sum as f64 / (buckets as f64 * width);
-        let per_second = most as f64 / width;
+        let per_second = peak_count as f64 / width;
         Some(Peak {
-            at: series.begins(bucket),
+            at: series.bucket_start(bucket),
             per_second,
             mean_per_second,
             ratio: per_second / mean_per_second,
@@ -244,12 +254,12 @@ impl SyncDeficit {
     fn of(samples: &Samples, fleet: &Fleet) -> Option<Self> {
         let share = fleet.syncs.deficit()?;
         let expected = fleet.syncs.expected_millionths as f64 / 1e6;
-        // A run of an agent that checks in ends with one 304, whatever came before.
-        let done = samples.count(Endpoint::Sync, Outcome::Ok)
+        // Each run of a check-in agent ends with exactly one 304, regardless of earlier responses.
+        let completed = samples.count(Endpoint::Sync, Outcome::Ok)
             + samples.count(Endpoint::CheckIn, Outcome::NotModified);
         Some(SyncDeficit {
             expected,
-            done,
+            done: completed,
             share,
         })
     }
@@ -259,7 +269,7 @@ impl SyncDeficit {
 mod tests {
     use super::*;
     use crate::fleet::Syncs;
-    use crate::recorder::{Recorded, Recorder};
+    use crate::recorder::{Recorder, RequestMetrics};
     use crate::samples::Sample;
 
     const WINDOW: Window = Window {
@@ -267,8 +277,8 @@ mod tests {
         until: Micros::from_seconds(20),
     };
 
-    /// So many requests of this end, due in each of these seconds.
-    fn run(rows: &[(u64, Outcome, u64)]) -> Recorded {
+    /// Records requests from rows of (scheduled second, outcome, count).
+    fn run(rows: &[(u64, Outcome, u64)]) -> RequestMetrics {
         let mut recorder = Recorder::new(WINDOW);
         for (second, outcome, count) in rows {
             let at = Micros::from_seconds(*second);
@@ -286,16 +296,17 @@ mod tests {
                 });
             }
         }
-        recorder.recorded().clone()
+        recorder.metrics().clone()
     }
 
-    fn figures(recorded: &Recorded, fleet: &Fleet) -> Figures {
-        Figures::of(WINDOW, &recorded.series, &recorded.samples, fleet)
+    fn statistics_of(metrics: &RequestMetrics, fleet: &Fleet) -> Statistics {
+        Statistics::of(WINDOW, &metrics.series, &metrics.samples, fleet)
     }
 
-    // case L26, L27: failures are no throughput, shares are of what ended, and many failures make the run suspect.
+    // case L26, L27: failures do not count as throughput, shares are relative to finished requests,
+    // and many failures make the run suspect.
     #[test]
-    fn only_successes_are_throughput() {
+    fn only_successes_count_as_throughput() {
         let rows = [
             (&[(12, Outcome::Ok, 100)][..], Some(10.0), Some(0.0), false),
             (
@@ -318,45 +329,46 @@ mod tests {
             ),
             (&[(3, Outcome::Ok, 90)], None, None, false),
         ];
-        for (ends, per_second, error_share, suspect) in rows {
-            let figures = figures(&run(ends), &Fleet::default());
-            let sync = &figures.endpoints[Endpoint::Sync];
-            assert_eq!(sync.successes_per_second, per_second, "{ends:?}");
-            assert_eq!(sync.error_share, error_share, "{ends:?}");
-            assert_eq!(figures.suspect, suspect, "{ends:?}");
+        for (requests, per_second, error_share, suspect) in rows {
+            let statistics = statistics_of(&run(requests), &Fleet::default());
+            let sync = &statistics.endpoints[Endpoint::Sync];
+            assert_eq!(sync.successes_per_second, per_second, "{requests:?}");
+            assert_eq!(sync.error_share, error_share, "{requests:?}");
+            assert_eq!(statistics.suspect, suspect, "{requests:?}");
         }
     }
 
     #[test]
-    fn the_peak_is_the_busiest_second_against_the_mean_one() {
-        // Ten seconds of 2, one of them 20; the storm of the warm-up and the echo behind the end do not count.
+    fn peak_compares_busiest_second_with_mean() {
+        // Ten seconds with 2 requests, except one with 20. The bursts before and after the window
+        // are ignored.
         let mut rows: Vec<_> = (10..20).map(|s| (s, Outcome::Ok, 2)).collect();
         rows.extend([
             (13, Outcome::Ok, 18),
             (9, Outcome::Ok, 500),
             (20, Outcome::Ok, 500),
         ]);
-        let peak = figures(&run(&rows), &Fleet::default()).peak.unwrap();
+        let peak = statistics_of(&run(&rows), &Fleet::default()).peak.unwrap();
         assert_eq!(peak.at, Micros::from_seconds(13));
         assert_eq!(peak.per_second, 20.0);
         assert!((peak.mean_per_second - 3.8).abs() < 1e-9);
         assert!((peak.ratio - 20.0 / 3.8).abs() < 1e-9);
-        assert_eq!(figures(&run(&[]), &Fleet::default()).peak, None);
+        assert_eq!(statistics_of(&run(&[]), &Fleet::default()).peak, None);
 
-        // Held against a part that is named; against one in which nothing was, there is no peak.
+        // Compare with an explicit baseline. An empty baseline gives no peak.
         let window = |from, until| Window {
             from: Micros::from_seconds(from),
             until: Micros::from_seconds(until),
         };
         let series = run(&rows).series;
-        let echo = Peak::of(window(20, 21), window(14, 20), &series).unwrap();
-        assert_eq!((echo.per_second, echo.ratio), (500.0, 250.0));
+        let burst = Peak::of(window(20, 21), window(14, 20), &series).unwrap();
+        assert_eq!((burst.per_second, burst.ratio), (500.0, 250.0));
         assert_eq!(Peak::of(window(20, 21), window(0, 9), &series), None);
     }
 
-    // case L13: a portal that slows the fleet down shows as syncs that are missing.
+    // case L13: a portal that slows the fleet down causes a sync deficit.
     #[test]
-    fn syncs_that_were_not_made_are_a_deficit() {
+    fn missing_syncs_are_a_deficit() {
         let fleet = |expected_millionths, missing_millionths| Fleet {
             syncs: Syncs {
                 expected_millionths,
@@ -365,19 +377,20 @@ mod tests {
             },
             ..Fleet::default()
         };
-        let done = run(&[(12, Outcome::Ok, 80), (12, Outcome::TimedOutAnswer, 20)]);
-        let deficit = |expected, missing| figures(&done, &fleet(expected, missing)).sync_deficit;
+        let metrics = run(&[(12, Outcome::Ok, 80), (12, Outcome::TimedOutAnswer, 20)]);
+        let deficit =
+            |expected, missing| statistics_of(&metrics, &fleet(expected, missing)).sync_deficit;
         assert_eq!(deficit(100_000_000, 5_000_000).unwrap().share, 0.05);
         assert_eq!(deficit(79_500_000, 0).unwrap().share, 0.0);
         assert_eq!(deficit(0, 0), None);
     }
 
-    // case L5: no request, one request: sane figures, or none.
+    // case L5: with zero requests or one, each statistic is valid or absent.
     #[test]
-    fn a_run_of_nothing_has_no_figures() {
-        let nothing = figures(&run(&[]), &Fleet::default());
-        assert_eq!(nothing, Figures::default());
-        let one = figures(&run(&[(10, Outcome::Ok, 1)]), &Fleet::default());
+    fn empty_run_has_no_statistics() {
+        let empty = statistics_of(&run(&[]), &Fleet::default());
+        assert_eq!(empty, Statistics::default());
+        let one = statistics_of(&run(&[(10, Outcome::Ok, 1)]), &Fleet::default());
         let sync = &one.endpoints[Endpoint::Sync];
         assert_eq!(sync.successes_per_second, Some(0.1));
         assert_eq!(sync.response.unwrap().count, 1);

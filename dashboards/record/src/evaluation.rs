@@ -1,6 +1,7 @@
-//! One expectation, judged: what was expected, what came, and whether that is enough.
+//! The result of evaluating one expectation: the limit, the measured value and the verdict.
 //!
-//! Judging is `scenario`'s work; these are the words that are left of it in the result file.
+//! The `scenario` crate performs the evaluation. This module defines the types that the result file
+//! stores.
 
 use std::fmt;
 
@@ -10,11 +11,12 @@ use serde::{Deserialize, Serialize};
 use crate::agents::AgentName;
 use crate::micros::Micros;
 use crate::verdict::Verdict;
-use crate::worst::Worst;
+use crate::worst::WorstAgents;
 
 /// An evaluated expectation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Judgement {
+#[schemars(rename = "Judgement")]
+pub struct Evaluation {
     /// A description of the expectation.
     pub text: String,
     /// `pass`, `fail`, `no_data` or `skipped`; `so_far` during a run if the result can still change.
@@ -32,26 +34,28 @@ pub struct Judgement {
     pub place: String,
     /// Details of the violation, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub broke: Option<Broke>,
+    pub broke: Option<ViolationDetails>,
 }
 
 /// When an expectation was violated, and by which agents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Broke {
+#[schemars(rename = "Broke")]
+pub struct ViolationDetails {
     /// The time of the first violation; null if it is known only at the end of the window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     at: Option<Micros>,
     /// Agents that violated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    by: Option<Breakers>,
+    by: Option<Violators>,
 }
 
 /// Agents that violated an expectation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-struct Breakers {
-    /// Some of them, the worst first.
+#[schemars(rename = "Breakers")]
+struct Violators {
+    /// Some of the agents, the worst first.
     agents: Vec<AgentName>,
-    /// How many more there are.
+    /// The number of further agents.
     more: u64,
 }
 
@@ -84,26 +88,25 @@ pub enum Bound {
 }
 
 impl Bound {
-    /// The limit itself.
     pub const fn limit(&self) -> Quantity {
         match self {
             Bound::AtMost(limit) | Bound::AtLeast(limit) | Bound::Exactly(limit) => *limit,
         }
     }
 
-    /// The verdict on a figure; without one there is nothing to judge.
-    pub fn verdict(&self, figure: Option<Quantity>) -> Verdict {
-        match figure {
+    /// The verdict for a measured value, or `NoData` without one.
+    pub fn verdict(&self, value: Option<Quantity>) -> Verdict {
+        match value {
             None => Verdict::NoData,
-            Some(figure) if self.holds(figure) => Verdict::Pass,
+            Some(value) if self.holds(value) => Verdict::Pass,
             Some(_) => Verdict::Fail,
         }
     }
 
-    /// Whether a figure keeps it. A figure of another unit, or one that is no number, does not.
-    pub fn holds(&self, figure: Quantity) -> bool {
+    /// Whether `value` satisfies the bound. NaN and values in another unit never do.
+    pub fn holds(&self, value: Quantity) -> bool {
         use std::cmp::Ordering::{Equal, Greater, Less};
-        match (self, figure.compare(self.limit())) {
+        match (self, value.compare(self.limit())) {
             (Bound::AtMost(_), Some(Less | Equal)) => true,
             (Bound::AtLeast(_), Some(Greater | Equal)) => true,
             (Bound::Exactly(_), Some(Equal)) => true,
@@ -113,18 +116,18 @@ impl Bound {
 }
 
 impl Quantity {
-    /// With all of its digits that mean anything.
-    fn exactly(self) -> String {
-        let all = |value: f64| {
+    /// Formats with full precision.
+    fn format_precise(self) -> String {
+        let format_digits = |value: f64| {
             let text = format!("{value:.6}");
             text.trim_end_matches('0').trim_end_matches('.').to_owned()
         };
         match self {
             Quantity::Micros(micros) => format!("{} µs", grouped(micros.0)),
             Quantity::Count(count) => grouped(count),
-            Quantity::Share(share) => format!("{} %", all(share * 100.0)),
-            Quantity::PerSecond(rate) => format!("{}/s", all(rate)),
-            Quantity::Ratio(ratio) => format!("{} times", all(ratio)),
+            Quantity::Share(share) => format!("{} %", format_digits(share * 100.0)),
+            Quantity::PerSecond(rate) => format!("{}/s", format_digits(rate)),
+            Quantity::Ratio(ratio) => format!("{} times", format_digits(ratio)),
         }
     }
 
@@ -146,8 +149,8 @@ impl fmt::Display for Quantity {
             Quantity::Micros(micros) => micros.fmt(f),
             Quantity::Count(count) => f.pad(&grouped(*count)),
             Quantity::Share(share) => write!(f, "{} %", percent(*share)),
-            Quantity::PerSecond(rate) => write!(f, "{}/s", short(*rate)),
-            Quantity::Ratio(ratio) => write!(f, "{} times", short(*ratio)),
+            Quantity::PerSecond(rate) => write!(f, "{}/s", format_rounded(*rate)),
+            Quantity::Ratio(ratio) => write!(f, "{} times", format_rounded(*ratio)),
         }
     }
 }
@@ -162,46 +165,46 @@ impl fmt::Display for Bound {
     }
 }
 
-impl Judgement {
-    /// What came, as a person would say it: `12.4 ms`, `9 of 10`; none without data.
-    pub fn came(&self) -> Option<String> {
-        let figure = self.figure.as_ref()?;
+impl Evaluation {
+    /// Formats the measured value, such as `12.4 ms` or `9 of 10`. Returns `None` without data.
+    pub fn formatted_value(&self) -> Option<String> {
+        let value = self.figure.as_ref()?;
         let limit = self.bound.limit();
-        // A figure that breaks its bound does not read like it.
-        let is_beyond = !self.bound.holds(*figure);
-        let figure = match is_beyond && figure.to_string() == limit.to_string() {
-            true => figure.exactly(),
-            false => figure.to_string(),
+        // Show more digits if rounding would make a failing value look equal to the limit.
+        let is_violated = !self.bound.holds(*value);
+        let value = match is_violated && value.to_string() == limit.to_string() {
+            true => value.format_precise(),
+            false => value.to_string(),
         };
         Some(match self.of {
-            Some(whole) => format!("{figure} of {}", grouped(whole)),
-            None => figure,
+            Some(total) => format!("{value} of {}", grouped(total)),
+            None => value,
         })
     }
 }
 
-impl Broke {
-    /// It broke first in this second, and so many agents broke it, of which these are known by name; none where neither is
-    /// known.
+impl ViolationDetails {
+    /// Builds the details from the time of the first violation, the known agent names and the total
+    /// number of agents. Returns `None` if neither a time nor a name is known.
     pub fn new(at: Option<Micros>, (agents, count): (Vec<AgentName>, u64)) -> Option<Self> {
         let more = count.saturating_sub(agents.len() as u64);
-        let by = (!agents.is_empty()).then_some(Breakers { agents, more });
-        (at.is_some() || by.is_some()).then_some(Broke { at, by })
+        let by = (!agents.is_empty()).then_some(Violators { agents, more });
+        (at.is_some() || by.is_some()).then_some(ViolationDetails { at, by })
     }
 
-    /// All of these agents broke it, since the first of them was so.
-    pub fn by(agents: &Worst) -> Option<Self> {
+    /// Builds the details from a ranking in which every agent violated the expectation.
+    pub fn from_agents(agents: &WorstAgents) -> Option<Self> {
         Self::new(agents.since(), (agents.names(), agents.agents()))
     }
 }
 
-impl fmt::Display for Broke {
+impl fmt::Display for ViolationDetails {
     /// `first at 74 s`, `by n-7, n-9 and 12 more`, `first at 74 s, by n-7`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(at) = self.at {
             write!(f, "first at {at}")?;
         }
-        let Some(Breakers { agents, more }) = &self.by else {
+        let Some(Violators { agents, more }) = &self.by else {
             return Ok(());
         };
         if self.at.is_some() {
@@ -216,20 +219,22 @@ impl fmt::Display for Broke {
     }
 }
 
-impl fmt::Display for Judgement {
+impl fmt::Display for Evaluation {
     /// One line: `fail  99 % of sync answers … within 250 ms: 312 ms (25 s to 120 s), broken first at 74 s`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.verdict == Verdict::Skipped {
             return write!(f, "{} {} ({})", self.verdict, self.text, self.place);
         }
-        let came = self.came().unwrap_or_else(|| "no data".to_owned());
+        let value = self
+            .formatted_value()
+            .unwrap_or_else(|| "no data".to_owned());
         write!(
             f,
-            "{:<7} {}: {came} ({})",
+            "{:<7} {}: {value} ({})",
             self.verdict, self.text, self.place
         )?;
         match &self.broke {
-            Some(broke) => write!(f, ", broken {broke}"),
+            Some(details) => write!(f, ", broken {details}"),
             None if self.verdict == Verdict::NoData && self.figure.is_some() => {
                 f.write_str(", which may be random variation in a fleet this small")
             }
@@ -238,12 +243,12 @@ impl fmt::Display for Judgement {
     }
 }
 
-/// A count with its thousands apart: `1,000,000`.
+/// Formats a count with thousands separators: `1,000,000`.
 pub fn grouped(count: u64) -> String {
     let digits = count.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -251,30 +256,30 @@ pub fn grouped(count: u64) -> String {
     text
 }
 
-/// A share in per cent. Never rounds what is below the whole up to it, nor what is above nothing down to it: `99.9998`
-/// stays visible, since a bound of 100 % is about that.
+/// Formats a share as a percentage that is never rounded to 0 or 100. For example, `99.9998` must
+/// stay visible, because it fails a bound of 100 %.
 fn percent(share: f64) -> String {
-    let hundredfold = share * 100.0;
+    let percentage = share * 100.0;
     if share == 0.0 || share == 1.0 || !share.is_finite() {
-        return format!("{hundredfold}");
+        return format!("{percentage}");
     }
     for decimals in 2..=6_usize {
-        let text = format!("{hundredfold:.decimals$}");
-        let rounded: f64 = text.parse().unwrap_or(hundredfold);
+        let text = format!("{percentage:.decimals$}");
+        let rounded: f64 = text.parse().unwrap_or(percentage);
         if rounded != 0.0 && rounded != 100.0 {
             let text = text.trim_end_matches('0').trim_end_matches('.');
             return text.to_owned();
         }
     }
-    format!("{hundredfold}")
+    format!("{percentage}")
 }
 
-fn short(value: f64) -> String {
+fn format_rounded(value: f64) -> String {
     let decimals = match value {
         _ if value >= 99.95 => 0,
         _ if value >= 9.995 => 1,
         _ if value >= 0.1 || value <= 0.0 => 2,
-        // Two that mean something: what is hardly anything is not nothing.
+        // Keep two significant digits, so that a small value is not shown as zero.
         _ => (1.0 - value.log10().floor()).min(9.0) as usize,
     };
     let text = format!("{value:.decimals$}");
@@ -289,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_is_said_with_its_unit() {
+    fn formats_quantities_with_units() {
         let rows = [
             (Quantity::Micros(Micros(12_400)), "12.4 ms"),
             (Quantity::Count(1_234_567), "1,234,567"),
@@ -312,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_holds_at_its_limit_and_never_for_another_unit() {
+    fn bound_is_inclusive_and_rejects_other_units() {
         use Bound::{AtLeast, AtMost, Exactly};
         use Quantity::{Count, Ratio, Share};
         let rows = [
@@ -326,14 +331,14 @@ mod tests {
             (AtMost(Ratio(5.0)), Ratio(f64::NAN), false),
             (AtLeast(Share(0.5)), Share(f64::NAN), false),
         ];
-        for (bound, figure, holds) in rows {
-            assert_eq!(bound.holds(figure), holds, "{figure} {bound}");
+        for (bound, value, expected) in rows {
+            assert_eq!(bound.holds(value), expected, "{value} {bound}");
         }
     }
 
     #[test]
-    fn a_file_spells_unit_and_value() {
-        let judgement = Judgement {
+    fn serializes_unit_and_value() {
+        let evaluation = Evaluation {
             text: "1,000 agents enrolled".to_owned(),
             verdict: Verdict::Fail,
             figure: Some(Quantity::Count(999)),
@@ -342,30 +347,36 @@ mod tests {
             place: "whole run".to_owned(),
             broke: None,
         };
-        let text = serde_json::to_string(&judgement).unwrap();
+        let text = serde_json::to_string(&evaluation).unwrap();
         assert_eq!(
             text,
             r#"{"text":"1,000 agents enrolled","verdict":"fail","figure":{"unit":"count","value":999},"bound":{"exactly":{"unit":"count","value":1000}},"where":"whole run"}"#
         );
-        assert_eq!(serde_json::from_str::<Judgement>(&text).unwrap(), judgement);
         assert_eq!(
-            judgement.to_string(),
+            serde_json::from_str::<Evaluation>(&text).unwrap(),
+            evaluation
+        );
+        assert_eq!(
+            evaluation.to_string(),
             "fail    1,000 agents enrolled: 999 (whole run)"
         );
-        let of_whole = Judgement {
+        let with_total = Evaluation {
             of: Some(1_234),
-            ..judgement
+            ..evaluation
         };
-        let text = serde_json::to_string(&of_whole).unwrap();
-        assert_eq!(serde_json::from_str::<Judgement>(&text).unwrap(), of_whole);
+        let text = serde_json::to_string(&with_total).unwrap();
         assert_eq!(
-            of_whole.to_string(),
+            serde_json::from_str::<Evaluation>(&text).unwrap(),
+            with_total
+        );
+        assert_eq!(
+            with_total.to_string(),
             "fail    1,000 agents enrolled: 999 of 1,234 (whole run)"
         );
     }
 
     #[test]
-    fn a_figure_that_breaks_its_bound_does_not_read_like_it() {
+    fn failing_value_is_not_rounded_to_limit() {
         use Quantity::{Micros as Span, PerSecond, Ratio, Share};
         let rows = [
             (Ratio(1.000_4), Ratio(1.0), "1.0004 times"),
@@ -378,23 +389,23 @@ mod tests {
             ),
             (Ratio(1.2), Ratio(1.0), "1.2 times"),
         ];
-        for (figure, limit, came) in rows {
+        for (value, limit, expected) in rows {
             let bound = Bound::AtMost(limit);
-            let judgement = Judgement {
+            let evaluation = Evaluation {
                 text: String::new(),
-                verdict: bound.verdict(Some(figure)),
-                figure: Some(figure),
+                verdict: bound.verdict(Some(value)),
+                figure: Some(value),
                 of: None,
                 bound,
                 place: String::new(),
                 broke: None,
             };
-            assert_eq!(judgement.came().as_deref(), Some(came));
+            assert_eq!(evaluation.formatted_value().as_deref(), Some(expected));
         }
     }
 
     #[test]
-    fn a_line_says_where_it_broke() {
+    fn display_includes_violation_details() {
         let name = |node: &str| AgentName {
             cluster: "c".to_owned(),
             node: node.to_owned(),
@@ -402,34 +413,37 @@ mod tests {
         let named = vec![name("n-7"), name("n-9")];
         let rows = [
             (None, ""),
-            (Broke::new(None, (Vec::new(), 7)), ""),
+            (ViolationDetails::new(None, (Vec::new(), 7)), ""),
             (
-                Broke::new(Some(Micros::from_seconds(74)), (Vec::new(), 0)),
+                ViolationDetails::new(Some(Micros::from_seconds(74)), (Vec::new(), 0)),
                 ", broken first at 74 s",
             ),
             (
-                Broke::new(None, (named[..1].to_vec(), 1)),
+                ViolationDetails::new(None, (named[..1].to_vec(), 1)),
                 ", broken by n-7",
             ),
             (
-                Broke::new(Some(Micros::from_seconds(74)), (named, 1_002)),
+                ViolationDetails::new(Some(Micros::from_seconds(74)), (named, 1_002)),
                 ", broken first at 74 s, by n-7, n-9 and 1,000 more",
             ),
         ];
-        for (broke, told) in rows {
-            let judgement = Judgement {
+        for (details, suffix) in rows {
+            let evaluation = Evaluation {
                 text: "all synced".to_owned(),
                 verdict: Verdict::Fail,
                 figure: Some(Quantity::Count(1)),
                 of: None,
                 bound: Bound::AtMost(Quantity::Count(0)),
                 place: "whole run".to_owned(),
-                broke,
+                broke: details,
             };
-            let line = format!("fail    all synced: 1 (whole run){told}");
-            assert_eq!(judgement.to_string(), line);
-            let text = serde_json::to_string(&judgement).unwrap();
-            assert_eq!(serde_json::from_str::<Judgement>(&text).unwrap(), judgement);
+            let line = format!("fail    all synced: 1 (whole run){suffix}");
+            assert_eq!(evaluation.to_string(), line);
+            let text = serde_json::to_string(&evaluation).unwrap();
+            assert_eq!(
+                serde_json::from_str::<Evaluation>(&text).unwrap(),
+                evaluation
+            );
         }
     }
 }
