@@ -5,7 +5,7 @@ use console::read::scenario;
 use console::told::answer;
 use record::Exit;
 use record::evaluation::grouped;
-use scenario::Host;
+use scenario::PortalKind;
 
 use crate::cli::CheckOptions;
 
@@ -19,7 +19,7 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                 let agents = counted(scenario.agents(), "agent");
                 let expected = counted(scenario.expect.len() as u64, "expectation");
                 answer(&format!("{file}: valid: {agents}, {expected}"));
-                for without_data in scenario.without_data(Host::Embedded) {
+                for without_data in scenario.no_data_warnings(PortalKind::Embedded) {
                     answer(&format!("{file}: will end in NO_DATA: {without_data}"));
                 }
             }

@@ -12,7 +12,7 @@ use scenario::shipped::shipped;
 use crate::cli::{self, Cli, CompletionsOptions, ManOptions, SchemaOf, SchemaOptions};
 
 pub(crate) fn reference() -> Exit {
-    answer_all(scenario::page::scenario().as_bytes());
+    answer_all(scenario::reference::scenario().as_bytes());
     Exit::Held
 }
 

@@ -10,7 +10,7 @@ use fleet::forecast::Forecast;
 use fleet::preflight::{Fit, Need, Split, fit, offer};
 use record::evaluation::{Quantity, grouped};
 use record::{Exit, Micros};
-use scenario::{Host, RefereeNumber, Referees, Scenario};
+use scenario::{InvariantId, InvariantSet, PortalKind, Scenario};
 use serde_json::{Value, json};
 
 use crate::check::counted;
@@ -64,7 +64,7 @@ fn in_json(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Value {
         "referees_not_owed": not_owed(scenario)
             .map(|(referee, name)| json!({ "number": referee.get(), "name": name, "needs": referee.needs() }))
             .collect::<Vec<_>>(),
-        "no_data_ahead": scenario.without_data(Host::Embedded),
+        "no_data_ahead": scenario.no_data_warnings(PortalKind::Embedded),
         "ends": ends(scenario)
             .map(|(exit, why)| json!({ "exit_code": exit.code(), "when": why }))
             .collect::<Vec<_>>(),
@@ -93,10 +93,10 @@ fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Vec<String> 
     part("Expected", expected(scenario));
     let referees = referees(scenario).map(|(referee, name)| format!("{:<2} {name}", referee.get()));
     part("Required invariants", referees.collect());
-    if scenario.referees == Referees::Default {
+    if scenario.referees == InvariantSet::Default {
         let not_owed = not_owed(scenario).map(|(referee, name)| {
             let (number, needs) = (referee.get(), referee.needs());
-            match scenario.gives(referee, Host::Embedded) {
+            match scenario.exercises(referee, PortalKind::Embedded) {
                 Some(true) => format!("{number:<2} {name}"),
                 Some(false) => format!("{number:<2} {name}: needs {needs}"),
                 // Only the run can tell whether it comes to that.
@@ -105,7 +105,10 @@ fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Vec<String> 
         });
         part("Optional invariants", not_owed.collect());
     }
-    part("will end in NO_DATA", scenario.without_data(Host::Embedded));
+    part(
+        "will end in NO_DATA",
+        scenario.no_data_warnings(PortalKind::Embedded),
+    );
     let ends = ends(scenario).map(|(exit, why)| format!("{:<3} {why}", exit.code()));
     part("Exit code", ends.collect());
     lines
@@ -170,21 +173,21 @@ fn expected(scenario: &Scenario) -> Vec<String> {
 }
 
 /// The referees that a run owes.
-fn referees(scenario: &Scenario) -> impl Iterator<Item = (RefereeNumber, &'static str)> {
-    let owed = scenario.owed(Host::Embedded);
+fn referees(scenario: &Scenario) -> impl Iterator<Item = (InvariantId, &'static str)> {
+    let owed = scenario.required_invariants(PortalKind::Embedded);
     named().filter(move |(referee, _)| owed.contains(referee))
 }
 
 /// The others.
-fn not_owed(scenario: &Scenario) -> impl Iterator<Item = (RefereeNumber, &'static str)> {
-    let owed = scenario.owed(Host::Embedded);
+fn not_owed(scenario: &Scenario) -> impl Iterator<Item = (InvariantId, &'static str)> {
+    let owed = scenario.required_invariants(PortalKind::Embedded);
     named().filter(move |(referee, _)| !owed.contains(referee))
 }
 
 /// Every referee, and what it watches over.
-fn named() -> impl Iterator<Item = (RefereeNumber, &'static str)> {
+fn named() -> impl Iterator<Item = (InvariantId, &'static str)> {
     let names = fleet::forecast::REFEREES.iter();
-    names.filter_map(|(number, name)| Some((RefereeNumber::new(*number)?, *name)))
+    names.filter_map(|(number, name)| Some((InvariantId::new(*number)?, *name)))
 }
 
 /// What ends it with which code, in the order in which they count.

@@ -17,9 +17,9 @@ use record::{Histogram, Micros, RunResult, invariant};
 
 pub use self::search::Search;
 pub use self::settling::Settling;
+use crate::evaluation::{interrupted, never_responded};
 use crate::expect::{Evidence, Expectation, Expected, Headcount, Limit, Time};
-use crate::judge::{interrupted, never_answered};
-use crate::referees::Referees;
+use crate::invariants::InvariantSet;
 use crate::scenario::Scenario;
 use crate::share::Share;
 use crate::slowdown;
@@ -39,11 +39,11 @@ impl Scenario {
     /// The outage of a search. The scenario's first `recovery` expectation sets its limits; by default all agents must recover
     /// within `within`.
     pub fn outage(&self, lasts: Duration, within: Duration) -> Outage {
-        let written = self.expect.iter().find_map(|it| match it.expected {
+        let configured = self.expect.iter().find_map(|it| match it.expected {
             Expected::Recovery { share, within, .. } => Some((share, within)),
             _ => None,
         });
-        let (share, within) = written.unwrap_or((Share::ALL, within));
+        let (share, within) = configured.unwrap_or((Share::ALL, within));
         Outage {
             lasts,
             share,
@@ -51,7 +51,8 @@ impl Scenario {
         }
     }
 
-    /// Reduces the scenario to what a capacity search uses, and describes what it left out.
+    /// Removes the parts of the scenario that a capacity search does not use, and returns a warning
+    /// for each.
     ///
     /// # Errors
     /// If no expectation can be evaluated at each fleet size.
@@ -79,7 +80,7 @@ impl Scenario {
                 self.name
             ));
         }
-        self.referees = Referees::Named([].into());
+        self.referees = InvariantSet::Named([].into());
         Ok((self, ignored))
     }
 
@@ -107,37 +108,40 @@ impl Scenario {
                 agents: 0,
                 population: None,
             });
-        let (mut judgements, mut problems) = (Vec::new(), Vec::new());
+        let (mut evaluations, mut problems) = (Vec::new(), Vec::new());
         for expectation in self.expect.iter().cloned().chain(built_in) {
             // A limit applies as written at every size, and the agents that `broke` names may be from an earlier step.
             let expectation = Expectation {
                 agents: 0,
                 ..expectation
             };
-            let judgement = Evaluation {
+            let evaluation = Evaluation {
                 broke: None,
-                ..expectation.judge(evidence)
+                ..expectation.evaluate(evidence)
             };
-            let may_be_empty = expectation.allow_empty && judgement.figure.is_none();
-            if judgement.verdict != Verdict::Pass && !may_be_empty {
-                let measured = judgement
+            let may_be_empty = expectation.allow_empty && evaluation.figure.is_none();
+            if evaluation.verdict != Verdict::Pass && !may_be_empty {
+                let measured = evaluation
                     .formatted_value()
                     .unwrap_or_else(|| "no data".to_owned());
-                problems.push((judgement.verdict, format!("{}: {measured}", judgement.text)));
+                problems.push((
+                    evaluation.verdict,
+                    format!("{}: {measured}", evaluation.text),
+                ));
             }
-            judgements.push(judgement);
+            evaluations.push(evaluation);
         }
         let worst = problems
             .into_iter()
             .min_by_key(|(verdict, _)| *verdict != Verdict::Fail);
         let overload = self
             .overload(evidence)
-            .map(|why| (Verdict::Overloaded, why));
+            .map(|cause| (Verdict::Overloaded, cause));
         let (verdict, reason) = overload.or(worst).unwrap_or((Verdict::Pass, String::new()));
 
-        let (mut successes, mut ended) = (Histogram::new(), 0);
+        let (mut successes, mut completed) = (Histogram::new(), 0);
         for (_, outcome, cell) in evidence.samples.cells() {
-            ended += cell.count * u64::from(outcome != Outcome::Aborted);
+            completed += cell.count * u64::from(outcome != Outcome::Aborted);
             if outcome.is_success() {
                 successes.add(&cell.response);
             }
@@ -148,18 +152,19 @@ impl Scenario {
             window: evidence.window,
             verdict,
             reason,
-            requests_per_second: evidence.window.rate(ended).unwrap_or_default(),
-            error_share: (ended > 0).then(|| (ended - successes.count()) as f64 / ended as f64),
+            requests_per_second: evidence.window.rate(completed).unwrap_or_default(),
+            error_share: (completed > 0)
+                .then(|| (completed - successes.count()) as f64 / completed as f64),
             response: Distribution::of(&successes),
             lateness_p99: evidence.samples.lateness.quantile(0.99),
         };
-        (measurement, judgements)
+        (measurement, evaluations)
     }
 
-    /// Why the generator was the limit in this window, if it was.
+    /// Returns the reason if the generator was the bottleneck in this window.
     fn overload(&self, evidence: &Evidence<'_>) -> Option<String> {
         let limit = Micros::from(self.generator.lateness_p99_at_most);
-        let late = evidence
+        let lateness = evidence
             .samples
             .lateness
             .quantile(0.99)
@@ -172,24 +177,26 @@ impl Scenario {
                 Outcome::ClientFiles => Some("it ran out of file descriptors".to_owned()),
                 _ => None,
             });
-        exhausted.or(late.map(|late| format!("its p99 lateness is {late}, and {limit} is allowed")))
+        exhausted.or(lateness
+            .map(|lateness| format!("its p99 lateness is {lateness}, and {limit} is allowed")))
     }
 
-    /// Writes the search, the last step's `judgements` and the verdict into `result`.
-    pub fn judge_capacity(
+    /// Writes the search, the last step's `evaluations` and the verdict into `result`.
+    pub fn evaluate_capacity(
         &self,
         result: &mut RunResult,
         capacity: Capacity,
-        judgements: Vec<Evaluation>,
+        evaluations: Vec<Evaluation>,
     ) -> Decision {
-        // Probes overload the machine on purpose, which says nothing about the agents' timing.
+        // Probes overload the machine on purpose, so timing invariants would blame the agents
+        // wrongly.
         result
             .referees
             .retain(|it| !invariant::checks_durations(it.number));
         let mut findings = Findings {
             interrupted: interrupted(result),
-            preflight: never_answered(&result.account.total()),
-            broken: self.broken(result),
+            preflight: never_responded(&result.account.total()),
+            broken: self.invariant_violations(result),
             ..Findings::default()
         };
         let mut summary = summary(&capacity);
@@ -215,7 +222,7 @@ impl Scenario {
             Exit::Broken => decision.reason.push_str(&format!("; {summary}")),
             _ => {}
         }
-        (result.capacity, result.expectations) = (Some(capacity), judgements);
+        (result.capacity, result.expectations) = (Some(capacity), evaluations);
         result.set_decision(&decision);
         decision
     }
@@ -225,7 +232,7 @@ impl Scenario {
 fn applies_to_any_size(expected: &Expected, has_outage: bool) -> bool {
     let is_periodic =
         |endpoint| matches!(endpoint, None | Some(Endpoint::Sync | Endpoint::CheckIn));
-    expected.during().is_all()
+    expected.during().is_unbounded()
         && match *expected {
             Expected::Latency {
                 of: Time::Connect, ..
@@ -248,7 +255,7 @@ fn summary(capacity: &Capacity) -> String {
     let bound = steps
         .iter()
         .rfind(|it| Some(it.agents) == capacity.upper_bound);
-    let (above, why) = bound.map_or((String::new(), ""), |it| (grouped(it.agents), &it.reason));
+    let (above, reason) = bound.map_or((String::new(), ""), |it| (grouped(it.agents), &it.reason));
     let outage = capacity
         .outage
         .map(|it| format!(" after an outage of {it}"))
@@ -260,10 +267,10 @@ fn summary(capacity: &Capacity) -> String {
         .max();
     match (capacity.agents.map(grouped), capacity.limited_by) {
         (Some(agents), Some(LimitedBy::Portal)) => {
-            format!("capacity{outage} is {agents} agents; {above} do not pass ({why})")
+            format!("capacity{outage} is {agents} agents; {above} do not pass ({reason})")
         }
         (Some(agents), Some(LimitedBy::Generator)) => format!(
-            "capacity{outage} is at least {agents} agents; the generator cannot run {above} ({why})"
+            "capacity{outage} is at least {agents} agents; the generator cannot run {above} ({reason})"
         ),
         (Some(agents), _) => {
             format!(
@@ -272,14 +279,14 @@ fn summary(capacity: &Capacity) -> String {
         }
         (None, Some(limit)) => match (passed.map(grouped), limit) {
             (None, LimitedBy::Generator) => {
-                format!("the generator cannot run a single agent ({why})")
+                format!("the generator cannot run a single agent ({reason})")
             }
-            (None, _) => format!("not even a single agent passes ({why})"),
+            (None, _) => format!("not even a single agent passes ({reason})"),
             (Some(passed), LimitedBy::Generator) => format!(
-                "no stable capacity: a fleet of {passed} passed, but later the generator could not run a single agent ({why})"
+                "no stable capacity: a fleet of {passed} passed, but later the generator could not run a single agent ({reason})"
             ),
             (Some(passed), _) => format!(
-                "no stable capacity: a fleet of {passed} passed, but later a single agent did not ({why})"
+                "no stable capacity: a fleet of {passed} passed, but later a single agent did not ({reason})"
             ),
         },
         (None, None) => match search::bracket(steps).0 {

@@ -1,24 +1,24 @@
-//! What is expected of a run, and judging it.
+//! Expectations: the pass criteria of a scenario, and their evaluation.
 //!
-//! - this file: what can be expected, how it is read, and how a person says it.
-//! - `stretch`: a part of the run, where an expectation names one.
+//! - This file: the kinds of expectation, their parsing and their descriptions.
+//! - `time_range`: the optional `from` and `to` of an expectation.
 //! - `evaluate`: the verdict on one expectation, during and after a run.
 //! - `budget`: whether a running test can still meet it.
 //! - `dependency`: which timeline steps an expectation relies on.
-//! - `figure`: what came of it, and where it broke.
-//! - `chance`: whether that says anything in a small fleet.
+//! - `measure`: the measured value, and the time and agents of a violation.
+//! - `significance`: whether a failure is significant in a small fleet.
 //!
-//! Each expectation is judged over a finished run, or over one that still goes on, by a pure function of what was
-//! counted. Without data there is no pass: an expectation of something that never happened is `no_data`, and fails the
-//! run unless it says `allow_empty`. Shares, rates and durations are of the window, warm-up excluded; counts and the
-//! fleet's figures are of the whole run, since they answer "how many" and must agree with the account.
+//! Evaluation is a pure function of the recorded metrics, and works on finished and running tests.
+//! An expectation without data is `no_data`, which prevents a pass unless it sets `allow_empty`.
+//! Shares, rates and durations cover the measurement window, which excludes the warm-up. Counts and
+//! fleet statistics cover the whole run, because they must agree with the request counters.
 
 mod budget;
-mod chance;
 mod dependency;
 mod evaluate;
-mod figure;
-mod stretch;
+mod measure;
+mod significance;
+mod time_range;
 
 use std::time::Duration;
 
@@ -38,226 +38,172 @@ use record::result::{Protocol, RunResult};
 use record::samples::{Samples, WindowMetrics};
 use record::series::{FULL_RESOLUTION_MAX, Gauge, Series};
 
-pub use self::stretch::Stretch;
-use self::stretch::tell_after_end;
-use crate::form::leaf::{Count, Percentile, Rate, Word, a_word, duration_text, word};
-use crate::form::{At, Node, Reader, Slot, Written, listed};
-use crate::mistake::{Suggestion, shown, suggest};
+pub use self::time_range::TimeRange;
+use self::time_range::report_after_end;
+use crate::form::leaf::{
+    Count, Keyword, Percentile, Rate, duration_text, impl_keyword, read_keyword,
+};
+use crate::form::{FromToml, Located, Node, Reader, Slot, join_alternatives};
+use crate::raw;
 use crate::share::Share;
-use crate::written;
+use crate::validation::{Suggestion, sanitize, suggest};
 
-/// An expectation.
+/// A pass criterion of a scenario, with its scope.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Expectation {
-    /// A description.
     pub expected: Expected,
-    /// Whether it is no fault when there is nothing to judge.
+    /// Whether the run can pass if there is no data to evaluate.
     pub allow_empty: bool,
-    /// How many agents it was written for: those that the scenario's file has.
+    /// The number of agents in scope according to the scenario file, before `--agents` scales it.
     pub agents: u64,
-    /// The population that it is limited to, if any.
+    /// The population to evaluate. `None` means the whole fleet.
     pub population: Option<String>,
 }
 
-/// What can be expected.
+/// The kind of an expectation, with its parameters.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Expected {
-    /// A percentile of a duration is at most so long.
+    /// An upper limit on a latency percentile.
     Latency {
-        /// Which of the four times.
         of: Time,
-        /// Of service and response: whose; of all endpoints if none is named.
+        /// For service and response times, the endpoint. `None` means all.
         endpoint: Option<Endpoint>,
-        /// Of service and response: of requests that ended so.
+        /// For service and response times, the outcome of the measured requests.
         outcome: Outcome,
         /// The percentile, above 1 and at most 100.
         percentile: f64,
-        /// The upper limit.
         at_most: Duration,
-        /// In which part of the run.
-        during: Stretch,
+        during: TimeRange,
     },
-    /// So many requests ended in some way, over the whole run or a part of it.
+    /// A limit on the number of requests with an outcome.
     Count {
-        /// Whose; of all endpoints if none is named.
+        /// `None` means all endpoints.
         endpoint: Option<Endpoint>,
-        /// The request outcome.
         outcome: Outcome,
-        /// The count.
         limit: Limit<u64>,
-        /// In which part of the run.
-        during: Stretch,
+        during: TimeRange,
     },
-    /// Such a share of an endpoint's requests ended in some way.
+    /// A limit on the share of an endpoint's requests with an outcome.
     Share {
-        /// The endpoint.
         endpoint: Endpoint,
-        /// The request outcome.
         outcome: Outcome,
-        /// Which share.
         limit: Limit<Share>,
-        /// In which part of the run.
-        during: Stretch,
+        during: TimeRange,
     },
-    /// So many successes a second.
+    /// A limit on the rate of successful requests.
     Throughput {
-        /// The endpoint.
         endpoint: Endpoint,
-        /// How many a second.
+        /// Successes per second.
         limit: Limit<f64>,
-        /// In which part of the run.
-        during: Stretch,
+        during: TimeRange,
     },
-    /// So many agents are enrolled at the end.
-    Enrolled {
-        /// The count.
-        limit: Limit<Headcount>,
-    },
-    /// Such a share of the agents has a document within such a time of its being set.
-    Convergence {
-        /// Which share.
-        share: Share,
-        /// Within which time.
-        within: Duration,
-    },
-    /// Agents are at most so long without a successful sync.
+    /// A limit on the number of enrolled agents at the end of the run.
+    Enrolled { limit: Limit<Headcount> },
+    /// At least `share` of the agents apply each document `within` this time after it is set.
+    Convergence { share: Share, within: Duration },
+    /// An upper limit on the gaps between an agent's successful syncs.
     Staleness {
         /// The percentile of the gaps.
         percentile: f64,
-        /// The upper limit.
         at_most: Duration,
-        /// In which part of the run.
-        during: Stretch,
+        during: TimeRange,
     },
-    /// At most such a part of the expected syncs is missing.
-    SyncDeficit {
-        /// The largest allowed share.
-        at_most: Share,
-        /// In which part of the run.
-        during: Stretch,
-    },
-    /// So many operations of a kind stand so at the end.
+    /// An upper limit on the share of expected syncs that is missing.
+    SyncDeficit { at_most: Share, during: TimeRange },
+    /// A limit on the number of operations of one kind that end in `state`.
     Operations {
-        /// The operation kind.
         kind: OperationKind,
-        /// The operation state.
         state: OperationEnd,
-        /// The count.
         limit: Limit<Headcount>,
     },
-    /// So many agents have updated themselves to a version, and it stayed.
+    /// A limit on the number of agents that updated to version `to` and did not roll back.
     Updated {
-        /// The agent's version.
         to: AgentVersion,
-        /// The count.
         limit: Limit<Headcount>,
     },
-    /// The portal has so many results of operations exactly once.
-    Results {
-        /// The count.
-        once: Headcount,
-    },
-    /// Such a share of the agents is back within such a time of a moment: has had a successful sync since.
+    /// The number of operation results that reach the portal exactly once.
+    Results { once: Headcount },
+    /// At least `share` of the agents sync successfully `within` this time after a given point.
     Recovery {
         /// The point in time, since the start of the run.
         after: Duration,
-        /// Which share.
         share: Share,
-        /// Within which time.
         within: Duration,
     },
-    /// At no time a larger or smaller share of the agents is in a state.
+    /// A limit on the share of agents in `state`, which applies to every second.
     Agents {
-        /// The state.
         state: Gauge,
-        /// Which share.
         limit: Limit<Share>,
-        /// In which part of the run.
-        during: Stretch,
+        during: TimeRange,
     },
-    /// There are at most so many requests for each that succeeds.
+    /// An upper limit on the number of requests per success.
     Retries {
-        /// Whose; of all endpoints if none is named.
+        /// `None` means all endpoints.
         endpoint: Option<Endpoint>,
-        /// The count.
         at_most: f64,
-        /// In which part of the run.
-        during: Stretch,
+        during: TimeRange,
     },
-    /// The busiest second carries at most so much.
+    /// An upper limit on the number of requests in the busiest second.
     Peak {
-        /// How much.
         at_most: PeakLimit,
-        /// In which part of the run.
-        during: Stretch,
+        during: TimeRange,
     },
-    /// There are at most so many identities beyond one an agent.
-    DuplicateIdentities {
-        /// The count.
-        at_most: u64,
-    },
+    /// An upper limit on the number of identities beyond one per agent.
+    DuplicateIdentities { at_most: u64 },
 }
 
-/// One of the four times, which are never mixed.
+/// The kind of latency. The four kinds are recorded separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Time {
-    /// Due → started: the generator's.
+    /// From the scheduled to the actual start. This delay is caused by the generator.
     Lateness,
-    /// Name, TCP and TLS.
+    /// Name resolution, TCP and TLS.
     Connect,
-    /// First byte out → last byte in.
+    /// From the first byte sent to the last byte received.
     Service,
-    /// Due → last byte in.
+    /// From the scheduled start to the last byte received.
     Response,
 }
 
-/// What the busiest second is held against.
+/// The limit on the number of requests in the busiest second.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum PeakLimit {
-    /// So many times the mean second of a steady part of the run.
-    Times(f64, Stretch),
-    /// Such a part of the agents calls in it.
+    /// A multiple of the mean rate in a baseline period.
+    Times(f64, TimeRange),
+    /// A share of the fleet size.
     OfFleet(Share),
 }
 
 /// A limit on a number.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Limit<T> {
-    /// No less.
     AtLeast(T),
-    /// No more.
     AtMost(T),
-    /// Just that.
     Exactly(T),
 }
 
-/// A number of members of a whole that is only known at the end.
+/// A count, or all of a total that is known only at the end of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Headcount {
-    /// All of them.
     All,
-    /// So many.
     Count(u64),
 }
 
-/// What a run has shown so far.
+/// The metrics on which expectations are evaluated.
 #[derive(Debug, Clone, Copy)]
 pub struct Evidence<'a> {
-    /// The part of the run that is judged.
+    /// The measurement window.
     pub window: Window,
-    /// Agents that the scenario has; those of a part that was lost are among them.
+    /// The number of agents in the scenario, including those of a lost shard.
     pub agents: u64,
-    /// Those of them that update themselves: hosts that check in do not.
+    /// The number of agents that can update themselves, which excludes check-in hosts.
     pub updatable: u64,
-    /// Request counters.
     pub account: &'a RequestCounters,
-    /// Durations, inside the window.
+    /// The latencies in the measurement window.
     pub samples: &'a Samples,
-    /// The same of each part of the run that an expectation names.
+    /// Separate samples for each time range that an expectation names.
     pub excerpts: &'a [WindowMetrics],
-    /// Per-second time series.
     pub series: &'a Series,
-    /// Fleet-wide counters.
     pub fleet: &'a Fleet,
 }
 
@@ -280,47 +226,47 @@ impl<'a> From<&'a RunResult> for Evidence<'a> {
 }
 
 impl Expectation {
-    pub(crate) fn from_written(
-        written: written::Expect,
-        place: &At<()>,
-        duration: Option<&At<Duration>>,
+    pub(crate) fn from_raw(
+        raw: raw::Expect,
+        location: &Located<()>,
+        duration: Option<&Located<Duration>>,
         counts: &[(String, u64)],
         reader: &mut Reader,
     ) -> Option<Self> {
-        use written::Expect as W;
-        let (allow_empty, population) = match &written {
-            W::Latency(w) => (&w.allow_empty, &w.population),
-            W::Count(w) => (&w.allow_empty, &w.population),
-            W::Share(w) => (&w.allow_empty, &w.population),
-            W::Throughput(w) => (&w.allow_empty, &w.population),
-            W::Enrolled(w) => (&w.allow_empty, &w.population),
-            W::Convergence(w) => (&w.allow_empty, &w.population),
-            W::Staleness(w) => (&w.allow_empty, &w.population),
-            W::SyncDeficit(w) => (&w.allow_empty, &w.population),
-            W::Operations(w) => (&w.allow_empty, &w.population),
-            W::Updated(w) => (&w.allow_empty, &w.population),
-            W::Results(w) => (&w.allow_empty, &w.population),
-            W::Recovery(w) => (&w.allow_empty, &w.population),
-            W::Agents(w) => (&w.allow_empty, &w.population),
-            W::Retries(w) => (&w.allow_empty, &w.population),
-            W::Peak(w) => (&w.allow_empty, &w.population),
-            W::DuplicateIdentities(w) => (&w.allow_empty, &w.population),
+        use raw::Expect as Raw;
+        let (allow_empty, population) = match &raw {
+            Raw::Latency(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Count(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Share(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Throughput(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Enrolled(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Convergence(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Staleness(spec) => (&spec.allow_empty, &spec.population),
+            Raw::SyncDeficit(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Operations(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Updated(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Results(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Recovery(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Agents(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Retries(spec) => (&spec.allow_empty, &spec.population),
+            Raw::Peak(spec) => (&spec.allow_empty, &spec.population),
+            Raw::DuplicateIdentities(spec) => (&spec.allow_empty, &spec.population),
         };
         let allow_empty = allow_empty.clone().or(false);
         let names = || counts.iter().map(|(name, _)| name.as_str());
-        if let Some(name) = population.good()
+        if let Some(name) = population.valid()
             && !names().any(|known| known == name.value.0)
         {
-            let what = format!("there is no population `{}`", name.value.0);
-            reader.unfit(name, what, Some(suggest(&name.value.0, names())));
+            let message = format!("there is no population `{}`", name.value.0);
+            reader.report_at(name, message, Some(suggest(&name.value.0, names())));
         }
-        let population = population.good().map(|name| name.value.0.clone());
+        let population = population.valid().map(|name| name.value.0.clone());
         let counts = counts
             .iter()
             .filter(|(name, _)| population.as_ref().is_none_or(|named| named == name));
         let agents = counts.map(|(_, count)| count).sum();
         Some(Expectation {
-            expected: Expected::from_written(written, place, duration, reader)?,
+            expected: Expected::from_raw(raw, location, duration, reader)?,
             allow_empty: allow_empty?,
             population,
             agents,
@@ -329,173 +275,197 @@ impl Expectation {
 }
 
 impl Expected {
-    fn from_written(
-        written: written::Expect,
-        place: &At<()>,
-        duration: Option<&At<Duration>>,
+    fn from_raw(
+        raw: raw::Expect,
+        location: &Located<()>,
+        duration: Option<&Located<Duration>>,
         reader: &mut Reader,
     ) -> Option<Self> {
-        use written::Expect as W;
-        Some(match written {
-            W::Latency(w) => {
-                let w = *w;
-                check_latency(&w, reader);
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
+        use raw::Expect as Raw;
+        Some(match raw {
+            Raw::Latency(spec) => {
+                let spec = *spec;
+                check_latency(&spec, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
                 Expected::Latency {
-                    of: w.of.value()?,
-                    endpoint: w.endpoint.optional()?,
-                    outcome: w.outcome.or(Outcome::Ok)?,
-                    percentile: w.percentile.value()?.0,
-                    at_most: w.at_most.value()?.0,
+                    of: spec.of.value()?,
+                    endpoint: spec.endpoint.optional()?,
+                    outcome: spec.outcome.or(Outcome::Ok)?,
+                    percentile: spec.percentile.value()?.0,
+                    at_most: spec.at_most.value()?.0,
                     during: during?,
                 }
             }
-            W::Count(w) => {
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
-                let limit = limit(
-                    place,
-                    Some(w.at_least),
-                    Some(w.at_most),
-                    Some(w.exactly),
+            Raw::Count(spec) => {
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let limit = parse_limit(
+                    location,
+                    Some(spec.at_least),
+                    Some(spec.at_most),
+                    Some(spec.exactly),
                     reader,
                 );
                 Expected::Count {
-                    endpoint: w.endpoint.optional()?,
-                    outcome: w.outcome.value()?,
+                    endpoint: spec.endpoint.optional()?,
+                    outcome: spec.outcome.value()?,
                     limit: limit?.map(Count::get),
                     during: during?,
                 }
             }
-            W::Share(w) => {
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
-                let limit = limit(place, Some(w.at_least), Some(w.at_most), None, reader);
+            Raw::Share(spec) => {
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let limit = parse_limit(
+                    location,
+                    Some(spec.at_least),
+                    Some(spec.at_most),
+                    None,
+                    reader,
+                );
                 Expected::Share {
-                    endpoint: w.endpoint.value()?,
-                    outcome: w.outcome.value()?,
+                    endpoint: spec.endpoint.value()?,
+                    outcome: spec.outcome.value()?,
                     limit: limit?,
                     during: during?,
                 }
             }
-            W::Throughput(w) => {
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
-                let limit = limit(place, Some(w.at_least), Some(w.at_most), None, reader);
+            Raw::Throughput(spec) => {
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let limit = parse_limit(
+                    location,
+                    Some(spec.at_least),
+                    Some(spec.at_most),
+                    None,
+                    reader,
+                );
                 Expected::Throughput {
-                    endpoint: w.endpoint.value()?,
+                    endpoint: spec.endpoint.value()?,
                     limit: limit?.map(|rate| rate.0),
                     during: during?,
                 }
             }
-            W::Enrolled(w) => Expected::Enrolled {
-                limit: limit(place, Some(w.at_least), None, Some(w.exactly), reader)?,
+            Raw::Enrolled(spec) => Expected::Enrolled {
+                limit: parse_limit(
+                    location,
+                    Some(spec.at_least),
+                    None,
+                    Some(spec.exactly),
+                    reader,
+                )?,
             },
-            W::Convergence(w) => {
-                tell_least(&w.share, reader);
+            Raw::Convergence(spec) => {
+                check_nonzero_share(&spec.share, reader);
                 Expected::Convergence {
-                    share: w.share.value()?,
-                    within: w.within.value()?.0,
+                    share: spec.share.value()?,
+                    within: spec.within.value()?.0,
                 }
             }
-            W::Staleness(w) => {
-                if let (Some(at_most), Some(duration)) = (w.at_most.good(), duration) {
+            Raw::Staleness(spec) => {
+                if let (Some(at_most), Some(duration)) = (spec.at_most.valid(), duration) {
                     let is_whole_run = at_most.value.0 >= duration.value;
-                    tell_if_always_held(is_whole_run, &at_most.set_with(duration), reader);
+                    check_can_fail(is_whole_run, &at_most.location_with(duration), reader);
                 }
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
                 Expected::Staleness {
-                    percentile: w.percentile.or(Percentile(100.0))?.0,
-                    at_most: w.at_most.value()?.0,
+                    percentile: spec.percentile.or(Percentile(100.0))?.0,
+                    at_most: spec.at_most.value()?.0,
                     during: during?,
                 }
             }
-            W::SyncDeficit(w) => {
-                if let Some(at_most) = w.at_most.good() {
-                    tell_if_always_held(at_most.value.is_most(), at_most, reader);
+            Raw::SyncDeficit(spec) => {
+                if let Some(at_most) = spec.at_most.valid() {
+                    check_can_fail(at_most.value.is_max(), at_most, reader);
                 }
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
                 Expected::SyncDeficit {
-                    at_most: w.at_most.value()?,
+                    at_most: spec.at_most.value()?,
                     during: during?,
                 }
             }
-            W::Operations(w) => {
-                let w = *w;
-                let limit = limit(
-                    place,
-                    Some(w.at_least),
-                    Some(w.at_most),
-                    Some(w.exactly),
+            Raw::Operations(spec) => {
+                let spec = *spec;
+                let limit = parse_limit(
+                    location,
+                    Some(spec.at_least),
+                    Some(spec.at_most),
+                    Some(spec.exactly),
                     reader,
                 );
                 Expected::Operations {
-                    kind: w.kind.value()?,
-                    state: w.state.value()?,
+                    kind: spec.kind.value()?,
+                    state: spec.state.value()?,
                     limit: limit?,
                 }
             }
-            W::Updated(w) => {
-                let limit = limit(
-                    place,
-                    Some(w.at_least),
-                    Some(w.at_most),
-                    Some(w.exactly),
+            Raw::Updated(spec) => {
+                let limit = parse_limit(
+                    location,
+                    Some(spec.at_least),
+                    Some(spec.at_most),
+                    Some(spec.exactly),
                     reader,
                 );
                 Expected::Updated {
-                    to: w.to.value()?,
+                    to: spec.to.value()?,
                     limit: limit?,
                 }
             }
-            W::Results(w) => Expected::Results {
-                once: w.once.value()?,
+            Raw::Results(spec) => Expected::Results {
+                once: spec.once.value()?,
             },
-            W::Recovery(w) => {
-                check_recovery(&w, duration, reader);
-                tell_least(&w.share, reader);
+            Raw::Recovery(spec) => {
+                check_recovery(&spec, duration, reader);
+                check_nonzero_share(&spec.share, reader);
                 Expected::Recovery {
-                    after: w.after.value()?.0,
-                    share: w.share.or(Share::ALL)?,
-                    within: w.within.value()?.0,
+                    after: spec.after.value()?.0,
+                    share: spec.share.or(Share::ALL)?,
+                    within: spec.within.value()?.0,
                 }
             }
-            W::Agents(w) => {
-                check_seconds(place, duration, reader);
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
-                let limit = limit(place, Some(w.at_least), Some(w.at_most), None, reader);
+            Raw::Agents(spec) => {
+                check_seconds(location, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let limit = parse_limit(
+                    location,
+                    Some(spec.at_least),
+                    Some(spec.at_most),
+                    None,
+                    reader,
+                );
                 Expected::Agents {
-                    state: w.state.value()?,
+                    state: spec.state.value()?,
                     limit: limit?,
                     during: during?,
                 }
             }
-            W::Retries(w) => {
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
+            Raw::Retries(spec) => {
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
                 Expected::Retries {
-                    endpoint: w.endpoint.optional()?,
-                    at_most: w.at_most.value()?.0,
+                    endpoint: spec.endpoint.optional()?,
+                    at_most: spec.at_most.value()?.0,
                     during: during?,
                 }
             }
-            W::Peak(w) => {
-                let w = *w;
-                check_seconds(place, duration, reader);
-                let during = Stretch::from_written(w.from, w.to, duration, reader);
-                let steady = steady(w.steady, &w.at_most_of_fleet, duration, reader)?;
-                let times = w.at_most.map(|times| PeakLimit::Times(times.0, steady));
-                let of_fleet = w.at_most_of_fleet.map(PeakLimit::OfFleet);
+            Raw::Peak(spec) => {
+                let spec = *spec;
+                check_seconds(location, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let steady = parse_baseline(spec.steady, &spec.at_most_of_fleet, duration, reader)?;
+                let times = spec.at_most.map(|times| PeakLimit::Times(times.0, steady));
+                let of_fleet = spec.at_most_of_fleet.map(PeakLimit::OfFleet);
                 let limits = vec![("at_most", times), ("at_most_of_fleet", of_fleet)];
                 Expected::Peak {
-                    at_most: only(place, limits, reader)?,
+                    at_most: exactly_one(location, limits, reader)?,
                     during: during?,
                 }
             }
-            W::DuplicateIdentities(w) => Expected::DuplicateIdentities {
-                at_most: w.at_most.value()?.get(),
+            Raw::DuplicateIdentities(spec) => Expected::DuplicateIdentities {
+                at_most: spec.at_most.value()?.get(),
             },
         })
     }
 
-    /// The part of the run that it names, if it can name one.
-    pub(crate) fn during(&self) -> Stretch {
+    /// The expectation's time range. It is unbounded for kinds that cannot have one.
+    pub(crate) fn during(&self) -> TimeRange {
         match self {
             Expected::Latency { during, .. }
             | Expected::Count { during, .. }
@@ -512,17 +482,17 @@ impl Expected {
             | Expected::Updated { .. }
             | Expected::Results { .. }
             | Expected::Recovery { .. }
-            | Expected::DuplicateIdentities { .. } => Stretch::default(),
+            | Expected::DuplicateIdentities { .. } => TimeRange::default(),
         }
     }
 
-    /// As a person would say it.
+    /// A human-readable description.
     pub fn text(&self) -> String {
-        format!("{}{}", self.during(), self.of_all())
+        format!("{}{}", self.during(), self.text_without_range())
     }
 
-    /// The same without the part of the run.
-    fn of_all(&self) -> String {
+    /// The description without the time range.
+    fn text_without_range(&self) -> String {
         match self {
             Expected::Latency {
                 of,
@@ -559,8 +529,8 @@ impl Expected {
                 limit,
                 ..
             } => {
-                let how_many = limit.said(|count| grouped(*count));
-                format!("{how_many} {} end `{outcome}`", requests(*endpoint))
+                let amount = limit.describe(|count| grouped(*count));
+                format!("{amount} {} end `{outcome}`", requests(*endpoint))
             }
             Expected::Share {
                 endpoint,
@@ -568,19 +538,18 @@ impl Expected {
                 limit,
                 ..
             } => {
-                let how_many = limit.said(ToString::to_string);
-                format!(
-                    "{how_many} of {} end `{outcome}`",
-                    requests(Some(*endpoint))
-                )
+                let amount = limit.describe(ToString::to_string);
+                format!("{amount} of {} end `{outcome}`", requests(Some(*endpoint)))
             }
             Expected::Throughput {
                 endpoint, limit, ..
             } => {
-                let how_many = limit.said(|rate| Quantity::PerSecond(*rate).to_string());
-                format!("{how_many} of {} succeed", requests(Some(*endpoint)))
+                let amount = limit.describe(|rate| Quantity::PerSecond(*rate).to_string());
+                format!("{amount} of {} succeed", requests(Some(*endpoint)))
             }
-            Expected::Enrolled { limit } => format!("{} agents are enrolled", limit.heads()),
+            Expected::Enrolled { limit } => {
+                format!("{} agents are enrolled", limit.describe_count())
+            }
             Expected::Convergence { share, within } => {
                 let within = Micros::from(*within);
                 format!("{share} of the agents apply a new document within {within}")
@@ -604,14 +573,20 @@ impl Expected {
                 format!("at most {at_most} of the expected syncs are missing")
             }
             Expected::Operations { kind, state, limit } => {
-                format!("{} `{kind}` operations end as `{state}`", limit.heads())
+                format!(
+                    "{} `{kind}` operations end as `{state}`",
+                    limit.describe_count()
+                )
             }
             Expected::Updated { to, limit } => {
-                format!("{} agents have updated themselves to {to}", limit.heads())
+                format!(
+                    "{} agents have updated themselves to {to}",
+                    limit.describe_count()
+                )
             }
             Expected::Results { once } => {
-                let how_many = Limit::Exactly(*once).heads();
-                format!("{how_many} operation results reach the portal exactly once")
+                let amount = Limit::Exactly(*once).describe_count();
+                format!("{amount} operation results reach the portal exactly once")
             }
             Expected::Recovery {
                 after,
@@ -656,14 +631,14 @@ impl Expected {
         }
     }
 
-    /// Which part of the run the figure is of.
-    fn place(&self, evidence: &Evidence<'_>) -> String {
+    /// Describes the period that the measured value covers.
+    fn period_text(&self, evidence: &Evidence<'_>) -> String {
         match self {
             Expected::Recovery { after, within, .. } => {
                 let (after, until) = (Micros::from(*after), Micros::from(*after + *within));
                 format!("{} to {}", after.format_elapsed(), until.format_elapsed())
             }
-            _ if self.is_of_a_part() => {
+            _ if self.covers_partial_run() => {
                 let window = self.window(evidence.window);
                 format!(
                     "{} to {}",
@@ -680,8 +655,9 @@ impl Expected {
         }
     }
 
-    /// Whether its figure is of a part of the run: at least the warm-up is not in it.
-    fn is_of_a_part(&self) -> bool {
+    /// Whether the measured value covers only part of the run, for example because it excludes the
+    /// warm-up.
+    fn covers_partial_run(&self) -> bool {
         match self {
             Expected::Latency { .. }
             | Expected::Share { .. }
@@ -691,7 +667,9 @@ impl Expected {
             | Expected::Recovery { .. }
             | Expected::Retries { .. }
             | Expected::Peak { .. } => true,
-            Expected::Count { during, .. } | Expected::Staleness { during, .. } => !during.is_all(),
+            Expected::Count { during, .. } | Expected::Staleness { during, .. } => {
+                !during.is_unbounded()
+            }
             Expected::Convergence { .. }
             | Expected::Enrolled { .. }
             | Expected::Operations { .. }
@@ -703,20 +681,20 @@ impl Expected {
 }
 
 impl<T> Limit<T> {
-    /// The same limit on something else.
-    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Limit<U> {
+    /// Converts the limit's value.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Limit<U> {
         match self {
-            Limit::AtLeast(limit) => Limit::AtLeast(change(limit)),
-            Limit::AtMost(limit) => Limit::AtMost(change(limit)),
-            Limit::Exactly(limit) => Limit::Exactly(change(limit)),
+            Limit::AtLeast(limit) => Limit::AtLeast(convert(limit)),
+            Limit::AtMost(limit) => Limit::AtMost(convert(limit)),
+            Limit::Exactly(limit) => Limit::Exactly(convert(limit)),
         }
     }
 
-    fn said(&self, say: impl Fn(&T) -> String) -> String {
+    fn describe(&self, format_value: impl Fn(&T) -> String) -> String {
         match self {
-            Limit::AtLeast(limit) => format!("at least {}", say(limit)),
-            Limit::AtMost(limit) => format!("at most {}", say(limit)),
-            Limit::Exactly(limit) => format!("exactly {}", say(limit)),
+            Limit::AtLeast(limit) => format!("at least {}", format_value(limit)),
+            Limit::AtMost(limit) => format!("at most {}", format_value(limit)),
+            Limit::Exactly(limit) => format!("exactly {}", format_value(limit)),
         }
     }
 }
@@ -732,11 +710,11 @@ impl Limit<Quantity> {
 }
 
 impl Limit<Headcount> {
-    fn heads(&self) -> String {
+    fn describe_count(&self) -> String {
         match self {
             Limit::AtLeast(Headcount::All) | Limit::Exactly(Headcount::All) => "all".to_owned(),
             Limit::AtMost(Headcount::All) => "any number of".to_owned(),
-            limit => limit.said(|head| match head {
+            limit => limit.describe(|headcount| match headcount {
                 Headcount::All => "all".to_owned(),
                 Headcount::Count(count) => grouped(*count),
             }),
@@ -745,10 +723,10 @@ impl Limit<Headcount> {
 }
 
 impl Headcount {
-    /// How many that are of a whole.
-    pub const fn of(self, whole: u64) -> u64 {
+    /// Resolves the count, given the total.
+    pub const fn of(self, total: u64) -> u64 {
         match self {
-            Headcount::All => whole,
+            Headcount::All => total,
             Headcount::Count(count) => count,
         }
     }
@@ -761,79 +739,82 @@ fn requests(endpoint: Option<Endpoint>) -> String {
     }
 }
 
-/// Tells members that say nothing for the time that is meant.
-fn check_latency(written: &written::Latency, reader: &mut Reader) {
-    let Some(of) = written.of.good() else { return };
+/// Reports keys that do not apply to the selected kind of latency.
+fn check_latency(raw: &raw::Latency, reader: &mut Reader) {
+    let Some(of) = raw.of.valid() else { return };
     if let Time::Lateness | Time::Connect = of.value {
-        let endpoint = written.endpoint.good().map(At::place);
-        let outcome = written.outcome.good().map(At::place);
-        for place in endpoint.into_iter().chain(outcome) {
-            let what = "does not apply: lateness and connect time are not measured per endpoint";
-            reader.unfit(&place, what, None);
+        let endpoint = raw.endpoint.valid().map(Located::location);
+        let outcome = raw.outcome.valid().map(Located::location);
+        for location in endpoint.into_iter().chain(outcome) {
+            let message = "does not apply: lateness and connect time are not measured per endpoint";
+            reader.report_at(&location, message, None);
         }
     }
 }
 
-/// Tells a run that is too long for its single seconds to be known.
-fn check_seconds(place: &At<()>, duration: Option<&At<Duration>>, reader: &mut Reader) {
-    let kept = Duration::from(FULL_RESOLUTION_MAX);
-    if let Some(duration) = duration.filter(|duration| duration.value > kept) {
-        let kept = duration_text(kept);
-        let what = format!("needs per-second data, which is stored only for runs of up to {kept}");
-        let suggestion = Suggestion::Write(format!("duration = \"{kept}\", or leave it out"));
-        reader.unfit(&place.set_with(duration), what, Some(suggestion));
+/// Reports an error if the run is too long for per-second data to be stored.
+fn check_seconds(
+    location: &Located<()>,
+    duration: Option<&Located<Duration>>,
+    reader: &mut Reader,
+) {
+    let max_duration = Duration::from(FULL_RESOLUTION_MAX);
+    if let Some(duration) = duration.filter(|duration| duration.value > max_duration) {
+        let max_duration = duration_text(max_duration);
+        let message =
+            format!("needs per-second data, which is stored only for runs of up to {max_duration}");
+        let suggestion =
+            Suggestion::Write(format!("duration = \"{max_duration}\", or leave it out"));
+        reader.report_at(&location.location_with(duration), message, Some(suggestion));
     }
 }
 
-/// Tells a recovery whose time is not over when the run ends: who would have been back is not known.
-fn check_recovery(
-    written: &written::Recovery,
-    duration: Option<&At<Duration>>,
-    reader: &mut Reader,
-) {
-    let (Some(after), Some(duration)) = (written.after.good(), duration) else {
+/// Reports a recovery deadline after the end of the run, which could not be evaluated.
+fn check_recovery(raw: &raw::Recovery, duration: Option<&Located<Duration>>, reader: &mut Reader) {
+    let (Some(after), Some(duration)) = (raw.after.valid(), duration) else {
         return;
     };
-    let Some(left) = duration
+    let Some(remaining) = duration
         .value
         .checked_sub(after.value.0)
-        .filter(|left| !left.is_zero())
+        .filter(|remaining| !remaining.is_zero())
     else {
-        return tell_after_end(&after.place(), after.value.0, duration, reader);
+        return report_after_end(&after.location(), after.value.0, duration, reader);
     };
-    if let Some(within) = written.within.good()
-        && within.value.0 > left
+    if let Some(within) = raw.within.valid()
+        && within.value.0 > remaining
     {
-        let what = format!(
+        let message = format!(
             "ends {} after the start, but the run ends after {}",
             duration_text(after.value.0 + within.value.0),
             duration_text(duration.value)
         );
-        let suggestion = Suggestion::Write(format!("\"{}\", or run longer", duration_text(left)));
-        reader.unfit(&within.set_with(duration), what, Some(suggestion));
+        let suggestion =
+            Suggestion::Write(format!("\"{}\", or run longer", duration_text(remaining)));
+        reader.report_at(&within.location_with(duration), message, Some(suggestion));
     }
 }
 
-/// The part of the run that the busiest second is held against; tells one that says nothing.
-fn steady(
-    written: Slot<written::Steady>,
+/// Parses the baseline period of a peak, and reports it if the limit needs no baseline.
+fn parse_baseline(
+    raw: Slot<raw::Steady>,
     of_fleet: &Slot<Share>,
-    duration: Option<&At<Duration>>,
+    duration: Option<&Located<Duration>>,
     reader: &mut Reader,
-) -> Option<Stretch> {
-    if let (Some(steady), Some(_)) = (written.good(), of_fleet.good()) {
-        let what = "cannot be combined with `at_most_of_fleet`, which needs no baseline";
-        reader.unfit(steady, what, None);
+) -> Option<TimeRange> {
+    if let (Some(steady), Some(_)) = (raw.valid(), of_fleet.valid()) {
+        let message = "cannot be combined with `at_most_of_fleet`, which needs no baseline";
+        reader.report_at(steady, message, None);
     }
-    match written.optional()? {
-        None => Some(Stretch::default()),
-        Some(steady) => Stretch::from_written(steady.from, steady.to, duration, reader),
+    match raw.optional()? {
+        None => Some(TimeRange::default()),
+        Some(steady) => TimeRange::from_raw(steady.from, steady.to, duration, reader),
     }
 }
 
-/// The one limit of several that is written; none where the expectation has no such key.
-fn limit<T: Ranged>(
-    place: &At<()>,
+/// Returns the single limit that is set. An argument is `None` if the expectation has no such key.
+fn parse_limit<T: Bounded>(
+    location: &Located<()>,
     at_least: Option<Slot<T>>,
     at_most: Option<Slot<T>>,
     exactly: Option<Slot<T>>,
@@ -847,97 +828,102 @@ fn limit<T: Ranged>(
     let keys = keys
         .into_iter()
         .filter_map(|(key, slot)| Some((key, slot?)));
-    let limit = only(place, keys.collect(), reader)?;
-    let always_holds = match &limit {
-        Limit::AtLeast(least) => least.is_least(),
-        Limit::AtMost(most) => most.is_most(),
+    let limit = exactly_one(location, keys.collect(), reader)?;
+    let always_passes = match &limit {
+        Limit::AtLeast(min) => min.is_min(),
+        Limit::AtMost(max) => max.is_max(),
         Limit::Exactly(_) => false,
     };
-    tell_if_always_held(always_holds, place, reader);
+    check_can_fail(always_passes, location, reader);
     Some(limit)
 }
 
-/// Tells a share of at least nothing.
-fn tell_least(share: &Slot<Share>, reader: &mut Reader) {
-    if let Some(share) = share.good() {
-        tell_if_always_held(share.value.is_least(), share, reader);
+/// Reports a minimum share of zero.
+fn check_nonzero_share(share: &Slot<Share>, reader: &mut Reader) {
+    if let Some(share) = share.valid() {
+        check_can_fail(share.value.is_min(), share, reader);
     }
 }
 
-/// Tells a limit that nothing can break.
-fn tell_if_always_held<T>(always_holds: bool, at: &At<T>, reader: &mut Reader) {
-    if always_holds {
-        let what = "can never fail";
-        reader.unfit(at, what, None);
+/// Reports a limit that can never fail.
+fn check_can_fail<T>(always_passes: bool, at: &Located<T>, reader: &mut Reader) {
+    if always_passes {
+        let message = "can never fail";
+        reader.report_at(at, message, None);
     }
 }
 
-/// Numbers that have a least or a most.
-trait Ranged {
-    /// Whether none is less.
-    fn is_least(&self) -> bool;
+/// A numeric type with a minimum or a maximum value.
+trait Bounded {
+    fn is_min(&self) -> bool;
 
-    /// Whether none is more.
-    fn is_most(&self) -> bool {
+    fn is_max(&self) -> bool {
         false
     }
 }
 
-impl Ranged for written::Number {
-    fn is_least(&self) -> bool {
+impl Bounded for raw::Number {
+    fn is_min(&self) -> bool {
         self.get() == 0
     }
 }
 
-impl Ranged for Rate {
-    fn is_least(&self) -> bool {
+impl Bounded for Rate {
+    fn is_min(&self) -> bool {
         false
     }
 }
 
-impl Ranged for Share {
-    fn is_least(&self) -> bool {
+impl Bounded for Share {
+    fn is_min(&self) -> bool {
         *self == Share::NONE
     }
 
-    fn is_most(&self) -> bool {
+    fn is_max(&self) -> bool {
         *self == Share::ALL
     }
 }
 
-impl Ranged for Headcount {
-    fn is_least(&self) -> bool {
+impl Bounded for Headcount {
+    fn is_min(&self) -> bool {
         *self == Headcount::Count(0)
     }
 
-    fn is_most(&self) -> bool {
+    fn is_max(&self) -> bool {
         *self == Headcount::All
     }
 }
 
-/// The one limit that is written of these.
-fn only<T>(place: &At<()>, keys: Vec<(&str, Slot<T>)>, reader: &mut Reader) -> Option<T> {
-    if keys.iter().any(|(_, slot)| slot.is_bad()) {
+/// Returns the value of the one key that is set, and reports an error unless there is exactly one.
+fn exactly_one<T>(
+    location: &Located<()>,
+    keys: Vec<(&str, Slot<T>)>,
+    reader: &mut Reader,
+) -> Option<T> {
+    if keys.iter().any(|(_, slot)| slot.is_invalid()) {
         return None;
     }
-    let due: Vec<&str> = keys.iter().map(|(key, _)| *key).collect();
-    let mut written = keys.into_iter().filter_map(|(_, slot)| slot.value());
-    match (written.next(), written.next()) {
+    let expected_keys: Vec<&str> = keys.iter().map(|(key, _)| *key).collect();
+    let mut raw = keys.into_iter().filter_map(|(_, slot)| slot.value());
+    match (raw.next(), raw.next()) {
         (Some(limit), None) => Some(limit),
         (None, _) => {
-            let what = format!("has no limit: expected {}", listed(&due));
-            reader.unfit(place, what, None);
+            let message = format!(
+                "has no limit: expected {}",
+                join_alternatives(&expected_keys)
+            );
+            reader.report_at(location, message, None);
             None
         }
         (Some(_), Some(_)) => {
-            let what = "has several limits: write an expectation for each";
-            reader.unfit(place, what, None);
+            let message = "has several limits: write an expectation for each";
+            reader.report_at(location, message, None);
             None
         }
     }
 }
 
-word!(
+impl_keyword!(
     Time,
     "time",
     vec![
@@ -948,21 +934,21 @@ word!(
     ]
 );
 
-impl Written for Headcount {
+impl FromToml for Headcount {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::String(text) if text == "all" => Some(Headcount::All),
             DeValue::String(text) => {
-                let what = format!("unknown value `{}`", shown(text));
-                reader.wrong(node, what, Some(suggest(text, ["all"])));
+                let message = format!("unknown value `{}`", sanitize(text));
+                reader.report(node, message, Some(suggest(text, ["all"])));
                 None
             }
-            _ => written::Number::read(node, reader).map(|count| Headcount::Count(count.get())),
+            _ => raw::Number::read(node, reader).map(|count| Headcount::Count(count.get())),
         }
     }
 
     fn schema() -> Value {
-        json!({ "oneOf": [written::Number::schema(), { "const": "all" }] })
+        json!({ "oneOf": [raw::Number::schema(), { "const": "all" }] })
     }
 }
 
@@ -998,25 +984,26 @@ mod tests {
     }
 
     impl Run {
-        fn nothing() -> Self {
+        fn empty() -> Self {
             Run {
                 recorder: Recorder::new(WINDOW),
                 fleet: Fleet::default(),
             }
         }
 
-        /// 99 syncs that end well after 5 ms, one that the portal took for a replay, all started 2 ms late, in seconds 10
-        /// to 109; a storm of 50 enrollments before; nine of ten agents enrolled; two documents, the second not everywhere.
-        fn usual() -> Self {
-            let mut run = Run::nothing();
+        /// 99 syncs that succeed after 5 ms and one that is rejected as a replay, all started 2 ms
+        /// late, in seconds 10 to 109. A burst of 50 enrollments precedes them. Nine of ten agents
+        /// are enrolled, and the second of two documents misses one agent.
+        fn typical() -> Self {
+            let mut run = Run::empty();
             for second in 0..100_u64 {
                 let outcome = if second == 50 { REPLAYED } else { Outcome::Ok };
                 run.request(Endpoint::Sync, outcome, 10 + second, 5);
-                // Nine of ten are well, and one fewer from 70 s on.
-                let (at, well) = (Micros::from_seconds(10 + second), 9 - second / 60);
-                run.recorder.gauge(Gauge::Healthy, at, well);
+                // Nine of ten agents are healthy, and eight from 70 s on.
+                let (at, healthy) = (Micros::from_seconds(10 + second), 9 - second / 60);
+                run.recorder.gauge(Gauge::Healthy, at, healthy);
                 run.recorder.gauge(Gauge::InFlight, at, second / 60);
-                run.recorder.gauge(Gauge::Down, at, 10 - well);
+                run.recorder.gauge(Gauge::Down, at, 10 - healthy);
             }
             for _ in 0..50 {
                 run.request(Endpoint::Enroll, Outcome::Ok, 1, 700);
@@ -1030,8 +1017,8 @@ mod tests {
             }
             run.fleet.convergence.owed = 20;
             for seconds in 1..=19 {
-                let reached = &mut run.fleet.convergence.reached;
-                reached.record(Micros::from_seconds(seconds));
+                let latencies = &mut run.fleet.convergence.reached;
+                latencies.record(Micros::from_seconds(seconds));
             }
             run.fleet.syncs.missing.record(Micros::ZERO, node(4));
             for _ in 0..8 {
@@ -1061,7 +1048,7 @@ mod tests {
             });
         }
 
-        fn judge(&self, expected: Expected) -> Evaluation {
+        fn evaluate(&self, expected: Expected) -> Evaluation {
             let mut recorder = self.recorder.clone();
             let recorded = recorder.metrics();
             let evidence = Evidence {
@@ -1080,7 +1067,7 @@ mod tests {
                 allow_empty: false,
                 agents: self.fleet.agents,
             };
-            expectation.judge(&evidence)
+            expectation.evaluate(&evidence)
         }
     }
 
@@ -1091,7 +1078,7 @@ mod tests {
             outcome: Outcome::Ok,
             percentile,
             at_most: Duration::from_millis(at_most_ms),
-            during: Stretch::default(),
+            during: TimeRange::default(),
         }
     }
 
@@ -1099,11 +1086,12 @@ mod tests {
         Share::new(share).unwrap()
     }
 
-    /// One row for each kind of expectation: what holds, what does not by a little, and how the line reads.
+    /// One row per kind of expectation: a passing limit, a narrowly failing one, and the failure
+    /// message.
     fn rows() -> Vec<(Expected, Expected, &'static str)> {
         use Limit::{AtLeast, AtMost, Exactly};
-        let second = Duration::from_secs;
-        let during = Stretch::default();
+        let secs = Duration::from_secs;
+        let during = TimeRange::default();
         let count = |limit| Expected::Count {
             endpoint: Some(Endpoint::Sync),
             outcome: REPLAYED,
@@ -1123,7 +1111,7 @@ mod tests {
         };
         let converged = |within| Expected::Convergence {
             share: share(0.9),
-            within: second(within),
+            within: secs(within),
         };
         let saved = |state, limit| Expected::Operations {
             kind: OperationKind::SnapshotSave,
@@ -1142,7 +1130,7 @@ mod tests {
         };
         let stale = |at_most| Expected::Staleness {
             percentile: 100.0,
-            at_most: second(at_most),
+            at_most: secs(at_most),
             during,
         };
         vec![
@@ -1229,68 +1217,72 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_expectation_holds_and_fails_at_its_limit() {
-        let run = Run::usual();
-        for (holds, fails, line) in rows() {
-            let held = run.judge(holds);
-            assert_eq!(held.verdict, Verdict::Pass, "{held}");
-            let failed = run.judge(fails);
+    fn each_kind_passes_and_fails_at_its_limit() {
+        let run = Run::typical();
+        for (passing, failing, line) in rows() {
+            let passed = run.evaluate(passing);
+            assert_eq!(passed.verdict, Verdict::Pass, "{passed}");
+            let failed = run.evaluate(failing);
             assert_eq!(failed.to_string(), format!("fail    {line}"));
         }
-        let mut doubled = Run::usual();
+        let mut duplicated = Run::typical();
         let duplicates = |at_most| Expected::DuplicateIdentities { at_most };
-        assert_eq!(doubled.judge(duplicates(0)).verdict, Verdict::Pass);
-        doubled.fleet.duplicate_identities = 1;
+        assert_eq!(duplicated.evaluate(duplicates(0)).verdict, Verdict::Pass);
+        duplicated.fleet.duplicate_identities = 1;
         assert_eq!(
-            doubled.judge(duplicates(0)).to_string(),
+            duplicated.evaluate(duplicates(0)).to_string(),
             "fail    no agent has a duplicate identity: 1 (at the end)"
         );
     }
 
-    // case L18: nothing to judge is never a pass.
+    // case L18: an expectation without data never passes.
     #[test]
-    fn without_data_there_is_no_pass() {
-        let run = Run::nothing();
+    fn missing_data_never_passes() {
+        let run = Run::empty();
         let duplicates = Expected::DuplicateIdentities { at_most: 0 };
         let rows = rows()
             .into_iter()
-            .flat_map(|(holds, fails, _)| [holds, fails]);
+            .flat_map(|(passing, failing, _)| [passing, failing]);
         for expected in rows.chain([duplicates]) {
-            let judgement = run.judge(expected);
-            assert_eq!(judgement.verdict, Verdict::NoData, "{judgement}");
-            assert_eq!(judgement.figure, None, "{judgement}");
+            let evaluation = run.evaluate(expected);
+            assert_eq!(evaluation.verdict, Verdict::NoData, "{evaluation}");
+            assert_eq!(evaluation.figure, None, "{evaluation}");
         }
     }
 
-    // case L10: what timed out is in no percentile of the successes, and in the share of what failed.
+    // case L10: timeouts count in the failure share, but not in the percentiles of successes.
     #[test]
-    fn a_time_out_is_seen_where_it_belongs() {
-        let mut run = Run::usual();
+    fn timeouts_count_as_failures_not_as_latency() {
+        let mut run = Run::typical();
         for _ in 0..100 {
             run.request(Endpoint::Sync, Outcome::TimedOutAnswer, 60, 30_000);
         }
         let ok = latency_of(Time::Response, 100.0, 5);
-        assert_eq!(run.judge(ok).verdict, Verdict::Pass);
+        assert_eq!(run.evaluate(ok).verdict, Verdict::Pass);
         let failed = Expected::Share {
             endpoint: Endpoint::Sync,
             outcome: Outcome::TimedOutAnswer,
             limit: Limit::Exactly(share(0.5)),
-            during: Stretch::default(),
+            during: TimeRange::default(),
         };
-        assert_eq!(run.judge(failed).verdict, Verdict::Pass);
+        assert_eq!(run.evaluate(failed).verdict, Verdict::Pass);
     }
 
-    // A portal that holds every request lets none succeed.
+    // A portal that stalls every request has a throughput of zero.
     #[test]
-    fn where_nothing_ends_nothing_succeeds() {
+    fn stalled_requests_give_zero_throughput() {
         let throughput = |limit| Expected::Throughput {
             endpoint: Endpoint::Sync,
             limit,
-            during: Stretch::default(),
+            during: TimeRange::default(),
         };
-        let mut run = Run::nothing();
-        let asked = [Limit::AtLeast(1.0), Limit::AtMost(1.0)].map(throughput);
-        let verdicts = |run: &Run| asked.clone().map(|asked| run.judge(asked).verdict);
+        let mut run = Run::empty();
+        let expectations = [Limit::AtLeast(1.0), Limit::AtMost(1.0)].map(throughput);
+        let verdicts = |run: &Run| {
+            expectations
+                .clone()
+                .map(|expected| run.evaluate(expected).verdict)
+        };
         assert_eq!(verdicts(&run), [Verdict::NoData; 2]);
         run.recorder
             .planned(Endpoint::Sync, Micros::from_seconds(20));
@@ -1300,9 +1292,9 @@ mod tests {
     }
 
     #[test]
-    fn who_broke_it_is_named_beside_the_moment() {
-        let mut run = Run::usual();
-        let during = Stretch::default();
+    fn failure_names_time_and_agents() {
+        let mut run = Run::typical();
+        let during = TimeRange::default();
         let none = Expected::Count {
             endpoint: Some(Endpoint::Sync),
             outcome: REPLAYED,
@@ -1315,35 +1307,35 @@ mod tests {
             limit: Limit::AtLeast(Share::ALL),
             during,
         };
-        let begin = Stretch {
+        let until_90s = TimeRange {
             to: Some(Duration::from_secs(90)),
             ..during
         };
-        let none_in_part = Expected::Count {
+        let none_in_range = Expected::Count {
             endpoint: None,
             outcome: REPLAYED,
             limit: Limit::AtMost(0),
-            during: begin,
+            during: until_90s,
         };
-        run.recorder = (run.recorder).with_windows(none_in_part.excerpt(WINDOW));
+        run.recorder = (run.recorder).with_windows(none_in_range.excerpt(WINDOW));
         run.request(Endpoint::Sync, REPLAYED, 60, 5);
         let fast = latency_of(Time::Response, 100.0, 4);
-        let well = |limit| Expected::Agents {
+        let healthy = |limit| Expected::Agents {
             state: Gauge::Healthy,
             limit,
             during,
         };
-        for (expected, broken) in [
+        for (expected, suffix) in [
             (none, ", broken first at 60 s, by n-7"),
             (all, ", broken first at 60 s, by n-8"),
-            (none_in_part, ", broken first at 60 s, by n-9"),
+            (none_in_range, ", broken first at 60 s, by n-9"),
             (fast, ", by n-10"),
             (
-                well(Limit::AtLeast(share(0.81))),
+                healthy(Limit::AtLeast(share(0.81))),
                 ", broken first at 70 s, by n-11",
             ),
             (
-                well(Limit::AtMost(share(0.89))),
+                healthy(Limit::AtMost(share(0.89))),
                 ", broken first at 10 s, by n-12",
             ),
             (
@@ -1362,50 +1354,50 @@ mod tests {
                 ", broken first at 33 s, by n-14",
             ),
         ] {
-            let unwanted = expected.unwanted(WINDOW).unwrap();
-            let mut offenders = Offenders::of(unwanted);
+            let criterion = expected.violation_criterion(WINDOW).unwrap();
+            let mut offenders = Offenders::of(criterion);
             let number = 7 + run.fleet.unwanted.len() as u64;
             let at = Micros::from_seconds(33);
             offenders.agents.record_at(at, Micros::ZERO, node(number));
             run.fleet.unwanted.push(offenders);
-            let told = run.judge(expected).to_string();
-            assert!(told.ends_with(broken), "{told}");
+            let message = run.evaluate(expected).to_string();
+            assert!(message.ends_with(suffix), "{message}");
         }
     }
 
     #[test]
-    fn what_was_cut_off_counts_in_no_share() {
-        let mut run = Run::nothing();
+    fn shares_exclude_aborted_requests() {
+        let mut run = Run::empty();
         run.request(Endpoint::Sync, Outcome::Aborted, 60, 1);
         let all_ok = Expected::Share {
             endpoint: Endpoint::Sync,
             outcome: Outcome::Ok,
             limit: Limit::AtLeast(Share::ALL),
-            during: Stretch::default(),
+            during: TimeRange::default(),
         };
-        assert_eq!(run.judge(all_ok.clone()).verdict, Verdict::NoData);
+        assert_eq!(run.evaluate(all_ok.clone()).verdict, Verdict::NoData);
         run.request(Endpoint::Sync, Outcome::Ok, 60, 5);
-        assert_eq!(run.judge(all_ok).verdict, Verdict::Pass);
+        assert_eq!(run.evaluate(all_ok).verdict, Verdict::Pass);
     }
 
     #[test]
-    fn counts_are_of_the_whole_run_and_of_all_endpoints_if_none_is_named() {
-        let run = Run::usual();
+    fn counts_default_to_whole_run_and_all_endpoints() {
+        let run = Run::typical();
         let ok = |endpoint, count| Expected::Count {
             endpoint,
             outcome: Outcome::Ok,
             limit: Limit::Exactly(count),
-            during: Stretch::default(),
+            during: TimeRange::default(),
         };
         for (endpoint, count) in [
             (Some(Endpoint::Enroll), 50),
             (Some(Endpoint::Sync), 99),
             (None, 149),
         ] {
-            let judgement = run.judge(ok(endpoint, count));
-            assert_eq!(judgement.verdict, Verdict::Pass, "{judgement}");
+            let evaluation = run.evaluate(ok(endpoint, count));
+            assert_eq!(evaluation.verdict, Verdict::Pass, "{evaluation}");
         }
-        let never_called = run.judge(ok(Some(Endpoint::RotateKey), 0));
+        let never_called = run.evaluate(ok(Some(Endpoint::RotateKey), 0));
         assert_eq!(never_called.verdict, Verdict::NoData);
     }
 }

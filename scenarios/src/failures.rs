@@ -15,7 +15,7 @@ const FLEET_SHARE: f64 = 0.1;
 /// A healthy run can end while this many requests are in flight, however small its fleet.
 const IN_FLIGHT_TOLERATED: u64 = 2;
 
-/// One clause for each kind of widespread failure; none for a healthy run.
+/// Returns one clause for each kind of widespread failure. The list is empty for a healthy run.
 pub(crate) fn describe(result: &RunResult) -> Vec<String> {
     let mut clauses = Vec::from_iter(failed_requests(result));
     let agents = result.fleet.agents as f64;
@@ -66,7 +66,7 @@ fn failed_requests(result: &RunResult) -> Option<String> {
             .map(|it| result.account.endpoint(it.endpoint).ended[outcome])
             .sum()
     };
-    let commonest = Outcome::all()
+    let most_frequent = Outcome::all()
         .iter()
         .filter(|it| !it.is_success() && **it != Outcome::Aborted && count(**it) > 0)
         .max_by_key(|it| count(**it))?;
@@ -82,7 +82,7 @@ fn failed_requests(result: &RunResult) -> Option<String> {
         })
         .collect();
     Some(format!(
-        "{} requests failed (most often `{commonest}`)",
+        "{} requests failed (most often `{most_frequent}`)",
         counts.join(", ")
     ))
 }

@@ -1,15 +1,15 @@
-//! What goes wrong, as data: one type of rule, which scenario files, the control API and the command line all write alike.
+//! Fault rules, in the format that scenario files, the control API and the command line share.
 //!
-//! - [`kind`]: everything that can go wrong.
-//! - this file: a [`FaultRule`], whom it meets and how often.
-//! - [`board`]: the rules in force, and the one function that decides whom they strike.
-//! - [`profile`]: rules that a portal begins with.
+//! - [`kind`]: the kinds of fault.
+//! - This file: [`FaultRule`], which selects the affected agents and the frequency.
+//! - [`rules`]: the active rules, and the decision whether one triggers.
+//! - [`profile`]: the rules with which a portal starts.
 //!
-//! Nothing here does anything: portal, wire and nodes do what a [`Fault`] says.
+//! This module only describes faults. The portal, the transport and the nodes inject them.
 
-pub mod board;
 pub mod kind;
 pub mod profile;
+pub mod rules;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,17 +22,17 @@ use record::result::Protocol;
 use serde_json::Value;
 use toml::de::DeValue;
 
-pub use board::{Board, FaultId, InForce, Meeting, Struck};
 pub use kind::Fault;
 use kind::{Bit, Cut, Http, Json};
 pub use profile::Profile;
+pub use rules::{ActiveRule, FaultContext, FaultId, FaultRules, TriggeredFault};
 
 use crate::form::leaf::{ByName, Count, Name, Positive, Span, as_json, duration_text};
-use crate::form::{At, Keyed as _, Node, Reader, Written, syntax, table};
-use crate::mistake::{Found, Mistakes, Origin, Suggestion, shown};
+use crate::form::{FromToml, Keyed as _, Located, Node, Reader, syntax, table};
 use crate::node::Cost;
 use crate::population::{Population, protocol_of};
 use crate::share::Share;
+use crate::validation::{Origin, PendingError, Suggestion, ValidationErrors, sanitize};
 
 /// A number of requests.
 type Requests = Count<1, 1_000_000_000>;
@@ -50,13 +50,13 @@ table! {
         /// The maximum number of injections per agent. Default: unlimited.
         times: Option<u64> as Requests, maybe;
         /// How long the rule is active, or "until_cleared". Default 10m.
-        lasts: Lasting as Lasting, or(Lasting::For(FORGOTTEN));
+        lasts: RuleDuration as RuleDuration, or(RuleDuration::For(DEFAULT_DURATION));
     }
     checked by check
 }
 
 table! {
-    /// Whom a rule strikes: all that is written must be so.
+    /// The conditions under which a rule triggers. All that are set must match.
     #[derive(Debug, Clone, PartialEq, Default)]
     pub struct When {
         /// Requests to this endpoint.
@@ -66,9 +66,9 @@ table! {
         /// This agent.
         agent: Option<AgentId> as AgentId, maybe;
         /// One or more node names. A trailing * matches any suffix, and a trailing # a number.
-        node: Option<Names> as Names, maybe;
+        node: Option<NamePatterns> as NamePatterns, maybe;
         /// Cluster IDs, with the same patterns as `node`.
-        cluster: Option<Names> as Names, maybe;
+        cluster: Option<NamePatterns> as NamePatterns, maybe;
         /// Nodes of populations with all of these labels. Scenarios only.
         label: Option<BTreeMap<String, String>> as ByName<String>, maybe;
         /// A random but fixed share of the agents, approximately this large.
@@ -87,56 +87,56 @@ table! {
     }
 }
 
-/// What a fault happens to; it says by what a rule can pick.
+/// The place at which a fault is injected. It determines which keys of `when` apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Site {
-    /// A connection to the portal, before anybody knows whose it is.
+pub enum FaultSite {
+    /// A new connection to the portal, before the agent is known.
     Connection,
-    /// A request at the portal, and its answer.
+    /// A request at the portal, and its response.
     Request,
     /// A request as it leaves its node.
     Departure,
     /// A task of a node.
     Task,
-    /// A program or an image that a node fetches.
+    /// A binary or image that a node downloads.
     Fetch,
     /// A file that a node writes.
     File,
-    /// A node's start.
+    /// A node's boot.
     Start,
-    /// The Kubernetes API of a cluster, for as long as the rule is in force.
+    /// The Kubernetes API of a cluster, while the rule is active.
     Api,
-    /// What runs on a node, for as long as the rule is in force.
+    /// The workloads on a node, while the rule is active.
     Pods,
-    /// A node's clock, for as long as the rule is in force.
+    /// A node's clock, while the rule is active.
     NodeClock,
 }
 
-impl Site {
-    /// Whether it is a node's, and so nothing that a portal can do.
+impl FaultSite {
+    /// Whether the fault is injected at a node, which a portal cannot do.
     pub fn is_at_node(self) -> bool {
         !matches!(self, Self::Connection | Self::Request)
     }
 
-    /// Whether it is a state and no occasion: it is so or not, and cannot be counted.
-    fn is_state(self) -> bool {
+    /// Whether the fault is a continuous state instead of a series of countable events.
+    fn is_continuous(self) -> bool {
         matches!(self, Self::Api | Self::Pods | Self::NodeClock)
     }
 }
 
 impl Fault {
-    /// What it happens to.
-    pub fn site(&self) -> Site {
+    /// Where the fault is injected.
+    pub fn site(&self) -> FaultSite {
         match self {
-            Self::Refuse | Self::Tls(_) => Site::Connection,
-            Self::Partition => Site::Departure,
-            Self::Task(_) | Self::Crash(_) => Site::Task,
-            Self::Fetch(_) => Site::Fetch,
-            Self::Disk(_) => Site::File,
-            Self::BootDelay(_) => Site::Start,
-            Self::ApiDown => Site::Api,
-            Self::Unhealthy => Site::Pods,
-            Self::NodeClock(_) => Site::NodeClock,
+            Self::Refuse | Self::Tls(_) => FaultSite::Connection,
+            Self::Partition => FaultSite::Departure,
+            Self::Task(_) | Self::Crash(_) => FaultSite::Task,
+            Self::Fetch(_) => FaultSite::Fetch,
+            Self::Disk(_) => FaultSite::File,
+            Self::BootDelay(_) => FaultSite::Start,
+            Self::ApiDown => FaultSite::Api,
+            Self::Unhealthy => FaultSite::Pods,
+            Self::NodeClock(_) => FaultSite::NodeClock,
             Self::Revoke
             | Self::Pause
             | Self::Delay(_)
@@ -157,11 +157,11 @@ impl Fault {
             | Self::Document(_)
             | Self::Operation(_)
             | Self::Manifest(_)
-            | Self::Snapshot(_) => Site::Request,
+            | Self::Snapshot(_) => FaultSite::Request,
         }
     }
 
-    /// How much of the answer is sent, where this ends the connection.
+    /// The point at which the response is cut off, if this fault does so.
     pub fn cut(&self) -> Option<Cut> {
         match self {
             Self::Reset(cut) | Self::Close(cut) | Self::Hang(cut) => Some(*cut),
@@ -169,9 +169,9 @@ impl Fault {
         }
     }
 
-    /// The same with a place in the answer where that is left to chance; nothing where it is not. `draw` is a number from 0 to
-    /// 1, below 1.
-    fn placed(&self, draw: f64) -> Option<Self> {
+    /// Resolves an `anywhere` position using `draw`, which is in `[0, 1)`. `None` if the fault has
+    /// no random position.
+    fn with_random_position(&self, draw: f64) -> Option<Self> {
         let share = Share::new(draw)?;
         match self {
             Self::Reset(Cut::Anywhere) => Some(Self::Reset(Cut::Part(share))),
@@ -182,27 +182,32 @@ impl Fault {
         }
     }
 
-    /// Whether nobody can see anything of another fault of the same request behind this one.
-    fn hides(&self, other: &Self) -> bool {
-        let is_instead = matches!(other, Self::Problem(_) | Self::Page(_) | Self::Redirect(_));
-        let is_said = matches!(
+    /// Whether this fault makes `other` unobservable when both affect the same request.
+    fn masks(&self, other: &Self) -> bool {
+        let replaces_response =
+            matches!(other, Self::Problem(_) | Self::Page(_) | Self::Redirect(_));
+        let alters_content = matches!(
             other,
             Self::Document(_) | Self::Operation(_) | Self::Manifest(_) | Self::Snapshot(_)
         );
-        let is_written = matches!(
+        let alters_encoding = matches!(
             other,
             Self::ContentType(_) | Self::Json(_) | Self::DateOffsetMs(_)
         );
         match (self, self.cut()) {
-            // Not a byte is sent. What comes before there is an answer has happened all the same.
+            // No response is sent, but faults that act before the response still take effect.
             (_, Some(Cut::Before | Cut::After)) => !matches!(
                 other,
                 Self::Revoke | Self::Pause | Self::Delay(_) | Self::Clock(_)
             ),
             (Self::Problem(problem), _) => {
-                is_instead || is_said || (problem.empty && matches!(other, Self::Json(_)))
+                replaces_response
+                    || alters_content
+                    || (problem.empty && matches!(other, Self::Json(_)))
             }
-            (Self::Page(_) | Self::Redirect(_), _) => is_instead || is_said || is_written,
+            (Self::Page(_) | Self::Redirect(_), _) => {
+                replaces_response || alters_content || alters_encoding
+            }
             (Self::Snapshot(_), _) => matches!(other, Self::Snapshot(_)),
             (Self::Http(Http::NoDate), _) => matches!(other, Self::DateOffsetMs(_)),
             (Self::Framing(_), _) => *other == Self::Http(Http::Chunked),
@@ -210,9 +215,9 @@ impl Fault {
         }
     }
 
-    /// Why it does nothing to anybody, as it is written; nothing where it does.
-    fn is_nothing(&self) -> Option<&'static str> {
-        let is_nothing = match self {
+    /// The reason why the fault's parameters have no effect, if so.
+    fn no_effect_reason(&self) -> Option<&'static str> {
+        let is_zero = match self {
             Self::Delay(cost) | Self::BootDelay(cost) => *cost == Cost::Fixed(Duration::ZERO),
             Self::Clock(clock) | Self::NodeClock(clock) => {
                 (clock.offset_ms, clock.drift_ppm) == (0, 0)
@@ -220,7 +225,7 @@ impl Fault {
             Self::DateOffsetMs(offset_ms) => *offset_ms == 0,
             _ => false,
         };
-        if is_nothing {
+        if is_zero {
             return Some("all values are zero, so it has no effect");
         }
         match self {
@@ -238,20 +243,21 @@ impl Fault {
         }
     }
 
-    /// How it is written: `reset`.
+    /// The fault's key in a scenario file, such as `reset`.
     pub fn name(&self) -> &'static str {
         self.key()
     }
 
-    /// Whether it can do anything to requests to an endpoint; to none where they go to no endpoint.
-    fn is_of(&self, endpoint: Option<Endpoint>) -> bool {
+    /// Whether the fault can affect requests to `endpoint`. `None` is a request that matches no
+    /// endpoint.
+    fn applies_to(&self, endpoint: Option<Endpoint>) -> bool {
         match self {
             Self::Document(_) | Self::Operation(_) => endpoint == Some(Endpoint::Sync),
             Self::Manifest(_) => endpoint == Some(Endpoint::Manifest),
             Self::Snapshot(_) => endpoint == Some(Endpoint::CheckIn),
-            // Who enrolls has no identity yet.
+            // An agent that is enrolling has no identity to revoke.
             Self::Revoke => !matches!(endpoint, None | Some(Endpoint::Enroll | Endpoint::CheckIn)),
-            // No other answer says what time it is.
+            // Only these responses contain the portal's time.
             Self::Json(Json::Milliseconds) => {
                 matches!(endpoint, Some(Endpoint::Enroll | Endpoint::Sync))
             }
@@ -259,60 +265,63 @@ impl Fault {
         }
     }
 
-    /// Whether it is known how often it strikes. At an address that is closed nobody is there to count.
+    /// Whether injections are counted. Connections to a closed port cannot be.
     pub fn is_counted(&self) -> bool {
         *self != Self::Refuse
     }
 
-    /// Why a rule with this fault cannot pick by something; nothing where it can.
-    fn is_not_picked_by(&self, picks: Picks) -> Option<&'static str> {
+    /// The reason why a rule with this fault cannot use `selector`, if so.
+    fn unsupported_reason(&self, selector: Selector) -> Option<&'static str> {
         const UNKNOWN: &str = "the agent and endpoint are unknown when a connection opens";
         const NODE: &str = "node faults select by node name";
         const STATE: &str = "it applies continuously while the rule is active";
         let site = self.site();
-        match (site, picks) {
-            // An address is closed for everybody or for nobody.
-            (Site::Connection, Picks::Chance) => (*self == Self::Refuse).then_some(UNKNOWN),
-            (Site::Connection, _) => Some(UNKNOWN),
-            (Site::Request | Site::Departure, Picks::Step) => Some("requests have no step"),
-            (Site::Request, _) => None,
-            (_, Picks::Agent) => Some(NODE),
-            (Site::Api, Picks::Node) => Some("a cluster's servers share one API"),
-            (Site::Departure, _) | (Site::Task, Picks::Step) => None,
-            (_, Picks::Endpoint) => Some("it does not affect requests"),
-            (_, Picks::Step) => Some("it does not affect steps"),
-            (_, Picks::Occasions | Picks::Chance) => site.is_state().then_some(STATE),
-            (_, Picks::Node | Picks::Cluster) => None,
+        match (site, selector) {
+            // A closed port affects all clients.
+            (FaultSite::Connection, Selector::Probability) => {
+                (*self == Self::Refuse).then_some(UNKNOWN)
+            }
+            (FaultSite::Connection, _) => Some(UNKNOWN),
+            (FaultSite::Request | FaultSite::Departure, Selector::Step) => {
+                Some("requests have no step")
+            }
+            (FaultSite::Request, _) => None,
+            (_, Selector::Agent) => Some(NODE),
+            (FaultSite::Api, Selector::Node) => Some("a cluster's servers share one API"),
+            (FaultSite::Departure, _) | (FaultSite::Task, Selector::Step) => None,
+            (_, Selector::Endpoint) => Some("it does not affect requests"),
+            (_, Selector::Step) => Some("it does not affect steps"),
+            (_, Selector::Sequence | Selector::Probability) => {
+                site.is_continuous().then_some(STATE)
+            }
+            (_, Selector::Node | Selector::Cluster) => None,
         }
     }
 }
 
-/// What a key of `when` picks by.
+/// The property by which a key of `when` selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Picks {
-    /// An agent's identity.
+enum Selector {
     Agent,
-    /// The names of nodes.
+    /// Node names.
     Node,
-    /// Clusters, or a part of all there are.
+    /// Cluster IDs, or a share of the fleet.
     Cluster,
-    /// An endpoint.
     Endpoint,
-    /// A step.
     Step,
-    /// The number of an occasion.
-    Occasions,
-    /// Chance, at each occasion.
-    Chance,
+    /// The sequence number of a request or another event.
+    Sequence,
+    /// A random draw for each event.
+    Probability,
 }
 
-/// Tells what a rule picks by and its fault cannot be picked by: it would never strike.
+/// Reports settings that do not apply to the rule's fault or would keep it from ever triggering.
 fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     let When {
         endpoint,
         step,
         agent,
-        node: of_node,
+        node: node_patterns,
         cluster,
         label,
         share,
@@ -322,113 +331,112 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
         probability,
         after: _,
     } = &rule.when;
-    let written = [
-        ("agent", Picks::Agent, agent.is_some()),
-        ("node", Picks::Node, of_node.is_some()),
-        ("cluster", Picks::Cluster, cluster.is_some()),
-        ("label", Picks::Node, label.is_some()),
-        ("share", Picks::Cluster, share.is_some()),
-        ("endpoint", Picks::Endpoint, endpoint.is_some()),
-        ("step", Picks::Step, step.is_some()),
-        ("from", Picks::Occasions, from.is_some()),
-        ("to", Picks::Occasions, to.is_some()),
-        ("every", Picks::Occasions, every.is_some()),
-        ("probability", Picks::Chance, probability.is_some()),
+    let keys = [
+        ("agent", Selector::Agent, agent.is_some()),
+        ("node", Selector::Node, node_patterns.is_some()),
+        ("cluster", Selector::Cluster, cluster.is_some()),
+        ("label", Selector::Node, label.is_some()),
+        ("share", Selector::Cluster, share.is_some()),
+        ("endpoint", Selector::Endpoint, endpoint.is_some()),
+        ("step", Selector::Step, step.is_some()),
+        ("from", Selector::Sequence, from.is_some()),
+        ("to", Selector::Sequence, to.is_some()),
+        ("every", Selector::Sequence, every.is_some()),
+        ("probability", Selector::Probability, probability.is_some()),
     ];
     let name = rule.fault.name();
-    let mut is_right = true;
-    for (key, picks, _) in written.into_iter().filter(|(_, _, is_there)| *is_there) {
-        if let Some(why) = rule.fault.is_not_picked_by(picks) {
-            let what = format!("`when.{key}` does not apply to `{name}`: {why}");
-            reader.wrong(node, what, None);
-            is_right = false;
+    let mut is_valid = true;
+    for (key, selector, _) in keys.into_iter().filter(|(_, _, is_set)| *is_set) {
+        if let Some(reason) = rule.fault.unsupported_reason(selector) {
+            let message = format!("`when.{key}` does not apply to `{name}`: {reason}");
+            reader.report(node, message, None);
+            is_valid = false;
         }
     }
-    if let Some(why) = rule.fault.is_nothing() {
-        reader.wrong(node, format!("`{name}`: {why}"), None);
-        is_right = false;
+    if let Some(reason) = rule.fault.no_effect_reason() {
+        reader.report(node, format!("`{name}`: {reason}"), None);
+        is_valid = false;
     }
     for (key, share) in [("share", share), ("probability", probability)] {
         if share.is_some_and(|share| share.get() == 0.0) {
-            let what = format!("`when.{key}` is 0: it would never trigger");
-            reader.wrong(node, what, None);
-            is_right = false;
+            let message = format!("`when.{key}` is 0: it would never trigger");
+            reader.report(node, message, None);
+            is_valid = false;
         }
     }
-    if rule.times.is_some() && rule.fault.site().is_state() {
-        let what = format!("`times` does not apply to `{name}`, which is continuous; use `lasts`");
-        reader.wrong(node, what, None);
-        is_right = false;
+    if rule.times.is_some() && rule.fault.site().is_continuous() {
+        let message =
+            format!("`times` does not apply to `{name}`, which is continuous; use `lasts`");
+        reader.report(node, message, None);
+        is_valid = false;
     }
     if rule.times.is_some() && rule.fault == Fault::Refuse {
-        let what = "`times` does not apply to `refuse`; use `lasts`";
-        reader.wrong(node, what, None);
-        is_right = false;
+        let message = "`times` does not apply to `refuse`; use `lasts`";
+        reader.report(node, message, None);
+        is_valid = false;
     }
-    if let Lasting::For(lasts) = rule.lasts
+    if let RuleDuration::For(lasts) = rule.lasts
         && rule.when.after >= lasts
     {
         let (after, lasts) = (duration_text(rule.when.after), duration_text(lasts));
-        let what = format!(
+        let message = format!(
             "`when.after` is {after}, but the rule expires after {lasts}: it would never trigger"
         );
-        reader.wrong(node, what, None);
-        is_right = false;
+        reader.report(node, message, None);
+        is_valid = false;
     }
     if let Some(endpoint) = endpoint
-        && !rule.fault.is_of(Some(*endpoint))
+        && !rule.fault.applies_to(Some(*endpoint))
     {
-        let what = format!("`{name}` does nothing to requests to {}", endpoint.label());
-        reader.wrong(node, what, None);
-        is_right = false;
+        let message = format!("`{name}` does nothing to requests to {}", endpoint.label());
+        reader.report(node, message, None);
+        is_valid = false;
     }
     let has_no_id = matches!(endpoint, Some(Endpoint::Enroll | Endpoint::CheckIn))
         || matches!(rule.fault, Fault::Snapshot(_));
     if agent.is_some() && has_no_id {
-        let what = "`when.agent` cannot match enrollments or check-ins, which carry no agent ID; use `when.node`";
-        reader.wrong(node, what, None);
-        is_right = false;
+        let message = "`when.agent` cannot match enrollments or check-ins, which carry no agent ID; use `when.node`";
+        reader.report(node, message, None);
+        is_valid = false;
     }
-    if label.is_some() && of_node.is_some() {
-        let what = "`when` names nodes twice, by `node` and by `label`";
-        reader.wrong(node, what, None);
-        is_right = false;
+    if label.is_some() && node_patterns.is_some() {
+        let message = "`when` names nodes twice, by `node` and by `label`";
+        reader.report(node, message, None);
+        is_valid = false;
     }
     if let (Some(from), Some(to)) = (from, to)
         && from > to
     {
-        let what = format!("`when` selects requests {from} to {to}, an empty range");
-        reader.wrong(node, what, None);
-        is_right = false;
+        let message = format!("`when` selects requests {from} to {to}, an empty range");
+        reader.report(node, message, None);
+        is_valid = false;
     }
-    is_right.then_some(())
+    is_valid.then_some(())
 }
 
-/// How long a rule is in force that says nothing about it.
-const FORGOTTEN: Duration = Duration::from_secs(600);
+/// The default for `lasts`, so that a forgotten rule eventually expires.
+const DEFAULT_DURATION: Duration = Duration::from_secs(600);
 
-/// How long a rule is in force.
+/// How long a rule is active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lasting {
-    /// So long.
+pub enum RuleDuration {
     For(Duration),
-    /// Until somebody clears it.
     UntilCleared,
 }
 
 const UNTIL_CLEARED: &str = "until_cleared";
 
-impl Written for Lasting {
+impl FromToml for RuleDuration {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::String(text) if text.as_ref() == UNTIL_CLEARED => Some(Self::UntilCleared),
-            // Whoever writes a word does not mean a number with a unit.
+            // Text without digits is more likely a misspelled keyword than a duration.
             DeValue::String(text) if !text.contains(|char: char| char.is_ascii_digit()) => {
-                let what = format!("`{}` is not a duration", shown(text));
-                let write = Suggestion::Write(format!(
+                let message = format!("`{}` is not a duration", sanitize(text));
+                let suggestion = Suggestion::Write(format!(
                     "\"{UNTIL_CLEARED}\", or a duration such as \"10m\""
                 ));
-                reader.wrong(node, what, Some(write));
+                reader.report(node, message, Some(suggestion));
                 None
             }
             _ => Positive::read(node, reader).map(|span| Self::For(span.0)),
@@ -440,76 +448,76 @@ impl Written for Lasting {
     }
 }
 
-/// One or several names, or how names begin.
+/// One or more name patterns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Names(Vec<Pattern>);
+pub struct NamePatterns(Vec<Pattern>);
 
-impl Names {
-    /// Whether a name is one of them.
-    pub fn mean(&self, name: &str) -> bool {
-        self.0.iter().any(|pattern| pattern.means(name))
+impl NamePatterns {
+    /// Whether any pattern matches `name`.
+    pub fn matches(&self, name: &str) -> bool {
+        self.0.iter().any(|pattern| pattern.matches(name))
     }
 
-    /// How many there are, where each is written out.
+    /// The number of names, if no pattern has a wildcard.
     fn count(&self) -> Option<u64> {
-        let is_one = |pattern: &Pattern| matches!(pattern, Pattern::Just(_));
-        self.0.iter().all(is_one).then_some(self.0.len() as u64)
+        let is_exact = |pattern: &Pattern| matches!(pattern, Pattern::Exact(_));
+        self.0.iter().all(is_exact).then_some(self.0.len() as u64)
     }
 }
 
-impl Written for Names {
+impl FromToml for NamePatterns {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let DeValue::Array(_) = node.value else {
             return Pattern::read(node, reader).map(|pattern| Self(vec![pattern]));
         };
-        let patterns = Vec::<At<Pattern>>::read(node, reader)?;
+        let patterns = Vec::<Located<Pattern>>::read(node, reader)?;
         if patterns.is_empty() {
-            reader.wrong(node, "is empty: the rule would never trigger", None);
+            reader.report(node, "is empty: the rule would never trigger", None);
             return None;
         }
         Some(Self(patterns.into_iter().map(|at| at.value).collect()))
     }
 
     fn schema() -> Value {
-        serde_json::json!({ "oneOf": [Pattern::schema(), Vec::<At<Pattern>>::schema()] })
+        serde_json::json!({ "oneOf": [Pattern::schema(), Vec::<Located<Pattern>>::schema()] })
     }
 }
 
-/// A name, or how names begin.
+/// An exact name or a prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Pattern {
-    /// This one.
-    Just(String),
-    /// All that begin so.
-    Begins(String),
-    /// All that begin so and go on with a number.
+    Exact(String),
+    /// A prefix followed by anything (`*`).
+    Prefix(String),
+    /// A prefix followed by a number (`#`).
     Numbered(String),
 }
 
 impl Pattern {
-    fn means(&self, name: &str) -> bool {
+    fn matches(&self, name: &str) -> bool {
         match self {
-            Self::Just(whole) => name == whole,
-            Self::Begins(start) => name.starts_with(start),
-            Self::Numbered(start) => name.strip_prefix(start.as_str()).is_some_and(|number| {
+            Self::Exact(exact) => name == exact,
+            Self::Prefix(prefix) => name.starts_with(prefix),
+            Self::Numbered(prefix) => name.strip_prefix(prefix.as_str()).is_some_and(|number| {
                 !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
             }),
         }
     }
 }
 
-impl Written for Pattern {
+impl FromToml for Pattern {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let text = String::read(node, reader)?;
-        let (start, pattern) = match (text.strip_suffix('*'), text.strip_suffix('#')) {
-            (Some(start), _) => (start, Self::Begins(start.to_owned())),
-            (None, Some(start)) => (start, Self::Numbered(start.to_owned())),
-            (None, None) => (text.as_str(), Self::Just(text.clone())),
+        let (prefix, pattern) = match (text.strip_suffix('*'), text.strip_suffix('#')) {
+            (Some(prefix), _) => (prefix, Self::Prefix(prefix.to_owned())),
+            (None, Some(prefix)) => (prefix, Self::Numbered(prefix.to_owned())),
+            (None, None) => (text.as_str(), Self::Exact(text.clone())),
         };
-        if start.contains(['*', '#']) || text.is_empty() {
-            let text = shown(&text);
-            let what = format!("`{text}` is not a valid name: * or # is allowed only at the end");
-            reader.wrong(node, what, None);
+        if prefix.contains(['*', '#']) || text.is_empty() {
+            let text = sanitize(&text);
+            let message =
+                format!("`{text}` is not a valid name: * or # is allowed only at the end");
+            reader.report(node, message, None);
             return None;
         }
         Some(pattern)
@@ -521,9 +529,9 @@ impl Written for Pattern {
 }
 
 impl FaultRule {
-    /// Whether all it can strike among so many agents may be spared by chance, where each gives the rule one occasion: once in
-    /// a thousand runs or more often.
-    pub fn may_spare(&self, agents: u64) -> bool {
+    /// Whether the probability that the rule never triggers exceeds 0.001, assuming one opportunity
+    /// for each of `agents`.
+    pub fn may_never_trigger(&self, agents: u64) -> bool {
         let When {
             agent,
             node,
@@ -533,50 +541,52 @@ impl FaultRule {
         } = &self.when;
         let named = match agent {
             Some(_) => Some(1),
-            None => node.as_ref().and_then(Names::count),
+            None => node.as_ref().and_then(NamePatterns::count),
         };
         let agents = named.map_or(agents, |named| named.min(agents));
-        let some = |share: &Option<Share>| share.map_or(1.0, Share::get);
-        let spares_one = 1.0 - some(share) * some(probability);
-        spares_one.powf(agents as f64) > 0.001
+        let fraction = |share: &Option<Share>| share.map_or(1.0, Share::get);
+        let miss_probability = 1.0 - fraction(share) * fraction(probability);
+        miss_probability.powf(agents as f64) > 0.001
     }
 
-    /// What those speak whom it can strike; none where all can be.
+    /// The protocol of the agents that the rule can affect, or `None` if it can affect both.
     pub(crate) fn protocol(&self) -> Option<Protocol> {
-        let is_of = |endpoint: &Endpoint| self.fault.is_of(Some(*endpoint));
-        let mut endpoints = Endpoint::ALL.iter().filter(|endpoint| is_of(endpoint));
+        let applies = |endpoint: &Endpoint| self.fault.applies_to(Some(*endpoint));
+        let mut endpoints = Endpoint::ALL.iter().filter(|endpoint| applies(endpoint));
         let first = endpoints.next().filter(|_| !self.fault.site().is_at_node());
         match (first, self.when.endpoint) {
-            // What happens to nodes happens to those of pbx-agent.
+            // Node faults apply only to the nodes of pbx-agent.
             (None, _) => Some(Protocol::Pbx),
             (_, Some(endpoint)) => Some(protocol_of(endpoint)),
             (Some(first), None) => {
                 let first = protocol_of(*first);
-                let is_one = endpoints.all(|endpoint| protocol_of(*endpoint) == first);
-                is_one.then_some(first)
+                let is_single_protocol = endpoints.all(|endpoint| protocol_of(*endpoint) == first);
+                is_single_protocol.then_some(first)
             }
         }
     }
 
-    /// Whether it leaves anything to chance.
-    pub fn is_of_chance(&self) -> bool {
-        let drawn = matches!(
+    /// Whether the rule uses randomness.
+    pub fn is_random(&self) -> bool {
+        let has_random_delay = matches!(
             &self.fault,
             Fault::Delay(cost) | Fault::BootDelay(cost) if !matches!(cost, Cost::Fixed(_))
         );
-        self.when.probability.is_some() || drawn || self.fault.placed(0.0).is_some()
+        self.when.probability.is_some()
+            || has_random_delay
+            || self.fault.with_random_position(0.0).is_some()
     }
 
     /// The JSON Schema of a rule.
     pub fn schema() -> Value {
-        <Self as Written>::schema()
+        <Self as FromToml>::schema()
     }
 
-    /// As a person would say it.
+    /// A human-readable description.
     pub fn text(&self) -> String {
         let lasts = match self.lasts {
-            Lasting::For(duration) => format!("for {}", duration_text(duration)),
-            Lasting::UntilCleared => "until it is cleared".to_owned(),
+            RuleDuration::For(duration) => format!("for {}", duration_text(duration)),
+            RuleDuration::UntilCleared => "until it is cleared".to_owned(),
         };
         let mut text = format!("fault `{}`: {}", self.name, self.fault.name());
         if let Some(endpoint) = self.when.endpoint {
@@ -589,20 +599,22 @@ impl FaultRule {
     }
 }
 
-/// A rule and how it was written: what others are shown and handed on.
+/// A rule together with its source form, which is used to display and forward it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Injection {
-    /// The rule.
     pub rule: FaultRule,
-    /// The same as JSON: the body of the control API.
+    /// The rule as JSON, which is also the request body for the control API.
     pub written: Value,
 }
 
-impl Written for Injection {
+impl FromToml for Injection {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let rule = FaultRule::read(node, reader)?;
-        let written = as_json(node, reader)?;
-        Some(Self { rule, written })
+        let json = as_json(node, reader)?;
+        Some(Self {
+            rule,
+            written: json,
+        })
     }
 
     fn schema() -> Value {
@@ -611,78 +623,77 @@ impl Written for Injection {
 }
 
 impl Injection {
-    /// The same rule with names of nodes in place of labels, for whoever knows no populations. `called` says what the nodes
-    /// of a population are called, as `when.node` has it.
+    /// Replaces `when.label` with `when.node`, for recipients that do not know the populations.
+    /// `node_pattern` maps a population's name to the pattern of its node names.
     #[must_use]
-    pub fn by_names(&self, populations: &[Population], called: impl Fn(&str) -> String) -> Self {
+    pub fn resolve_labels(
+        &self,
+        populations: &[Population],
+        node_pattern: impl Fn(&str) -> String,
+    ) -> Self {
         let Some(labels) = &self.rule.when.label else {
             return self.clone();
         };
-        let meant = populations.iter().filter(|it| it.has_labels(labels));
-        let names: Vec<String> = meant.map(|it| called(&it.name)).collect();
-        let mut written = self.written.clone();
-        if let Some(when) = written["when"].as_object_mut() {
+        let matching = populations.iter().filter(|it| it.has_labels(labels));
+        let names: Vec<String> = matching.map(|it| node_pattern(&it.name)).collect();
+        let mut json = self.written.clone();
+        if let Some(when) = json["when"].as_object_mut() {
             when.remove("label");
             when.insert("node".to_owned(), names.into());
         }
-        // A label that no population has is a mistake in its scenario.
-        Self::from_json(&written).unwrap_or_else(|_| self.clone())
+        // Scenario validation rejects labels that no population has.
+        Self::from_json(&json).unwrap_or_else(|_| self.clone())
     }
 
-    /// Reads a rule from TOML, as it stands behind `inject` in a scenario. `file` is what the mistakes call it.
-    ///
-    /// # Errors
-    /// Everything that is wrong with it.
-    pub fn parse(file: &str, text: &str) -> Result<Self, Mistakes> {
+    /// Parses a rule from TOML, in the format of a scenario's `inject`. `file` is the name used in
+    /// errors.
+    pub fn parse(file: &str, text: &str) -> Result<Self, ValidationErrors> {
         let mut reader = Reader::default();
-        let read = syntax::with_tree(text, &mut reader, Self::read);
-        match read {
-            Some(read) if reader.found.is_empty() => Ok(read),
-            _ => Err(Mistakes::new(file, text, reader.found)),
+        let parsed = syntax::with_tree(text, &mut reader, Self::read);
+        match parsed {
+            Some(injection) if reader.errors.is_empty() => Ok(injection),
+            _ => Err(ValidationErrors::new(file, text, reader.errors)),
         }
     }
 
-    /// Reads a rule from JSON of the same form. Members that are null are left out.
-    ///
-    /// # Errors
-    /// Everything that is wrong with it; its places are the members' names.
-    pub fn from_json(json: &Value) -> Result<Self, Mistakes> {
-        let unsaid = |what: String| {
-            let found = Found {
+    /// Parses a rule from the equivalent JSON, ignoring null fields. Errors are located by field
+    /// name.
+    pub fn from_json(json: &Value) -> Result<Self, ValidationErrors> {
+        let body_error = |message: String| {
+            let error = PendingError {
                 origin: Origin::File(0..0),
                 key: String::new(),
-                what,
+                message,
                 suggestion: None,
             };
-            Mistakes::new("body", "", vec![found])
+            ValidationErrors::new("body", "", vec![error])
         };
-        let why = match json {
-            Value::Object(members) if !members.is_empty() => None,
+        let reason = match json {
+            Value::Object(fields) if !fields.is_empty() => None,
             Value::Object(_) => Some("is empty: a rule needs a name and a fault"),
             _ => Some("is not an object: a rule needs a name and a fault"),
         };
-        if let Some(why) = why {
-            return Err(unsaid(why.to_owned()));
+        if let Some(reason) = reason {
+            return Err(body_error(reason.to_owned()));
         }
-        let text = toml::to_string(&without_nulls(json)).map_err(|why| unsaid(why.to_string()))?;
+        let text =
+            toml::to_string(&without_nulls(json)).map_err(|error| body_error(error.to_string()))?;
         Self::parse("body", &text)
     }
 }
 
-/// Takes a text that a rule can be called by.
-///
-/// # Errors
-/// What is wrong with it.
+/// Validates a rule name.
 pub fn name(text: &str) -> Result<String, String> {
     Name::new(text.to_owned()).map(|name| name.0)
 }
 
-/// TOML has no null; where it is written in JSON nothing is said.
+/// Removes null fields, which TOML cannot represent. They are treated as absent.
 fn without_nulls(json: &Value) -> Value {
     match json {
-        Value::Object(members) => {
-            let said = members.iter().filter(|(_, value)| !value.is_null());
-            said.map(|(name, value)| (name.clone(), without_nulls(value)))
+        Value::Object(fields) => {
+            let present = fields.iter().filter(|(_, value)| !value.is_null());
+            present
+                .map(|(name, value)| (name.clone(), without_nulls(value)))
                 .collect()
         }
         Value::Array(values) => values.iter().map(without_nulls).collect(),
@@ -695,10 +706,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_would_never_strike_is_refused_with_what_was_meant() {
-        let refused = |more: Value| {
+    fn rejects_rules_that_cannot_trigger() {
+        let error_for = |overrides: Value| {
             let mut rule = serde_json::json!({ "name": "x", "fault": { "reset": "before" } });
-            for (key, value) in more.as_object().unwrap() {
+            for (key, value) in overrides.as_object().unwrap() {
                 rule[key] = value.clone();
             }
             Injection::from_json(&rule).unwrap_err().to_string()
@@ -726,24 +737,27 @@ mod tests {
                 "refuse: takes no parameters; write \"refuse\" in place of the table",
             ),
         ];
-        for (more, due) in rows {
-            let told = refused(more);
-            assert!(told.ends_with(due), "{told}");
+        for (overrides, expected) in rows {
+            let message = error_for(overrides);
+            assert!(message.ends_with(expected), "{message}");
         }
     }
 
     #[test]
-    fn chance_spares_the_few_that_a_rule_names_and_not_a_fleet() {
-        let may_spare = |when: Value| {
+    fn only_narrow_random_rules_may_never_trigger() {
+        let may_never_trigger = |when: Value| {
             let rule =
                 serde_json::json!({ "name": "x", "fault": { "reset": "before" }, "when": when });
-            Injection::from_json(&rule).unwrap().rule.may_spare(1000)
+            Injection::from_json(&rule)
+                .unwrap()
+                .rule
+                .may_never_trigger(1000)
         };
         let half_of = |node: Value| serde_json::json!({ "probability": 0.5, "node": node });
-        assert!(!may_spare(half_of(Value::Null)));
-        assert!(!may_spare(half_of("edge-*".into())));
-        assert!(may_spare(half_of("edge-1".into())));
-        assert!(may_spare(half_of(vec!["edge-1", "edge-2"].into())));
-        assert!(!may_spare(serde_json::json!({ "node": "edge-1" })));
+        assert!(!may_never_trigger(half_of(Value::Null)));
+        assert!(!may_never_trigger(half_of("edge-*".into())));
+        assert!(may_never_trigger(half_of("edge-1".into())));
+        assert!(may_never_trigger(half_of(vec!["edge-1", "edge-2"].into())));
+        assert!(!may_never_trigger(serde_json::json!({ "node": "edge-1" })));
     }
 }

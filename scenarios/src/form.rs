@@ -1,11 +1,13 @@
-//! The form of a scenario file, declared once: the same declaration reads a value and describes it in JSON Schema.
+//! Declares the scenario file format. Each declaration both parses a value and describes it in JSON
+//! Schema.
 //!
-//! Reading goes on after a mistake. A member is a [`Slot`]: absent, bad (then its mistake is already told), or good with
-//! its place; so what depends on a bad member is skipped instead of being told as a second mistake.
+//! Parsing continues after an error. Each field is a [`Slot`]: absent, invalid (and already
+//! reported), or valid with its location. Checks that depend on an invalid field are skipped, which
+//! avoids follow-up errors.
 //!
-//! Four macros declare a form: [`form!`] a table with its keys, [`table!`] one that needs no check beyond those of its
-//! keys and so is valid as it is read, [`choice!`] a table that has exactly one of several keys, and in [`leaf`] the words
-//! and values that stand at the ends.
+//! [`form!`] declares a table of slots for later validation, [`table!`] a table that is fully valid
+//! once parsed, and [`choice!`] a value with exactly one of several keys. [`leaf`] has keywords and
+//! scalar values.
 
 pub(crate) mod leaf;
 pub(crate) mod syntax;
@@ -17,24 +19,25 @@ use serde_json::{Map, Value, json};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::mistake::{Found, Origin, Suggestion, shown, suggest};
+use crate::validation::{Origin, PendingError, Suggestion, sanitize, suggest};
 
-/// A type that has a form in the file.
-pub(crate) trait Written: Sized {
-    /// Reads one; tells every mistake in it and gives none if there was one that left nothing to give.
+/// A type that can be parsed from a scenario file.
+pub(crate) trait FromToml: Sized {
+    /// Parses a value and reports all errors in it. Returns `None` if an error leaves no usable
+    /// value.
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self>;
 
-    /// What it looks like, as JSON Schema.
+    /// The JSON Schema of the value.
     fn schema() -> Value;
 }
 
-/// A value that is one of several things, each with its word or key.
+/// An enum whose variants each have a keyword or key.
 pub(crate) trait Keyed {
-    /// How the file calls the one that it is.
+    /// The variant's name in the file.
     fn key(&self) -> &'static str;
 }
 
-/// A value in the file, with its place and its name.
+/// A TOML value with its span and key path.
 #[derive(Clone)]
 pub(crate) struct Node<'a> {
     pub(crate) value: &'a DeValue<'a>,
@@ -42,88 +45,87 @@ pub(crate) struct Node<'a> {
     pub(crate) path: String,
 }
 
-/// Collects what is wrong, and where things are.
+/// Collects errors and spans during parsing.
 #[derive(Default)]
 pub(crate) struct Reader {
-    pub(crate) found: Vec<Found>,
-    /// Where the parts of free values (parameters, options) stand: their names are only checked later.
-    pub(crate) places: BTreeMap<String, Range<usize>>,
-    /// Where secrets stand: they are not for a copy of the text.
+    pub(crate) errors: Vec<PendingError>,
+    /// The spans within free-form values (parameters, options), whose keys are validated later.
+    pub(crate) spans: BTreeMap<String, Range<usize>>,
+    /// The spans of secrets, which are redacted from the stored copy of the text.
     pub(crate) secrets: Vec<Range<usize>>,
 }
 
-/// A value and where it came from.
+/// A value with its key path and origin.
 #[derive(Debug, Clone)]
-pub(crate) struct At<T> {
+pub(crate) struct Located<T> {
     pub(crate) value: T,
     pub(crate) path: String,
     pub(crate) origin: Origin,
 }
 
-/// A member that may be there.
+/// The result of parsing one field.
 #[derive(Debug, Clone)]
 pub(crate) enum Slot<T> {
-    /// Not written.
     Absent,
-    /// Written, or due, and wrong: the mistake is told.
-    Bad,
-    /// Written and right.
-    Good(At<T>),
+    /// Invalid, or required and missing. The error has been reported.
+    Invalid,
+    Valid(Located<T>),
 }
 
 impl Reader {
-    /// Tells a mistake about a value in the file.
-    pub(crate) fn wrong(
+    /// Reports an error in a TOML value.
+    pub(crate) fn report(
         &mut self,
         node: &Node<'_>,
-        what: impl Into<String>,
+        message: impl Into<String>,
         suggestion: Option<Suggestion>,
     ) {
-        self.found.push(Found {
+        self.errors.push(PendingError {
             origin: Origin::File(node.span.clone()),
             key: node.path.clone(),
-            what: what.into(),
+            message: message.into(),
             suggestion,
         });
     }
 
-    /// Tells a mistake about a value that was read and does not fit with others.
-    pub(crate) fn unfit<T>(
+    /// Reports a parsed value that is inconsistent with others.
+    pub(crate) fn report_at<T>(
         &mut self,
-        at: &At<T>,
-        what: impl Into<String>,
+        located: &Located<T>,
+        message: impl Into<String>,
         suggestion: Option<Suggestion>,
     ) {
-        self.found.push(Found {
-            origin: at.origin.clone(),
-            key: at.path.clone(),
-            what: what.into(),
+        self.errors.push(PendingError {
+            origin: located.origin.clone(),
+            key: located.path.clone(),
+            message: message.into(),
             suggestion,
         });
     }
 
-    /// Tells that a value is of another type than is due.
-    pub(crate) fn mistyped(&mut self, node: &Node<'_>, due: &str) {
-        let what = format!("expected {due}, found {}", described(node.value));
-        self.wrong(node, what, None);
+    /// Reports a value of the wrong type.
+    pub(crate) fn report_type_error(&mut self, node: &Node<'_>, expected: &str) {
+        let message = format!("expected {expected}, found {}", describe_value(node.value));
+        self.report(node, message, None);
     }
 }
 
-impl<T> At<T> {
-    /// Where a mistake is mended that this and `other` make together: in the option, where `other` was set by one.
-    pub(crate) fn set_with<O>(&self, other: &At<O>) -> At<()> {
+impl<T> Located<T> {
+    /// The location for an error that involves both this value and `other`. If a command-line
+    /// option set `other`, the error points to that option.
+    pub(crate) fn location_with<O>(&self, other: &Located<O>) -> Located<()> {
         match &other.origin {
-            Origin::Option(_) => At {
+            Origin::Option(_) => Located {
                 origin: other.origin.clone(),
-                ..self.place()
+                ..self.location()
             },
-            Origin::File(_) => self.place(),
+            Origin::File(_) => self.location(),
         }
     }
 
-    /// Its place alone.
-    pub(crate) fn place(&self) -> At<()> {
-        At {
+    /// The location without the value.
+    pub(crate) fn location(&self) -> Located<()> {
+        Located {
             value: (),
             path: self.path.clone(),
             origin: self.origin.clone(),
@@ -132,77 +134,73 @@ impl<T> At<T> {
 }
 
 impl<T> Slot<T> {
-    /// The value, if it is good.
-    pub(crate) fn good(&self) -> Option<&At<T>> {
+    pub(crate) fn valid(&self) -> Option<&Located<T>> {
         match self {
-            Slot::Good(at) => Some(at),
-            Slot::Absent | Slot::Bad => None,
+            Slot::Valid(located) => Some(located),
+            Slot::Absent | Slot::Invalid => None,
         }
     }
 
-    /// The value itself, if it is good.
     pub(crate) fn value(self) -> Option<T> {
         match self {
-            Slot::Good(at) => Some(at.value),
-            Slot::Absent | Slot::Bad => None,
+            Slot::Valid(located) => Some(located.value),
+            Slot::Absent | Slot::Invalid => None,
         }
     }
 
-    /// The same with something else made of its value.
-    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Slot<U> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Slot<U> {
         match self {
             Slot::Absent => Slot::Absent,
-            Slot::Bad => Slot::Bad,
-            Slot::Good(at) => Slot::Good(At {
-                value: change(at.value),
-                path: at.path,
-                origin: at.origin,
+            Slot::Invalid => Slot::Invalid,
+            Slot::Valid(located) => Slot::Valid(Located {
+                value: convert(located.value),
+                path: located.path,
+                origin: located.origin,
             }),
         }
     }
 
-    /// The value, or `default` if it is not written; none if it is bad.
+    /// The value, `default` if the field is absent, or `None` if it is invalid.
     pub(crate) fn or(self, default: T) -> Option<T> {
         match self {
-            Slot::Good(at) => Some(at.value),
+            Slot::Valid(at) => Some(at.value),
             Slot::Absent => Some(default),
-            Slot::Bad => None,
+            Slot::Invalid => None,
         }
     }
 
-    /// The value if it is written; none if it is bad.
+    /// `Some(None)` if the field is absent, and `None` if it is invalid.
     pub(crate) fn optional(self) -> Option<Option<T>> {
         match self {
-            Slot::Good(at) => Some(Some(at.value)),
+            Slot::Valid(at) => Some(Some(at.value)),
             Slot::Absent => Some(None),
-            Slot::Bad => None,
+            Slot::Invalid => None,
         }
     }
 
-    /// Whether a mistake about it was told.
-    pub(crate) fn is_bad(&self) -> bool {
-        matches!(self, Slot::Bad)
+    pub(crate) fn is_invalid(&self) -> bool {
+        matches!(self, Slot::Invalid)
     }
 }
 
-/// A table that is being read.
+/// A table that is being parsed.
 pub(crate) struct Table<'a> {
     node: Node<'a>,
-    members: BTreeMap<&'a str, (Range<usize>, &'a Spanned<DeValue<'a>>)>,
+    fields: BTreeMap<&'a str, (Range<usize>, &'a Spanned<DeValue<'a>>)>,
 }
 
 impl<'a> Table<'a> {
-    /// Opens a table; tells of every key in it that is not in `keys`.
+    /// Opens a table, and reports every key that is not in `keys`.
     pub(crate) fn open(node: &Node<'a>, keys: &[&str], reader: &mut Reader) -> Option<Self> {
         let DeValue::Table(table) = node.value else {
-            reader.mistyped(node, &format!("a table with {}", listed(keys)));
+            reader.report_type_error(node, &format!("a table with {}", join_alternatives(keys)));
             return None;
         };
-        let members = members(table);
-        for (key, (span, _)) in &members {
+        let fields = table_fields(table);
+        for (key, (span, _)) in &fields {
             if !keys.contains(key) {
-                reader.wrong(
-                    &node.member_at(key, span.clone()),
+                reader.report(
+                    &node.field_at(key, span.clone()),
                     "unknown key",
                     Some(suggest(key, keys.iter().copied())),
                 );
@@ -210,68 +208,66 @@ impl<'a> Table<'a> {
         }
         Some(Table {
             node: node.clone(),
-            members,
+            fields,
         })
     }
 
-    /// A member that must be there.
-    pub(crate) fn required<T: Written>(&self, key: &str, reader: &mut Reader) -> Slot<T> {
+    /// Parses a field, and reports it if it is missing.
+    pub(crate) fn required<T: FromToml>(&self, key: &str, reader: &mut Reader) -> Slot<T> {
         match self.optional(key, reader) {
             Slot::Absent => {
-                let place = match self.node.path.is_empty() {
-                    // The whole file has no place of its own; its first line is where one looks.
-                    true => self.node.member_at(key, 0..0),
-                    false => self.node.member_at(key, self.node.span.clone()),
+                let missing = match self.node.path.is_empty() {
+                    // The root table has no span, so point to the first line.
+                    true => self.node.field_at(key, 0..0),
+                    false => self.node.field_at(key, self.node.span.clone()),
                 };
-                reader.wrong(&place, "is missing", None);
-                Slot::Bad
+                reader.report(&missing, "is missing", None);
+                Slot::Invalid
             }
             slot => slot,
         }
     }
 
-    /// A member that may be left out.
-    pub(crate) fn optional<T: Written>(&self, key: &str, reader: &mut Reader) -> Slot<T> {
-        let Some((_, value)) = self.members.get(key) else {
+    pub(crate) fn optional<T: FromToml>(&self, key: &str, reader: &mut Reader) -> Slot<T> {
+        let Some((_, value)) = self.fields.get(key) else {
             return Slot::Absent;
         };
-        let node = self.node.member(key, value);
+        let node = self.node.field(key, value);
         match T::read(&node, reader) {
-            Some(value) => Slot::Good(At {
-                value,
+            Some(parsed) => Slot::Valid(Located {
+                value: parsed,
                 path: node.path,
                 origin: Origin::File(node.span),
             }),
-            None => Slot::Bad,
+            None => Slot::Invalid,
         }
     }
 
-    /// Whether a key is written.
     pub(crate) fn has(&self, key: &str) -> bool {
-        self.members.contains_key(key)
+        self.fields.contains_key(key)
     }
 }
 
 impl<'a> Node<'a> {
-    /// A member of this table.
-    pub(crate) fn member(&self, key: &str, value: &'a Spanned<DeValue<'a>>) -> Node<'a> {
+    /// A field of this table.
+    pub(crate) fn field(&self, key: &str, value: &'a Spanned<DeValue<'a>>) -> Node<'a> {
         Node {
             value: value.get_ref(),
-            ..self.member_at(key, value.span())
+            ..self.field_at(key, value.span())
         }
     }
 
     /// An element of this array.
-    pub(crate) fn element(&self, at: usize, value: &'a Spanned<DeValue<'a>>) -> Node<'a> {
+    pub(crate) fn element(&self, index: usize, value: &'a Spanned<DeValue<'a>>) -> Node<'a> {
         Node {
             value: value.get_ref(),
             span: value.span(),
-            path: format!("{}[{at}]", self.path),
+            path: format!("{}[{index}]", self.path),
         }
     }
 
-    fn member_at(&self, key: &str, span: Range<usize>) -> Node<'a> {
-        let key = shown(key);
+    fn field_at(&self, key: &str, span: Range<usize>) -> Node<'a> {
+        let key = sanitize(key);
         Node {
             value: self.value,
             span,
@@ -283,8 +279,8 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The members of a table by key, each with the place of its key.
-pub(crate) fn members<'a>(
+/// The fields of a table by key, each with the span of its key.
+pub(crate) fn table_fields<'a>(
     table: &'a DeTable<'a>,
 ) -> BTreeMap<&'a str, (Range<usize>, &'a Spanned<DeValue<'a>>)> {
     table
@@ -293,22 +289,22 @@ pub(crate) fn members<'a>(
         .collect()
 }
 
-/// What a value is, for an error: its type, and itself where that is short and no table.
-pub(crate) fn described(value: &DeValue<'_>) -> String {
+/// Describes a value for an error message: its type, and for numbers and booleans the value.
+pub(crate) fn describe_value(value: &DeValue<'_>) -> String {
     match value {
         DeValue::String(_) => "a string".to_owned(),
-        DeValue::Integer(integer) => format!("the number {}", shown(&integer.to_string())),
-        DeValue::Float(float) => format!("the number {}", shown(float.as_str())),
-        DeValue::Boolean(truth) => format!("{truth}"),
+        DeValue::Integer(integer) => format!("the number {}", sanitize(&integer.to_string())),
+        DeValue::Float(float) => format!("the number {}", sanitize(float.as_str())),
+        DeValue::Boolean(boolean) => format!("{boolean}"),
         DeValue::Datetime(_) => "a date".to_owned(),
         DeValue::Array(_) => "an array".to_owned(),
         DeValue::Table(_) => "a table".to_owned(),
     }
 }
 
-/// `a`, `a or b`, `a, b or c`, each between backticks.
-pub(crate) fn listed(words: &[&str]) -> String {
-    let quoted: Vec<String> = words.iter().map(|word| format!("`{word}`")).collect();
+/// Formats `a`, `a or b` or `a, b or c`, with each item in backticks.
+pub(crate) fn join_alternatives(items: &[&str]) -> String {
+    let quoted: Vec<String> = items.iter().map(|item| format!("`{item}`")).collect();
     match quoted.as_slice() {
         [] => String::new(),
         [only] => only.clone(),
@@ -316,10 +312,11 @@ pub(crate) fn listed(words: &[&str]) -> String {
     }
 }
 
-/// Reads a choice that is written as a word: none if it is written otherwise, none inside if the word is not of `words`.
-pub(crate) fn lone_word<'a>(
+/// Parses a choice in keyword form. Returns `None` if the value is not a string, and `Some(None)`
+/// if it is not in `keywords`.
+pub(crate) fn read_choice_keyword<'a>(
     node: &Node<'a>,
-    words: &[&str],
+    keywords: &[&str],
     keys: &[&str],
     reader: &mut Reader,
 ) -> Option<Option<&'a str>> {
@@ -327,35 +324,36 @@ pub(crate) fn lone_word<'a>(
         return None;
     };
     let text = text.as_ref();
-    if words.contains(&text) {
+    if keywords.contains(&text) {
         return Some(Some(text));
     }
     if keys.contains(&text) {
-        let write = Suggestion::Write(format!("{{ {text} = … }}"));
-        reader.wrong(node, format!("`{text}` needs parameters"), Some(write));
+        let suggestion = Suggestion::Write(format!("{{ {text} = … }}"));
+        reader.report(node, format!("`{text}` needs parameters"), Some(suggestion));
     } else {
-        let suggestion = suggest(text, words.iter().chain(keys).copied());
-        let what = format!("unknown value `{}`", shown(text));
-        reader.wrong(node, what, Some(suggestion));
+        let suggestion = suggest(text, keywords.iter().chain(keys).copied());
+        let message = format!("unknown value `{}`", sanitize(text));
+        reader.report(node, message, Some(suggestion));
     }
     Some(None)
 }
 
-/// Reads a choice that is written as a table with exactly one of `keys`, and gives the table and that key.
-pub(crate) fn only_key<'a, 'k>(
+/// Parses a choice in table form, which must have exactly one of `keys`. Returns the table and that
+/// key.
+pub(crate) fn read_choice_key<'a, 'k>(
     node: &Node<'a>,
-    words: &[&str],
+    keywords: &[&str],
     keys: &[&'k str],
     reader: &mut Reader,
 ) -> Option<(Table<'a>, &'k str)> {
     if let DeValue::Table(table) = node.value
-        && let Some((word, (span, _))) = members(table)
+        && let Some((keyword, (span, _))) = table_fields(table)
             .into_iter()
-            .find(|(word, _)| words.contains(word))
+            .find(|(keyword, _)| keywords.contains(keyword))
     {
-        let write = Suggestion::Write(format!("\"{word}\" in place of the table"));
-        let node = node.member_at(word, span);
-        reader.wrong(&node, "takes no parameters", Some(write));
+        let suggestion = Suggestion::Write(format!("\"{keyword}\" in place of the table"));
+        let node = node.field_at(keyword, span);
+        reader.report(&node, "takes no parameters", Some(suggestion));
         return None;
     }
     let table = Table::open(node, keys, reader)?;
@@ -363,26 +361,26 @@ pub(crate) fn only_key<'a, 'k>(
     match present.as_slice() {
         [key] => Some((table, key)),
         [] => {
-            // A key that was mistyped is told already; that the right one is missing follows from it.
-            if table.members.is_empty() {
-                let what = format!("is empty: expected one of {}", listed(keys));
-                reader.wrong(node, what, None);
+            // An unknown key has been reported already, so do not also report the missing one.
+            if table.fields.is_empty() {
+                let message = format!("is empty: expected one of {}", join_alternatives(keys));
+                reader.report(node, message, None);
             }
             None
         }
         several => {
-            let what = format!("has {}; only one is allowed", several.join(" and "));
-            reader.wrong(node, what, None);
+            let message = format!("has {}; only one is allowed", several.join(" and "));
+            reader.report(node, message, None);
             None
         }
     }
 }
 
 /// The schema of a table.
-pub(crate) fn table_schema(about: &str, members: Vec<(&str, Value, &str, bool)>) -> Value {
+pub(crate) fn table_schema(about: &str, fields: Vec<(&str, Value, &str, bool)>) -> Value {
     let mut properties = Map::new();
     let mut required = Vec::new();
-    for (key, mut schema, help, is_required) in members {
+    for (key, mut schema, help, is_required) in fields {
         schema["description"] = help.into();
         properties.insert(key.to_owned(), schema);
         if is_required {
@@ -398,7 +396,8 @@ pub(crate) fn table_schema(about: &str, members: Vec<(&str, Value, &str, bool)>)
     })
 }
 
-/// Declares a table with its keys: `/// help` `key: Type, required;`. Gives a struct of [`Slot`]s and its [`Written`].
+/// Declares a table as a struct of [`Slot`]s that implements [`FromToml`]. Each field is written as
+/// `/// help` followed by `key: Type, required;` or `key: Type, optional;`.
 macro_rules! form {
     (
         $(#[doc = $about:literal])+
@@ -412,7 +411,7 @@ macro_rules! form {
             $( $(#[doc = $help])+ pub(crate) $key: $crate::form::Slot<$Type>, )*
         }
 
-        impl $crate::form::Written for $Name {
+        impl $crate::form::FromToml for $Name {
             fn read(node: &$crate::form::Node<'_>, reader: &mut $crate::form::Reader) -> Option<Self> {
                 const KEYS: &[&str] = &[$(stringify!($key)),*];
                 let table = $crate::form::Table::open(node, KEYS, reader)?;
@@ -424,7 +423,7 @@ macro_rules! form {
                     concat!($($about, "\n"),+).trim(),
                     vec![$((
                         stringify!($key),
-                        <$Type as $crate::form::Written>::schema(),
+                        <$Type as $crate::form::FromToml>::schema(),
                         concat!($($help, "\n"),+).trim(),
                         stringify!($need) == "required",
                     )),*],
@@ -434,9 +433,10 @@ macro_rules! form {
     };
 }
 
-/// Declares a table whose members are valid by themselves: `/// help` `key: Type as Form, required;`, or in place of
-/// `required` `or(default)`, or `maybe` for an `Option` of the type. Gives a struct of plain values and its [`Written`].
-/// What no member can tell by itself is behind it: `checked by function`, which tells what is wrong with the whole.
+/// Declares a table as a struct of plain values that implements [`FromToml`]. Each field is written
+/// as `/// help` followed by `key: Type as Form, required;`. In place of `required`, use
+/// `or(default)`, or `maybe` for an `Option`. A trailing `checked by function` adds validation
+/// across fields.
 macro_rules! table {
     (
         $(#[doc = $about:literal])+
@@ -452,11 +452,11 @@ macro_rules! table {
             $( $(#[doc = $help])+ pub $key: $Type, )*
         }
 
-        impl $crate::form::Written for $Name {
+        impl $crate::form::FromToml for $Name {
             fn read(node: &$crate::form::Node<'_>, reader: &mut $crate::form::Reader) -> Option<Self> {
                 const KEYS: &[&str] = &[$(stringify!($key)),*];
                 let table = $crate::form::Table::open(node, KEYS, reader)?;
-                // All are read before one that is bad ends it: its neighbours' mistakes are to be told too.
+                // Parse all fields before returning, so that every error is reported.
                 $( let $key = $crate::form::table!(@read $need $(($default))?, $Form, table, stringify!($key), reader); )*
                 let read = $Name { $( $key: $key? ),* };
                 $( $check(&read, node, reader)?; )?
@@ -468,7 +468,7 @@ macro_rules! table {
                     concat!($($about, "\n"),+).trim(),
                     vec![$((
                         stringify!($key),
-                        <$Form as $crate::form::Written>::schema(),
+                        <$Form as $crate::form::FromToml>::schema(),
                         concat!($($help, "\n"),+).trim(),
                         stringify!($need) == "required",
                     )),*],
@@ -487,8 +487,8 @@ macro_rules! table {
     };
 }
 
-/// Declares a value that is exactly one of several things: a word alone, or a table with exactly one key. A value that is
-/// read in another form than it is kept in is `Kept as Form`.
+/// Declares an enum whose variants are either a keyword or a table with exactly one key. Write
+/// `Type as Form` to parse a variant's value as `Form` and store it as `Type`.
 macro_rules! choice {
     (
         $(#[doc = $about:literal])+
@@ -514,17 +514,17 @@ macro_rules! choice {
             }
         }
 
-        impl $crate::form::Written for $Name {
+        impl $crate::form::FromToml for $Name {
             fn read(node: &$crate::form::Node<'_>, reader: &mut $crate::form::Reader) -> Option<Self> {
                 const WORDS: &[&str] = &[$($word),*];
                 const KEYS: &[&str] = &[$($key),*];
-                if let Some(word) = $crate::form::lone_word(node, WORDS, KEYS, reader) {
+                if let Some(word) = $crate::form::read_choice_keyword(node, WORDS, KEYS, reader) {
                     return match word {
                         $( Some($word) => Some($Name::$Word), )*
                         _ => None,
                     };
                 }
-                let key = $crate::form::only_key(node, WORDS, KEYS, reader);
+                let key = $crate::form::read_choice_key(node, WORDS, KEYS, reader);
                 let (table, key) = key?;
                 $( if key == $key {
                     let read = table.required::<$crate::form::choice!(@form $Type $(, $Form)?)>(key, reader);
@@ -543,7 +543,7 @@ macro_rules! choice {
                         concat!($($help, "\n"),+).trim(),
                         vec![(
                             $key,
-                            <$crate::form::choice!(@form $Type $(, $Form)?) as $crate::form::Written>::schema(),
+                            <$crate::form::choice!(@form $Type $(, $Form)?) as $crate::form::FromToml>::schema(),
                             concat!($($help, "\n"),+).trim(),
                             true,
                         )],
@@ -562,7 +562,7 @@ macro_rules! choice {
 
 pub(crate) use {choice, form, table};
 
-impl<T: Written> Written for Box<T> {
+impl<T: FromToml> FromToml for Box<T> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         T::read(node, reader).map(Box::new)
     }
@@ -572,21 +572,21 @@ impl<T: Written> Written for Box<T> {
     }
 }
 
-impl<T: Written> Written for Vec<At<T>> {
+impl<T: FromToml> FromToml for Vec<Located<T>> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let DeValue::Array(array) = node.value else {
-            reader.mistyped(node, "an array");
+            reader.report_type_error(node, "an array");
             return None;
         };
         let mut values = Some(Vec::new());
-        for (at, value) in array.iter().enumerate() {
-            let node = node.element(at, value);
+        for (index, value) in array.iter().enumerate() {
+            let node = node.element(index, value);
             match T::read(&node, reader) {
-                // Goes on behind a bad element: its neighbours' mistakes are to be told too.
+                // Continue after an invalid element, so that every error is reported.
                 None => values = None,
                 Some(value) => {
                     if let Some(values) = &mut values {
-                        values.push(At {
+                        values.push(Located {
                             value,
                             path: node.path,
                             origin: Origin::File(node.span),

@@ -5,35 +5,35 @@
 //! are embedded.
 
 pub mod capacity;
+pub mod evaluation;
 pub mod expect;
 mod failures;
 pub mod fault;
 mod form;
-pub mod judge;
-pub mod mistake;
+pub mod invariants;
 pub mod node;
-pub mod page;
 mod periods;
 pub mod population;
 pub mod portal;
-pub mod referees;
+mod raw;
+pub mod reference;
 pub mod scenario;
 pub mod share;
 pub mod shipped;
 pub mod skip;
 mod slowdown;
 pub mod timeline;
-mod written;
+pub mod validation;
 
 pub use expect::{Evidence, Expectation};
 pub use fault::{Fault, FaultRule, Profile};
 pub use form::leaf::read_duration;
-pub use mistake::{Mistake, Mistakes};
+pub use invariants::{InvariantId, InvariantSet, PortalKind};
 pub use node::{Cost, NodeModel, Spread};
 pub use periods::FaultPeriod;
 pub use population::{Arrival, Population, Stage};
 pub use portal::{DocumentSpec, PortalSpec, SiteSpec};
-pub use referees::{Host, RefereeNumber, Referees};
 pub use scenario::{GeneratorLimits, Overrides, Scenario, schema};
 pub use share::Share;
-pub use timeline::{Action, Condition, OperationSpec, ReleaseSpec, ServerOf, TimelineEntry};
+pub use timeline::{Action, Condition, OperationSpec, ReleaseSpec, ServerSelector, TimelineEntry};
+pub use validation::{ValidationError, ValidationErrors};

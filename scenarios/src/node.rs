@@ -1,7 +1,8 @@
-//! What a simulated node costs, and how it fails.
+//! The timing and failure model of a simulated node.
 //!
-//! All of it is data: a cost is a distribution, and a draw from 0 to 1 picks from it, so the world that draws can repeat
-//! itself. Every duration here is in the node's own time; a population's tempo scales it when it is paid.
+//! Durations are distributions that the caller samples with its own draw from 0 to 1, which keeps
+//! simulations reproducible. They are in node time, and are scaled by the population's `tempo` when
+//! used.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,71 +12,61 @@ use toml::de::DeValue;
 
 use protocol::pbx::operation::Step;
 
-use crate::form::leaf::{Count, LONGEST, Span, duration_text};
-use crate::form::{At, Node, Reader, Written};
-use crate::mistake::Suggestion;
+use crate::form::leaf::{Count, DURATION_MAX, Span, duration_text};
+use crate::form::{FromToml, Located, Node, Reader};
+use crate::raw;
 use crate::share::Share;
-use crate::written;
+use crate::validation::Suggestion;
 
-/// The model of a node.
+/// The timing, failure rates and clock errors of a simulated node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeModel {
-    /// From power on, or from a crash, to the agent's start.
+    /// The time from power-on or a crash until the agent starts.
     pub boot_time: Cost,
-    /// What each task of the host takes that is no step of an operation, as making keys, reading a file, starting k3s at
-    /// enrollment. Without, each takes what it takes on a small server.
+    /// The duration of each host task outside operations, such as generating keys, reading a file
+    /// or starting k3s at enrollment. `None` selects typical durations for a small server.
     pub task_cost: Option<Cost>,
-    /// What steps of operations take; one that is not here takes what it takes on a small server.
+    /// The durations of operation steps. Unlisted steps take a typical time for a small server.
     pub step_cost: BTreeMap<Step, Cost>,
-    /// The part of the runs of a step that fail; none for a step that is not here.
+    /// The failure rates of operation steps. Unlisted steps never fail.
     pub failure_share: BTreeMap<Step, Share>,
-    /// How far the node's clock is off, in milliseconds; positive is fast.
+    /// The clock offset in milliseconds. Positive is ahead.
     pub clock_offset_ms: Spread,
-    /// How fast it drifts, in millionths; positive gets ahead.
+    /// The clock drift in parts per million. Positive is fast.
     pub clock_drift_ppm: Spread,
-    /// The part of the population whose agents crash once, at a moment spread evenly over the run.
+    /// The share of agents that crash once, at a uniformly distributed time during the run.
     pub crash_share: Share,
 }
 
-/// How long something takes.
+/// A distribution of durations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cost {
-    /// Always the same.
     Fixed(Duration),
-    /// Spread evenly between two durations.
+    /// Uniform between two durations.
     Uniform {
-        /// The shortest.
         from: Duration,
-        /// The maximum.
         to: Duration,
     },
-    /// Spread as a bell around the middle, and never below zero.
-    Normal(Usual),
-    /// Mostly near the middle and now and then much longer, as waits for a busy server are.
-    LogNormal(Usual),
+    /// Normal, clamped at zero.
+    Normal(Quantiles),
+    /// Log-normal. Its long tail models waits for a busy server.
+    LogNormal(Quantiles),
 }
 
-/// What half and what nearly all of some durations stay within.
+/// The median and the 99th percentile that define a distribution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Usual {
-    /// Half of them do.
+pub struct Quantiles {
     pub median: Duration,
-    /// 99 % of them do.
     pub p99: Duration,
 }
 
-/// A number that is not the same for every node.
+/// A distribution of a number across nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spread {
     /// The same for every node.
     Fixed(i64),
-    /// Spread evenly between two numbers.
-    Uniform {
-        /// The lowest.
-        from: i64,
-        /// The highest.
-        to: i64,
-    },
+    /// Uniform between two numbers.
+    Uniform { from: i64, to: i64 },
 }
 
 impl Default for NodeModel {
@@ -93,48 +84,48 @@ impl Default for NodeModel {
 }
 
 impl NodeModel {
-    pub(crate) fn from_written(written: written::NodeModel, reader: &mut Reader) -> Option<Self> {
-        let usual = NodeModel::default();
-        if let Some(drift) = written.clock_drift_ppm.good()
-            && drift.value.least() <= STANDS_STILL_PPM
+    pub(crate) fn from_raw(raw: raw::NodeModel, reader: &mut Reader) -> Option<Self> {
+        let defaults = NodeModel::default();
+        if let Some(drift) = raw.clock_drift_ppm.valid()
+            && drift.value.min() <= STOPPED_CLOCK_PPM
         {
-            let what = "would stop or reverse the clock; it must be above -1000000";
-            reader.unfit(drift, what, None);
+            let message = "would stop or reverse the clock; it must be above -1000000";
+            reader.report_at(drift, message, None);
         }
         Some(NodeModel {
-            boot_time: written.boot_time.or(usual.boot_time)?,
-            task_cost: written.task_cost.optional()?,
-            step_cost: written
+            boot_time: raw.boot_time.or(defaults.boot_time)?,
+            task_cost: raw.task_cost.optional()?,
+            step_cost: raw
                 .step_cost
                 .optional()?
                 .map_or_else(BTreeMap::new, |m| m.0),
-            failure_share: written
+            failure_share: raw
                 .failure_share
                 .optional()?
                 .map_or_else(BTreeMap::new, |m| m.0),
-            clock_offset_ms: written.clock_offset_ms.or(usual.clock_offset_ms)?,
-            clock_drift_ppm: written.clock_drift_ppm.or(usual.clock_drift_ppm)?,
-            crash_share: written.crash_share.or(usual.crash_share)?,
+            clock_offset_ms: raw.clock_offset_ms.or(defaults.clock_offset_ms)?,
+            clock_drift_ppm: raw.clock_drift_ppm.or(defaults.clock_drift_ppm)?,
+            crash_share: raw.crash_share.or(defaults.crash_share)?,
         })
     }
 }
 
 impl Cost {
-    /// So many times as long.
+    /// Multiplies all durations by `factor`.
     #[must_use]
-    pub fn scaled(&self, tempo: f64) -> Self {
-        let usual = |usual: &Usual| Usual {
-            median: usual.median.mul_f64(tempo),
-            p99: usual.p99.mul_f64(tempo),
+    pub fn scaled(&self, factor: f64) -> Self {
+        let scale = |it: &Quantiles| Quantiles {
+            median: it.median.mul_f64(factor),
+            p99: it.p99.mul_f64(factor),
         };
         match self {
-            Cost::Fixed(duration) => Cost::Fixed(duration.mul_f64(tempo)),
+            Cost::Fixed(duration) => Cost::Fixed(duration.mul_f64(factor)),
             Cost::Uniform { from, to } => Cost::Uniform {
-                from: from.mul_f64(tempo),
-                to: to.mul_f64(tempo),
+                from: from.mul_f64(factor),
+                to: to.mul_f64(factor),
             },
-            Cost::Normal(spread) => Cost::Normal(usual(spread)),
-            Cost::LogNormal(spread) => Cost::LogNormal(usual(spread)),
+            Cost::Normal(quantiles) => Cost::Normal(scale(quantiles)),
+            Cost::LogNormal(quantiles) => Cost::LogNormal(scale(quantiles)),
         }
     }
 
@@ -145,54 +136,54 @@ impl Cost {
         }
     }
 
-    /// The cost that a draw from 0 to 1 picks.
+    /// Samples the distribution with a uniform `draw` from 0 to 1.
     pub fn at(&self, draw: f64) -> Duration {
         match self {
             Cost::Fixed(duration) => *duration,
             Cost::Uniform { from, to } => {
                 *from + to.saturating_sub(*from).mul_f64(draw.clamp(0.0, 1.0))
             }
-            Cost::Normal(Usual { median, p99 }) => {
+            Cost::Normal(Quantiles { median, p99 }) => {
                 let deviation = p99.saturating_sub(*median).as_secs_f64() / P99_DEVIATIONS;
-                let seconds = median.as_secs_f64() + bell(draw) * deviation;
-                Duration::from_secs_f64(seconds.clamp(0.0, LONGEST.as_secs_f64()))
+                let seconds = median.as_secs_f64() + standard_normal(draw) * deviation;
+                Duration::from_secs_f64(seconds.clamp(0.0, DURATION_MAX.as_secs_f64()))
             }
-            Cost::LogNormal(Usual { median, p99 }) => {
+            Cost::LogNormal(Quantiles { median, p99 }) => {
                 let (median, p99) = (median.as_secs_f64(), p99.as_secs_f64());
                 let deviation = (p99 / median).ln() / P99_DEVIATIONS;
-                let seconds = median * (bell(draw) * deviation).exp();
-                Duration::from_secs_f64(seconds.clamp(0.0, LONGEST.as_secs_f64()))
+                let seconds = median * (standard_normal(draw) * deviation).exp();
+                Duration::from_secs_f64(seconds.clamp(0.0, DURATION_MAX.as_secs_f64()))
             }
         }
     }
 }
 
-/// How many standard deviations above the middle 99 % of a bell's draws lie.
+/// The 99th percentile of the standard normal distribution.
 const P99_DEVIATIONS: f64 = 2.326_347_874_040_841;
 
-/// A draw of the standard bell from an even one, by Box and Muller; its two even draws are the upper and the lower half of
-/// the one that there is.
-fn bell(draw: f64) -> f64 {
+/// Converts a uniform draw to a standard normal one with the Box-Muller transform. The upper and
+/// lower bits of `draw` serve as the transform's two inputs.
+fn standard_normal(draw: f64) -> f64 {
     let draw = draw.clamp(0.0, 1.0 - f64::EPSILON);
     let lower = (draw * (1_u64 << 26) as f64).fract();
     (-2.0 * (1.0 - draw).ln()).sqrt() * (std::f64::consts::TAU * lower).cos()
 }
 
 impl Spread {
-    fn least(&self) -> i64 {
+    fn min(&self) -> i64 {
         match self {
             Spread::Fixed(number) => *number,
             Spread::Uniform { from, .. } => *from,
         }
     }
 
-    /// The number that a draw from 0 to 1 picks.
+    /// Samples the distribution with a uniform `draw` from 0 to 1.
     pub fn at(&self, draw: f64) -> i64 {
         match self {
             Spread::Fixed(number) => *number,
             Spread::Uniform { from, to } => {
-                let wide = (*to as f64 - *from as f64) * draw.clamp(0.0, 1.0);
-                (*from).saturating_add(wide.round() as i64).min(*to)
+                let offset = (*to as f64 - *from as f64) * draw.clamp(0.0, 1.0);
+                (*from).saturating_add(offset.round() as i64).min(*to)
             }
         }
     }
@@ -200,64 +191,65 @@ impl Spread {
 
 crate::form::choice! {
     /// A random duration.
-    enum Picked {
+    enum RawDistribution {
         words {}
         tables {
             /// Uniform between a minimum and a maximum.
-            Uniform(Two<Span>) = "uniform";
+            Uniform(Pair<Span>) = "uniform";
             /// Normal, given by median and 99th percentile.
-            Normal(Two<Span>) = "normal";
+            Normal(Pair<Span>) = "normal";
             /// Log-normal, given by median and 99th percentile.
-            LogNormal(Two<Span>) = "log_normal";
+            LogNormal(Pair<Span>) = "log_normal";
         }
     }
 }
 
 crate::form::form! {
-    /// Two numbers to pick between.
-    struct PickedNumber {
+    /// A uniformly distributed number.
+    struct RawSpread {
         /// The lowest and the highest.
-        uniform: Two<Offset>, required;
+        uniform: Pair<Offset>, required;
     }
 }
 
-/// A day in milliseconds either way, or as many millionths.
+/// Up to one day in milliseconds in either direction. The same range applies to drift in parts per
+/// million.
 type Offset = Count<-86_400_000, 86_400_000>;
 
-/// The drift of a clock that shows the same time for ever.
-const STANDS_STILL_PPM: i64 = -1_000_000;
+/// The drift at which a clock stops.
+const STOPPED_CLOCK_PPM: i64 = -1_000_000;
 
-impl Written for Cost {
+impl FromToml for Cost {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::Table(_) => {
-                let picked = Picked::read(node, reader)?;
-                let (Picked::Uniform(Two(pair))
-                | Picked::Normal(Two(pair))
-                | Picked::LogNormal(Two(pair))) = picked;
+                let distribution = RawDistribution::read(node, reader)?;
+                let (RawDistribution::Uniform(Pair(pair))
+                | RawDistribution::Normal(Pair(pair))
+                | RawDistribution::LogNormal(Pair(pair))) = distribution;
                 let [from, to] = pair.map(|span| span.0);
                 if from > to {
                     let swapped =
                         format!("[\"{}\", \"{}\"]", duration_text(to), duration_text(from));
-                    reader.wrong(
+                    reader.report(
                         node,
                         "begins with the longer duration",
                         Some(Suggestion::Write(swapped)),
                     );
                     return None;
                 }
-                let usual = Usual {
+                let quantiles = Quantiles {
                     median: from,
                     p99: to,
                 };
-                if from.is_zero() && matches!(picked, Picked::LogNormal(_)) {
-                    reader.wrong(node, "the median must be above zero", None);
+                if from.is_zero() && matches!(distribution, RawDistribution::LogNormal(_)) {
+                    reader.report(node, "the median must be above zero", None);
                     return None;
                 }
-                Some(match picked {
-                    Picked::Uniform(_) => Cost::Uniform { from, to },
-                    Picked::Normal(_) => Cost::Normal(usual),
-                    Picked::LogNormal(_) => Cost::LogNormal(usual),
+                Some(match distribution {
+                    RawDistribution::Uniform(_) => Cost::Uniform { from, to },
+                    RawDistribution::Normal(_) => Cost::Normal(quantiles),
+                    RawDistribution::LogNormal(_) => Cost::LogNormal(quantiles),
                 })
             }
             _ => Span::read(node, reader).map(|span| Cost::Fixed(span.0)),
@@ -265,18 +257,18 @@ impl Written for Cost {
     }
 
     fn schema() -> Value {
-        json!({ "oneOf": [Span::schema(), Picked::schema()] })
+        json!({ "oneOf": [Span::schema(), RawDistribution::schema()] })
     }
 }
 
-impl Written for Spread {
+impl FromToml for Spread {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::Table(_) => {
-                let Two(pair) = PickedNumber::read(node, reader)?.uniform.value()?;
+                let Pair(pair) = RawSpread::read(node, reader)?.uniform.value()?;
                 let [from, to] = pair.map(|number| number.0);
                 if from > to {
-                    reader.wrong(
+                    reader.report(
                         node,
                         "begins with the higher number",
                         Some(Suggestion::Write(format!("[{to}, {from}]"))),
@@ -290,30 +282,30 @@ impl Written for Spread {
     }
 
     fn schema() -> Value {
-        json!({ "oneOf": [Offset::schema(), PickedNumber::schema()] })
+        json!({ "oneOf": [Offset::schema(), RawSpread::schema()] })
     }
 }
 
 /// Exactly two values.
 #[derive(Debug, Clone, Copy)]
-struct Two<T>([T; 2]);
+struct Pair<T>([T; 2]);
 
-impl<T: Written> Written for Two<T> {
+impl<T: FromToml> FromToml for Pair<T> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        let values = Vec::<At<T>>::read(node, reader)?;
+        let values = Vec::<Located<T>>::read(node, reader)?;
         let values: Vec<T> = values.into_iter().map(|element| element.value).collect();
         match <[T; 2]>::try_from(values) {
             Ok(pair) => Some(Self(pair)),
             Err(values) => {
-                let what = format!("has {} values, expected two", values.len());
-                reader.wrong(node, what, None);
+                let message = format!("has {} values, expected two", values.len());
+                reader.report(node, message, None);
                 None
             }
         }
     }
 
     fn schema() -> Value {
-        Vec::<At<T>>::schema()
+        Vec::<Located<T>>::schema()
     }
 }
 
@@ -322,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_draw_picks_from_end_to_end() {
+    fn draws_cover_whole_range() {
         let cost = Cost::seconds(2, 4);
         for (draw, ms) in [
             (0.0, 2_000),
@@ -348,17 +340,18 @@ mod tests {
     }
 
     #[test]
-    fn half_of_a_bell_and_99_percent_of_it_stay_within_what_they_say() {
-        let usual = Usual {
+    fn normal_distributions_match_their_quantiles() {
+        let quantiles = Quantiles {
             median: Duration::from_millis(200),
             p99: Duration::from_millis(1_000),
         };
-        for cost in [Cost::Normal(usual), Cost::LogNormal(usual)] {
-            // Odd steps, so that the lower half of a draw takes every value.
-            let draws = (0..100_000_u64).map(|at| (at as f64 * 0.618_033_988_749_894_9).fract());
-            let mut drawn: Vec<Duration> = draws.map(|draw| cost.at(draw)).collect();
-            drawn.sort();
-            let (median, p99) = (drawn[50_000].as_millis(), drawn[99_000].as_millis());
+        for cost in [Cost::Normal(quantiles), Cost::LogNormal(quantiles)] {
+            // An irrational step makes the lower bits of the draws cover their whole range.
+            let draws =
+                (0..100_000_u64).map(|index| (index as f64 * 0.618_033_988_749_894_9).fract());
+            let mut samples: Vec<Duration> = draws.map(|draw| cost.at(draw)).collect();
+            samples.sort();
+            let (median, p99) = (samples[50_000].as_millis(), samples[99_000].as_millis());
             assert!((190..=210).contains(&median), "{cost:?}: {median}");
             assert!((940..=1_060).contains(&p99), "{cost:?}: {p99}");
         }

@@ -3,7 +3,7 @@
 use record::micros::Window;
 use record::{Micros, RunResult};
 
-use crate::fault::{Fault, Lasting};
+use crate::fault::{Fault, RuleDuration};
 use crate::scenario::Scenario;
 use crate::timeline::Action;
 
@@ -13,7 +13,6 @@ use crate::timeline::Action;
 pub struct FaultPeriod {
     /// The rule's name, or a description of the step.
     pub name: String,
-    /// The period.
     pub window: Window,
     /// Whether the fault can make successful responses slower.
     pub(crate) delays: bool,
@@ -45,8 +44,8 @@ impl Scenario {
                 Action::Inject(injection) => {
                     let rule = &injection.rule;
                     let until = match rule.lasts {
-                        Lasting::For(duration) => end.min(at + duration.into()),
-                        Lasting::UntilCleared => end,
+                        RuleDuration::For(duration) => end.min(at + duration.into()),
+                        RuleDuration::UntilCleared => end,
                     };
                     periods.push(FaultPeriod {
                         name: rule.name.to_string(),

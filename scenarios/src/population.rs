@@ -1,4 +1,4 @@
-//! Who the agents are, and when each of them begins.
+//! Agent populations and their start times.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,42 +7,40 @@ use protocol::endpoint::Endpoint;
 use record::result::Protocol;
 
 use crate::form::leaf::{Count, duration_text};
-use crate::form::{At, Reader};
-use crate::mistake::Suggestion;
+use crate::form::{Located, Reader};
 use crate::node::NodeModel;
+use crate::raw;
 use crate::share::Share;
-use crate::written;
+use crate::validation::Suggestion;
 
-/// The most agents in a population, and in all of them together.
+/// The maximum number of agents, per population and in total.
 pub const AGENTS_MAX: u64 = 1_000_000;
 
-/// Agents of one kind. An agent is known by its index, from 0: keys, seeds and names come from it.
+/// A group of identically configured agents. Each agent's keys, seeds and names are derived from
+/// its index, from 0.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Population {
-    /// Its name, unique in the scenario.
+    /// Unique in the scenario.
     pub name: String,
-    /// What its agents speak.
     pub protocol: Protocol,
-    /// How many agents it has.
     pub count: u64,
-    /// Words by which faults and reports can pick it.
+    /// Labels by which fault rules and reports can select the population.
     pub labels: BTreeMap<String, String>,
     /// Servers that share one cluster and its simulated API; the last cluster may have fewer.
     pub servers_per_cluster: u64,
-    /// When its agents begin.
+    /// The schedule on which the agents start.
     pub arrival: Arrival,
-    /// Scales every agent-side duration, backoffs and costs of steps included, never the wire's limits: 1 is the real
-    /// pace, 0.2 five times faster.
+    /// The time scale of all agent-side durations, including backoffs and step costs, but not
+    /// protocol limits. 1 is real time, and 0.2 is five times faster.
     pub tempo: f64,
-    /// The part of its agents that shows a key which nobody knows.
+    /// The share of agents that present an unknown API key.
     pub wrong_keys: Share,
-    /// The part of its nodes that have booted another image than their tokens are for.
+    /// The share of nodes that booted an image other than the one in their token.
     pub wrong_images: Share,
-    /// The nodes under its agents.
     pub node: NodeModel,
 }
 
-/// What those speak who call an endpoint.
+/// The protocol to which `endpoint` belongs.
 pub(crate) fn protocol_of(endpoint: Endpoint) -> Protocol {
     match endpoint {
         Endpoint::CheckIn => Protocol::CheckIn,
@@ -50,20 +48,20 @@ pub(crate) fn protocol_of(endpoint: Endpoint) -> Protocol {
     }
 }
 
-/// Tells something that only agents of a protocol give a meaning to, where nobody speaks it.
-pub(crate) fn check_spoken<T>(
+/// Reports a setting that applies only to `protocol` if no population uses that protocol.
+pub(crate) fn check_protocol_used<T>(
     protocol: Protocol,
-    at: &At<T>,
+    at: &Located<T>,
     populations: &[Population],
     reader: &mut Reader,
 ) {
     if !populations.iter().any(|it| it.protocol == protocol) {
-        let what = format!("applies to `{protocol}` agents, and there are none");
-        reader.unfit(at, what, None);
+        let message = format!("applies to `{protocol}` agents, and there are none");
+        reader.report_at(at, message, None);
     }
 }
 
-/// When agents begin: a function of the index, without chance.
+/// The start times of agents, as a deterministic function of their index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Arrival {
     /// All at the start.
@@ -73,21 +71,19 @@ pub enum Arrival {
         /// The time until all have started.
         over: Duration,
     },
-    /// Stage after stage, evenly within each. Their counts add up to the population's.
+    /// Consecutive stages, each with a constant rate. Their counts add up to the population's.
     Stages(Vec<Stage>),
 }
 
 /// A stage of an arrival.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stage {
-    /// How many agents begin in it.
     pub count: u64,
-    /// How long it takes; zero for all of them at once.
+    /// The stage's duration. Zero starts all of its agents at once.
     pub over: Duration,
 }
 
 impl Population {
-    /// How many clusters it has.
     pub fn clusters(&self) -> u64 {
         self.count.div_ceil(self.servers_per_cluster)
     }
@@ -97,88 +93,86 @@ impl Population {
         index / self.servers_per_cluster
     }
 
-    /// Whether it has all of these labels.
+    /// Whether the population has all of these labels.
     pub fn has_labels(&self, labels: &BTreeMap<String, String>) -> bool {
         let mut labels = labels.iter();
         labels.all(|(label, value)| self.labels.get(label) == Some(value))
     }
 
-    /// When an agent begins, from the start of the run.
+    /// An agent's start time, relative to the start of the run.
     pub fn start_of(&self, index: u64) -> Duration {
         self.arrival.start_of(index, self.count)
     }
 
-    pub(crate) fn from_written(
-        written: written::Population,
-        place: &At<()>,
+    pub(crate) fn from_raw(
+        raw: raw::Population,
+        location: &Located<()>,
         reader: &mut Reader,
     ) -> Option<Self> {
-        let count = written.count.good().map(|at| at.value.get());
-        let arrival = match written.arrival.or(written::Arrival::AllAtOnce) {
+        let count = raw.count.valid().map(|at| at.value.get());
+        let arrival = match raw.arrival.or(raw::Arrival::AllAtOnce) {
             None => None,
-            Some(written::Arrival::AllAtOnce) => Some(Arrival::AllAtOnce),
-            Some(written::Arrival::Ramp(ramp)) => {
+            Some(raw::Arrival::AllAtOnce) => Some(Arrival::AllAtOnce),
+            Some(raw::Arrival::Ramp(ramp)) => {
                 ramp.over.value().map(|over| Arrival::Ramp { over: over.0 })
             }
-            Some(written::Arrival::Stages(stages)) => {
-                count.and_then(|count| stages_of(stages, count, place, reader))
+            Some(raw::Arrival::Stages(stages)) => {
+                count.and_then(|count| parse_stages(stages, count, location, reader))
             }
         };
-        let protocol = written.protocol.or(Protocol::Pbx)?;
-        let is_of_others = match protocol {
-            Protocol::Pbx => written.wrong_keys.good().map(At::place),
-            Protocol::CheckIn => (written.servers_per_cluster.good().map(At::place))
-                .or_else(|| written.wrong_images.good().map(At::place)),
+        let protocol = raw.protocol.or(Protocol::Pbx)?;
+        let inapplicable_key = match protocol {
+            Protocol::Pbx => raw.wrong_keys.valid().map(Located::location),
+            Protocol::CheckIn => (raw.servers_per_cluster.valid().map(Located::location))
+                .or_else(|| raw.wrong_images.valid().map(Located::location)),
         };
-        if let Some(at) = is_of_others {
-            let what = format!("does not apply to `{protocol}` agents");
-            reader.unfit(&at, what, None);
+        if let Some(at) = inapplicable_key {
+            let message = format!("does not apply to `{protocol}` agents");
+            reader.report_at(&at, message, None);
         }
-        let node = match written.node.optional()? {
+        let node = match raw.node.optional()? {
             None => Some(NodeModel::default()),
-            Some(node) => NodeModel::from_written(node, reader),
+            Some(node) => NodeModel::from_raw(node, reader),
         };
         Some(Population {
-            name: written.name.value()?.0,
+            name: raw.name.value()?.0,
             protocol,
             count: count?,
-            labels: written
-                .labels
-                .optional()?
-                .map_or_else(BTreeMap::new, |m| m.0),
-            servers_per_cluster: written.servers_per_cluster.or(Count(1))?.get(),
+            labels: raw.labels.optional()?.map_or_else(BTreeMap::new, |m| m.0),
+            servers_per_cluster: raw.servers_per_cluster.or(Count(1))?.get(),
             arrival: arrival?,
-            tempo: written.tempo.optional()?.map_or(1.0, |ratio| ratio.0),
-            wrong_keys: written.wrong_keys.or(Share::NONE)?,
-            wrong_images: written.wrong_images.or(Share::NONE)?,
+            tempo: raw.tempo.optional()?.map_or(1.0, |ratio| ratio.0),
+            wrong_keys: raw.wrong_keys.or(Share::NONE)?,
+            wrong_images: raw.wrong_images.or(Share::NONE)?,
             node: node?,
         })
     }
 }
 
 impl Arrival {
-    /// When agent `index` of `count` begins, from the start of the run. Within a ramp or a stage agents are spread evenly,
-    /// the first at its beginning and none at its end, so stages do not meet.
+    /// The start time of agent `index` of `count`, relative to the start of the run. Agents are
+    /// spread evenly over a ramp or stage, including its start and excluding its end, so stages do
+    /// not overlap.
     pub fn start_of(&self, index: u64, count: u64) -> Duration {
         match self {
             Arrival::AllAtOnce => Duration::ZERO,
-            Arrival::Ramp { over } => part(*over, index, count),
+            Arrival::Ramp { over } => fraction_of(*over, index, count),
             Arrival::Stages(stages) => {
-                let mut begin = Duration::ZERO;
+                let mut stage_start = Duration::ZERO;
                 let mut first = 0;
                 for stage in stages {
                     if index < first + stage.count {
-                        return begin + part(stage.over, index - first, stage.count);
+                        return stage_start + fraction_of(stage.over, index - first, stage.count);
                     }
                     first += stage.count;
-                    begin += stage.over;
+                    stage_start += stage.over;
                 }
-                begin
+                stage_start
             }
         }
     }
 
-    /// The time until all have started.
+    /// The time until all agents have started.
     pub fn length(&self) -> Duration {
         match self {
             Arrival::AllAtOnce => Duration::ZERO,
@@ -188,63 +182,63 @@ impl Arrival {
     }
 }
 
-/// `index` of `count` equal parts of a duration, exact to the nanosecond.
-fn part(whole: Duration, index: u64, count: u64) -> Duration {
-    let nanos = whole.as_nanos() * u128::from(index) / u128::from(count.max(1));
+/// Computes `total * index / count`, exact to the nanosecond.
+fn fraction_of(total: Duration, index: u64, count: u64) -> Duration {
+    let nanos = total.as_nanos() * u128::from(index) / u128::from(count.max(1));
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// Stages either say how many agents begin in each, and these add up to the population's, or which share, and these add up
-/// to 1; what rounding leaves over goes to the last one that takes any.
-fn stages_of(
-    written: Vec<At<written::Stage>>,
+/// Validates stages. Either all have counts that add up to the population's, or all have shares
+/// that add up to 1. The rounding remainder goes to the last stage with a nonzero share.
+fn parse_stages(
+    raw: Vec<Located<raw::Stage>>,
     count: u64,
-    place: &At<()>,
+    location: &Located<()>,
     reader: &mut Reader,
 ) -> Option<Arrival> {
     let mut counts = Vec::new();
     let mut shares = Vec::new();
     let mut lengths = Vec::new();
-    let mut whole = true;
-    for stage in written {
-        let stage_place = stage.place();
+    let mut is_valid = true;
+    for stage in raw {
+        let stage_location = stage.location();
         let stage = stage.value;
         match (stage.count.optional(), stage.share.optional()) {
             (Some(Some(count)), Some(None)) => counts.push(count.get()),
             (Some(None), Some(Some(share))) => shares.push(share),
             (Some(None), Some(None)) => {
-                reader.unfit(&stage_place, "needs `count` or `share`", None);
-                whole = false;
+                reader.report_at(&stage_location, "needs `count` or `share`", None);
+                is_valid = false;
             }
             (Some(Some(_)), Some(Some(_))) => {
-                reader.unfit(
-                    &stage_place,
+                reader.report_at(
+                    &stage_location,
                     "has both `count` and `share`; only one is allowed",
                     None,
                 );
-                whole = false;
+                is_valid = false;
             }
-            (None, _) | (_, None) => whole = false,
+            (None, _) | (_, None) => is_valid = false,
         }
         match stage.over.value() {
             Some(over) => lengths.push(over.0),
-            None => whole = false,
+            None => is_valid = false,
         }
     }
-    if !whole {
+    if !is_valid {
         return None;
     }
-    let arrival = At {
-        path: format!("{}.arrival.stages", place.path),
-        ..place.clone()
+    let arrival = Located {
+        path: format!("{}.arrival.stages", location.path),
+        ..location.clone()
     };
     let counts = match (counts.is_empty(), shares.is_empty()) {
         (true, true) => {
-            reader.unfit(&arrival, "is empty: expected at least one stage", None);
+            reader.report_at(&arrival, "is empty: expected at least one stage", None);
             return None;
         }
         (false, false) => {
-            reader.unfit(
+            reader.report_at(
                 &arrival,
                 "mixes `count` and `share`; use the same key in all stages",
                 None,
@@ -254,11 +248,11 @@ fn stages_of(
         (false, true) => {
             let sum: u64 = counts.iter().sum();
             if sum != count {
-                let what = format!("adds up to {sum} agents, the population has {count}");
+                let message = format!("adds up to {sum} agents, the population has {count}");
                 let suggestion = Suggestion::Write(
                     "`share` in place of `count`, which works for any fleet size".to_owned(),
                 );
-                reader.unfit(&arrival, what, Some(suggestion));
+                reader.report_at(&arrival, message, Some(suggestion));
                 return None;
             }
             counts
@@ -266,11 +260,11 @@ fn stages_of(
         (true, false) => {
             let sum: f64 = shares.iter().map(|share| share.get()).sum();
             if (sum - 1.0).abs() > 1e-6 {
-                let what = format!("has shares that add up to {sum}, not to 1");
-                reader.unfit(&arrival, what, None);
+                let message = format!("has shares that add up to {sum}, not to 1");
+                reader.report_at(&arrival, message, None);
                 return None;
             }
-            shared_out(&shares, count)
+            apportion(&shares, count)
         }
     };
     let stages = counts.into_iter().zip(lengths);
@@ -279,42 +273,43 @@ fn stages_of(
     ))
 }
 
-/// `count` by shares that add up to 1: each cumulative share rounded, so that the parts add up exactly.
-pub(crate) fn shared_out(shares: &[Share], count: u64) -> Vec<u64> {
-    let mut so_far = 0.0;
-    let mut given = 0;
+/// Divides `count` by shares that add up to 1. Rounding the cumulative shares makes the parts add
+/// up exactly.
+pub(crate) fn apportion(shares: &[Share], count: u64) -> Vec<u64> {
+    let mut cumulative = 0.0;
+    let mut assigned = 0;
     let last = shares.iter().rposition(|share| share.get() > 0.0);
     shares
         .iter()
         .enumerate()
-        .map(|(at, share)| {
-            so_far += share.get();
-            let until = match last.is_some_and(|last| at >= last) {
+        .map(|(index, share)| {
+            cumulative += share.get();
+            let until = match last.is_some_and(|last| index >= last) {
                 true => count,
-                false => ((so_far * count as f64).round() as u64).min(count),
+                false => ((cumulative * count as f64).round() as u64).min(count),
             };
-            let part = until - given;
-            given = until;
+            let part = until - assigned;
+            assigned = until;
             part
         })
         .collect()
 }
 
-/// Tells an arrival that takes longer than the run.
+/// Reports an arrival that takes longer than the run.
 pub(crate) fn check_arrival(
     population: &Population,
-    duration: &At<Duration>,
-    place: &At<()>,
+    duration: &Located<Duration>,
+    location: &Located<()>,
     reader: &mut Reader,
 ) {
     let length = population.arrival.length();
     if length > duration.value {
-        let what = format!(
+        let message = format!(
             "takes {}, the run ends after {}",
             duration_text(length),
             duration_text(duration.value)
         );
-        reader.unfit(&place.set_with(duration), what, None);
+        reader.report_at(&location.location_with(duration), message, None);
     }
 }
 
@@ -327,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ramp_is_even_and_ends_before_its_end() {
+    fn ramp_spreads_starts_evenly() {
         let ramp = Arrival::Ramp { over: seconds(20) };
         assert_eq!(ramp.start_of(0, 1_000), Duration::ZERO);
         assert_eq!(ramp.start_of(1, 1_000), Duration::from_millis(20));
@@ -337,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn stages_hold_exactly_their_agents_one_after_the_other() {
+    fn stages_start_their_agents_in_sequence() {
         let stage = |count, over| Stage {
             count,
             over: seconds(over),
@@ -359,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_given_out_without_a_rest() {
+    fn apportioned_parts_add_up() {
         let shares =
             |list: &[f64]| -> Vec<Share> { list.iter().map(|s| Share::new(*s).unwrap()).collect() };
         let rows: &[(&[f64], u64, &[u64])] = &[
@@ -370,7 +365,7 @@ mod tests {
             (&[1.0 / 3.0, 1.0 / 3.0, 1.0 / 3.0], 100, &[33, 34, 33]),
         ];
         for (list, count, parts) in rows {
-            assert_eq!(&shared_out(&shares(list), *count), parts, "{list:?}");
+            assert_eq!(&apportion(&shares(list), *count), parts, "{list:?}");
         }
     }
 }

@@ -1,6 +1,7 @@
-//! The portal that a run starts itself: how strict it is, and the document it gives out.
+//! Settings of the embedded portal: its profile, its initial document and its sites.
 //!
-//! An external portal gets the document and the sites through `--control`; the profile's fault rules are injected in front of it.
+//! An external portal gets the document and the sites through `--control`; the profile's fault
+//! rules are injected in front of it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,30 +14,29 @@ use protocol::pbx::sync::{HostConfig, IngressMode, MaintenanceWindow, Weekday};
 
 use crate::fault::Profile;
 use crate::form::leaf::Count;
-use crate::form::{At, Slot};
-use crate::written;
+use crate::form::{Located, Slot};
+use crate::raw;
 
-/// The embedded portal.
+/// Settings of the embedded portal.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PortalSpec {
-    /// How it treats what a real portal may refuse.
     pub profile: Profile,
     /// Whether the profile's random faults are enabled.
     pub chance: bool,
-    /// The document that every cluster has from the start; none if there is none.
+    /// The document that every cluster has from the start, if any.
     pub document: Option<DocumentSpec>,
-    /// What is in the site of each agent that checks in.
+    /// The site of each check-in agent.
     pub site: SiteSpec,
-    /// Whether these have to show a key.
+    /// Whether check-in agents must present an API key.
     pub check_in_keys: bool,
 }
 
-/// The site of an agent that checks in.
+/// The site of a check-in agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteSpec {
-    /// Web servers behind names of their own.
+    /// The number of HTTP services, each with its own host name.
     pub services: u64,
-    /// Whether one of the names cannot stand in a configuration.
+    /// Whether one host name is invalid in a configuration file.
     pub broken: bool,
 }
 
@@ -50,19 +50,19 @@ impl Default for SiteSpec {
 }
 
 impl SiteSpec {
-    pub(crate) fn from_written(written: written::Site) -> Option<Self> {
-        let usual = Self::default();
+    pub(crate) fn from_raw(raw: raw::Site) -> Option<Self> {
+        let defaults = Self::default();
         Some(Self {
-            services: written
+            services: raw
                 .services
                 .optional()?
-                .map_or(usual.services, Count::get),
-            broken: written.broken.or(usual.broken)?,
+                .map_or(defaults.services, Count::get),
+            broken: raw.broken.or(defaults.broken)?,
         })
     }
 
-    /// The site of this number: the body of the control API's `PUT /sites/{id}`.
-    pub fn described(&self, site: u64) -> Value {
+    /// The request body of the control API's `PUT /sites/{id}` for site number `site`.
+    pub fn to_json(&self, site: u64) -> Value {
         let services = (1..=self.services).map(|number| {
             let host = match self.broken && number == self.services {
                 true => format!("web-{number};"),
@@ -86,7 +86,7 @@ impl SiteSpec {
         })
     }
 
-    /// As a person would say it.
+    /// A human-readable description.
     pub(crate) fn text(&self) -> String {
         let broken = if self.broken {
             ", one with a name that cannot be used"
@@ -97,21 +97,18 @@ impl SiteSpec {
     }
 }
 
-/// A document as it is given to a portal: secrets in clear, no generation. Its JSON is the body of the control API's
-/// `PUT /clusters/{id}/desired`.
+/// A document as submitted to a portal, with plaintext secrets and no generation. It serializes to
+/// the body of the control API's `PUT /clusters/{id}/desired`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct DocumentSpec {
-    /// The release that the nodes are to run.
+    /// The release that the nodes should run.
     pub release: ReleaseVersion,
     /// The agent's version in that release.
     pub agent_version: AgentVersion,
-    /// Settings of the host.
     pub host: HostConfig,
     /// When k3s may be restarted.
     pub maintenance_window: MaintenanceWindow,
-    /// Secrets of the cluster, in clear.
     pub secrets: SecretsSpec,
-    /// Add-ons.
     pub addons: Vec<AddonSpec>,
 }
 
@@ -123,7 +120,7 @@ impl DocumentSpec {
     }
 
     /// Every secret of the document.
-    pub fn secrets_in_clear(&self) -> impl Iterator<Item = &ClearText> {
+    pub fn plaintext_secrets(&self) -> impl Iterator<Item = &ClearText> {
         let SecretsSpec { hcloud_token, s3 } = &self.secrets;
         let cluster = [hcloud_token, &s3.access_key, &s3.secret_key];
         let addons = self
@@ -134,51 +131,44 @@ impl DocumentSpec {
     }
 }
 
-/// The secrets of a cluster, in clear.
+/// The plaintext secrets of a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct SecretsSpec {
-    /// The Hetzner token.
     pub hcloud_token: ClearText,
     /// The bucket for snapshots.
     pub s3: S3Spec,
 }
 
-/// A bucket and its keys, in clear.
+/// A bucket with its plaintext credentials.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct S3Spec {
-    /// Its URL.
     pub endpoint: String,
-    /// Its region.
     pub region: String,
-    /// Its name.
     pub bucket: String,
-    /// The folder in it.
+    /// The key prefix within the bucket.
     pub folder: String,
-    /// The access key.
     pub access_key: ClearText,
-    /// The secret key.
     pub secret_key: ClearText,
 }
 
-/// An add-on, its secrets in clear.
+/// An add-on with its plaintext secrets.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct AddonSpec {
-    /// Its name in the release.
+    /// The add-on's name in the release.
     pub name: AddonName,
-    /// Whether it is on.
     pub enabled: bool,
-    /// Options for its template.
+    /// Options for the add-on's template.
     pub options: Map<String, Value>,
-    /// What its chart reads from a Secret, in clear.
+    /// Plaintext options that the add-on's chart reads from a Secret.
     pub secret_options: BTreeMap<String, ClearText>,
 }
 
-/// A secret of a scenario, in clear. It is written to the portal's control API and printed nowhere.
+/// A plaintext secret from a scenario. It is sent to the portal's control API and never printed.
 #[derive(Clone, Eq, Serialize)]
 #[serde(transparent)]
 pub struct ClearText {
     text: String,
-    /// Whether it stands in for a secret that the scenario omits.
+    /// Whether this is a placeholder for a secret that the scenario omits.
     #[serde(skip)]
     is_default: bool,
 }
@@ -190,7 +180,6 @@ impl PartialEq for ClearText {
 }
 
 impl ClearText {
-    /// Takes a secret.
     pub fn new(text: String) -> Self {
         Self {
             text,
@@ -198,7 +187,7 @@ impl ClearText {
         }
     }
 
-    /// The secret itself.
+    /// Returns the plaintext.
     pub fn expose(&self) -> &str {
         &self.text
     }
@@ -223,37 +212,37 @@ impl Default for PortalSpec {
 }
 
 impl PortalSpec {
-    pub(crate) fn from_written(written: written::Portal) -> Option<Self> {
-        let document = match written.document {
+    pub(crate) fn from_raw(raw: raw::Portal) -> Option<Self> {
+        let document = match raw.document {
             Slot::Absent => None,
-            Slot::Bad => return None,
-            Slot::Good(at) => Some(DocumentSpec::from_written(at.value)?),
+            Slot::Invalid => return None,
+            Slot::Valid(at) => Some(DocumentSpec::from_raw(at.value)?),
         };
         Some(PortalSpec {
-            profile: written.profile.or(Profile::default())?,
-            chance: written.chance.or(true)?,
+            profile: raw.profile.or(Profile::default())?,
+            chance: raw.chance.or(true)?,
             document,
-            site: match written.site.optional()? {
+            site: match raw.site.optional()? {
                 None => SiteSpec::default(),
-                Some(site) => SiteSpec::from_written(site)?,
+                Some(site) => SiteSpec::from_raw(site)?,
             },
-            check_in_keys: written.check_in_keys.or(false)?,
+            check_in_keys: raw.check_in_keys.or(false)?,
         })
     }
 }
 
 impl DocumentSpec {
-    pub(crate) fn from_written(written: written::Document) -> Option<Self> {
-        let host = match written.host.optional()? {
-            None => usual_host(),
+    pub(crate) fn from_raw(raw: raw::Document) -> Option<Self> {
+        let host = match raw.host.optional()? {
+            None => default_host(),
             Some(host) => HostConfig {
                 snapshot_schedule: host.snapshot_schedule.value()?,
                 snapshot_retention: u32::try_from(host.snapshot_retention.value()?.get()).ok()?,
                 ingress_mode: host.ingress_mode.value()?,
             },
         };
-        let maintenance_window = match written.maintenance_window.optional()? {
-            None => usual_window(),
+        let maintenance_window = match raw.maintenance_window.optional()? {
+            None => default_window(),
             Some(window) => MaintenanceWindow {
                 days: values(window.days.value()?),
                 start: window.start.value()?,
@@ -261,8 +250,8 @@ impl DocumentSpec {
                 time_zone: window.time_zone.value()?,
             },
         };
-        let secrets = match written.secrets.optional()? {
-            None => SecretsSpec::made_up(),
+        let secrets = match raw.secrets.optional()? {
+            None => SecretsSpec::placeholders(),
             Some(secrets) => {
                 let s3 = secrets.s3.value()?;
                 SecretsSpec {
@@ -278,23 +267,23 @@ impl DocumentSpec {
                 }
             }
         };
-        let addons = written.addons.optional()?.unwrap_or_default();
+        let addons = raw.addons.optional()?.unwrap_or_default();
         Some(DocumentSpec {
-            release: written.release.value()?,
-            agent_version: written.agent_version.value()?,
+            release: raw.release.value()?,
+            agent_version: raw.agent_version.value()?,
             host,
             maintenance_window,
             secrets,
             addons: addons
                 .into_iter()
-                .map(|addon| AddonSpec::from_written(addon.value))
+                .map(|addon| AddonSpec::from_raw(addon.value))
                 .collect::<Option<Vec<_>>>()?,
         })
     }
 }
 
-/// What a document says of the host that says nothing about it.
-fn usual_host() -> HostConfig {
+/// The host settings of a document that omits them.
+fn default_host() -> HostConfig {
     HostConfig {
         snapshot_schedule: "0 */6 * * *".to_owned(),
         snapshot_retention: 14,
@@ -302,19 +291,19 @@ fn usual_host() -> HostConfig {
     }
 }
 
-/// When k3s may be restarted if a document does not say it.
-fn usual_window() -> MaintenanceWindow {
+/// The maintenance window of a document that omits it.
+fn default_window() -> MaintenanceWindow {
     MaintenanceWindow {
         days: vec![Weekday::Sunday],
-        start: "02:00".parse().expect("this is a time of day"),
+        start: "02:00".parse().expect("02:00 is a valid time of day"),
         duration_minutes: 120,
         time_zone: "Europe/Berlin".to_owned(),
     }
 }
 
 impl SecretsSpec {
-    /// Those of a document that names none.
-    fn made_up() -> Self {
+    /// The placeholder secrets of a document that omits them.
+    fn placeholders() -> Self {
         let secret = |name: &str| ClearText {
             text: format!("canary-{name}"),
             is_default: true,
@@ -334,15 +323,15 @@ impl SecretsSpec {
 }
 
 impl AddonSpec {
-    fn from_written(written: written::Addon) -> Option<Self> {
+    fn from_raw(raw: raw::Addon) -> Option<Self> {
         Some(AddonSpec {
-            name: written.name.value()?,
-            enabled: written.enabled.or(true)?,
-            options: written
+            name: raw.name.value()?,
+            enabled: raw.enabled.or(true)?,
+            options: raw
                 .options
                 .optional()?
                 .map_or_else(Map::new, |table| table.0),
-            secret_options: written
+            secret_options: raw
                 .secret_options
                 .optional()?
                 .map_or_else(BTreeMap::new, |m| m.0),
@@ -350,6 +339,6 @@ impl AddonSpec {
     }
 }
 
-fn values(list: Vec<At<Weekday>>) -> Vec<Weekday> {
+fn values(list: Vec<Located<Weekday>>) -> Vec<Weekday> {
     list.into_iter().map(|at| at.value).collect()
 }

@@ -1,4 +1,5 @@
-//! The valid scenario, and how one is made: written, merged with the command line, checked.
+//! The validated scenario. It is built by parsing the file, applying command-line overrides and
+//! checking the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,68 +14,68 @@ use record::timeline::Capability;
 
 use crate::expect::{Expectation, Expected};
 use crate::fault::Injection;
-use crate::form::leaf::{Count, LONGEST, Positive, Span, duration_text, read_duration};
-use crate::form::{At, Reader, Slot, Written, syntax};
-use crate::mistake::{Found, Mistakes, Origin, Suggestion, suggest};
+use crate::form::leaf::{Count, DURATION_MAX, Positive, Span, duration_text, read_duration};
+use crate::form::{FromToml, Located, Reader, Slot, syntax};
+use crate::invariants::InvariantSet;
 use crate::population::{
-    AGENTS_MAX, Population, check_arrival, check_spoken, protocol_of, shared_out,
+    AGENTS_MAX, Population, apportion, check_arrival, check_protocol_used, protocol_of,
 };
 use crate::portal::PortalSpec;
-use crate::referees::Referees;
+use crate::raw;
 use crate::share::Share;
 use crate::timeline::{Action, TimelineEntry};
-use crate::written;
+use crate::validation::{Origin, PendingError, Suggestion, ValidationErrors, suggest};
 
 pub use crate::form::syntax::BYTES_MAX;
 
-/// A scenario that needs no further check.
+/// A fully validated scenario.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Scenario {
-    /// Its name.
     pub name: String,
-    /// What it shows, in a sentence; may be empty.
+    /// A one-sentence description, which may be empty.
     pub about: String,
     /// Seed for the random number generator.
     pub seed: u64,
-    /// How long it runs.
     pub duration: Duration,
-    /// How long from its start nothing is judged, but for counts and the fleet's figures. Shorter than `duration`.
+    /// The initial period that is excluded from evaluation, except for counts and fleet statistics.
+    /// Shorter than `duration`.
     pub warm_up: Duration,
-    /// Who the agents are; at least one population.
+    /// At least one population.
     pub populations: Vec<Population>,
     /// Settings of the embedded portal.
     pub portal: PortalSpec,
-    /// What happens when, in the order of time.
+    /// The steps, sorted by time.
     pub timeline: Vec<TimelineEntry>,
-    /// What is expected; at least one thing.
+    /// At least one expectation.
     pub expect: Vec<Expectation>,
-    /// The referees that it owes.
-    pub referees: Referees,
+    /// The invariants that a run must check.
+    pub referees: InvariantSet,
     /// Capabilities that an external target may lack without preventing a PASS.
     pub optional: BTreeSet<Capability>,
     /// Limits on the generator's own performance.
     pub generator: GeneratorLimits,
-    /// Its text without the secrets in it: what may be kept in a result. Reads as the same scenario but for them.
+    /// The source text with its secrets redacted, for storing in a result. It parses to the same
+    /// scenario, apart from the secrets.
     pub text: String,
-    /// What the command line set otherwise.
+    /// The command-line overrides that were applied.
     pub overrides: Overrides,
 }
 
 /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GeneratorLimits {
-    /// How late 99 % of the requests inside the window may be started.
+    /// The limit on the 99th percentile of request start delays in the measurement window.
     pub lateness_p99_at_most: Duration,
-    /// Which share of what is due over the whole run may be left undone.
+    /// The share of the whole run's scheduled requests that may be dropped.
     pub dropped_share_at_most: Share,
 }
 
-/// What the command line says otherwise than the file.
+/// Command-line options that override the scenario file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Overrides {
-    /// `--agents`: agents of all populations together; each keeps its share.
+    /// `--agents`: the total over all populations, which keep their proportions.
     pub agents: Option<u64>,
-    /// `--duration`, as it was given.
+    /// `--duration`, unparsed.
     pub duration: Option<String>,
     /// `--seed`.
     pub seed: Option<u64>,
@@ -90,8 +91,8 @@ impl Default for GeneratorLimits {
 }
 
 impl Overrides {
-    /// What was given, option by option: what a result keeps.
-    pub fn given(&self) -> BTreeMap<String, String> {
+    /// The overrides by option name, as stored in a result.
+    pub fn to_map(&self) -> BTreeMap<String, String> {
         let agents = self.agents.map(|agents| (AGENTS, agents.to_string()));
         let duration = self.duration.clone().map(|duration| (DURATION, duration));
         let seed = self.seed.map(|seed| (SEED, seed.to_string()));
@@ -108,7 +109,7 @@ impl Scenario {
     ///
     /// # Errors
     /// If this version cannot parse the result's copy of it.
-    pub fn of_run(run: &RunInfo) -> Result<Self, Mistakes> {
+    pub fn of_run(run: &RunInfo) -> Result<Self, ValidationErrors> {
         let number = |option| run.overrides.get(option).and_then(|it| it.parse().ok());
         let overrides = Overrides {
             agents: number(AGENTS),
@@ -125,55 +126,54 @@ const SEED: &str = "--seed";
 
 /// The JSON Schema of a scenario file, for editors.
 pub fn schema() -> Value {
-    let mut schema = written::Scenario::schema();
+    let mut schema = raw::Scenario::schema();
     schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
     schema["title"] = "Scenario".into();
     schema
 }
 
 impl Scenario {
-    /// Reads a scenario. `file` is what the mistakes call it.
-    ///
-    /// # Errors
-    /// Everything that is wrong with it.
-    pub fn parse(file: &str, text: &str) -> Result<Self, Mistakes> {
+    /// Parses and validates a scenario, and reports all errors at once. `file` is the name used in
+    /// errors.
+    pub fn parse(file: &str, text: &str) -> Result<Self, ValidationErrors> {
         Self::parse_with(file, text, Overrides::default())
     }
 
-    /// Reads a scenario and sets what the command line says otherwise.
-    ///
-    /// # Errors
-    /// Everything that is wrong with either.
-    pub fn parse_with(file: &str, text: &str, overrides: Overrides) -> Result<Self, Mistakes> {
+    /// Like [`Self::parse`], and applies command-line overrides, which are validated too.
+    pub fn parse_with(
+        file: &str,
+        text: &str,
+        overrides: Overrides,
+    ) -> Result<Self, ValidationErrors> {
         let mut reader = Reader::default();
         let scenario = syntax::with_tree(text, &mut reader, |node, reader| {
-            let mut written = written::Scenario::read(node, reader)?;
-            let counts = counts_of(&written);
-            merge(&mut written, &overrides, reader);
-            Scenario::from_written(written, &counts, reader)
+            let mut raw = raw::Scenario::read(node, reader)?;
+            let counts = counts_of(&raw);
+            apply_overrides(&mut raw, &overrides, reader);
+            Scenario::from_raw(raw, &counts, reader)
         });
         match scenario {
-            Some(mut scenario) if reader.found.is_empty() => {
-                scenario.text = without_secrets(text, reader.secrets);
+            Some(mut scenario) if reader.errors.is_empty() => {
+                scenario.text = redact_secrets(text, reader.secrets);
                 scenario.overrides = overrides;
                 Ok(scenario)
             }
             _ => {
-                if reader.found.is_empty() {
-                    reader.found.push(Found {
+                if reader.errors.is_empty() {
+                    reader.errors.push(PendingError {
                         origin: Origin::File(0..0),
                         key: String::new(),
-                        what: "is invalid for an unknown reason; please report this as a bug"
+                        message: "is invalid for an unknown reason; please report this as a bug"
                             .to_owned(),
                         suggestion: None,
                     });
                 }
-                Err(Mistakes::new(file, text, reader.found))
+                Err(ValidationErrors::new(file, text, reader.errors))
             }
         }
     }
 
-    /// How many agents it has.
+    /// The total number of agents.
     pub fn agents(&self) -> u64 {
         self.populations
             .iter()
@@ -181,7 +181,7 @@ impl Scenario {
             .sum()
     }
 
-    /// The name under which `population` has separate metrics; none unless an expectation names it.
+    /// The name under which `population` has separate metrics, if an expectation names it.
     pub fn metrics_scope<'a>(&self, population: &'a Population) -> Option<&'a str> {
         let name = Some(population.name.as_str());
         name.filter(|_| {
@@ -202,7 +202,7 @@ impl Scenario {
         rules
     }
 
-    /// The part of the run that is judged.
+    /// The measurement window.
     pub fn window(&self) -> Window {
         Window {
             from: Micros::from(self.warm_up),
@@ -210,7 +210,7 @@ impl Scenario {
         }
     }
 
-    /// Parts of the run that are judged by themselves.
+    /// The time ranges for which expectations need separate samples.
     pub fn excerpts(&self) -> BTreeSet<Window> {
         let expected = self.expect.iter().map(|expectation| &expectation.expected);
         expected
@@ -218,7 +218,7 @@ impl Scenario {
             .collect()
     }
 
-    /// The moments after which its agents are expected back, in the order of time.
+    /// The points in time from which recovery is measured.
     pub fn recoveries(&self) -> BTreeSet<Micros> {
         let expected = self.expect.iter().map(|expectation| &expectation.expected);
         expected
@@ -229,101 +229,100 @@ impl Scenario {
             .collect()
     }
 
-    /// What single agents should not do, by what is expected.
-    pub fn unwanted(&self) -> Vec<ViolationRule> {
+    /// The per-agent behaviours that violate an expectation. They are tracked so that a failure can
+    /// name the agents.
+    pub fn violation_criteria(&self) -> Vec<ViolationRule> {
         let expected = self.expect.iter().map(|expectation| &expectation.expected);
-        let mut all: Vec<ViolationRule> = Vec::new();
-        for unwanted in expected.filter_map(|expected| expected.unwanted(self.window())) {
-            if !all.contains(&unwanted) {
-                all.push(unwanted);
+        let mut criteria: Vec<ViolationRule> = Vec::new();
+        for criterion in expected.filter_map(|expected| expected.violation_criterion(self.window()))
+        {
+            if !criteria.contains(&criterion) {
+                criteria.push(criterion);
             }
         }
-        all
+        criteria
     }
 
-    /// Checks one whose file has so many agents.
-    fn from_written(
-        written: written::Scenario,
-        counts: &[(String, u64)],
-        reader: &mut Reader,
-    ) -> Option<Self> {
-        let duration = written.duration.good().map(|at| At {
+    /// Validates a parsed scenario. `counts` has the population sizes before `--agents` was
+    /// applied.
+    fn from_raw(raw: raw::Scenario, counts: &[(String, u64)], reader: &mut Reader) -> Option<Self> {
+        let duration = raw.duration.valid().map(|at| Located {
             value: at.value.0,
             path: at.path.clone(),
             origin: at.origin.clone(),
         });
-        let warm_up = written.warm_up.good();
-        if let (Some(warm_up), Some(duration)) = (warm_up, written.duration.good())
+        let warm_up = raw.warm_up.valid();
+        if let (Some(warm_up), Some(duration)) = (warm_up, raw.duration.valid())
             && warm_up.value.0 >= duration.value.0
         {
-            // The one that was set last is the one to change.
-            let at = match duration.origin {
-                Origin::Option(_) => duration.place(),
-                Origin::File(_) => warm_up.place(),
+            // Point to `--duration` if it overrode the file.
+            let location = match duration.origin {
+                Origin::Option(_) => duration.location(),
+                Origin::File(_) => warm_up.location(),
             };
-            let what = format!(
+            let message = format!(
                 "leaves nothing to evaluate: the warm-up is {}, the run {}",
                 duration_text(warm_up.value.0),
                 duration_text(duration.value.0)
             );
-            reader.unfit(&at, what, None);
+            reader.report_at(&location, message, None);
         }
 
-        check_keys(&written, reader);
-        let populations = populations(written.population, duration.as_ref(), reader);
-        let portal = match written.portal.optional() {
+        check_keys(&raw, reader);
+        let populations = parse_populations(raw.population, duration.as_ref(), reader);
+        let portal = match raw.portal.optional() {
             Some(None) => Some(PortalSpec::default()),
-            Some(Some(portal)) => PortalSpec::from_written(portal),
+            Some(Some(portal)) => PortalSpec::from_raw(portal),
             None => None,
         };
-        let timeline = match written.timeline.optional() {
+        let timeline = match raw.timeline.optional() {
             Some(entries) => {
                 let entries = entries.unwrap_or_default();
                 let populations = populations.as_deref().unwrap_or_default();
                 let profile = portal.as_ref().map(|portal| portal.profile);
-                let begins_with = profile.map_or_else(Vec::new, |profile| profile.rules(true));
-                timeline(
+                let initial_rules = profile.map_or_else(Vec::new, |profile| profile.rules(true));
+                parse_timeline(
                     entries,
                     duration.as_ref(),
                     populations,
-                    &begins_with,
+                    &initial_rules,
                     reader,
                 )
             }
             None => None,
         };
         if let (Some(duration), Some(timeline)) = (&duration, &timeline) {
-            check_convergence(&written.expect, timeline, duration, reader);
+            check_convergence(&raw.expect, timeline, duration, reader);
         }
         if let Some(populations) = &populations {
-            check_shown(&written.expect, populations, reader);
+            check_measurable(&raw.expect, populations, reader);
         }
-        let expect = expectations(written.expect, duration.as_ref(), counts, reader);
-        let referees = match written.referees.optional() {
-            Some(None) => Some(Referees::Default),
-            Some(Some(numbers)) => Some(Referees::Named(
+        let expect = parse_expectations(raw.expect, duration.as_ref(), counts, reader);
+        let invariants = match raw.referees.optional() {
+            Some(None) => Some(InvariantSet::Default),
+            Some(Some(numbers)) => Some(InvariantSet::Named(
                 numbers.into_iter().map(|at| at.value).collect(),
             )),
             None => None,
         };
-        let generator = match written.generator.optional() {
+        let generator = match raw.generator.optional() {
             Some(None) => Some(GeneratorLimits::default()),
-            Some(Some(limits)) => generator(limits),
+            Some(Some(limits)) => parse_generator(limits),
             None => None,
         };
 
         Some(Scenario {
-            name: written.name.value()?.0,
-            about: written.about.or(String::new())?,
-            seed: written.seed.or(Count(1))?.get(),
+            name: raw.name.value()?.0,
+            about: raw.about.or(String::new())?,
+            seed: raw.seed.or(Count(1))?.get(),
             duration: duration?.value,
-            warm_up: written.warm_up.or(Span(Duration::ZERO))?.0,
+            warm_up: raw.warm_up.or(Span(Duration::ZERO))?.0,
             populations: populations?,
             portal: portal?,
             timeline: timeline?,
             expect: expect?,
-            referees: referees?,
-            optional: written
+            referees: invariants?,
+            optional: raw
                 .optional
                 .or(Vec::new())?
                 .into_iter()
@@ -337,38 +336,40 @@ impl Scenario {
 }
 
 /// The name and size of each population in the file, before `--agents` scales it.
-fn counts_of(written: &written::Scenario) -> Vec<(String, u64)> {
-    let populations = written.population.good().map_or(&[][..], |at| &at.value);
+fn counts_of(raw: &raw::Scenario) -> Vec<(String, u64)> {
+    let populations = raw.population.valid().map_or(&[][..], |at| &at.value);
     populations
         .iter()
         .filter_map(|at| {
-            let count = at.value.count.good().map_or(0, |count| count.value.get());
-            Some((at.value.name.good()?.value.0.clone(), count))
+            let count = at.value.count.valid().map_or(0, |count| count.value.get());
+            Some((at.value.name.valid()?.value.0.clone(), count))
         })
         .collect()
 }
 
-/// Puts what the command line says over what is written; tells what is wrong with it under the option's name.
-fn merge(written: &mut written::Scenario, overrides: &Overrides, reader: &mut Reader) {
+/// Applies the overrides, and reports their errors under the option's name.
+fn apply_overrides(raw: &mut raw::Scenario, overrides: &Overrides, reader: &mut Reader) {
     if let Some(seed) = overrides.seed {
         match i64::try_from(seed) {
-            Ok(seed) => written.seed = given(SEED, Count(seed)),
-            Err(_) => told(reader, SEED, format!("{seed} is more than {}", i64::MAX)),
+            Ok(seed) => raw.seed = from_option(SEED, Count(seed)),
+            Err(_) => report_option(reader, SEED, format!("{seed} is more than {}", i64::MAX)),
         }
     }
     if let Some(text) = &overrides.duration {
         match read_duration(text) {
-            Ok(Duration::ZERO) => told(reader, DURATION, "must be longer than zero".to_owned()),
-            Ok(duration) if duration > LONGEST => {
-                told(reader, DURATION, "is longer than 31 days".to_owned());
+            Ok(Duration::ZERO) => {
+                report_option(reader, DURATION, "must be longer than zero".to_owned())
             }
-            Ok(duration) => written.duration = given(DURATION, Positive(duration)),
-            Err(why) => {
-                let text = crate::mistake::shown(text);
-                reader.found.push(Found {
+            Ok(duration) if duration > DURATION_MAX => {
+                report_option(reader, DURATION, "is longer than 31 days".to_owned());
+            }
+            Ok(duration) => raw.duration = from_option(DURATION, Positive(duration)),
+            Err(reason) => {
+                let text = crate::validation::sanitize(text);
+                reader.errors.push(PendingError {
                     origin: Origin::Option(DURATION),
                     key: String::new(),
-                    what: format!("`{text}` is not a duration: {why}"),
+                    message: format!("`{text}` is not a duration: {reason}"),
                     suggestion: Some(Suggestion::Write(
                         "it with a unit, such as 90s or 1h30m".to_owned(),
                     )),
@@ -377,94 +378,95 @@ fn merge(written: &mut written::Scenario, overrides: &Overrides, reader: &mut Re
         }
     }
     if let Some(agents) = overrides.agents {
-        merge_agents(written, agents, reader);
+        apply_agents(raw, agents, reader);
     }
 }
 
-fn merge_agents(written: &mut written::Scenario, agents: u64, reader: &mut Reader) {
+fn apply_agents(raw: &mut raw::Scenario, agents: u64, reader: &mut Reader) {
     if agents == 0 || agents > AGENTS_MAX {
-        let what = format!("{agents} is not from 1 to {AGENTS_MAX}");
-        return told(reader, AGENTS, what);
+        let message = format!("{agents} is not from 1 to {AGENTS_MAX}");
+        return report_option(reader, AGENTS, message);
     }
-    let Slot::Good(populations) = &mut written.population else {
+    let Slot::Valid(populations) = &mut raw.population else {
         return;
     };
     let counts: Option<Vec<u64>> = populations
         .value
         .iter()
-        .map(|population| Some(population.value.count.good()?.value.get()))
+        .map(|population| Some(population.value.count.valid()?.value.get()))
         .collect();
-    // With a count that is wrong itself there is nothing to share out by.
+    // An invalid count leaves no proportions to scale.
     let Some(counts) = counts else {
         return;
     };
     if agents < counts.len() as u64 {
-        let what = format!(
+        let message = format!(
             "{agents} agents are too few for {} populations",
             counts.len()
         );
-        return told(reader, AGENTS, what);
+        return report_option(reader, AGENTS, message);
     }
     let total: u64 = counts.iter().sum();
     let shares: Vec<Share> = counts
         .iter()
         .map(|count| Share::new(*count as f64 / total as f64).unwrap_or(Share::ALL))
         .collect();
-    // Each population keeps one agent at least, or it would be another scenario.
-    let spare = shared_out(&shares, agents - counts.len() as u64);
-    for (population, spare) in populations.value.iter_mut().zip(spare) {
-        let count = i64::try_from(spare + 1).unwrap_or(i64::MAX);
-        population.value.count = given(AGENTS, Count(count));
+    // Each population keeps at least one agent, so that scaling does not change the scenario's
+    // structure.
+    let extra = apportion(&shares, agents - counts.len() as u64);
+    for (population, extra) in populations.value.iter_mut().zip(extra) {
+        let count = i64::try_from(extra + 1).unwrap_or(i64::MAX);
+        population.value.count = from_option(AGENTS, Count(count));
     }
 }
 
-fn given<T>(option: &'static str, value: T) -> Slot<T> {
-    Slot::Good(At {
+fn from_option<T>(option: &'static str, value: T) -> Slot<T> {
+    Slot::Valid(Located {
         value,
         path: String::new(),
         origin: Origin::Option(option),
     })
 }
 
-fn told(reader: &mut Reader, option: &'static str, what: String) {
-    reader.found.push(Found {
+fn report_option(reader: &mut Reader, option: &'static str, message: String) {
+    reader.errors.push(PendingError {
         origin: Origin::Option(option),
         key: String::new(),
-        what,
+        message,
         suggestion: None,
     });
 }
 
-fn populations(
-    written: Slot<Vec<At<written::Population>>>,
-    duration: Option<&At<Duration>>,
+fn parse_populations(
+    raw: Slot<Vec<Located<raw::Population>>>,
+    duration: Option<&Located<Duration>>,
     reader: &mut Reader,
 ) -> Option<Vec<Population>> {
-    let Slot::Good(written) = written else {
+    let Slot::Valid(raw) = raw else {
         return None;
     };
-    if written.value.is_empty() {
-        reader.unfit(&written.place(), "is empty: a scenario needs agents", None);
+    if raw.value.is_empty() {
+        reader.report_at(&raw.location(), "is empty: a scenario needs agents", None);
         return None;
     }
     let mut names = BTreeSet::new();
     let mut total = 0;
     let mut populations = Some(Vec::new());
-    for at in written.value {
-        let here = at.place();
+    for at in raw.value {
+        let location = at.location();
         let arrival = at
             .value
             .arrival
-            .good()
-            .map_or_else(|| here.clone(), At::place);
-        if let Some(name) = at.value.name.good()
+            .valid()
+            .map_or_else(|| location.clone(), Located::location);
+        if let Some(name) = at.value.name.valid()
             && !names.insert(name.value.clone())
         {
-            let what = format!("there are two populations `{}`", name.value.0);
-            reader.unfit(name, what, None);
+            let message = format!("there are two populations `{}`", name.value.0);
+            reader.report_at(name, message, None);
         }
         match (
-            Population::from_written(at.value, &here, reader),
+            Population::from_raw(at.value, &location, reader),
             &mut populations,
         ) {
             (Some(population), Some(populations)) => {
@@ -474,9 +476,9 @@ fn populations(
                 let before = total;
                 total += population.count;
                 if total > AGENTS_MAX && before <= AGENTS_MAX {
-                    let what =
+                    let message =
                         format!("brings the total to {total} agents, more than {AGENTS_MAX}");
-                    reader.unfit(&here, what, None);
+                    reader.report_at(&location, message, None);
                 }
                 populations.push(population);
             }
@@ -487,143 +489,140 @@ fn populations(
     populations
 }
 
-fn timeline(
-    written: Vec<At<written::Entry>>,
-    duration: Option<&At<Duration>>,
+fn parse_timeline(
+    raw: Vec<Located<raw::Entry>>,
+    duration: Option<&Located<Duration>>,
     populations: &[Population],
-    begins_with: &[Injection],
+    initial_rules: &[Injection],
     reader: &mut Reader,
 ) -> Option<Vec<TimelineEntry>> {
-    check_cleared(&written, begins_with, reader);
+    check_cleared(&raw, initial_rules, reader);
     let mut entries = Some(Vec::new());
     let mut faults = BTreeSet::new();
-    for at in written {
+    for at in raw {
         TimelineEntry::check(&at.value, duration, populations, reader);
-        if let Some(action) = at.value.action.good()
-            && let written::Action::Inject(injection) = &action.value
+        if let Some(action) = at.value.action.valid()
+            && let raw::Action::Inject(injection) = &action.value
             && !faults.insert(injection.rule.name.clone())
         {
-            let what = format!("there are two faults `{}`", injection.rule.name);
-            let why = "a unique name; injections are counted by name";
-            reader.unfit(action, what, Some(Suggestion::Write(why.to_owned())));
+            let message = format!("there are two faults `{}`", injection.rule.name);
+            let fix = "a unique name; injections are counted by name";
+            reader.report_at(action, message, Some(Suggestion::Write(fix.to_owned())));
         }
-        match (TimelineEntry::from_written(at.value, reader), &mut entries) {
+        match (TimelineEntry::from_raw(at.value, reader), &mut entries) {
             (Some(entry), Some(entries)) => entries.push(entry),
             (None, _) => entries = None,
             (Some(_), None) => {}
         }
     }
     if let Some(entries) = &mut entries {
-        // Stable: what is written first happens first at the same moment.
+        // The sort is stable, so steps with the same time keep their file order.
         entries.sort_by_key(|entry| entry.at);
     }
     entries
 }
 
-/// Tells wrong keys that nobody asks for.
-fn check_keys(written: &written::Scenario, reader: &mut Reader) {
-    let asks = |portal: &At<written::Portal>| {
-        (portal.value.check_in_keys.good()).is_some_and(|asks| asks.value)
+/// Reports `wrong_keys` if the Manager does not require keys.
+fn check_keys(raw: &raw::Scenario, reader: &mut Reader) {
+    let requires_keys = |portal: &Located<raw::Portal>| {
+        (portal.value.check_in_keys.valid()).is_some_and(|flag| flag.value)
     };
-    if written.portal.good().is_some_and(asks) {
+    if raw.portal.valid().is_some_and(requires_keys) {
         return;
     }
-    for population in written.population.good().map_or(&[][..], |at| &at.value) {
-        let protocol = population.value.protocol.good();
+    for population in raw.population.valid().map_or(&[][..], |at| &at.value) {
+        let protocol = population.value.protocol.valid();
         let is_host = protocol.is_some_and(|it| it.value == Protocol::CheckIn);
-        if let (true, Some(wrong_keys)) = (is_host, population.value.wrong_keys.good()) {
-            let what = "has no effect unless the Manager requires keys";
-            let instead = "`portal.check_in_keys = true` as well";
-            reader.unfit(
-                wrong_keys,
-                what,
-                Some(Suggestion::Write(instead.to_owned())),
-            );
+        if let (true, Some(wrong_keys)) = (is_host, population.value.wrong_keys.valid()) {
+            let message = "has no effect unless the Manager requires keys";
+            let fix = "`portal.check_in_keys = true` as well";
+            reader.report_at(wrong_keys, message, Some(Suggestion::Write(fix.to_owned())));
         }
     }
 }
 
-/// Tells faults that are cleared and never come into force.
-fn check_cleared(written: &[At<written::Entry>], begins_with: &[Injection], reader: &mut Reader) {
-    let actions = || written.iter().filter_map(|at| at.value.action.good());
+/// Reports `clear` steps for faults that are never injected.
+fn check_cleared(raw: &[Located<raw::Entry>], initial_rules: &[Injection], reader: &mut Reader) {
+    let actions = || raw.iter().filter_map(|at| at.value.action.valid());
     let injected = actions().filter_map(|action| match &action.value {
-        written::Action::Inject(injection) => Some(&**injection),
+        raw::Action::Inject(injection) => Some(&**injection),
         _ => None,
     });
-    let known: Vec<&str> = (begins_with.iter().chain(injected))
+    let known: Vec<&str> = (initial_rules.iter().chain(injected))
         .map(|injection| injection.rule.name.as_str())
         .collect();
     for action in actions() {
-        if let written::Action::Clear(name) = &action.value
+        if let raw::Action::Clear(name) = &action.value
             && !known.contains(&name.0.as_str())
         {
-            let what = format!("there is no fault `{}`", name.0);
+            let message = format!("there is no fault `{}`", name.0);
             let suggestion = suggest(&name.0, known.iter().copied());
-            reader.unfit(action, what, (!known.is_empty()).then_some(suggestion));
+            reader.report_at(action, message, (!known.is_empty()).then_some(suggestion));
         }
     }
 }
 
-/// Tells a convergence that a document is set too late for: who would have had it in time is not known.
+/// Reports a convergence deadline that falls after the end of the run, which could not be
+/// evaluated.
 fn check_convergence(
-    written: &Slot<Vec<At<written::Expect>>>,
+    raw: &Slot<Vec<Located<raw::Expect>>>,
     timeline: &[TimelineEntry],
-    duration: &At<Duration>,
+    duration: &Located<Duration>,
     reader: &mut Reader,
 ) {
-    let sets = |entry: &&TimelineEntry| {
+    let sets_document = |entry: &&TimelineEntry| {
         matches!(entry.action, Action::SetDocument(_) | Action::SetSite(_))
     };
-    let Some(last) = timeline.iter().rfind(sets) else {
+    let Some(last) = timeline.iter().rfind(sets_document) else {
         return;
     };
-    let left = duration.value.saturating_sub(last.at);
-    for at in written.good().map_or(&[][..], |at| &at.value) {
-        if let written::Expect::Convergence(convergence) = &at.value
-            && let Some(within) = convergence.within.good()
-            && within.value.0 > left
+    let remaining = duration.value.saturating_sub(last.at);
+    for at in raw.valid().map_or(&[][..], |at| &at.value) {
+        if let raw::Expect::Convergence(convergence) = &at.value
+            && let Some(within) = convergence.within.valid()
+            && within.value.0 > remaining
         {
-            let what = format!(
+            let message = format!(
                 "the last document is set {} before the end of the run",
-                duration_text(left)
+                duration_text(remaining)
             );
-            let suggestion = format!("\"{}\", or run longer", duration_text(left));
-            reader.unfit(
-                &within.set_with(duration),
-                what,
+            let suggestion = format!("\"{}\", or run longer", duration_text(remaining));
+            reader.report_at(
+                &within.location_with(duration),
+                message,
                 Some(Suggestion::Write(suggestion)),
             );
         }
     }
 }
 
-/// Tells what is expected of requests that nobody makes, and of more agents than there are.
-fn check_shown(
-    written: &Slot<Vec<At<written::Expect>>>,
+/// Reports expectations about a protocol that no agent uses, or about more agents than exist.
+fn check_measurable(
+    raw: &Slot<Vec<Located<raw::Expect>>>,
     populations: &[Population],
     reader: &mut Reader,
 ) {
-    use written::Expect as W;
+    use raw::Expect as Raw;
     let agents: u64 = populations.iter().map(|population| population.count).sum();
-    for at in written.good().map_or(&[][..], |at| &at.value) {
+    for at in raw.valid().map_or(&[][..], |at| &at.value) {
         let endpoint = match &at.value {
-            W::Latency(w) => w.endpoint.good(),
-            W::Count(w) => w.endpoint.good(),
-            W::Share(w) => w.endpoint.good(),
-            W::Throughput(w) => w.endpoint.good(),
-            W::Retries(w) => w.endpoint.good(),
-            W::Operations(_) | W::Results(_) | W::Updated(_) => {
-                check_spoken(Protocol::Pbx, at, populations, reader);
+            Raw::Latency(spec) => spec.endpoint.valid(),
+            Raw::Count(spec) => spec.endpoint.valid(),
+            Raw::Share(spec) => spec.endpoint.valid(),
+            Raw::Throughput(spec) => spec.endpoint.valid(),
+            Raw::Retries(spec) => spec.endpoint.valid(),
+            Raw::Operations(_) | Raw::Results(_) | Raw::Updated(_) => {
+                check_protocol_used(Protocol::Pbx, at, populations, reader);
                 None
             }
-            W::Enrolled(w) => {
-                for limit in [&w.at_least, &w.exactly] {
-                    if let Some(limit) = limit.good()
+            Raw::Enrolled(spec) => {
+                for limit in [&spec.at_least, &spec.exactly] {
+                    if let Some(limit) = limit.valid()
                         && limit.value.of(agents) > agents
                     {
-                        let what = format!("there are {agents} agents");
+                        let message = format!("there are {agents} agents");
                         let all = Suggestion::Write("\"all\"".to_owned());
-                        reader.unfit(limit, what, Some(all));
+                        reader.report_at(limit, message, Some(all));
                     }
                 }
                 None
@@ -631,30 +630,30 @@ fn check_shown(
             _ => None,
         };
         if let Some(endpoint) = endpoint {
-            check_spoken(protocol_of(endpoint.value), endpoint, populations, reader);
+            check_protocol_used(protocol_of(endpoint.value), endpoint, populations, reader);
         }
     }
 }
 
-fn expectations(
-    written: Slot<Vec<At<written::Expect>>>,
-    duration: Option<&At<Duration>>,
+fn parse_expectations(
+    raw: Slot<Vec<Located<raw::Expect>>>,
+    duration: Option<&Located<Duration>>,
     counts: &[(String, u64)],
     reader: &mut Reader,
 ) -> Option<Vec<Expectation>> {
-    let Slot::Good(written) = written else {
+    let Slot::Valid(raw) = raw else {
         return None;
     };
-    if written.value.is_empty() {
-        let what = "is empty: at least one expectation is required";
-        reader.unfit(&written.place(), what, None);
+    if raw.value.is_empty() {
+        let message = "is empty: at least one expectation is required";
+        reader.report_at(&raw.location(), message, None);
         return None;
     }
     let mut expectations = Some(Vec::new());
-    for at in written.value {
-        let here = at.place();
+    for at in raw.value {
+        let location = at.location();
         match (
-            Expectation::from_written(at.value, &here, duration, counts, reader),
+            Expectation::from_raw(at.value, &location, duration, counts, reader),
             &mut expectations,
         ) {
             (Some(expectation), Some(expectations)) => expectations.push(expectation),
@@ -665,32 +664,32 @@ fn expectations(
     expectations
 }
 
-fn generator(written: written::Generator) -> Option<GeneratorLimits> {
-    let usual = GeneratorLimits::default();
+fn parse_generator(raw: raw::Generator) -> Option<GeneratorLimits> {
+    let defaults = GeneratorLimits::default();
     Some(GeneratorLimits {
-        lateness_p99_at_most: written
+        lateness_p99_at_most: raw
             .lateness_p99_at_most
-            .or(Positive(usual.lateness_p99_at_most))?
+            .or(Positive(defaults.lateness_p99_at_most))?
             .0,
-        dropped_share_at_most: written
+        dropped_share_at_most: raw
             .dropped_share_at_most
-            .or(usual.dropped_share_at_most)?,
+            .or(defaults.dropped_share_at_most)?,
     })
 }
 
-/// The text with every secret replaced. What stands in its place is a string too, so it reads as the same scenario.
-fn without_secrets(text: &str, mut secrets: Vec<std::ops::Range<usize>>) -> String {
+/// Replaces every secret with a placeholder string, so that the text still parses.
+fn redact_secrets(text: &str, mut secrets: Vec<std::ops::Range<usize>>) -> String {
     secrets.sort_by_key(|span| span.start);
     let mut copy = String::with_capacity(text.len());
-    let mut at = 0;
+    let mut offset = 0;
     for span in secrets {
-        if span.start < at {
+        if span.start < offset {
             continue;
         }
-        copy.push_str(&text[at..span.start]);
+        copy.push_str(&text[offset..span.start]);
         copy.push_str("\"redacted\"");
-        at = span.end;
+        offset = span.end;
     }
-    copy.push_str(&text[at..]);
+    copy.push_str(&text[offset..]);
     copy
 }

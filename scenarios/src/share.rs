@@ -1,36 +1,34 @@
-//! A part of a whole, and whom it takes.
+//! Fractions from 0 to 1, and the deterministic selection of a fraction of a sequence.
 
 use std::fmt;
 
-/// A part of a whole, from 0 to 1.
+/// A fraction from 0 to 1.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
 pub struct Share(f64);
 
 impl Share {
-    /// Nothing of it.
     pub const NONE: Share = Share(0.0);
-    /// All of it.
     pub const ALL: Share = Share(1.0);
 
-    /// A share; none for a number outside of 0 to 1.
+    /// Returns `None` for a number outside 0 to 1.
     pub fn new(share: f64) -> Option<Self> {
         (0.0..=1.0).contains(&share).then_some(Share(share))
     }
 
-    /// The number, from 0 to 1.
     pub const fn get(self) -> f64 {
         self.0
     }
 
-    /// Whether it takes member `index` of a series: spread evenly, the same members in every run, and of the first `n` as
-    /// many as the share of `n`, rounded down. A tenth takes 9, 19, 29 …
-    pub fn takes(self, index: u64) -> bool {
+    /// Whether the share includes item `index` of a sequence. The selection is evenly spaced and
+    /// deterministic, and includes `self.of(n)` of the first `n` items. For example, 0.1 selects 9,
+    /// 19, 29 and so on.
+    pub fn selects(self, index: u64) -> bool {
         self.of(index + 1) > self.of(index)
     }
 
-    /// How many of `count` it takes: rounded down.
+    /// This share of `count`, rounded down.
     pub fn of(self, count: u64) -> u64 {
-        // A share such as 0.1 is not exact in binary; the addend makes a tenth of ten one again.
+        // The epsilon compensates for shares such as 0.1 that are inexact in binary.
         (self.0 * count as f64 + 1e-9).floor() as u64
     }
 }
@@ -46,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_takes_as_many_as_it_says_spread_evenly() {
+    fn selects_exact_count_evenly_spaced() {
         let rows = [
             (0.0, 0),
             (0.1, 100),
@@ -55,25 +53,30 @@ mod tests {
             (0.999, 999),
             (1.0, 1_000),
         ];
-        for (share, taken) in rows {
+        for (share, count) in rows {
             let share = Share::new(share).unwrap();
-            assert_eq!(share.of(1_000), taken);
-            let members: Vec<u64> = (0..1_000).filter(|i| share.takes(*i)).collect();
-            assert_eq!(members.len() as u64, taken, "{share}");
-            let widest = members.windows(2).map(|pair| pair[1] - pair[0]).max();
-            let due = (1.0 / share.get().max(1e-9)).ceil() as u64;
-            assert!(widest.is_none_or(|w| w <= due), "{share}: {widest:?}");
+            assert_eq!(share.of(1_000), count);
+            let selected: Vec<u64> = (0..1_000).filter(|i| share.selects(*i)).collect();
+            assert_eq!(selected.len() as u64, count, "{share}");
+            let widest_gap = selected.windows(2).map(|pair| pair[1] - pair[0]).max();
+            let max_gap = (1.0 / share.get().max(1e-9)).ceil() as u64;
+            assert!(
+                widest_gap.is_none_or(|w| w <= max_gap),
+                "{share}: {widest_gap:?}"
+            );
         }
         assert_eq!(
-            (0..40).filter(|i| Share(0.1).takes(*i)).collect::<Vec<_>>(),
+            (0..40)
+                .filter(|i| Share(0.1).selects(*i))
+                .collect::<Vec<_>>(),
             [9, 19, 29, 39]
         );
     }
 
     #[test]
-    fn there_is_no_share_outside_the_whole() {
-        for outside in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
-            assert_eq!(Share::new(outside), None);
+    fn rejects_values_outside_unit_range() {
+        for invalid in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
+            assert_eq!(Share::new(invalid), None);
         }
     }
 }

@@ -1,17 +1,17 @@
-//! The scenarios that come with the program, known by name.
+//! The scenarios that are embedded in the binary.
 
-use crate::mistake::suggest;
+use crate::validation::suggest;
 
-/// A scenario that comes with the program.
+/// A scenario that is embedded in the binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shipped {
-    /// What `loadgen run NAME` calls it.
+    /// The name for `loadgen run NAME`.
     pub name: &'static str,
-    /// Its file's text.
+    /// The TOML source.
     pub text: &'static str,
 }
 
-/// All of them.
+/// All shipped scenarios.
 pub const SHIPPED: &[Shipped] = &[
     Shipped {
         name: "steady",
@@ -131,22 +131,19 @@ pub const SHIPPED: &[Shipped] = &[
     },
 ];
 
-/// All of them.
+/// All shipped scenarios.
 pub const fn shipped() -> &'static [Shipped] {
     SHIPPED
 }
 
-/// The one of that name.
-///
-/// # Errors
-/// There is none; says what is near, or what there is.
+/// Looks up a shipped scenario. The error suggests a similar name, or lists all names.
 pub fn find(name: &str) -> Result<Shipped, String> {
-    let found = SHIPPED.iter().find(|shipped| shipped.name == name);
-    found.copied().ok_or_else(|| {
-        let name = crate::mistake::shown(name);
+    let entry = SHIPPED.iter().find(|shipped| shipped.name == name);
+    entry.copied().ok_or_else(|| {
+        let name = crate::validation::sanitize(name);
         match suggest(&name, SHIPPED.iter().map(|shipped| shipped.name)) {
-            crate::mistake::Suggestion::DidYouMean(near) => {
-                format!("there is no scenario `{name}`; did you mean `{near}`?")
+            crate::validation::Suggestion::DidYouMean(similar) => {
+                format!("there is no scenario `{name}`; did you mean `{similar}`?")
             }
             _ => {
                 let names: Vec<&str> = SHIPPED.iter().map(|shipped| shipped.name).collect();
@@ -167,7 +164,7 @@ mod tests {
     use crate::scenario::Scenario;
 
     #[test]
-    fn every_shipped_scenario_is_valid_and_named_as_it_is_called() {
+    fn shipped_scenarios_are_valid_and_match_their_names() {
         for shipped in shipped() {
             let scenario =
                 Scenario::parse(shipped.name, shipped.text).unwrap_or_else(|e| panic!("{e}"));
@@ -183,14 +180,14 @@ mod tests {
                 serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
             assert_eq!(schema["title"], "Scenario", "{}", shipped.name);
             assert!(shipped.text.contains("\n\n# "), "{}", shipped.name);
-            let kept =
+            let reparsed =
                 Scenario::parse(shipped.name, &scenario.text).unwrap_or_else(|e| panic!("{e}"));
-            assert_eq!(kept.expect, scenario.expect);
+            assert_eq!(reparsed.expect, scenario.expect);
         }
     }
 
     #[test]
-    fn a_name_that_is_none_gets_a_suggestion() {
+    fn unknown_name_gets_suggestion() {
         let rows = [
             (
                 "stedy",

@@ -8,13 +8,13 @@ use record::verdict::Verdict;
 use serde_json::{Value, json};
 
 use crate::expect::{Expectation, Expected};
-use crate::form::leaf::{Word, a_word, duration_text, word};
-use crate::form::{Node, Reader, Written};
-use crate::referees::RefereeNumber;
+use crate::form::leaf::{Keyword, duration_text, impl_keyword, read_keyword};
+use crate::form::{FromToml, Node, Reader};
+use crate::invariants::InvariantId;
 use crate::scenario::Scenario;
 use crate::timeline::Action;
 
-word!(
+impl_keyword!(
     Capability,
     "capability",
     Capability::all()
@@ -30,7 +30,7 @@ pub struct Skips<'a> {
     unavailable: &'a Unavailable,
 }
 
-/// Why something is skipped.
+/// The reason why a step, expectation or invariant is skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Skip<'a> {
     /// The cause and the remedy.
@@ -40,7 +40,7 @@ pub struct Skip<'a> {
 }
 
 impl Scenario {
-    /// Determines what is skipped at a target that lacks these capabilities.
+    /// Determines which parts are skipped at a target that lacks these capabilities.
     pub fn skips<'a>(&'a self, unavailable: &'a Unavailable) -> Skips<'a> {
         Skips {
             scenario: self,
@@ -50,7 +50,7 @@ impl Scenario {
 }
 
 impl Action {
-    /// The capability that performs this action; none for faults.
+    /// The capability that this action needs, or `None` for faults.
     pub fn capability(&self) -> Option<Capability> {
         match self {
             Action::SetDocument(_) => Some(Capability::Document),
@@ -129,7 +129,7 @@ impl<'a> Skips<'a> {
     }
 
     /// Why an invariant checker will have no events to check, if a skipped step is the cause.
-    pub(crate) fn referee(self, referee: RefereeNumber) -> Option<Skip<'a>> {
+    pub(crate) fn invariant(self, invariant: InvariantId) -> Option<Skip<'a>> {
         let step = |capability| {
             let actions = self.scenario.timeline.iter().map(|step| &step.action);
             actions
@@ -140,7 +140,7 @@ impl<'a> Skips<'a> {
             self.lacks(Capability::Document)
                 .or_else(|| self.lacks(Capability::ReleaseKey))
         };
-        match referee.get() {
+        match invariant.get() {
             2 | 3 | 11 => step(Capability::Operation),
             5 => step(Capability::Revoke),
             7 | 8 | 9 | 13 => self
@@ -194,17 +194,17 @@ impl<'a> Skips<'a> {
                 "this run cannot end in PASS, because it skips part of the scenario".to_owned(),
             );
         }
-        lines.extend(self.scenario.idle_referees(self));
+        lines.extend(self.scenario.unexercised_invariants(self));
         lines
     }
 }
 
 impl Skip<'_> {
-    /// Replaces the verdict of `judgement` with `skipped`.
-    pub fn apply(self, judgement: &mut Evaluation) {
-        judgement.verdict = Verdict::Skipped;
-        (judgement.figure, judgement.of, judgement.broke) = (None, None, None);
-        self.reason.clone_into(&mut judgement.place);
+    /// Replaces the verdict of `evaluation` with `skipped`.
+    pub fn apply(self, evaluation: &mut Evaluation) {
+        evaluation.verdict = Verdict::Skipped;
+        (evaluation.figure, evaluation.of, evaluation.broke) = (None, None, None);
+        self.reason.clone_into(&mut evaluation.place);
     }
 }
 

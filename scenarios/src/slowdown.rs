@@ -13,7 +13,7 @@ use crate::periods::FaultPeriod;
 const PERIOD_MIN: Micros = Micros::from_seconds(18);
 /// The fewest responses whose median is compared.
 const SAMPLES_MIN: u64 = 20;
-/// A smaller increase of the median is ignored, whatever its ratio.
+/// A smaller increase of the median is ignored, regardless of its ratio.
 const INCREASE_MIN: Micros = Micros::from_ms(5);
 /// Two loads within this factor count as the same.
 const SAME_LOAD: f64 = 1.25;
@@ -36,13 +36,13 @@ fn steady_steps(result: &RunResult, faults: &[FaultPeriod]) -> Vec<Window> {
             .next()
             .unwrap_or(1.0)
     };
-    let most = steps.iter().map(started).fold(0.0, f64::max);
+    let max_started = steps.iter().map(started).fold(0.0, f64::max);
     let is_delayed = |step: &Window| {
         faults
             .iter()
             .any(|it| it.delays && it.window.from < step.until && step.from < it.window.until)
     };
-    let steady = steps.split(|step| started(step) < 0.9 * most || is_delayed(step));
+    let steady = steps.split(|step| started(step) < 0.9 * max_started || is_delayed(step));
     steady
         .max_by_key(|it| it.len())
         .unwrap_or_default()
@@ -61,8 +61,8 @@ fn trend(result: &RunResult, endpoint: Endpoint, steps: &[Window]) -> Option<Str
     let thirds = [&steps[..2 * sixth], &steps[steps.len() - 2 * sixth..]];
     let (early, late) = (span(thirds[0])?, span(thirds[1])?);
     let successes = |window| -> u64 {
-        let ended = series.ended_during(window, Some(endpoint));
-        ended
+        let outcomes = series.ended_during(window, Some(endpoint));
+        outcomes
             .counted()
             .filter(|(it, _)| it.is_success())
             .map(|(_, count)| count)
@@ -83,16 +83,17 @@ fn trend(result: &RunResult, endpoint: Endpoint, steps: &[Window]) -> Option<Str
     // Three standard errors of the median's rank.
     let margin = |window| 1.5 / (successes(window) as f64).sqrt();
     let is_significant = at(late, 0.5 - margin(late))? > at(early, 0.5 + margin(early))?;
-    // One slow spell is no trend: both halves of the last third must be slower than both of the first.
+    // A single slow period is not a trend: both halves of the last third must be slower than both
+    // of the first.
     let halves = |third: &[Window]| -> Option<Vec<Micros>> {
         third.chunks(sixth).map(|it| at(span(it)?, 0.5)).collect()
     };
-    let is_lasting = halves(thirds[1])?.iter().min()?.0 as f64
+    let is_sustained = halves(thirds[1])?.iter().min()?.0 as f64
         >= 1.5 * halves(thirds[0])?.iter().max()?.0 as f64;
     let lateness = series
         .latencies()
         .quantile(LatencyKind::Lateness, late, 0.5);
-    (is_slower(before, after, 2, lateness) && is_significant && is_lasting).then(|| {
+    (is_slower(before, after, 2, lateness) && is_significant && is_sustained).then(|| {
         format!(
             "the portal slowed down: the median {endpoint} took {before} from {} to {}, and {after} from {} to {}",
             early.from, early.until, late.from, late.until

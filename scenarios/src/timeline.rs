@@ -1,4 +1,4 @@
-//! What happens when: actions at moments of the run, or once something is so.
+//! The timeline: actions that run at a given time or once a condition is met.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,43 +17,43 @@ use record::series::Gauge;
 use record::{Outcome, RequestCounters};
 
 use crate::fault::Injection;
-use crate::form::leaf::{Count, Span, duration_text, words};
-use crate::form::{At, Reader, choice, table};
-use crate::mistake::{Found, Origin, Suggestion, shown, suggest};
-use crate::population::{Population, check_spoken};
+use crate::form::leaf::{Count, Span, duration_text, keyword_enum};
+use crate::form::{Located, Reader, choice, table};
+use crate::population::{Population, check_protocol_used};
 use crate::portal::{DocumentSpec, SiteSpec};
+use crate::raw;
 use crate::share::Share;
-use crate::written;
+use crate::validation::{Origin, PendingError, Suggestion, sanitize, suggest};
 
-/// Something that happens once.
+/// One step of the timeline.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TimelineEntry {
-    /// When, from the start of the run; with a condition, from when on it is looked at, each second.
+    /// The time since the start of the run. With a condition, the time from which it is checked
+    /// every second.
     pub at: Duration,
-    /// A condition.
+    /// A condition to wait for.
     pub once: Option<Condition>,
-    /// A description.
     pub action: Action,
 }
 
 choice! {
-    /// What a step of the time line waits for.
+    /// The condition that a timeline step waits for.
     #[derive(Copy, PartialEq)]
     pub enum Condition {
         words {}
         tables {
             /// A share of the agents is in a state.
-            Agents(AgentsAre) = "agents";
+            Agents(AgentsCondition) = "agents";
             /// A number of requests has had an outcome since the start.
-            Requests(RequestsEnded) = "requests";
+            Requests(RequestsCondition) = "requests";
         }
     }
 }
 
 table! {
-    /// A part of the agents and what they are.
+    /// A share of the agents is in a state.
     #[derive(Debug, Clone, Copy, PartialEq)]
-    pub struct AgentsAre {
+    pub struct AgentsCondition {
         /// The state: `waiting` (not started), `enrolling`, `healthy` (enrolled, last request succeeded), `updating`,
         /// `backing_off`, `told_to_wait` (obeying Retry-After), `idle` (revoked or given up), `down`; or `operating`,
         /// `converged` (newest document applied), `enrolled`, `connected` (never in virtual time), `in_flight`.
@@ -64,9 +64,9 @@ table! {
 }
 
 table! {
-    /// Requests that have ended.
+    /// A number of requests has had an outcome.
     #[derive(Debug, Clone, Copy, PartialEq)]
-    pub struct RequestsEnded {
+    pub struct RequestsCondition {
         /// The endpoint. Default all.
         endpoint: Option<Endpoint> as Endpoint, maybe;
         /// The request outcome. Default ok.
@@ -77,28 +77,29 @@ table! {
 }
 
 impl Condition {
-    /// Whether a fleet of `agents` with these gauges and counters meets it.
+    /// Whether a fleet of `agents` with these gauges and counters meets the condition.
     pub fn is_met(
         &self,
         agents: u64,
         gauges: &ByLabel<Gauge, u64>,
-        account: &RequestCounters,
+        counters: &RequestCounters,
     ) -> bool {
-        self.is_reached(agents, self.progress(gauges, account))
+        self.is_reached(agents, self.progress(gauges, counters))
     }
 
-    /// The number of agents or requests that count towards it. The numbers of several shards add up.
-    pub fn progress(&self, gauges: &ByLabel<Gauge, u64>, account: &RequestCounters) -> u64 {
+    /// The number of agents or requests that count towards the condition. The numbers of several
+    /// shards add up.
+    pub fn progress(&self, gauges: &ByLabel<Gauge, u64>, counters: &RequestCounters) -> u64 {
         match self {
             Self::Agents(it) => gauges[it.state],
             Self::Requests(it) => match it.endpoint {
-                Some(endpoint) => account.endpoint(endpoint).ended[it.outcome],
-                None => account.total().ended[it.outcome],
+                Some(endpoint) => counters.endpoint(endpoint).ended[it.outcome],
+                None => counters.total().ended[it.outcome],
             },
         }
     }
 
-    /// Whether this [`progress`](Self::progress) of a whole fleet of `agents` meets it.
+    /// Whether this [`progress`](Self::progress) of a whole fleet of `agents` meets the condition.
     pub fn is_reached(&self, agents: u64, progress: u64) -> bool {
         match self {
             Self::Agents(it) => progress as f64 >= it.share.get() * agents as f64,
@@ -106,26 +107,28 @@ impl Condition {
         }
     }
 
-    /// As a person would say it, behind "once".
+    /// A human-readable description, to follow the word "once".
     pub fn text(&self) -> String {
         match self {
-            Self::Agents(AgentsAre { state, share }) => {
+            Self::Agents(AgentsCondition { state, share }) => {
                 format!("{share} of the agents are `{}`", state.label())
             }
-            Self::Requests(RequestsEnded {
+            Self::Requests(RequestsCondition {
                 endpoint,
                 outcome,
                 count,
             }) => {
-                let of = endpoint.map_or_else(String::new, |of| format!(" to {}", of.label()));
+                let destination = endpoint.map_or_else(String::new, |destination| {
+                    format!(" to {}", destination.label())
+                });
                 let (count, outcome) = (grouped(*count), outcome.label());
-                format!("{count} requests{of} have ended as `{outcome}`")
+                format!("{count} requests{destination} have ended as `{outcome}`")
             }
         }
     }
 }
 
-/// What can happen.
+/// The action of a timeline step.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Every cluster gets this document, under a new generation.
@@ -143,20 +146,20 @@ pub enum Action {
     ResetPortal,
     /// Restarts the portal.
     RestartPortal {
-        /// Whether it keeps its state.
+        /// Whether the portal keeps its state.
         with_data: bool,
     },
     /// A release is published.
     Release(ReleaseSpec),
     /// Adds a fault rule.
     Inject(Box<Injection>),
-    /// The fault rule of this name is taken back; without a name, all of them.
+    /// Removes the named fault rule, or all rules if the name is `None`.
     Clear(Option<String>),
     /// A share of the nodes loses power and reboots.
     Crash {
         /// The share of all agents.
         share: Share,
-        /// How long they are without.
+        /// The duration of the outage.
         lasts: Duration,
     },
 }
@@ -164,101 +167,98 @@ pub enum Action {
 /// An operation for a share of the clusters.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OperationSpec {
-    /// The operation kind.
     pub kind: OperationKind,
-    /// Its parameters, secrets in clear: the body of the control API. Checked against the kind.
+    /// The parameters for the control API, with plaintext secrets. They have been validated against
+    /// the kind.
     pub params: Map<String, Value>,
-    /// Which share of the clusters that it can be for ([`Share::takes`], all populations counted through).
+    /// The share of eligible clusters, selected by [`Share::selects`] with the clusters numbered
+    /// across all populations.
     pub share: Share,
-    /// The clusters of this population; of all of them if none is named.
+    /// Limits the operation to this population's clusters.
     pub population: Option<String>,
-    /// The server that is to run it; without, the portal chooses (OPS-10).
-    pub target: Option<ServerOf>,
-    /// The server that it is about: the parameter `node` of a kind that has one.
-    pub node: Option<ServerOf>,
-    /// Who agreed to it; the moment is when it is set.
+    /// The server that runs the operation. If `None`, the portal chooses (OPS-10).
+    pub target: Option<ServerSelector>,
+    /// The server to pass as the `node` parameter, for kinds that have one.
+    pub node: Option<ServerSelector>,
+    /// The user's consent. Its timestamp is the time at which the operation is queued.
     pub consent: Option<ConsentSpec>,
 }
 
-/// One of a cluster's servers, whatever it is called.
+/// Selects one of a cluster's servers by position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ServerOf {
-    /// The one with the lowest number.
+pub enum ServerSelector {
+    /// The server with the lowest number.
     First,
-    /// The one with the highest.
+    /// The server with the highest number.
     Last,
 }
 
-impl ServerOf {
+impl ServerSelector {
     pub(crate) const ALL: [(&'static str, Self); 2] =
         [("first", Self::First), ("last", Self::Last)];
 }
 
-/// Who agreed to an operation that needs consent.
+/// A user's consent to an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsentSpec {
-    /// The person.
+    /// The consenting user.
     pub by: String,
-    /// What the person agreed to.
+    /// The statement that the user agreed to.
     pub text: String,
 }
 
-/// A release to publish. Its artifacts are made for the run.
+/// A release to publish. Its artifacts are generated for the run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReleaseSpec {
-    /// Its version.
     pub version: ReleaseVersion,
-    /// The agent's version in it.
+    /// The agent's version in this release.
     pub agent_version: AgentVersion,
-    /// Its floor: what is below the highest floor that an agent has seen is refused (UPD-6). Without, it has the highest that
-    /// there is.
+    /// The rollback floor. An agent rejects releases below the highest floor it has seen (UPD-6).
+    /// `None` keeps the highest floor so far.
     pub floor: Option<u64>,
-    /// The add-ons that it has.
     pub addons: Vec<AddonName>,
-    /// What is wrong with the agent's program in it.
+    /// A defect of the release's agent binary.
     pub defect: Option<Defect>,
 }
 
-words! {
-    /// What is wrong with a program of the agent.
+keyword_enum! {
+    /// A defect of an agent binary.
     pub enum Defect ("binary defect") {
         /// The download does not match the manifest.
         OtherHash = "other_hash";
         /// The binary does not run.
         DoesNotRun = "does_not_run";
-        /// It prints its version, but crashes at every start.
+        /// The binary prints its version, but crashes at every start.
         DiesAtStart = "dies_at_start";
-        /// It runs, and never reaches the portal.
+        /// The binary runs, but never reaches the portal.
         NeverSyncs = "never_syncs";
     }
 }
 
 impl TimelineEntry {
-    pub(crate) fn from_written(written: written::Entry, reader: &mut Reader) -> Option<Self> {
-        let at = written.at.or(Span(Duration::ZERO))?.0;
-        let once = written.once.optional()?;
-        let action = match written.action.value()? {
-            written::Action::ResetPortal => Some(Action::ResetPortal),
-            written::Action::SetDocument(document) => DocumentSpec::from_written(*document)
+    pub(crate) fn from_raw(raw: raw::Entry, reader: &mut Reader) -> Option<Self> {
+        let at = raw.at.or(Span(Duration::ZERO))?.0;
+        let once = raw.once.optional()?;
+        let action = match raw.action.value()? {
+            raw::Action::ResetPortal => Some(Action::ResetPortal),
+            raw::Action::SetDocument(document) => DocumentSpec::from_raw(*document)
                 .map(|document| Action::SetDocument(Box::new(document))),
-            written::Action::SetSite(site) => SiteSpec::from_written(site).map(Action::SetSite),
-            written::Action::Operation(operation) => {
-                OperationSpec::from_written(*operation, reader).map(Action::Operation)
+            raw::Action::SetSite(site) => SiteSpec::from_raw(site).map(Action::SetSite),
+            raw::Action::Operation(operation) => {
+                OperationSpec::from_raw(*operation, reader).map(Action::Operation)
             }
-            written::Action::Revoke(revoke) => {
+            raw::Action::Revoke(revoke) => {
                 revoke.share.value().map(|share| Action::Revoke { share })
             }
-            written::Action::RestartPortal(restart) => restart
+            raw::Action::RestartPortal(restart) => restart
                 .with_data
                 .value()
                 .map(|with_data| Action::RestartPortal { with_data }),
-            written::Action::Release(release) => {
-                ReleaseSpec::from_written(release).map(Action::Release)
-            }
-            written::Action::Inject(injection) => Some(Action::Inject(injection)),
-            written::Action::Clear(name) => Some(Action::Clear(Some(name.0))),
-            written::Action::ClearFaults => Some(Action::Clear(None)),
-            written::Action::Crash(crash) => {
+            raw::Action::Release(release) => ReleaseSpec::from_raw(release).map(Action::Release),
+            raw::Action::Inject(injection) => Some(Action::Inject(injection)),
+            raw::Action::Clear(name) => Some(Action::Clear(Some(name.0))),
+            raw::Action::ClearFaults => Some(Action::Clear(None)),
+            raw::Action::Crash(crash) => {
                 let lasts = crash.lasts.or(Span(Duration::ZERO))?.0;
                 let share = crash.share.value();
                 share.map(|share| Action::Crash { share, lasts })
@@ -271,7 +271,7 @@ impl TimelineEntry {
         })
     }
 
-    /// As a person would say it.
+    /// A human-readable description.
     pub fn text(&self) -> String {
         match &self.once {
             None => self.action.text(),
@@ -279,68 +279,68 @@ impl TimelineEntry {
         }
     }
 
-    /// Tells a moment behind the end, and populations that do not exist.
+    /// Reports steps after the end of the run, and steps that select no existing agents.
     pub(crate) fn check(
-        written: &written::Entry,
-        duration: Option<&At<Duration>>,
+        raw: &raw::Entry,
+        duration: Option<&Located<Duration>>,
         populations: &[Population],
         reader: &mut Reader,
     ) {
-        if let (Some(at), Some(duration)) = (written.at.good(), duration)
+        if let (Some(at), Some(duration)) = (raw.at.valid(), duration)
             && at.value.0 >= duration.value
         {
-            let what = format!(
+            let message = format!(
                 "{} is not before the end of the run, {}",
                 duration_text(at.value.0),
                 duration_text(duration.value)
             );
-            reader.unfit(&at.set_with(duration), what, None);
+            reader.report_at(&at.location_with(duration), message, None);
         }
-        // Without a population at all there is another mistake to mend first.
-        let (Some(action), false) = (written.action.good(), populations.is_empty()) else {
+        // If there are no valid populations, that error must be fixed first.
+        let (Some(action), false) = (raw.action.valid(), populations.is_empty()) else {
             return;
         };
-        let spoken = match &action.value {
-            written::Action::Operation(_)
-            | written::Action::SetDocument(_)
-            | written::Action::Revoke(_)
-            | written::Action::Release(_) => Some(Protocol::Pbx),
-            written::Action::SetSite(_) => Some(Protocol::CheckIn),
-            written::Action::Inject(injection) => injection.rule.protocol(),
+        let protocol = match &action.value {
+            raw::Action::Operation(_)
+            | raw::Action::SetDocument(_)
+            | raw::Action::Revoke(_)
+            | raw::Action::Release(_) => Some(Protocol::Pbx),
+            raw::Action::SetSite(_) => Some(Protocol::CheckIn),
+            raw::Action::Inject(injection) => injection.rule.protocol(),
             _ => None,
         };
-        if let Some(spoken) = spoken {
-            check_spoken(spoken, action, populations, reader);
+        if let Some(protocol) = protocol {
+            check_protocol_used(protocol, action, populations, reader);
         }
         match &action.value {
-            written::Action::Operation(operation) => {
+            raw::Action::Operation(operation) => {
                 let mut names = populations
                     .iter()
                     .map(|population| population.name.as_str());
-                if let Some(name) = operation.population.good()
+                if let Some(name) = operation.population.valid()
                     && !names.clone().any(|known| known == name.value.0)
                 {
-                    let what = format!("there is no population `{}`", name.value.0);
+                    let message = format!("there is no population `{}`", name.value.0);
                     let suggestion = suggest(&name.value.0, &mut names);
-                    reader.unfit(name, what, Some(suggestion));
+                    reader.report_at(name, message, Some(suggestion));
                 }
             }
-            written::Action::Revoke(written::Revoke { share })
-            | written::Action::Crash(written::Crash { share, .. }) => {
+            raw::Action::Revoke(raw::Revoke { share })
+            | raw::Action::Crash(raw::Crash { share, .. }) => {
                 let agents: u64 = populations.iter().map(|it| it.count).sum();
-                if let Some(share) = share.good()
+                if let Some(share) = share.valid()
                     && share.value.of(agents) == 0
                 {
-                    let what = format!("selects none of the {agents} agents");
-                    reader.unfit(share, what, None);
+                    let message = format!("selects none of the {agents} agents");
+                    reader.report_at(share, message, None);
                 }
             }
-            written::Action::Inject(injection) => {
+            raw::Action::Inject(injection) => {
                 if let Some(labels) = &injection.rule.when.label
                     && !populations.iter().any(|it| it.has_labels(labels))
                 {
-                    let what = "`when.label`: no population has these labels";
-                    reader.unfit(action, what, None);
+                    let message = "`when.label`: no population has these labels";
+                    reader.report_at(action, message, None);
                 }
             }
             _ => {}
@@ -349,18 +349,19 @@ impl TimelineEntry {
 }
 
 impl Action {
-    /// Whether it is done to the run's own portal. The rest is done to nodes, whoever runs the portal.
+    /// Whether the action targets the embedded portal. Other actions target nodes, and work with
+    /// any portal.
     pub fn is_at_portal(&self) -> bool {
         match self {
             Action::Crash { .. } => false,
             Action::Inject(injection) => !injection.rule.fault.site().is_at_node(),
-            // There may be something to take back on either side.
+            // The rules to clear may be on either side.
             Action::Clear(_) => false,
             _ => true,
         }
     }
 
-    /// As a person would say it.
+    /// A human-readable description.
     pub fn text(&self) -> String {
         match self {
             Action::SetDocument(document) => {
@@ -406,7 +407,7 @@ impl Action {
     }
 }
 
-impl ServerOf {
+impl ServerSelector {
     const fn text(self) -> &'static str {
         match self {
             Self::First => "the first server",
@@ -433,36 +434,37 @@ impl OperationSpec {
         text
     }
 
-    /// Whether clusters of a population can get it. Its share is of all that can, in all populations together.
+    /// Whether the population's clusters are eligible. `share` applies to the eligible clusters of
+    /// all populations together.
     pub fn is_for(&self, population: &Population) -> bool {
         let named = self.population.as_ref();
         population.protocol == Protocol::Pbx && named.is_none_or(|name| *name == population.name)
     }
 
-    fn from_written(written: written::Operation, reader: &mut Reader) -> Option<Self> {
-        let params = match written.params {
-            crate::form::Slot::Absent => written.kind.good().map(|kind| At {
+    fn from_raw(raw: raw::Operation, reader: &mut Reader) -> Option<Self> {
+        let params = match raw.params {
+            crate::form::Slot::Absent => raw.kind.valid().map(|kind| Located {
                 value: Map::new(),
                 path: kind.path.replace(".kind", ".params"),
                 origin: kind.origin.clone(),
             }),
-            slot => slot.good().map(|at| At {
+            slot => slot.valid().map(|at| Located {
                 value: at.value.0.clone(),
                 path: at.path.clone(),
                 origin: at.origin.clone(),
             }),
         };
-        let kind = written.kind.value();
-        let node = written.node.optional()?;
+        let kind = raw.kind.value();
+        let node = raw.node.optional()?;
         if let (Some(kind), Some(params)) = (&kind, &params) {
             let mut params = params.clone();
             if node.is_some() {
-                // What it stands for is known only once the cluster has servers.
+                // The node's name is not known until the cluster has servers.
                 params.value.insert("node".to_owned(), "any".into());
             }
             check_params(kind, &params, reader);
         }
-        let consent = match written.consent.optional()? {
+        let consent = match raw.consent.optional()? {
             None => None,
             Some(consent) => Some(ConsentSpec {
                 by: consent.by.value()?,
@@ -472,9 +474,9 @@ impl OperationSpec {
         Some(OperationSpec {
             kind: kind?,
             params: params?.value,
-            share: written.share.or(Share::ALL)?,
-            population: written.population.optional()?.map(|name| name.0),
-            target: written.target.optional()?,
+            share: raw.share.or(Share::ALL)?,
+            population: raw.population.optional()?.map(|name| name.0),
+            target: raw.target.optional()?,
             node,
             consent,
         })
@@ -482,87 +484,90 @@ impl OperationSpec {
 }
 
 impl ReleaseSpec {
-    fn from_written(written: written::Release) -> Option<Self> {
+    fn from_raw(raw: raw::Release) -> Option<Self> {
         Some(ReleaseSpec {
-            version: written.version.value()?,
-            agent_version: written.agent_version.value()?,
-            floor: written.floor.optional()?.map(Count::get),
-            addons: written
+            version: raw.version.value()?,
+            agent_version: raw.agent_version.value()?,
+            floor: raw.floor.optional()?.map(Count::get),
+            addons: raw
                 .addons
                 .optional()?
                 .unwrap_or_default()
                 .into_iter()
                 .map(|at| at.value)
                 .collect(),
-            defect: written.defect.optional()?,
+            defect: raw.defect.optional()?,
         })
     }
 }
 
-/// Reads the parameters as an agent would. Where one keeps a secret a string stands for the box that the portal will make
-/// of it. What is left over after reading is no parameter.
-fn check_params(kind: &OperationKind, params: &At<Map<String, Value>>, reader: &mut Reader) {
+/// Validates the parameters by parsing them as an agent would. Plaintext secrets are replaced with
+/// a placeholder for the box that the portal will seal. Keys that the parser ignores are reported
+/// as unknown.
+fn check_params(kind: &OperationKind, params: &Located<Map<String, Value>>, reader: &mut Reader) {
     let mut sealed = Value::Object(params.value.clone());
-    for place in kind.secrets() {
-        let pointer: String = place.iter().map(|name| format!("/{name}")).collect();
-        let dotted = format!("{}.{}", params.path, place.join("."));
+    for segments in kind.secrets() {
+        let pointer: String = segments.iter().map(|name| format!("/{name}")).collect();
+        let dotted = format!("{}.{}", params.path, segments.join("."));
         if let Some(value) = sealed.pointer_mut(&pointer)
             && value.is_string()
         {
-            reader.secrets.extend(reader.places.get(&dotted).cloned());
-            *value = a_box();
+            reader.secrets.extend(reader.spans.get(&dotted).cloned());
+            *value = placeholder_box();
         }
     }
-    // Each reading tells one mistake; what would have been right in its place then lets the next one be told.
-    let right = right_params(kind);
-    let mut told = BTreeSet::new();
+    // Each parse reports only one error. Substitute a valid value and parse again to find the next.
+    let examples = example_params(kind);
+    let mut reported = BTreeSet::new();
     let known = loop {
         match read_params(kind, &sealed) {
             Ok(known) => break known,
-            // What is wrong with the whole may come of what was put right.
-            Err((path, _)) if path.is_empty() && !told.is_empty() => return,
-            Err((path, what)) => {
-                tell(params, &path, what, None, reader);
-                // A part's mistake is its parameter's.
+            // An error about the whole object may be caused by the substitutions.
+            Err((path, _)) if path.is_empty() && !reported.is_empty() => return,
+            Err((path, message)) => {
+                report_param(params, &path, message, None, reader);
+                // Attribute a nested error to its top-level parameter.
                 let name = path.split(['.', '[']).next().unwrap_or_default().to_owned();
-                let (Some(all), true) = (sealed.as_object_mut(), told.insert(name.clone())) else {
+                let (Some(object), true) = (sealed.as_object_mut(), reported.insert(name.clone()))
+                else {
                     return;
                 };
-                match right.get(&name) {
-                    Some(right) => all.insert(name, right.clone()),
-                    None => all.remove(&name),
+                match examples.get(&name) {
+                    Some(example) => object.insert(name, example.clone()),
+                    None => object.remove(&name),
                 };
             }
         }
     };
-    let unknown = params.value.keys().filter(|name| !told.contains(*name));
+    let unknown = params.value.keys().filter(|name| !reported.contains(*name));
     for name in unknown.filter(|name| !known.contains_key(*name)) {
-        let what = format!("is not a parameter of `{kind}`, or has no effect with the others");
+        let message = format!("is not a parameter of `{kind}`, or has no effect with the others");
         let suggestion = match known.is_empty() {
             true => Suggestion::Write("`params = {}`: it has none".to_owned()),
             false => suggest(name, known.keys().map(String::as_str)),
         };
-        tell(params, &shown(name), what, Some(suggestion), reader);
+        report_param(params, &sanitize(name), message, Some(suggestion), reader);
     }
 }
 
-/// What an agent makes of parameters, or the member that it stumbles over first and why.
+/// Parses parameters as an agent would. The error has the path of the first invalid field and a
+/// message.
 fn read_params(
     kind: &OperationKind,
     params: &Value,
 ) -> Result<Map<String, Value>, (String, String)> {
-    let raw = serde_json::value::to_raw_value(params).expect("JSON that was read is written again");
+    let raw = serde_json::value::to_raw_value(params).expect("a JSON value is serializable");
     let offer = OperationOffer {
-        id: OperationId::new("check").expect("a word of letters is an ID"),
+        id: OperationId::new("check").expect("the literal is a valid ID"),
         kind: kind.clone(),
-        target: NodeName::new("check").expect("a word of letters is a name"),
+        target: NodeName::new("check").expect("the literal is a valid name"),
         params: raw.into(),
         consent: None,
     };
     match offer.params() {
-        Ok(read) => {
-            let mut known: Map<String, Value> = serde_json::from_str(read.to_raw().get())
-                .expect("parameters are written as an object");
+        Ok(parsed) => {
+            let mut known: Map<String, Value> = serde_json::from_str(parsed.to_raw().get())
+                .expect("parameters serialize to an object");
             if *kind == OperationKind::NodeDrain
                 && let Value::Object(drain) = json!(offer.drain_options().ok())
                 && let Value::Object(eviction) = json!(offer.eviction_options().ok())
@@ -576,22 +581,22 @@ fn read_params(
             "is a secret: a string, or a box as {sealed = \"…\"}".to_owned(),
         )),
         Err(ParamsError::Shape {
-            why: JsonError::Shape { path, why },
+            why: JsonError::Shape { path, why: reason },
         }) => {
-            let what = format!("does not fit `{kind}`: {why}");
-            // A member that is missing is no part of its own path.
-            let missing = why.strip_prefix("missing field `");
+            let message = format!("does not fit `{kind}`: {reason}");
+            // The error path of a missing field does not include the field.
+            let missing = reason.strip_prefix("missing field `");
             match missing.and_then(|rest| rest.split('`').next()) {
-                Some(member) if path.is_empty() => Err((member.to_owned(), what)),
-                _ => Err((path, what)),
+                Some(field) if path.is_empty() => Err((field.to_owned(), message)),
+                _ => Err((path, message)),
             }
         }
         Err(other) => Err((String::new(), other.to_string())),
     }
 }
 
-/// Parameters of each kind that can be read: those that must be there, and what may be wrong in the others.
-fn right_params(kind: &OperationKind) -> Map<String, Value> {
+/// Valid example values for the required parameters of `kind`.
+fn example_params(kind: &OperationKind) -> Map<String, Value> {
     let params = match kind {
         OperationKind::SnapshotSave => json!({ "name": "a" }),
         OperationKind::ClusterRestore => json!({ "snapshot": "a", "source": "local" }),
@@ -607,10 +612,12 @@ fn right_params(kind: &OperationKind) -> Map<String, Value> {
             "region": "r",
             "bucket": "b",
             "folder": "f",
-            "access_key": a_box(),
-            "secret_key": a_box(),
+            "access_key": placeholder_box(),
+            "secret_key": placeholder_box(),
         }),
-        OperationKind::ServerRejoin => json!({ "server_url": "https://a", "token": a_box() }),
+        OperationKind::ServerRejoin => {
+            json!({ "server_url": "https://a", "token": placeholder_box() })
+        }
         OperationKind::NodeDrain | OperationKind::NodeForget => json!({ "node": "a" }),
         OperationKind::AccessRevoke => json!({ "subject": "a" }),
         OperationKind::AgentRotateKey | OperationKind::DiagCollect | OperationKind::Unknown(_) => {
@@ -623,17 +630,17 @@ fn right_params(kind: &OperationKind) -> Map<String, Value> {
     }
 }
 
-/// A box of the right shape that opens for nobody.
-fn a_box() -> Value {
+/// A well-formed sealed box that no key opens.
+fn placeholder_box() -> Value {
     let sealed: Sealed = Sealed::from_bytes(vec![0; 64]);
-    serde_json::to_value(&sealed).expect("a box is written as an object with a string")
+    serde_json::to_value(&sealed).expect("a sealed box is serializable")
 }
 
-/// Tells a mistake at the place of a parameter, or of the nearest thing around it that is written.
-fn tell(
-    params: &At<Map<String, Value>>,
+/// Reports an error at a parameter, or at its nearest ancestor that is present in the file.
+fn report_param(
+    params: &Located<Map<String, Value>>,
     path: &str,
-    what: String,
+    message: String,
     suggestion: Option<Suggestion>,
     reader: &mut Reader,
 ) {
@@ -641,20 +648,20 @@ fn tell(
         true => params.path.clone(),
         false => format!("{}.{path}", params.path),
     };
-    let mut around = key.as_str();
+    let mut ancestor = key.as_str();
     let origin = loop {
-        if let Some(span) = reader.places.get(around) {
+        if let Some(span) = reader.spans.get(ancestor) {
             break Origin::File(span.clone());
         }
-        match around.rsplit_once('.') {
-            Some((outer, _)) if outer.len() >= params.path.len() => around = outer,
+        match ancestor.rsplit_once('.') {
+            Some((outer, _)) if outer.len() >= params.path.len() => ancestor = outer,
             _ => break params.origin.clone(),
         }
     };
-    reader.found.push(Found {
+    reader.errors.push(PendingError {
         origin,
         key,
-        what,
+        message,
         suggestion,
     });
 }

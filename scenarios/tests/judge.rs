@@ -1,9 +1,7 @@
-//! The verdict on a whole run: a result, changed in one way, and the exit code and last line that come of it.
+//! Tests of the verdict on a whole run. Each alters a passing result and checks the exit code and
+//! the verdict line.
 
-#![expect(
-    clippy::panic,
-    reason = "a helper that panics fails its test with the line that was wrong"
-)]
+#![expect(clippy::panic, reason = "a panic in a helper fails the calling test")]
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +43,7 @@ fn scenario() -> Scenario {
     Scenario::parse("small.toml", TEXT).unwrap_or_else(|e| panic!("{e}"))
 }
 
-/// A request that is due at `second`, started `late_ms` after that, and ends so.
+/// Records a sync that is due at `second`, starts `late_ms` late and ends with `outcome`.
 fn request(recorder: &mut Recorder, second: u64, late_ms: u64, outcome: Outcome) {
     let intended = Micros::from_seconds(second);
     let started = intended + Micros::from_ms(late_ms);
@@ -62,14 +60,15 @@ fn request(recorder: &mut Recorder, second: u64, late_ms: u64, outcome: Outcome)
     });
 }
 
-/// A run in which all is well: ten agents, a hundred syncs, these of them with another end or late.
+/// A run of ten agents and a hundred syncs. `change` returns the lateness in milliseconds and the
+/// outcome for each second.
 fn run(change: impl Fn(u64) -> (u64, Outcome)) -> RunResult {
     let scenario = scenario();
     let info = RunInfo {
         scenario: scenario.name.clone(),
         scenario_toml: scenario.text.clone(),
         scenario_sha256: Sha256Hex::of(TEXT.as_bytes()),
-        overrides: scenario.overrides.given(),
+        overrides: scenario.overrides.to_map(),
         seed: scenario.seed,
         window: scenario.window(),
         portal: None,
@@ -111,15 +110,15 @@ fn run(change: impl Fn(u64) -> (u64, Outcome)) -> RunResult {
     result
 }
 
-fn well(_: u64) -> (u64, Outcome) {
+fn on_time(_: u64) -> (u64, Outcome) {
     (1, Outcome::Ok)
 }
 
-/// The scenario with other expectations.
+/// The test scenario with different expectations.
 fn expecting(expected: &[&str]) -> Scenario {
     let (head, _) = TEXT.split_once("[[expect]]").unwrap_or_else(|| panic!());
-    let text = expected.iter().fold(head.to_owned(), |text, one| {
-        format!("{text}[[expect]]\n{one}\n")
+    let text = expected.iter().fold(head.to_owned(), |text, entry| {
+        format!("{text}[[expect]]\n{entry}\n")
     });
     Scenario::parse("small.toml", &text).unwrap_or_else(|e| panic!("{text}{e}"))
 }
@@ -131,9 +130,10 @@ fn name(agent: u64) -> AgentName {
     }
 }
 
-/// Two syncs a second; from the 40th on they fail; in the 60th and the 61st everybody is back at once, and late.
-fn bad_day(scenario: &Scenario) -> RunResult {
-    let mut result = run(well);
+/// Two syncs per second, which fail from second 40. In seconds 60 and 61 the agents return in a
+/// burst of late requests.
+fn outage_run(scenario: &Scenario) -> RunResult {
+    let mut result = run(on_time);
     let mut recorder = Recorder::new(result.run.window).with_windows(scenario.excerpts());
     for second in 0..100 {
         let (count, late_ms, outcome) = match second {
@@ -146,14 +146,18 @@ fn bad_day(scenario: &Scenario) -> RunResult {
         }
     }
     let mut fleet = result.fleet.clone();
-    fleet.unwanted = scenario.unwanted().into_iter().map(Offenders::of).collect();
-    // Each comes back a second after the one before, and the last not at all.
+    fleet.unwanted = scenario
+        .violation_criteria()
+        .into_iter()
+        .map(Offenders::of)
+        .collect();
+    // The agents recover one second apart, and the last one never does.
     let mut recovery = Recovery::after(Micros::from_seconds(60));
     recovery.owed = 10;
     for agent in 0..9 {
-        let took = Micros::from_seconds(agent + 1);
-        recovery.record(|| name(agent), took);
-        let (since, until) = (Micros::from_seconds(40), recovery.after + took);
+        let recovery_time = Micros::from_seconds(agent + 1);
+        recovery.record(|| name(agent), recovery_time);
+        let (since, until) = (Micros::from_seconds(40), recovery.after + recovery_time);
         fleet.syncs.staleness.gap(until.since(since));
         for excerpt in recorder.windows_mut() {
             if let Some(gap) = excerpt.window.clamped_duration(since, until) {
@@ -176,9 +180,10 @@ fn bad_day(scenario: &Scenario) -> RunResult {
     result
 }
 
-/// Judges a run and checks the last line, the exit code, and that the result says the same.
+/// Evaluates a run, and checks the verdict line and the exit code in both the decision and the
+/// result.
 fn check(result: &mut RunResult, code: u8, line: &str) {
-    let decision = scenario().judge(result);
+    let decision = scenario().evaluate(result);
     assert_eq!(decision.line().as_deref(), Some(line));
     assert_eq!(decision.exit.code(), code, "{line}");
     assert_eq!(result.exit_code, code, "{line}");
@@ -190,34 +195,34 @@ fn check(result: &mut RunResult, code: u8, line: &str) {
 }
 
 #[test]
-fn a_run_in_which_all_is_well_passes() {
-    let mut result = run(well);
+fn healthy_run_passes() {
+    let mut result = run(on_time);
     check(&mut result, 0, "PASS 3 expectations passed");
-    // What may be empty is told as what it is, and is no fault.
+    // An expectation with `allow_empty` is reported as `no_data`, but does not prevent a pass.
     assert_eq!(result.expectations[2].verdict, Verdict::NoData);
-    // Judging again changes nothing.
+    // Evaluation is idempotent.
     let before = result.clone();
     check(&mut result, 0, "PASS 3 expectations passed");
     assert_eq!(result, before);
 }
 
-// case L21: errors that nothing is expected of are told, and fail nothing.
+// case L21: errors that no expectation covers are reported, but do not fail the run.
 #[test]
-fn an_error_without_an_expectation_fails_nothing() {
+fn errors_without_expectation_do_not_fail_run() {
     let mut result = run(|second| match second {
         5 | 50 => (1, Outcome::Reset),
-        _ => well(second),
+        _ => on_time(second),
     });
-    let fewer = TEXT.replacen("at_least = 0.99", "at_least = 0.5", 1);
-    let lenient = Scenario::parse("small.toml", &fewer).unwrap_or_else(|e| panic!("{e}"));
-    assert_eq!(lenient.judge(&mut result).exit.code(), 0);
+    let text = TEXT.replacen("at_least = 0.99", "at_least = 0.5", 1);
+    let lenient = Scenario::parse("small.toml", &text).unwrap_or_else(|e| panic!("{e}"));
+    assert_eq!(lenient.evaluate(&mut result).exit.code(), 0);
     assert_eq!(result.account.total().ended[Outcome::Reset], 2);
 }
 
-// case L37: a fleet that is smaller than it was to be is not a pass.
+// case L37: a fleet that is smaller than planned does not pass.
 #[test]
-fn an_expectation_that_does_not_hold_fails_the_run() {
-    let mut result = run(well);
+fn failed_expectation_fails_run() {
+    let mut result = run(on_time);
     result.fleet.enrolled = 9;
     check(
         &mut result,
@@ -227,7 +232,7 @@ fn an_expectation_that_does_not_hold_fails_the_run() {
 
     let mut result = run(|second| match second {
         50 => (1, Outcome::TimedOutAnswer),
-        _ => well(second),
+        _ => on_time(second),
     });
     check(
         &mut result,
@@ -237,7 +242,7 @@ fn an_expectation_that_does_not_hold_fails_the_run() {
 }
 
 #[test]
-fn a_generator_that_cannot_keep_up_judges_nothing() {
+fn overloaded_generator_overrides_expectations() {
     let mut late = run(|_| (150, Outcome::TimedOutAnswer));
     late.account.started(Endpoint::Enroll);
     late.account.planned(Endpoint::Enroll);
@@ -248,7 +253,7 @@ fn a_generator_that_cannot_keep_up_judges_nothing() {
         "OVERLOADED the generator could not keep up: 99 % of requests started at most 150 ms late, 100 ms is allowed; try fewer `--agents` or an idle machine",
     );
 
-    let mut dropped = run(well);
+    let mut dropped = run(on_time);
     dropped.account.planned(Endpoint::Sync);
     dropped.account.dropped(Endpoint::Sync);
     check(
@@ -257,25 +262,25 @@ fn a_generator_that_cannot_keep_up_judges_nothing() {
         "OVERLOADED the generator could not keep up: it dropped 1 of 101 requests, 0.1 % is allowed; try fewer `--agents` or an idle machine",
     );
 
-    // case L30, L31: the generator's own limits are never the portal's fault.
-    for (outcome, what) in [
+    // case L30, L31: the generator's own limits are never attributed to the portal.
+    for (outcome, resource) in [
         (Outcome::ClientPorts, "source ports"),
         (Outcome::ClientFiles, "file descriptors"),
     ] {
-        let mut short = run(|second| match second {
+        let mut exhausted = run(|second| match second {
             5 => (1, outcome),
-            _ => well(second),
+            _ => on_time(second),
         });
         check(
-            &mut short,
+            &mut exhausted,
             3,
-            &format!("OVERLOADED the generator ran out of {what}: 1 requests were not sent"),
+            &format!("OVERLOADED the generator ran out of {resource}: 1 requests were not sent"),
         );
     }
 }
 
 #[test]
-fn a_portal_that_never_answers_is_not_there() {
+fn unresponsive_portal_aborts_run() {
     let mut result = run(|second| match second {
         0..3 => (1, Outcome::TimedOutConnect),
         _ => (1, Outcome::ConnectRefused),
@@ -288,8 +293,8 @@ fn a_portal_that_never_answers_is_not_there() {
 }
 
 #[test]
-fn without_data_there_is_no_verdict() {
-    let mut result = run(well);
+fn missing_data_gives_no_data_verdict() {
+    let mut result = run(on_time);
     result.fleet.agents = 0;
     check(
         &mut result,
@@ -297,36 +302,36 @@ fn without_data_there_is_no_verdict() {
         "NO_DATA all agents are enrolled: no data (at the end)",
     );
 
-    // A referee that is owed and saw nothing, or is not there at all.
-    for referees in [
+    // A required invariant that was never checked, or has no report.
+    for reports in [
         vec![InvariantReport {
             judged: 0,
-            ..run(well).referees.remove(0)
+            ..run(on_time).referees.remove(0)
         }],
         Vec::new(),
     ] {
-        let mut result = run(well);
-        result.referees = referees;
+        let mut result = run(on_time);
+        result.referees = reports;
         check(
             &mut result,
             5,
             "NO_DATA invariant 6 was never checked, but `referees` requires it: it needs `pbx` agents, and time for it; or leave it out: `referees = []`",
         );
     }
-    // One that nobody has named says so.
+    // The message says if the invariant is required only by default.
     let by_default = TEXT.replacen("referees = [6]\n", "", 1);
     let by_default = Scenario::parse("small.toml", &by_default).unwrap_or_else(|e| panic!("{e}"));
     assert_eq!(
-        by_default.judge(&mut run(well)).line().as_deref(),
+        by_default.evaluate(&mut run(on_time)).line().as_deref(),
         Some(
             "NO_DATA invariant 12 was never checked, but this scenario requires it by default: it needs `pbx` agents, and time for it; or name the others: `referees = [6]`"
         )
     );
 }
 
-// What only the end can tell is neither failed nor held before: more may come. What would be too much stays so.
+// An expectation about the final state is pending during the run. An exceeded maximum is final.
 #[test]
-fn what_is_of_the_end_is_open_until_then() {
+fn final_state_expectations_are_pending_during_run() {
     let scenario = expecting(&[
         r#"enrolled = { exactly = "all" }"#,
         r#"convergence = { share = 1.0, within = "30s" }"#,
@@ -337,33 +342,34 @@ fn what_is_of_the_end_is_open_until_then() {
         r#"duplicate_identities = { at_most = 0 }"#,
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 0.99 }"#,
     ]);
-    let mut result = run(well);
+    let mut result = run(on_time);
     result.fleet.enrolled = 3;
     let evidence = Evidence::from(&result);
     let so_far: Vec<Verdict> = scenario
         .expect
         .iter()
-        .map(|expected| expected.judge_so_far(&evidence).verdict)
+        .map(|expected| expected.evaluate_so_far(&evidence).verdict)
         .collect();
     use Verdict::{Fail, NoData, Pass, SoFar};
     assert_eq!(
         so_far,
         [SoFar, SoFar, SoFar, SoFar, Fail, NoData, Pass, Pass]
     );
-    let enrolled = scenario.expect[0].judge_so_far(&evidence);
+    let enrolled = scenario.expect[0].evaluate_so_far(&evidence);
     assert_eq!(
         enrolled.to_string(),
         "so_far  all agents are enrolled: 3 of 10 (so far)"
     );
-    // Nothing is at the end yet; what is judged after a warm-up says until when.
-    let place = |at: usize| scenario.expect[at].judge_so_far(&evidence).place;
-    assert_eq!([6, 7].map(place), ["so far", "10 s to 100 s"]);
-    scenario.judge(&mut result);
+    // The period is "so far" instead of "at the end", and a measurement window shows its current
+    // end.
+    let period = |index: usize| scenario.expect[index].evaluate_so_far(&evidence).place;
+    assert_eq!([6, 7].map(period), ["so far", "10 s to 100 s"]);
+    scenario.evaluate(&mut result);
     assert_eq!(result.expectations[0].verdict, Fail);
 }
 
 #[test]
-fn a_running_expectation_fails_only_once_it_cannot_recover() {
+fn running_expectation_fails_only_when_unrecoverable() {
     let scenario = expecting(&[
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 0.99 }"#,
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 1.0 }"#,
@@ -372,16 +378,16 @@ fn a_running_expectation_fails_only_once_it_cannot_recover() {
         r#"retries = { at_most = 1.01 }"#,
         r#"count = { outcome = "reset", exactly = 0 }"#,
     ]);
-    let result = bad_day(&scenario);
+    let result = outage_run(&scenario);
     let evidence = Evidence::from(&result);
     for (expectation, so_far) in scenario
         .expect
         .iter()
         .zip([Verdict::SoFar, Verdict::Fail].repeat(3))
     {
-        assert_eq!(expectation.judge(&evidence).verdict, Verdict::Fail);
+        assert_eq!(expectation.evaluate(&evidence).verdict, Verdict::Fail);
         assert_eq!(
-            expectation.judge_so_far(&evidence).verdict,
+            expectation.evaluate_so_far(&evidence).verdict,
             so_far,
             "{}",
             expectation.text()
@@ -389,8 +395,8 @@ fn a_running_expectation_fails_only_once_it_cannot_recover() {
     }
 }
 
-/// What holds of the bad day, what does not by a little, and how that is told.
-const BAD_DAY: &[(&str, &str, &str)] = &[
+/// For `outage_run`: an expectation that passes, one that narrowly fails, and the failure message.
+const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     (
         r#"count = { outcome = "reset", exactly = 0, from = "60s" }"#,
         r#"count = { outcome = "reset", at_most = 20, from = "30s", to = "60s" }"#,
@@ -421,7 +427,7 @@ const BAD_DAY: &[(&str, &str, &str)] = &[
         r#"retries = { at_most = 2.9, from = "30s", to = "60s" }"#,
         "from 30 s to 60 s there are at most 2.9 times as many requests as successes: 3 times (30 s to 60 s), broken first at 40 s",
     ),
-    // Without a success there is no end to it.
+    // Without any success, the ratio is reported as its lower bound.
     (
         "retries = { at_most = 1.3 }",
         r#"retries = { at_most = 40, from = "40s", to = "60s" }"#,
@@ -442,7 +448,7 @@ const BAD_DAY: &[(&str, &str, &str)] = &[
         r#"staleness = { at_most = "22s" }"#,
         "no agent goes longer than 22 s without a successful sync: 29 s (whole run), broken first at 62 s, by n-8, n-7, n-6, n-5, n-4 and 2 more",
     ),
-    // A gap that was over before does not count, and one that was not counts from its beginning.
+    // A gap that ended before the range is ignored, and one that overlaps it counts in full.
     (
         r#"staleness = { at_most = "29s", from = "65s" }"#,
         r#"staleness = { at_most = "28s", from = "65s" }"#,
@@ -455,30 +461,31 @@ const BAD_DAY: &[(&str, &str, &str)] = &[
     ),
 ];
 
-// case L38: who comes back, when, and how many at once, is judged apart from the outage itself.
+// case L38: which agents recover, when, and how many at once, is evaluated separately from the
+// outage itself.
 #[test]
-fn a_bad_day_is_judged_by_its_parts() {
-    for (holds, fails, told) in BAD_DAY {
-        let held = expecting(&[holds]);
-        let held = held.judge(&mut bad_day(&held));
+fn outage_is_evaluated_by_time_range() {
+    for (passing, failing, message) in OUTAGE_CASES {
+        let scenario = expecting(&[passing]);
+        let decision = scenario.evaluate(&mut outage_run(&scenario));
         assert_eq!(
-            held.line().as_deref(),
+            decision.line().as_deref(),
             Some("PASS 1 expectation passed; 40 of 212 sync requests failed (most often `reset`)"),
-            "{holds}"
+            "{passing}"
         );
-        let failed = expecting(&[fails]);
-        let mut result = bad_day(&failed);
-        let failed = failed.judge(&mut result);
-        assert_eq!(failed.line(), Some(format!("FAIL {told}")));
-        // The file says the same.
-        let read: RunResult = serde_json::from_str(&result.to_text()).unwrap();
-        assert_eq!(read.expectations, result.expectations);
+        let scenario = expecting(&[failing]);
+        let mut result = outage_run(&scenario);
+        let decision = scenario.evaluate(&mut result);
+        assert_eq!(decision.line(), Some(format!("FAIL {message}")));
+        // The evaluations survive serialization.
+        let reloaded: RunResult = serde_json::from_str(&result.to_text()).unwrap();
+        assert_eq!(reloaded.expectations, result.expectations);
     }
 }
 
-/// Twenty syncs a second by a hundred agents, and so many in the 50th.
-fn with_a_busy_second(count: u64) -> RunResult {
-    let mut result = run(well);
+/// A hundred agents send twenty syncs per second, and `count` in second 50.
+fn with_busy_second(count: u64) -> RunResult {
+    let mut result = run(on_time);
     let mut recorder = Recorder::new(result.run.window);
     for second in 0..100 {
         for _ in 0..if second == 50 { count } else { 20 } {
@@ -493,9 +500,10 @@ fn with_a_busy_second(count: u64) -> RunResult {
     result
 }
 
-// What chance adds is no fault, and where it is more than the limit itself, nobody can tell.
+// The limit allows for random variation. If the allowance exceeds the limit itself, the result is
+// inconclusive.
 #[test]
-fn the_busiest_second_is_held_against_its_limit_and_chance() {
+fn peak_limit_allows_for_random_variation() {
     let of_mean = r#"peak = { at_most = 1.5, steady = { to = "40s" } }"#;
     let of_fleet = "peak = { at_most_of_fleet = 0.2 }";
     let rows = [
@@ -511,39 +519,41 @@ fn the_busiest_second_is_held_against_its_limit_and_chance() {
         ("peak = { at_most_of_fleet = 0.15 }", 38, 5),
     ];
     for (expected, count, code) in rows {
-        let mut result = with_a_busy_second(count);
-        let decision = expecting(&[expected]).judge(&mut result);
+        let mut result = with_busy_second(count);
+        let decision = expecting(&[expected]).evaluate(&mut result);
         assert_eq!(decision.exit.code(), code, "{expected}: {decision:?}");
         if code == 1 {
-            let told = decision.line().unwrap_or_default();
-            assert!(told.ends_with("broken first at 50 s"), "{told}");
+            let message = decision.line().unwrap_or_default();
+            assert!(message.ends_with("broken first at 50 s"), "{message}");
         }
     }
 }
 
-// case L18: what is kept of a run from before does not tell, and a part of it that nobody called in, is no pass.
+// case L18: a time range that an older result did not record, or that had no requests, does not
+// pass.
 #[test]
-fn a_part_of_a_run_that_nobody_knows_of_is_no_pass() {
+fn unrecorded_time_range_does_not_pass() {
     let mut file: serde_json::Value =
-        serde_json::from_str(&bad_day(&scenario()).to_text()).unwrap();
+        serde_json::from_str(&outage_run(&scenario()).to_text()).unwrap();
     let fleet = file["fleet"].as_object_mut().unwrap();
     fleet.remove("recoveries");
     fleet["results"]["once"] = 0.into();
     fleet["results"]["missing"] = 0.into();
     let old: RunResult = serde_json::from_value(file).unwrap();
-    let parts = BAD_DAY.iter().map(|(holds, ..)| *holds);
-    // Who was started in which second has always been kept.
-    let parts =
-        parts.filter(|one| one.contains("from =") && !one.contains("peak") || one.contains("once"));
-    for one in parts.chain([r#"recovery = { after = "60s", within = "9s" }"#]) {
-        let decision = expecting(&[one]).judge(&mut old.clone());
-        assert_eq!(decision.exit.code(), 5, "{one}: {decision:?}");
+    let ranged = OUTAGE_CASES.iter().map(|(passing, ..)| *passing);
+    // Exclude peaks, because request starts per second have always been recorded.
+    let ranged = ranged.filter(|entry| {
+        entry.contains("from =") && !entry.contains("peak") || entry.contains("once")
+    });
+    for entry in ranged.chain([r#"recovery = { after = "60s", within = "9s" }"#]) {
+        let decision = expecting(&[entry]).evaluate(&mut old.clone());
+        assert_eq!(decision.exit.code(), 5, "{entry}: {decision:?}");
     }
 }
 
-// The same minutes are judged alike, however long the run goes on.
+// A time range gets the same evaluation regardless of the run's length.
 #[test]
-fn a_part_is_judged_by_what_is_in_it_in_a_run_of_any_length() {
+fn time_range_evaluation_is_independent_of_run_length() {
     let expected = r#"
         [[expect]]
         share = { endpoint = "sync", outcome = "reset", at_most = 0.0, from = "61s", to = "62s" }
@@ -559,7 +569,7 @@ fn a_part_is_judged_by_what_is_in_it_in_a_run_of_any_length() {
         let (head, _) = text.split_once("[[expect]]").unwrap_or_else(|| panic!());
         let scenario = Scenario::parse("long.toml", &format!("{head}{expected}"));
         let scenario = scenario.unwrap_or_else(|e| panic!("{e}"));
-        let mut result = run(well);
+        let mut result = run(on_time);
         result.run.window = scenario.window();
         let mut recorder = Recorder::new(scenario.window()).with_windows(scenario.excerpts());
         for second in [60, 61, 62, 63, scenario.duration.as_secs() - 1] {
@@ -571,13 +581,13 @@ fn a_part_is_judged_by_what_is_in_it_in_a_run_of_any_length() {
             request(&mut recorder, second, late_ms, outcome);
         }
         result.fill(recorder.metrics().clone(), result.fleet.clone());
-        scenario.judge(&mut result);
-        let told = result.expectations.iter().map(|one| {
-            let came = one.formatted_value().unwrap_or_default();
-            format!("{} {came} ({})", one.verdict, one.place)
+        scenario.evaluate(&mut result);
+        let summaries = result.expectations.iter().map(|evaluation| {
+            let measured = evaluation.formatted_value().unwrap_or_default();
+            format!("{} {measured} ({})", evaluation.verdict, evaluation.place)
         });
         assert_eq!(
-            told.collect::<Vec<_>>(),
+            summaries.collect::<Vec<_>>(),
             [
                 "pass 0 % (61 s to 62 s)",
                 "pass 6 ms (61 s to 62 s)",
@@ -589,9 +599,9 @@ fn a_part_is_judged_by_what_is_in_it_in_a_run_of_any_length() {
     }
 }
 
-// What lies ahead is open; what is over is judged, though the run goes on.
+// During a run, future time ranges are pending, and past ones are final.
 #[test]
-fn a_part_that_has_not_begun_is_open() {
+fn future_time_range_is_pending() {
     let scenario = expecting(&[
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 1.0, from = "80s" }"#,
         r#"count = { outcome = "reset", at_most = 0, from = "80s" }"#,
@@ -602,61 +612,71 @@ fn a_part_that_has_not_begun_is_open() {
         r#"results = { once = "all" }"#,
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 1.0, from = "20s", to = "50s" }"#,
     ]);
-    let mut result = bad_day(&scenario);
+    let mut result = outage_run(&scenario);
     result.run.window.until = Micros::from_seconds(70);
     let evidence = Evidence::from(&result);
-    let judged = scenario
+    let evaluations = scenario
         .expect
         .iter()
-        .map(|one| one.judge_so_far(&evidence));
-    let judged: Vec<_> = judged
-        .map(|one| (one.verdict, one.broke.is_some()))
+        .map(|expectation| expectation.evaluate_so_far(&evidence));
+    let verdicts: Vec<_> = evaluations
+        .map(|evaluation| (evaluation.verdict, evaluation.broke.is_some()))
         .collect();
     use Verdict::{Fail, SoFar};
-    let open = (SoFar, false);
+    let pending = (SoFar, false);
     let failed = (Fail, true);
-    let due = [open, open, open, (Fail, false), open, failed, open, failed];
-    assert_eq!(judged, due);
+    let expected_states = [
+        pending,
+        pending,
+        pending,
+        (Fail, false),
+        pending,
+        failed,
+        pending,
+        failed,
+    ];
+    assert_eq!(verdicts, expected_states);
 }
 
 #[test]
-fn an_invariant_that_broke_outweighs_what_held() {
-    let mut vanished = run(well);
-    vanished.account.planned(Endpoint::Events);
+fn invariant_violation_overrides_passed_expectations() {
+    let mut inconsistent = run(on_time);
+    inconsistent.account.planned(Endpoint::Events);
     check(
-        &mut vanished,
+        &mut inconsistent,
         6,
         "FAIL request counters are inconsistent: events: 1 planned, but 0 started and 0 dropped",
     );
 
-    let mut breached = run(well);
-    breached.referees[0].breaches = 2;
-    breached.referees[0]
+    let mut violated = run(on_time);
+    violated.referees[0].breaches = 2;
+    violated.referees[0]
         .broken
         .insert("agent 7 came 3 s early".to_owned());
     check(
-        &mut breached,
+        &mut violated,
         6,
         "FAIL invariant 6 (pace) had 2 violations: agent 7 came 3 s early",
     );
 
-    let mut doubled = run(well);
-    doubled.fleet.duplicate_identities = 1;
+    let mut duplicated = run(on_time);
+    duplicated.fleet.duplicate_identities = 1;
     check(
-        &mut doubled,
+        &mut duplicated,
         6,
         "FAIL 1 identities are duplicated or shared between agents",
     );
     let (at, span) = (Micros::from_seconds(3), Micros::ZERO);
-    doubled.fleet.doubled.record_at(at, span, || name(7));
+    duplicated.fleet.doubled.record_at(at, span, || name(7));
     let line =
         "FAIL 1 identities are duplicated or shared between agents, broken first at 3 s, by n-7";
-    check(&mut doubled, 6, line);
+    check(&mut duplicated, 6, line);
 }
 
-// Of some hundred requests one began four seconds late: then a task may have taken as much longer than the Lease lasted.
+// One of about two hundred requests started four seconds late, so the generator may have delayed a
+// task until its Lease expired.
 #[test]
-fn a_generator_that_was_late_is_no_proof_against_an_agent() {
+fn late_generator_explains_timing_violation() {
     let leaders = |mut result: RunResult| {
         result.referees.push(InvariantReport {
             number: 13,
@@ -667,9 +687,9 @@ fn a_generator_that_was_late_is_no_proof_against_an_agent() {
         });
         result
     };
-    let seen = "invariant 13 (leaders) had 1 violation: agent 7 changed the cluster";
-    check(&mut leaders(run(well)), 6, &format!("FAIL {seen}"));
-    let mut late = run(well);
+    let violation = "invariant 13 (leaders) had 1 violation: agent 7 changed the cluster";
+    check(&mut leaders(run(on_time)), 6, &format!("FAIL {violation}"));
+    let mut late = run(on_time);
     late.samples.lateness.record(Micros::from_ms(4_000));
     for _ in 0..100 {
         late.samples.lateness.record(Micros::from_ms(1));
@@ -678,15 +698,15 @@ fn a_generator_that_was_late_is_no_proof_against_an_agent() {
         &mut leaders(late),
         3,
         &format!(
-            "OVERLOADED the generator was up to 4 s late, which may have caused this: {seen}; try fewer `--agents` or an idle machine"
+            "OVERLOADED the generator was up to 4 s late, which may have caused this: {violation}; try fewer `--agents` or an idle machine"
         ),
     );
 }
 
-// case L46: an interrupted run has a report, and says that it was.
+// case L46: an interrupted run has a report that is marked as interrupted.
 #[test]
-fn an_interrupted_run_is_judged_so_far_and_never_passes() {
-    let mut result = run(well);
+fn interrupted_run_is_evaluated_but_never_passes() {
+    let mut result = run(on_time);
     result.interrupted = true;
     result.fleet.enrolled = 3;
     check(
@@ -696,19 +716,20 @@ fn an_interrupted_run_is_judged_so_far_and_never_passes() {
     );
     assert_eq!(result.expectations[0].verdict, Verdict::Fail);
     assert_eq!(result.expectations[1].verdict, Verdict::Pass);
-    let read = RunResult::read(result.to_text().as_bytes()).unwrap();
-    assert!(read.interrupted);
+    let reloaded = RunResult::read(result.to_text().as_bytes()).unwrap();
+    assert!(reloaded.interrupted);
 }
 
-// A limit is meant for the fleet of the file. Of a smaller one, what chance explains says nothing; what it does not, fails.
+// Limits are chosen for the fleet size in the file. In a smaller fleet, a failure is inconclusive
+// if random variation explains it.
 #[test]
-fn a_fleet_that_is_too_small_fails_by_no_chance() {
+fn random_variation_does_not_fail_reduced_fleet() {
     let ten = Overrides {
         agents: Some(10),
         ..Overrides::default()
     };
-    let of_a_thousand = TEXT.replacen("count = 10", "count = 1000", 1);
-    let small = Scenario::parse_with("small.toml", &of_a_thousand, ten);
+    let large_fleet = TEXT.replacen("count = 10", "count = 1000", 1);
+    let small = Scenario::parse_with("small.toml", &large_fleet, ten);
     let small = small.unwrap_or_else(|e| panic!("{e}"));
     let rows = [
         (
@@ -725,21 +746,21 @@ fn a_fleet_that_is_too_small_fails_by_no_chance() {
     for (one_in, code, line) in rows {
         let mut result = run(|second| match second > 0 && second % one_in == 0 {
             true => (1, Outcome::Reset),
-            false => well(second),
+            false => on_time(second),
         });
-        let decision = small.judge(&mut result);
+        let decision = small.evaluate(&mut result);
         assert_eq!(decision.line().as_deref(), Some(line));
         assert_eq!(decision.exit.code(), code);
-        let read = RunResult::read(result.to_text().as_bytes());
-        assert!(read.is_ok(), "{read:?}");
-        // Where the file says ten, ten are as many as there should be.
-        assert_eq!(scenario().judge(&mut result).exit.code(), 1);
+        let reloaded = RunResult::read(result.to_text().as_bytes());
+        assert!(reloaded.is_ok(), "{reloaded:?}");
+        // If the file itself specifies ten agents, there is no allowance.
+        assert_eq!(scenario().evaluate(&mut result).exit.code(), 1);
     }
 }
 
-// What its rest could have brought is not known; what was over by then is.
+// After an early end, only the expectations that were already decided can fail.
 #[test]
-fn a_run_that_ends_before_its_time_fails_nothing_that_was_still_to_come() {
+fn early_end_does_not_fail_pending_expectations() {
     let scenario = expecting(&[
         r#"enrolled = { exactly = "all" }"#,
         r#"recovery = { after = "60s", within = "20s" }"#,
@@ -748,29 +769,33 @@ fn a_run_that_ends_before_its_time_fails_nothing_that_was_still_to_come() {
         r#"count = { outcome = "reset", at_most = 5 }"#,
         r#"throughput = { endpoint = "sync", at_least = 1 }"#,
     ]);
-    let mut result = bad_day(&scenario);
+    let mut result = outage_run(&scenario);
     result.interrupted = true;
     result.run.window.until = Micros::from_seconds(70);
-    scenario.judge(&mut result);
-    let verdicts: Vec<Verdict> = result.expectations.iter().map(|one| one.verdict).collect();
+    scenario.evaluate(&mut result);
+    let verdicts: Vec<Verdict> = result
+        .expectations
+        .iter()
+        .map(|evaluation| evaluation.verdict)
+        .collect();
     use Verdict::{Fail, NoData, Pass};
     assert_eq!(verdicts, [NoData, NoData, Fail, NoData, Fail, Pass]);
     let enrolled = "no_data all agents are enrolled: no data (at the end)";
     assert_eq!(result.expectations[0].to_string(), enrolled);
 }
 
-// case L26: a merged result is judged anew, from the scenario that it carries.
+// case L26: a merged result is evaluated again, using the scenario that it contains.
 #[test]
-fn a_result_carries_the_scenario_that_it_can_be_judged_by() {
-    let mut result = run(well);
-    let kept =
+fn result_can_be_evaluated_with_embedded_scenario() {
+    let mut result = run(on_time);
+    let embedded =
         Scenario::parse("result", &result.run.scenario_toml).unwrap_or_else(|e| panic!("{e}"));
-    assert_eq!(kept.judge(&mut result).exit.code(), 0);
+    assert_eq!(embedded.evaluate(&mut result).exit.code(), 0);
 }
 
-// case L20: in which order things are expected changes neither the verdict nor what is said of each.
+// case L20: the order of expectations affects neither the verdict nor their messages.
 #[test]
-fn the_order_of_what_is_expected_changes_no_verdict() {
+fn expectation_order_does_not_affect_verdict() {
     let (head, expected) = TEXT.split_once("[[expect]]").unwrap_or_else(|| panic!());
     let expected: Vec<&str> = expected.split("[[expect]]").collect();
     let orders = [
@@ -781,7 +806,7 @@ fn the_order_of_what_is_expected_changes_no_verdict() {
         [2, 0, 1],
         [2, 1, 0],
     ];
-    // All holds; one fails; one has no data, and another fails or does not.
+    // All pass; one fails; one fails and one has no data; one has no data.
     let rows = [
         (10, "allow_empty = true", 0),
         (9, "allow_empty = true", 1),
@@ -791,32 +816,32 @@ fn the_order_of_what_is_expected_changes_no_verdict() {
     for (enrolled, allowed, code) in rows {
         for order in orders {
             let shuffled = order
-                .map(|at| format!("[[expect]]{}", expected[at]))
+                .map(|index| format!("[[expect]]{}", expected[index]))
                 .concat();
             let text = format!("{head}{shuffled}").replace("allow_empty = true", allowed);
             let shuffled = Scenario::parse("small.toml", &text).unwrap_or_else(|e| panic!("{e}"));
-            let mut result = run(well);
+            let mut result = run(on_time);
             result.fleet.enrolled = enrolled;
-            let decision = shuffled.judge(&mut result);
+            let decision = shuffled.evaluate(&mut result);
             assert_eq!(decision.exit.code(), code, "{order:?} {allowed}");
-            let mut said: Vec<String> = result
+            let mut messages: Vec<String> = result
                 .expectations
                 .iter()
                 .map(|it| it.to_string())
                 .collect();
-            said.sort();
-            let mut in_order = run(well);
+            messages.sort();
+            let mut in_order = run(on_time);
             in_order.fleet.enrolled = enrolled;
             let text = TEXT.replace("allow_empty = true", allowed);
             let first = Scenario::parse("small.toml", &text).unwrap_or_else(|e| panic!("{e}"));
-            first.judge(&mut in_order);
-            let mut due: Vec<String> = in_order
+            first.evaluate(&mut in_order);
+            let mut baseline: Vec<String> = in_order
                 .expectations
                 .iter()
                 .map(|it| it.to_string())
                 .collect();
-            due.sort();
-            assert_eq!(said, due, "{order:?} {allowed}");
+            baseline.sort();
+            assert_eq!(messages, baseline, "{order:?} {allowed}");
         }
     }
 }
@@ -824,7 +849,7 @@ fn the_order_of_what_is_expected_changes_no_verdict() {
 #[test]
 fn invariants_are_accepted_by_name() {
     let parse = |list| Scenario::parse("small.toml", &TEXT.replacen("[6]", list, 1));
-    let verdict = |list| parse(list).unwrap().judge(&mut run(well)).line();
+    let verdict = |list| parse(list).unwrap().evaluate(&mut run(on_time)).line();
     assert_eq!(verdict("['pacing']").unwrap(), "PASS 3 expectations passed");
     assert_eq!(
         verdict("[6, 'unique-signatures']").unwrap(),

@@ -1,15 +1,12 @@
-//! What a person is told who made mistakes in a scenario: all of them, where they are, and what to write instead.
+//! Tests of validation errors: all are reported, each with its location and a suggested fix.
 
-#![expect(
-    clippy::panic,
-    reason = "a helper that panics fails its test with the line that was wrong"
-)]
+#![expect(clippy::panic, reason = "a panic in a helper fails the calling test")]
 
 use scenario::scenario::BYTES_MAX;
 use scenario::{Overrides, Scenario};
 
-/// A scenario with one of everything that a mistake can be made in, and none made.
-const RIGHT: &str = r#"# Everything, and right.
+/// A valid scenario that uses every section, as the base for invalid variants.
+const VALID: &str = r#"# Everything, and right.
 name = "right"
 duration = "2m"
 warm_up = "10s"
@@ -49,21 +46,21 @@ count = { outcome = "replayed", exactly = 0 }
 enrolled = { exactly = "all" }
 "#;
 
-/// What is told about a text.
-fn told(text: &str) -> String {
+/// The validation errors of `text`, or "nothing" if it is valid.
+fn errors_of(text: &str) -> String {
     match Scenario::parse("s.toml", text) {
         Ok(_) => "nothing".to_owned(),
-        Err(mistakes) => mistakes.to_string(),
+        Err(errors) => errors.to_string(),
     }
 }
 
 #[test]
-fn a_right_scenario_has_none() {
-    assert_eq!(told(RIGHT), "nothing");
+fn valid_scenario_has_no_errors() {
+    assert_eq!(errors_of(VALID), "nothing");
 }
 
 #[test]
-fn five_mistakes_are_all_named_with_place_and_suggestion() {
+fn reports_all_errors_with_location_and_suggestion() {
     let text = r#"# Five mistakes.
 name = "five"
 duration = 120
@@ -77,7 +74,7 @@ count = -5
 [[expect]]
 share = { endpoint = "synk", outcome = "ok", at_least = 1.5 }
 "#;
-    insta::assert_snapshot!(told(text), @r#"
+    insta::assert_snapshot!(errors_of(text), @r#"
     s.toml:3:12: duration: expected a duration with its unit (us, ms, s, m, h, d), found the number 120; write "120s"
     s.toml:8:1: population[0].cuont: unknown key; did you mean `count`?
     s.toml:9:9: population[0].count: expected a whole number from 1 to 1000000, found the number -5
@@ -86,8 +83,8 @@ share = { endpoint = "synk", outcome = "ok", at_least = 1.5 }
     "#);
 }
 
-/// One mistake each, made by writing the second text in place of the first, and the one line that is told.
-const ONE_EACH: &[(&str, &str, &str)] = &[
+/// Each case replaces the first text with the second, and expects the third as the only error.
+const SINGLE_ERROR_CASES: &[(&str, &str, &str)] = &[
     // Durations.
     (
         "duration = \"2m\"",
@@ -263,7 +260,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
         "node.clock_drift_ppm = { uniform = [-1000000, 0] }",
         "18:24: population[0].node.clock_drift_ppm: would stop or reverse the clock; it must be above -1000000",
     ),
-    // A number beyond what TOML has is told the largest.
+    // A number beyond TOML's range gets an error that states the maximum.
     (
         "exactly = 0 }",
         "exactly = 9223372036854775808 }",
@@ -285,7 +282,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
         "confirm_s3 = -0.1",
         "16:37: population[0].node.failure_share.confirm_s3: expected a share from 0 to 1, found the number -0.1",
     ),
-    // Time line.
+    // Timeline.
     (
         "at = \"30s\"",
         "at = \"2m\"",
@@ -317,7 +314,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
         "do = \"reset_portl\"",
         "29:6: timeline[1].do: unknown value `reset_portl`; did you mean `reset_portal`?",
     ),
-    // What nobody can be shown, or nothing can break.
+    // Settings that cannot be met, have no effect or can never fail.
     (
         "percentile = 99",
         "percentile = 0.99",
@@ -389,7 +386,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
         " }",
         "34:1: expect[1]: has no limit: expected `at_least`, `at_most` or `exactly`",
     ),
-    // What is due is what there is: the two have no key for every limit.
+    // The error lists only the limit keys that the expectation has.
     (
         "enrolled = { exactly = \"all\" }",
         "enrolled = {}",
@@ -415,7 +412,7 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
         "enroled = { exactly = \"all\" }",
         "38:1: expect[2].enroled: unknown key; did you mean `enrolled`?",
     ),
-    // A part of the run, and what is expected after a moment.
+    // Time ranges, recovery and peaks.
     (
         "enrolled = { exactly = \"all\" }",
         "share = { endpoint = \"sync\", outcome = \"ok\", at_least = 1.0, from = \"3m\" }",
@@ -484,35 +481,37 @@ const ONE_EACH: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn each_mistake_is_told_once_at_its_place() {
-    let mut surprises = Vec::new();
-    for (right, wrong, line) in ONE_EACH {
-        assert!(RIGHT.contains(right), "{right}");
-        let told = told(&RIGHT.replacen(right, wrong, 1));
-        if told != format!("s.toml:{line}") {
-            surprises.push(format!("{wrong}\n  due  s.toml:{line}\n  told {told}"));
+fn each_error_is_reported_once_at_its_location() {
+    let mut mismatches = Vec::new();
+    for (valid, invalid, line) in SINGLE_ERROR_CASES {
+        assert!(VALID.contains(valid), "{valid}");
+        let output = errors_of(&VALID.replacen(valid, invalid, 1));
+        if output != format!("s.toml:{line}") {
+            mismatches.push(format!(
+                "{invalid}\n  expected s.toml:{line}\n  actual   {output}"
+            ));
         }
     }
-    assert!(surprises.is_empty(), "{}", surprises.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// What only the time line makes a mistake.
+/// Errors that depend on the timeline.
 #[test]
-fn what_the_time_line_does_not_allow_is_told() {
+fn reports_timeline_errors() {
     let fault = "[[timeline]]\nat = \"50s\"\ndo.inject = { name = \"x\", fault = \"refuse\", lasts = \"5s\" }\n";
-    let twice = format!("{RIGHT}\n{fault}{fault}");
-    let told_twice = told(&twice);
+    let twice = format!("{VALID}\n{fault}{fault}");
+    let duplicate_errors = errors_of(&twice);
     assert!(
-        told_twice.contains("there are two faults `x`; write a unique name"),
-        "{told_twice}"
+        duplicate_errors.contains("there are two faults `x`; write a unique name"),
+        "{duplicate_errors}"
     );
     let late = "[[timeline]]\nat = \"100s\"\ndo.set_document = { release = \"2026.11.1\", agent_version = \"1.4.0\" }\n\
                 [[expect]]\nconvergence = { share = 1.0, within = \"30s\" }\n";
-    let told_late = told(&format!("{RIGHT}\n{late}"));
-    let why =
+    let late_errors = errors_of(&format!("{VALID}\n{late}"));
+    let message =
         "convergence.within: the last document is set 20s before the end of the run; write \"20s\"";
-    assert!(told_late.contains(why), "{told_late}");
-    for nothing in [
+    assert!(late_errors.contains(message), "{late_errors}");
+    for ineffective in [
         "fault = { delay = \"0s\" }",
         "fault = { clock = {} }",
         "fault = { problem = { code = \"internal\", release = \"2026.11.1\" } }",
@@ -520,55 +519,55 @@ fn what_the_time_line_does_not_allow_is_told() {
         "fault = { page = 502 }, when = { probability = 0 }",
     ] {
         let rule =
-            format!("[[timeline]]\nat = \"50s\"\ndo.inject = {{ name = \"x\", {nothing} }}\n");
+            format!("[[timeline]]\nat = \"50s\"\ndo.inject = {{ name = \"x\", {ineffective} }}\n");
         assert!(
-            told(&format!("{RIGHT}\n{rule}")).contains("timeline[2].do.inject"),
-            "{nothing}"
+            errors_of(&format!("{VALID}\n{rule}")).contains("timeline[2].do.inject"),
+            "{ineffective}"
         );
     }
 }
 
 #[test]
-fn what_is_about_single_seconds_is_refused_where_they_are_not_kept() {
+fn rejects_per_second_expectations_in_long_runs() {
     for expected in [
         "agents = { state = \"down\", at_most = 0.5, from = \"59m\", to = \"61m\" }",
         "peak = { at_most = 3 }",
     ] {
-        let of = |duration| {
-            let text = RIGHT.replacen("\"2m\"", duration, 1);
-            told(&format!("{text}\n[[expect]]\n{expected}\n"))
+        let errors_for = |duration| {
+            let text = VALID.replacen("\"2m\"", duration, 1);
+            errors_of(&format!("{text}\n[[expect]]\n{expected}\n"))
         };
-        assert_eq!(of("\"2h\""), "nothing");
-        let refused = of("\"3h\"");
-        let why = "expect[3]: needs per-second data, which is stored only for runs of up to 2h";
-        assert!(refused.contains(why), "{refused}");
+        assert_eq!(errors_for("\"2h\""), "nothing");
+        let output = errors_for("\"3h\"");
+        let message = "expect[3]: needs per-second data, which is stored only for runs of up to 2h";
+        assert!(output.contains(message), "{output}");
     }
 }
 
 #[test]
-fn mistakes_in_different_parts_are_told_together() {
-    let alone: Vec<_> = ONE_EACH
+fn reports_errors_in_different_sections_together() {
+    let independent: Vec<_> = SINGLE_ERROR_CASES
         .iter()
-        .filter(|(right, _, _)| {
+        .filter(|(valid, _, _)| {
             ["tempo", "referees = [6,", "outcome", "kind", "percentile"]
                 .iter()
-                .any(|part| right.starts_with(part))
+                .any(|part| valid.starts_with(part))
         })
         .collect();
-    let mut text = RIGHT.to_owned();
+    let mut text = VALID.to_owned();
     let mut kinds = 0;
-    for (right, wrong, _) in alone {
-        if text.contains(right) {
-            text = text.replacen(right, wrong, 1);
+    for (valid, invalid, _) in independent {
+        if text.contains(valid) {
+            text = text.replacen(valid, invalid, 1);
             kinds += 1;
         }
     }
     assert_eq!(kinds, 5);
-    assert_eq!(told(&text).lines().count(), 5, "{}", told(&text));
+    assert_eq!(errors_of(&text).lines().count(), 5, "{}", errors_of(&text));
 }
 
 #[test]
-fn a_file_that_is_no_scenario_at_all_gets_one_clear_line() {
+fn non_scenario_file_gets_single_error() {
     let rows = [
         ("", "is empty: a scenario needs"),
         ("# only a comment\n\n", "is empty: a scenario needs"),
@@ -576,38 +575,38 @@ fn a_file_that_is_no_scenario_at_all_gets_one_clear_line() {
         ("name = ", "not TOML: "),
         ("just words", "not TOML: "),
     ];
-    for (text, begin) in rows {
-        let told = told(text);
-        assert_eq!(told.lines().count(), 1, "{text:?}: {told}");
-        assert!(told.contains(begin), "{text:?}: {told}");
+    for (text, fragment) in rows {
+        let output = errors_of(text);
+        assert_eq!(output.lines().count(), 1, "{text:?}: {output}");
+        assert!(output.contains(fragment), "{text:?}: {output}");
     }
     let large = format!("# {}\n", "x".repeat(BYTES_MAX));
     assert!(
-        told(&large).contains("bytes long; a scenario has at most"),
+        errors_of(&large).contains("bytes long; a scenario has at most"),
         "{}",
-        told(&large)
+        errors_of(&large)
     );
 }
 
 #[test]
-fn what_is_no_toml_is_told_as_often_as_it_is_found_and_what_is_doubled_hides_nothing() {
+fn reports_all_syntax_errors_and_continues_after_duplicate_keys() {
     let broken = "name = \"a\"\nduration = \"20s\nwarm_up = \n[population\nx = 1\n";
-    insta::assert_snapshot!(told(broken), @r#"
+    insta::assert_snapshot!(errors_of(broken), @r#"
     s.toml:2:16: not TOML: invalid basic string, expected `"`
     s.toml:3:11: not TOML: string values must be quoted, expected literal string
     s.toml:4:12: not TOML: unclosed table, expected `]`
     "#);
-    let doubled = RIGHT
+    let duplicated = VALID
         .replacen("tempo = 0.2", "tempo = 0.2\ntempo = 0.3", 1)
         .replacen("percentile = 99", "percentile = 101", 1);
-    insta::assert_snapshot!(told(&doubled), @r"
+    insta::assert_snapshot!(errors_of(&duplicated), @r"
     s.toml:12:1: not TOML: duplicate key
     s.toml:33:62: expect[0].latency.percentile: expected a percentile above 1 and at most 100, found the number 101
     ");
 }
 
 #[test]
-fn what_the_command_line_says_is_checked_like_what_is_written() {
+fn validates_command_line_overrides() {
     let overrides = |agents, duration: Option<&str>, seed| Overrides {
         agents,
         duration: duration.map(ToOwned::to_owned),
@@ -636,11 +635,11 @@ fn what_the_command_line_says_is_checked_like_what_is_written() {
         ),
     ];
     for (overrides, line) in rows {
-        let mistakes = Scenario::parse_with("s.toml", RIGHT, overrides).unwrap_err();
-        assert_eq!(mistakes.to_string(), line);
+        let errors = Scenario::parse_with("s.toml", VALID, overrides).unwrap_err();
+        assert_eq!(errors.to_string(), line);
     }
-    // A run that is made shorter: the option is what to change, and says for what.
-    let short = Scenario::parse_with("s.toml", RIGHT, overrides(None, Some("4s"), None));
+    // If `--duration` shortens the run, the errors point to the option and name the affected keys.
+    let short = Scenario::parse_with("s.toml", VALID, overrides(None, Some("4s"), None));
     insta::assert_snapshot!(short.unwrap_err().to_string(), @r"
     --duration: leaves nothing to evaluate: the warm-up is 10s, the run 4s
     --duration: population[0].arrival: takes 5s, the run ends after 4s
@@ -650,7 +649,7 @@ fn what_the_command_line_says_is_checked_like_what_is_written() {
 }
 
 #[test]
-fn all_that_is_wrong_with_parameters_is_told_at_once() {
+fn reports_all_parameter_errors_at_once() {
     let rows: &[(&str, &str, &[&str])] = &[
         (
             "cluster.restore",
@@ -713,27 +712,27 @@ fn all_that_is_wrong_with_parameters_is_told_at_once() {
             &["either subject, or everyone with the value true"],
         ),
     ];
-    for (kind, params, says) in rows {
-        let text = RIGHT.replacen(
+    for (kind, params, fragments) in rows {
+        let text = VALID.replacen(
             r#"kind = "snapshot.save", params = { name = "nightly" }"#,
             &format!("kind = \"{kind}\", params = {{ {params} }}"),
             1,
         );
-        let told = told(&text);
-        for part in *says {
-            assert!(told.contains(part), "{kind}: {part} is not in {told}");
+        let output = errors_of(&text);
+        for part in *fragments {
+            assert!(output.contains(part), "{kind}: {part} is not in {output}");
         }
-        assert_eq!(told.lines().count(), says.len(), "{kind}: {told}");
+        assert_eq!(output.lines().count(), fragments.len(), "{kind}: {output}");
     }
 }
 
 #[test]
-fn a_program_gets_the_same_as_a_person() {
-    let text = RIGHT.replacen("count = 10", "cuont = 10", 1);
-    let mistakes = Scenario::parse("s.toml", &text).unwrap_err();
-    assert_eq!(mistakes.len(), 2);
+fn errors_are_available_as_json() {
+    let text = VALID.replacen("count = 10", "cuont = 10", 1);
+    let errors = Scenario::parse("s.toml", &text).unwrap_err();
+    assert_eq!(errors.len(), 2);
     assert_eq!(
-        mistakes.to_json()[1],
+        errors.to_json()[1],
         serde_json::json!({
             "file": "s.toml",
             "line": 9,
@@ -747,53 +746,61 @@ fn a_program_gets_the_same_as_a_person() {
         agents: Some(0),
         ..Overrides::default()
     };
-    let mistakes = Scenario::parse_with("s.toml", RIGHT, overrides).unwrap_err();
-    assert_eq!(mistakes.to_json()[0]["option"], "--agents");
+    let errors = Scenario::parse_with("s.toml", VALID, overrides).unwrap_err();
+    assert_eq!(errors.to_json()[0]["option"], "--agents");
 }
 
 #[test]
-fn a_secret_is_in_no_mistake_and_in_no_kept_text() {
-    let with_rejoin = RIGHT.replacen(
+fn secrets_are_absent_from_errors_and_stored_text() {
+    let with_rejoin = VALID.replacen(
         "do = \"reset_portal\"",
         "do.operation = { kind = \"server.rejoin\", params = { server_url = \"https://a\", token = \"canary-1\" } }",
         1,
     );
     let scenario = Scenario::parse("s.toml", &with_rejoin).unwrap_or_else(|e| panic!("{e}"));
     assert!(!scenario.text.contains("canary-1"), "{}", scenario.text);
-    let kept = Scenario::parse("s.toml", &scenario.text).unwrap_or_else(|e| panic!("{e}"));
-    assert_eq!(kept.populations, scenario.populations);
+    let reparsed = Scenario::parse("s.toml", &scenario.text).unwrap_or_else(|e| panic!("{e}"));
+    assert_eq!(reparsed.populations, scenario.populations);
 
-    let wrong = with_rejoin.replacen(
+    let invalid = with_rejoin.replacen(
         "server_url = \"https://a\"",
         "server_url = 7, other = \"canary-2\"",
         1,
     );
-    assert!(!told(&wrong).contains("canary"), "{}", told(&wrong));
+    assert!(
+        !errors_of(&invalid).contains("canary"),
+        "{}",
+        errors_of(&invalid)
+    );
 }
 
 #[test]
-fn no_text_makes_it_panic_and_every_place_is_in_the_file() {
-    let lines = RIGHT.lines().count();
+fn mutated_input_never_panics_and_locations_are_in_range() {
+    let lines = VALID.lines().count();
     let check = |text: &str| {
-        let Err(mistakes) = Scenario::parse("s.toml", text) else {
+        let Err(errors) = Scenario::parse("s.toml", text) else {
             return;
         };
-        for mistake in mistakes.iter() {
-            if let scenario::mistake::Place::File { line, column } = mistake.place {
+        for error in errors.iter() {
+            if let scenario::validation::SourceLocation::File { line, column } = error.place {
                 assert!(
                     (1..=lines + 2).contains(&line),
-                    "{mistake} at {line}:{column}"
+                    "{error} at {line}:{column}"
                 );
-                assert!((1..=200).contains(&column), "{mistake} at {line}:{column}");
+                assert!((1..=200).contains(&column), "{error} at {line}:{column}");
             }
         }
     };
-    for (at, _) in RIGHT.char_indices() {
-        // Cut off, one character left out, one put in.
-        check(&RIGHT[..at]);
-        check(&format!("{}{}", &RIGHT[..at], &RIGHT[at + 1..]));
-        for strange in ["\"", "[", "{", "=", "\0", "ß", "\n"] {
-            check(&format!("{}{strange}{}", &RIGHT[..at], &RIGHT[at..]));
+    for (offset, _) in VALID.char_indices() {
+        // Truncate the text, delete one character, or insert one.
+        check(&VALID[..offset]);
+        check(&format!("{}{}", &VALID[..offset], &VALID[offset + 1..]));
+        for inserted in ["\"", "[", "{", "=", "\0", "ß", "\n"] {
+            check(&format!(
+                "{}{inserted}{}",
+                &VALID[..offset],
+                &VALID[offset..]
+            ));
         }
     }
 }

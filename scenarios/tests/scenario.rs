@@ -1,9 +1,9 @@
-//! What a scenario means: its defaults, what the command line changes in it, its documents, its schema.
+//! Tests of valid scenarios: defaults, command-line overrides, documents and the JSON Schema.
 
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a panic in a helper fails the calling test"
 )]
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use protocol::pbx::sync::DesiredState;
 use protocol::seal::Sealed;
 use record::micros::Micros;
 use scenario::shipped::{find, shipped};
-use scenario::{Action, Arrival, Host, Overrides, Profile, RefereeNumber, Scenario, schema};
+use scenario::{Action, Arrival, InvariantId, Overrides, PortalKind, Profile, Scenario, schema};
 use serde_json::Value;
 
 fn parse(text: &str) -> Scenario {
@@ -29,7 +29,7 @@ fn steady() -> Scenario {
 }
 
 #[test]
-fn what_is_left_out_has_its_default() {
+fn omitted_keys_have_defaults() {
     let scenario = parse(
         r#"
         name = "least"
@@ -44,7 +44,10 @@ fn what_is_left_out_has_its_default() {
     );
     assert_eq!(scenario.window().from, Micros::ZERO);
     assert_eq!(scenario.window().until, Micros::from_seconds(90));
-    assert_eq!(owed(&scenario, Host::Embedded), [6, 12]);
+    assert_eq!(
+        required_invariants(&scenario, PortalKind::Embedded),
+        [6, 12]
+    );
     assert_eq!(scenario.portal.profile, Profile::Strict);
     assert_eq!(
         (scenario.portal.document, scenario.timeline),
@@ -56,55 +59,66 @@ fn what_is_left_out_has_its_default() {
     assert!(!scenario.expect[0].allow_empty);
 }
 
-fn owed(scenario: &Scenario, host: Host) -> Vec<u8> {
-    let owed = scenario.owed(host);
-    owed.into_iter().map(RefereeNumber::get).collect()
+fn required_invariants(scenario: &Scenario, portal: PortalKind) -> Vec<u8> {
+    let required = scenario.required_invariants(portal);
+    required.into_iter().map(InvariantId::get).collect()
 }
 
-// Nobody who has named no referee ends without data for want of a document, an operation or a revocation.
+// A scenario that names no invariants must not end as NO_DATA because it lacks a document, an
+// operation or a revocation.
 #[test]
-fn by_default_those_referees_are_owed_that_are_given_something() {
+fn default_invariants_are_required_only_if_exercised() {
     let text = find("steady").unwrap().text;
-    let named: String = text
+    let unnamed: String = text
         .lines()
         .filter(|line| !line.starts_with("referees"))
         .fold(String::new(), |text, line| text + line + "\n");
-    let (before, rest) = named.split_once("[portal.document]").unwrap();
-    let (_, behind) = rest.split_once("[[timeline]]").unwrap();
-    let (_, expected) = behind.split_once("[[expect]]").unwrap();
+    let (before, rest) = unnamed.split_once("[portal.document]").unwrap();
+    let (_, tail) = rest.split_once("[[timeline]]").unwrap();
+    let (_, expected) = tail.split_once("[[expect]]").unwrap();
     let plain = format!("{before}[[expect]]{expected}");
-    let documented = named.replace("[[timeline]]", "[[ignored]]");
+    let documented = unnamed.replace("[[timeline]]", "[[ignored]]");
     let documented = documented.split("[[ignored]]").next().unwrap().to_owned()
         + &format!("[[expect]]{expected}");
     let revoking = plain.clone() + "[[timeline]]\nat = \"9s\"\ndo.revoke = { share = 0.1 }\n";
     let rows = [
-        (&named, Host::Embedded, &[6, 9, 12][..]),
-        (&documented, Host::Embedded, &[6, 9, 12]),
-        (&plain, Host::Embedded, &[6, 12]),
-        (&revoking, Host::Embedded, &[6, 12]),
-        // Document and time line are for the embedded portal.
-        (&named, Host::Foreign, &[6, 12]),
+        (&unnamed, PortalKind::Embedded, &[6, 9, 12][..]),
+        (&documented, PortalKind::Embedded, &[6, 9, 12]),
+        (&plain, PortalKind::Embedded, &[6, 12]),
+        (&revoking, PortalKind::Embedded, &[6, 12]),
+        // The document and the timeline count only for the embedded portal.
+        (&unnamed, PortalKind::Foreign, &[6, 12]),
     ];
-    for (text, host, expected) in rows {
-        assert_eq!(owed(&parse(text), host), expected, "{host:?} {text}");
+    for (text, portal, expected) in rows {
+        assert_eq!(
+            required_invariants(&parse(text), portal),
+            expected,
+            "{portal:?} {text}"
+        );
     }
-    // One that is named is owed wherever it is, and it is known before what it will lack.
+    // A named invariant is required at any portal, and a missing precondition is known in advance.
     let named = format!("referees = [1, 9, 12]\n{plain}");
-    assert_eq!(owed(&parse(&named), Host::Foreign), [1, 9, 12]);
     assert_eq!(
-        parse(&named).without_data(Host::Embedded),
+        required_invariants(&parse(&named), PortalKind::Foreign),
+        [1, 9, 12]
+    );
+    assert_eq!(
+        parse(&named).no_data_warnings(PortalKind::Embedded),
         [
             "invariant 9 cannot be checked, but `referees` requires it: it needs a document with secrets; or leave it out: `referees = [1, 12]`"
         ]
     );
     for shipped in shipped() {
-        assert_eq!(parse(shipped.text).without_data(Host::Embedded), [""; 0]);
+        assert_eq!(
+            parse(shipped.text).no_data_warnings(PortalKind::Embedded),
+            [""; 0]
+        );
     }
 }
 
-// `--agents` changes how many there are, and nobody may be told two numbers.
+// `--agents` changes the fleet size, so a number in the description could contradict it.
 #[test]
-fn no_shipped_scenario_says_a_number_of_agents_in_words() {
+fn shipped_descriptions_contain_no_numbers() {
     for shipped in shipped() {
         let about = parse(shipped.text).about;
         assert!(!about.contains(|c: char| c.is_ascii_digit()), "{about}");
@@ -112,7 +126,7 @@ fn no_shipped_scenario_says_a_number_of_agents_in_words() {
 }
 
 #[test]
-fn servers_share_clusters_and_the_last_one_may_have_fewer() {
+fn last_cluster_may_have_fewer_servers() {
     let mut nodes = steady().populations.remove(0);
     nodes.servers_per_cluster = 3;
     assert_eq!(nodes.clusters(), 334);
@@ -127,7 +141,7 @@ fn servers_share_clusters_and_the_last_one_may_have_fewer() {
 }
 
 #[test]
-fn the_command_line_wins_and_what_it_said_is_kept() {
+fn overrides_take_precedence_and_are_stored() {
     let overrides = Overrides {
         agents: Some(100),
         duration: Some("3m".to_owned()),
@@ -139,15 +153,15 @@ fn the_command_line_wins_and_what_it_said_is_kept() {
         (scenario.duration, scenario.seed),
         (Duration::from_secs(180), 9)
     );
-    let given: Vec<(String, String)> = scenario.overrides.given().into_iter().collect();
+    let stored: Vec<(String, String)> = scenario.overrides.to_map().into_iter().collect();
     let rows = [("--agents", "100"), ("--duration", "3m"), ("--seed", "9")];
-    assert_eq!(given, rows.map(|(o, v)| (o.to_owned(), v.to_owned())));
-    assert_eq!(steady().overrides.given().len(), 0);
+    assert_eq!(stored, rows.map(|(o, v)| (o.to_owned(), v.to_owned())));
+    assert_eq!(steady().overrides.to_map().len(), 0);
 }
 
-// case L15: a number of agents on the command line is of all populations together.
+// case L15: `--agents` is the total over all populations.
 #[test]
-fn agents_are_shared_out_as_the_file_has_them() {
+fn agents_override_keeps_population_proportions() {
     let text = r#"
         name = "three"
         duration = "60s"
@@ -169,31 +183,31 @@ fn agents_are_shared_out_as_the_file_has_them() {
             ..Overrides::default()
         };
         let scenario = parse_with(text, overrides);
-        let shared: Vec<u64> = scenario.populations.iter().map(|p| p.count).collect();
-        assert_eq!(shared.iter().sum::<u64>(), agents);
-        for (count, due) in shared.iter().zip(counts) {
-            assert!(count.abs_diff(due) <= 1, "{shared:?} for {agents}");
+        let sizes: Vec<u64> = scenario.populations.iter().map(|p| p.count).collect();
+        assert_eq!(sizes.iter().sum::<u64>(), agents);
+        for (count, expected) in sizes.iter().zip(counts) {
+            assert!(count.abs_diff(expected) <= 1, "{sizes:?} for {agents}");
         }
         let Arrival::Stages(stages) = &scenario.populations[1].arrival else {
-            panic!("stages were written");
+            panic!("expected a staged arrival");
         };
-        assert_eq!(stages.iter().map(|s| s.count).sum::<u64>(), shared[1]);
+        assert_eq!(stages.iter().map(|s| s.count).sum::<u64>(), sizes[1]);
     }
 }
 
 #[test]
-fn the_time_line_is_in_the_order_of_time_and_takes_its_share() {
+fn timeline_is_sorted_and_applies_shares() {
     let mut text = find("steady").unwrap().text.to_owned();
     text.push_str("\n[[timeline]]\nat = \"5s\"\ndo.restart_portal = { with_data = true }\n");
     let scenario = parse(&text);
-    let moments: Vec<u64> = scenario.timeline.iter().map(|e| e.at.as_secs()).collect();
-    assert_eq!(moments, [5, 25, 45, 60]);
+    let times: Vec<u64> = scenario.timeline.iter().map(|e| e.at.as_secs()).collect();
+    assert_eq!(times, [5, 25, 45, 60]);
     assert_eq!(
         scenario.timeline[0].action,
         Action::RestartPortal { with_data: true }
     );
     let Action::Operation(restore) = &scenario.timeline[3].action else {
-        panic!("an operation was written");
+        panic!("expected an operation");
     };
     let nodes = &scenario.populations[0];
     assert!(restore.is_for(nodes));
@@ -201,7 +215,7 @@ fn the_time_line_is_in_the_order_of_time_and_takes_its_share() {
 }
 
 #[test]
-fn a_document_is_the_wires_but_for_its_seals_and_its_generation() {
+fn document_matches_wire_format_except_seals_and_generation() {
     let document = steady().portal.document.unwrap();
     let mut wire = serde_json::to_value(&document).unwrap();
     let sealed: Sealed = Sealed::from_bytes(vec![0; 64]);
@@ -219,13 +233,13 @@ fn a_document_is_the_wires_but_for_its_seals_and_its_generation() {
     }
     wire["generation"] = 1.into();
     let raw = serde_json::value::to_raw_value(&wire).unwrap();
-    let read = DesiredState::read(&raw).unwrap_or_else(|e| panic!("{e}"));
-    assert_eq!(read.sealed_values().len(), secrets.len());
-    assert_eq!(read.addons.len(), 3);
+    let parsed = DesiredState::read(&raw).unwrap_or_else(|e| panic!("{e}"));
+    assert_eq!(parsed.sealed_values().len(), secrets.len());
+    assert_eq!(parsed.addons.len(), 3);
 }
 
 #[test]
-fn a_secret_is_not_printed_nor_kept() {
+fn secrets_are_not_printed_or_stored() {
     let secrets = r#"
 [portal.document.secrets]
 hcloud_token = "canary-token"
@@ -238,39 +252,39 @@ s3 = { endpoint = "e", region = "r", bucket = "b", folder = "f", access_key = "c
 }
 
 #[test]
-fn the_schema_accepts_what_is_shipped_and_not_what_is_mistyped() {
+fn schema_accepts_shipped_scenarios_and_rejects_typos() {
     let schema = jsonschema::validator_for(&schema()).unwrap();
     let mut mistyped = BTreeSet::new();
     for shipped in shipped() {
         let value: Value = toml::from_str(shipped.text).unwrap();
-        if let Err(why) = schema.validate(&value) {
-            panic!("{}: {why}", shipped.name);
+        if let Err(error) = schema.validate(&value) {
+            panic!("{}: {error}", shipped.name);
         }
-        for (right, wrong) in [
+        for (valid, invalid) in [
             ("duration = ", "durashun = "),
             ("[[expect]]", "[[expects]]"),
             ("\ncount = ", "\ncount = \"many\" # "),
             ("outcome = \"", "outcome = \"x"),
         ] {
-            if !shipped.text.contains(right) {
+            if !shipped.text.contains(valid) {
                 continue;
             }
-            mistyped.insert(right);
-            let value: Value = toml::from_str(&shipped.text.replacen(right, wrong, 1)).unwrap();
-            assert!(!schema.is_valid(&value), "{}: {wrong}", shipped.name);
+            mistyped.insert(valid);
+            let value: Value = toml::from_str(&shipped.text.replacen(valid, invalid, 1)).unwrap();
+            assert!(!schema.is_valid(&value), "{}: {invalid}", shipped.name);
         }
     }
     assert_eq!(mistyped.len(), 4, "{mistyped:?}");
 }
 
 #[test]
-fn the_schema_says_what_each_key_is() {
+fn schema_describes_every_key() {
     fn walk(schema: &Value, path: &str) {
         if let Some(properties) = schema.get("properties").and_then(Value::as_object) {
             for (key, schema) in properties {
                 let path = format!("{path}.{key}");
-                let said = schema["description"].as_str().unwrap_or_default();
-                assert!(said.ends_with('.'), "{path}: {said:?}");
+                let description = schema["description"].as_str().unwrap_or_default();
+                assert!(description.ends_with('.'), "{path}: {description:?}");
                 walk(schema, &path);
             }
         }
@@ -291,10 +305,11 @@ fn the_schema_says_what_each_key_is() {
     walk(&schema(), "");
 }
 
-// case L15: a number that counts or measures something says what, so that nobody takes a total for one agent's part.
+// case L15: the description of each quantity names its unit, so that a total is not mistaken for a
+// per-agent value.
 #[test]
-fn the_schema_says_of_each_number_what_it_is_a_number_of() {
-    const SAID: [&str; 20] = [
+fn schema_names_unit_of_every_number() {
+    const UNITS: [&str; 20] = [
         "byte",
         "share of the response",
         "ratio",
@@ -316,7 +331,8 @@ fn the_schema_says_of_each_number_what_it_is_a_number_of() {
         "minutes",
         "milli",
     ];
-    // Numbers that are names, not quantities; and a pair of bounds, which is of what its key is.
+    // Numbers that are identifiers, and the bounds of `uniform`, whose unit is that of the
+    // enclosing key.
     const NAMES: [&str; 6] = ["seed", "referees", "floor", "uniform", "page", "status"];
     fn is_number(schema: &Value) -> bool {
         let kind = schema.get("type").and_then(Value::as_str);
@@ -327,7 +343,7 @@ fn the_schema_says_of_each_number_what_it_is_a_number_of() {
                 .iter()
                 .any(|inner| schema.get(*inner).is_some_and(is_number))
     }
-    fn walk(schema: &Value, path: &str, judged: &mut u32) {
+    fn walk(schema: &Value, path: &str, checked: &mut u32) {
         for (key, schema) in schema
             .get("properties")
             .and_then(Value::as_object)
@@ -336,21 +352,21 @@ fn the_schema_says_of_each_number_what_it_is_a_number_of() {
         {
             let path = format!("{path}.{key}");
             if is_number(schema) && !NAMES.contains(&key.as_str()) {
-                let said = schema["description"]
+                let description = schema["description"]
                     .as_str()
                     .unwrap_or_default()
                     .to_lowercase();
                 assert!(
-                    SAID.iter().any(|word| said.contains(word)),
-                    "{path}: {said:?}"
+                    UNITS.iter().any(|word| description.contains(word)),
+                    "{path}: {description:?}"
                 );
-                *judged += 1;
+                *checked += 1;
             }
-            walk(schema, &path, judged);
+            walk(schema, &path, checked);
         }
         for inner in ["items", "additionalProperties"] {
             if let Some(inner) = schema.get(inner) {
-                walk(inner, path, judged);
+                walk(inner, path, checked);
             }
         }
         for alternative in schema
@@ -359,10 +375,10 @@ fn the_schema_says_of_each_number_what_it_is_a_number_of() {
             .into_iter()
             .flatten()
         {
-            walk(alternative, path, judged);
+            walk(alternative, path, checked);
         }
     }
-    let mut judged = 0;
-    walk(&schema(), "", &mut judged);
-    assert!(judged >= 30, "{judged}");
+    let mut checked = 0;
+    walk(&schema(), "", &mut checked);
+    assert!(checked >= 30, "{checked}");
 }

@@ -1,4 +1,4 @@
-//! A portal that slows down over time is reported, and nothing else is taken for one.
+//! Tests that a portal that slows down over time is reported, without false positives.
 
 #![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
 
@@ -56,7 +56,7 @@ struct Second {
     service_ms: u64,
 }
 
-fn taking(service_ms: u64) -> Second {
+fn with_service_ms(service_ms: u64) -> Second {
     Second {
         agents: 100,
         syncs: 3,
@@ -92,19 +92,19 @@ fn run(mut at: impl FnMut(u64) -> Second) -> RunResult {
         ..Fleet::default()
     };
     result.fill(recorder.metrics().clone(), fleet);
-    scenario.judge(&mut result);
+    scenario.evaluate(&mut result);
     result
 }
 
 #[test]
-fn a_slowdown_qualifies_a_pass_and_is_noted_on_a_failure() {
-    let result = run(|second| taking(if second < 90 { 10 } else { 80 }));
+fn slowdown_qualifies_pass_and_is_noted_on_failure() {
+    let result = run(|second| with_service_ms(if second < 90 { 10 } else { 80 }));
     let slowdown = "the portal slowed down: the median sync took 9.73 ms from 20 s to 60 s, and 77.8 ms from 100 s to 2 min 20 s";
     assert_eq!(result.reason, format!("{PLAIN}; {slowdown}"));
     assert_eq!(Vec::from_iter(&result.notes), [slowdown]);
     assert_eq!(result.exit_code, 0);
 
-    let result = run(|second| taking(20 * second));
+    let result = run(|second| with_service_ms(20 * second));
     assert_eq!(result.verdict, Verdict::Fail);
     assert!(
         result
@@ -116,11 +116,11 @@ fn a_slowdown_qualifies_a_pass_and_is_noted_on_a_failure() {
 }
 
 #[test]
-fn a_slowdown_after_the_ramp_is_found() {
+fn detects_slowdown_after_ramp() {
     let result = run(|second| Second {
         agents: (2 * second).min(100),
         syncs: (second / 10).min(5),
-        ..taking(second * second / 100)
+        ..with_service_ms(second * second / 100)
     });
     assert!(result.reason.contains("slowed down"), "{}", result.reason);
 }
@@ -129,24 +129,26 @@ fn a_slowdown_after_the_ramp_is_found() {
 fn other_changes_are_not_reported() {
     type Case = (&'static str, fn(u64) -> Second);
     let cases: [Case; 8] = [
-        ("constant", |_| taking(50)),
-        ("fast warm-up", |at| taking(if at < 20 { 1 } else { 50 })),
-        ("tiny increase", |at| taking(1 + at / 40)),
-        ("one slow spell", |at| {
-            taking(if (97..123).contains(&at) { 500 } else { 10 })
+        ("constant", |_| with_service_ms(50)),
+        ("fast warm-up", |at| {
+            with_service_ms(if at < 20 { 1 } else { 50 })
         }),
-        ("getting faster", |at| taking(150 - at)),
+        ("tiny increase", |at| with_service_ms(1 + at / 40)),
+        ("one slow spell", |at| {
+            with_service_ms(if (97..123).contains(&at) { 500 } else { 10 })
+        }),
+        ("getting faster", |at| with_service_ms(150 - at)),
         ("growing fleet", |at| Second {
             agents: at * 100 / 140,
-            ..taking(at)
+            ..with_service_ms(at)
         }),
         ("growing rate", |at| Second {
             syncs: at / 10,
-            ..taking(at)
+            ..with_service_ms(at)
         }),
         ("late generator", |at| Second {
             lateness_ms: at / 5,
-            ..taking(1)
+            ..with_service_ms(1)
         }),
     ];
     for (name, at) in cases {
@@ -165,7 +167,7 @@ fn scattered_response_times_are_not_reported() {
                 .wrapping_add(1);
             Second {
                 syncs: 1,
-                ..taking(1 << ((state >> 33) % 9))
+                ..with_service_ms(1 << ((state >> 33) % 9))
             }
         });
         assert_eq!(result.reason, PLAIN);
@@ -206,11 +208,11 @@ fn search(median_ms: impl Fn(u64, u64, Purpose) -> u64) -> Decision {
         });
     }
     let (scenario, mut result) = empty();
-    scenario.judge_capacity(&mut result, search.conclude(steps), Vec::new())
+    scenario.evaluate_capacity(&mut result, search.conclude(steps), Vec::new())
 }
 
 #[test]
-fn a_search_reports_a_portal_that_no_longer_serves_a_size_that_passed() {
+fn search_reports_failure_of_size_that_passed_earlier() {
     let decision = search(|step, _, _| if step == 0 { 10 } else { 500 });
     assert_eq!(decision.exit, Exit::NotHeld);
     assert_eq!(
@@ -233,7 +235,7 @@ fn a_search_reports_a_portal_that_no_longer_serves_a_size_that_passed() {
 }
 
 #[test]
-fn a_search_does_not_take_variation_near_the_limit_for_a_slowdown() {
+fn search_ignores_variation_near_limit() {
     let decision =
         search(|_, agents, purpose| agents / 5 + if purpose == Purpose::Confirm { 8 } else { 0 });
     assert_eq!(

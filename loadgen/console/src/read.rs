@@ -7,7 +7,7 @@ use std::path::Path;
 
 use record::result::Protocol;
 use scenario::scenario::BYTES_MAX;
-use scenario::{Mistakes, Overrides, Scenario, shipped};
+use scenario::{Overrides, Scenario, ValidationErrors, shipped};
 use serde_json::{Value, json};
 
 use crate::Usage;
@@ -54,7 +54,7 @@ pub enum NoScenario {
     /// There is no text to read.
     Unreadable(String),
     /// The text has mistakes.
-    Mistakes(Mistakes),
+    Mistakes(ValidationErrors),
 }
 
 /// Reads the scenario and sets what the command line says otherwise.

@@ -440,7 +440,7 @@ impl<'a> Sum<'a> {
             "virtual time: {wire}; unlike in a live run, {OTHERWISE}"
         ));
         result.notes.insert(format!("digest: {digest}"));
-        let decision = self.scenario.judge(&mut result);
+        let decision = self.scenario.evaluate(&mut result);
         Simulated {
             result,
             decision,

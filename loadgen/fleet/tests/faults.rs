@@ -23,7 +23,7 @@ use mock_portal::wire::{Progress, Script};
 use protocol::dialect::Dialect;
 use record::Outcome;
 use scenario::Fault;
-use scenario::fault::kind::{Bit, Cut, Framing, Http, Part, Slow};
+use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
 use tokio::sync::watch;
 
 type Struck = Arc<Mutex<Option<Fault>>>;
@@ -91,7 +91,7 @@ async fn an_agent_tells_the_faults_of_the_wire_apart_and_its_next_request_is_ans
     let slow = Slow {
         bytes: 10,
         every: Duration::from_millis(1),
-        part: Part::All,
+        part: ResponsePart::All,
     };
     let mut rows = vec![
         (Fault::Reset(Cut::After), Outcome::Reset),

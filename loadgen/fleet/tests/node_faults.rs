@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use fleet::virtual_time::{Options, Processors, Progress, Simulated, Trace, Wire, simulate};
 use scenario::Scenario;
-use scenario::fault::kind::{Disk, Fetch, Moment};
+use scenario::fault::kind::{Disk, Fetch, TaskPhase};
 
 const SAVE: &str = r#"
     [[timeline]]
@@ -133,7 +133,7 @@ fn starts(trace: &str) -> Vec<u64> {
 
 #[test]
 fn a_node_loses_its_power_at_a_task_and_goes_on_with_its_operation() {
-    for moment in Moment::ALL {
+    for moment in TaskPhase::ALL {
         let rule = format!(
             r#"fault.crash = "{}", when.step = "save", times = 1"#,
             moment.word()

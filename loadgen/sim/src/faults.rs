@@ -11,8 +11,8 @@ use agent_core::time::Monotonic;
 use protocol::endpoint::Endpoint;
 use protocol::id::{ClusterId, NodeName};
 use protocol::pbx::operation::Step;
-use scenario::fault::board::{Full, Who};
-use scenario::fault::{Board, InForce, Injection, Meeting, Site, Struck};
+use scenario::fault::rules::{AgentIdentifiers, TooManyRules};
+use scenario::fault::{ActiveRule, FaultContext, FaultRules, FaultSite, Injection, TriggeredFault};
 
 /// The fault rules of nodes. A clone is another handle to the same ones.
 #[derive(Debug, Clone, Default)]
@@ -22,7 +22,7 @@ pub struct NodeFaults(Arc<Rules>);
 struct Rules {
     /// Whether there are any: almost always there are none, and then no node waits for another one's look.
     are_there: AtomicBool,
-    board: Mutex<Board>,
+    board: Mutex<FaultRules>,
     /// How often those have struck that were taken back or gave way.
     earlier: Mutex<BTreeMap<String, u64>>,
 }
@@ -46,12 +46,12 @@ impl NodeFaults {
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Rules {
             are_there: AtomicBool::new(false),
-            board: Mutex::new(Board::new(seed)),
+            board: Mutex::new(FaultRules::new(seed)),
             earlier: Mutex::default(),
         }))
     }
 
-    /// Lets rules match an agent by the scenario's names too; see [`Board::alias`].
+    /// Lets rules match an agent by the scenario's names too; see [`FaultRules::alias`].
     pub fn alias(&self, real: (&str, &str), alias: (&str, &str)) {
         self.board().alias(real, alias);
     }
@@ -60,7 +60,7 @@ impl NodeFaults {
     ///
     /// # Errors
     /// When there are too many.
-    pub fn inject(&self, injection: Injection, now: Monotonic) -> Result<(), Full> {
+    pub fn inject(&self, injection: Injection, now: Monotonic) -> Result<(), TooManyRules> {
         self.board().add(injection, now.as_ms())?;
         self.0.are_there.store(true, Relaxed);
         Ok(())
@@ -85,7 +85,7 @@ impl NodeFaults {
     /// Until when something was in force that may have struck somebody, as far as that is behind.
     pub fn last(&self, now: Monotonic) -> Monotonic {
         let board = self.board();
-        let ends = board.rules().iter().map(|held| held.strikes_between());
+        let ends = board.rules().iter().map(|held| held.active_period());
         let last = ends
             .filter(|(from_ms, _)| *from_ms <= now.as_ms())
             .map(|(_, until_ms)| until_ms.unwrap_or(u64::MAX).min(now.as_ms()));
@@ -95,27 +95,27 @@ impl NodeFaults {
     /// What strikes a node at an occasion, the first rule that does; of the API it is the node's cluster.
     pub(crate) fn strike(
         &self,
-        site: Site,
+        site: FaultSite,
         exposed: Exposed<'_>,
         doing: Doing,
         now: Monotonic,
-    ) -> Option<Struck> {
+    ) -> Option<TriggeredFault> {
         if !self.0.are_there.load(Relaxed) {
             return None;
         }
-        let who = Who {
+        let who = AgentIdentifiers {
             agent: None,
-            node: (site != Site::Api).then(|| exposed.node.as_str()),
+            node: (site != FaultSite::Api).then(|| exposed.node.as_str()),
             cluster: Some(exposed.cluster.as_str()),
         };
-        let meeting = Meeting {
+        let meeting = FaultContext {
             site,
             who,
             endpoint: doing.endpoint,
             step: doing.step,
             at_ms: now.as_ms(),
         };
-        self.board().strike_first(&meeting)
+        self.board().trigger_first(&meeting)
     }
 
     fn earlier(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
@@ -123,12 +123,12 @@ impl NodeFaults {
         earlier.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn board(&self) -> MutexGuard<'_, Board> {
+    fn board(&self) -> MutexGuard<'_, FaultRules> {
         self.0.board.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn count(sum: &mut BTreeMap<String, u64>, rules: &[InForce]) {
+fn count(sum: &mut BTreeMap<String, u64>, rules: &[ActiveRule]) {
     for held in rules {
         *sum.entry(held.rule.name.clone()).or_default() += held.struck;
     }

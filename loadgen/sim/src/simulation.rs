@@ -51,7 +51,7 @@ use protocol::verified::ReleaseKeys;
 use record::outcome::Class;
 use record::{Label as _, Outcome};
 use scenario::Fault;
-use scenario::fault::board::TakenBack;
+use scenario::fault::rules::ClearedFlag;
 
 pub use self::chance::Spread;
 pub use self::nodes::Nodes;
@@ -517,7 +517,7 @@ impl<O: Onlooker> Simulation<O> {
     pub fn let_go(&mut self) {
         let is_over = |held: &Held| {
             let strikes = held.hangs.as_ref();
-            strikes.is_some_and(|strikes| strikes.taken_back().any(TakenBack::is_so))
+            strikes.is_some_and(|strikes| strikes.taken_back().any(ClearedFlag::is_set))
         };
         self.let_go_of(is_over, Outcome::ClosedEarly);
     }

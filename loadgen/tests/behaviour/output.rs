@@ -42,7 +42,7 @@ fn the_last_line_is_the_verdict_and_the_file_says_the_same() {
     );
     assert_eq!(result.run.overrides["--agents"], "3");
     let scenario = scenario::Scenario::parse("result", &result.run.scenario_toml).unwrap();
-    assert_eq!(scenario.judge(&mut result).exit.code(), 0);
+    assert_eq!(scenario.evaluate(&mut result).exit.code(), 0);
 }
 
 #[test]

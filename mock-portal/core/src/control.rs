@@ -25,8 +25,8 @@ use protocol::json::JsonError;
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::pbx::operation::{OperationKind, ParamsError};
 use protocol::verified::sign_manifest;
-use scenario::fault::{FaultId, FaultRule, InForce, Injection};
-use scenario::mistake::Mistakes;
+use scenario::fault::{ActiveRule, FaultId, FaultRule, Injection};
+use scenario::validation::ValidationErrors;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -71,14 +71,14 @@ pub enum ControlError {
     Manifest(JsonError),
     /// 400.
     #[error("invalid fault rule: {}", in_a_line(.0))]
-    Fault(Mistakes),
+    Fault(ValidationErrors),
     /// 404.
     #[error("no fault rule {0}; GET /faults lists them")]
     UnknownFault(String),
 }
 
 /// All mistakes, each by the member that it is about.
-fn in_a_line(mistakes: &Mistakes) -> String {
+fn in_a_line(mistakes: &ValidationErrors) -> String {
     let told: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
     told.join(" | ")
 }
@@ -545,7 +545,7 @@ impl<'a> Control<'a> {
         struck
     }
 
-    fn clear(&self, is_meant: impl Fn(&InForce) -> bool) -> Vec<FaultView> {
+    fn clear(&self, is_meant: impl Fn(&ActiveRule) -> bool) -> Vec<FaultView> {
         let mut board = self.portal.board();
         let cleared = board.clear(is_meant);
         count(&mut self.portal.struck_before(), &cleared);
@@ -581,7 +581,7 @@ impl<'a> Control<'a> {
     }
 }
 
-fn count(struck: &mut BTreeMap<String, u64>, rules: &[InForce]) {
+fn count(struck: &mut BTreeMap<String, u64>, rules: &[ActiveRule]) {
     for held in rules {
         *struck.entry(held.rule.name.clone()).or_default() += held.struck;
     }

@@ -27,9 +27,9 @@ use protocol::id::{AgentId, ReleaseVersion};
 use protocol::pbx::call::Request;
 use protocol::problem::{Problem, ProblemCode};
 use protocol::time::Timestamp;
-use scenario::fault::board::{TakenBack, Who};
 use scenario::fault::kind::{Cut, Operation, Problem as ProblemFault, Redirect, Snapshot};
-use scenario::fault::{Fault, InForce, Meeting, Site, Struck};
+use scenario::fault::rules::{AgentIdentifiers, ClearedFlag};
+use scenario::fault::{ActiveRule, Fault, FaultContext, FaultSite, TriggeredFault};
 
 use crate::answer::{Answer, Content, Encoded, Explanation, Refused};
 use crate::portal::Portal;
@@ -45,7 +45,7 @@ pub const LOOKS_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// The faults that strike one request.
 #[derive(Debug, Clone)]
 pub struct Strikes {
-    struck: Vec<Struck>,
+    struck: Vec<TriggeredFault>,
     whose: Whose,
     endpoint: Option<Endpoint>,
     /// The target that was asked; empty where a request has no bytes.
@@ -109,18 +109,18 @@ impl Portal {
             return None;
         }
         let from = from.to_canonical().to_string();
-        let meeting = Meeting {
-            site: Site::Connection,
+        let meeting = FaultContext {
+            site: FaultSite::Connection,
             // Before it says who it is, a node is where it calls from.
-            who: Who {
+            who: AgentIdentifiers {
                 node: Some(&from),
-                ..Who::default()
+                ..AgentIdentifiers::default()
             },
             endpoint: None,
             step: None,
             at_ms: now.monotonic_ms,
         };
-        let struck = self.board().strike_first(&meeting)?;
+        let struck = self.board().trigger_first(&meeting)?;
         Some(struck.rule.fault.clone())
     }
 
@@ -137,7 +137,7 @@ impl Portal {
         let board = self.board();
         let closing = board.rules().iter();
         let closing = closing.filter(|held| held.rule.fault == Fault::Refuse);
-        closing.map(InForce::strikes_between).collect()
+        closing.map(ActiveRule::active_period).collect()
     }
 
     fn strike(
@@ -147,9 +147,9 @@ impl Portal {
         now: PortalNow,
         can_do: impl Fn(&Fault, &Whose) -> bool,
     ) -> Option<Strikes> {
-        let meeting = Meeting {
-            site: Site::Request,
-            who: Who {
+        let meeting = FaultContext {
+            site: FaultSite::Request,
+            who: AgentIdentifiers {
                 agent: whose.agent.as_ref(),
                 node: whose.node.as_deref(),
                 cluster: whose.cluster.as_deref(),
@@ -159,7 +159,7 @@ impl Portal {
             at_ms: now.monotonic_ms,
         };
         let can_do = |fault: &Fault| can_do(fault, &whose);
-        let struck = self.board().strike(&meeting, can_do);
+        let struck = self.board().trigger(&meeting, can_do);
         (!struck.is_empty()).then_some(Strikes {
             struck,
             whose,
@@ -243,8 +243,8 @@ impl Strikes {
     }
 
     /// Whether the rules have been taken back that can hold an answer.
-    pub fn taken_back(&self) -> impl Iterator<Item = &TakenBack> {
-        let holds = |struck: &&Struck| {
+    pub fn taken_back(&self) -> impl Iterator<Item = &ClearedFlag> {
+        let holds = |struck: &&TriggeredFault| {
             matches!(
                 struck.rule.fault,
                 Fault::Hang(_) | Fault::Slow(_) | Fault::Framing(_)
@@ -256,7 +256,7 @@ impl Strikes {
     /// How long the request waits before it is looked at: delays add up, those whose rule was taken back count no more.
     pub fn delay(&self) -> Duration {
         let delays = (self.struck.iter())
-            .filter(|struck| !struck.taken_back.is_so())
+            .filter(|struck| !struck.taken_back.is_set())
             .filter_map(|struck| match &struck.rule.fault {
                 Fault::Delay(cost) => Some(cost.at(struck.draw)),
                 _ => None,
@@ -269,7 +269,7 @@ impl Strikes {
     pub fn stands_still(&self, portal: &Portal, now: PortalNow) -> Option<Duration> {
         let mut pauses = (self.struck.iter()).filter(|struck| struck.rule.fault == Fault::Pause);
         let board = pauses.clone().next().is_some().then(|| portal.board())?;
-        let left = pauses.find_map(|struck| board.left(struck, now.monotonic_ms))?;
+        let left = pauses.find_map(|struck| board.remaining(struck, now.monotonic_ms))?;
         Some(left.min(LOOKS_AGAIN_AFTER))
     }
 
@@ -397,7 +397,7 @@ impl Strikes {
             );
             match &struck.rule.fault {
                 Fault::ContentType(_) | Fault::Json(_) => *encoded != before,
-                Fault::Clock(clock) => clock.off_ms(age_ms) != 0,
+                Fault::Clock(clock) => clock.total_offset_ms(age_ms) != 0,
                 _ => true,
             }
         });
@@ -432,7 +432,9 @@ impl Strikes {
     /// The moment by the clock that the portal has for this request.
     fn clocked(&self, now: PortalNow) -> PortalNow {
         let off = self.struck.iter().map(|struck| match &struck.rule.fault {
-            Fault::Clock(clock) => clock.off_ms(now.monotonic_ms.saturating_sub(struck.since_ms)),
+            Fault::Clock(clock) => {
+                clock.total_offset_ms(now.monotonic_ms.saturating_sub(struck.since_ms))
+            }
             _ => 0,
         });
         let time_ms = off.fold(now.wall.unix_ms(), i64::saturating_add);
@@ -466,7 +468,11 @@ impl Strikes {
 }
 
 /// Does each fault in its turn, and lets go of those that `does` nothing with: they have not struck.
-fn keep(struck: &mut Vec<Struck>, portal: &Portal, mut does: impl FnMut(&Struck) -> bool) {
+fn keep(
+    struck: &mut Vec<TriggeredFault>,
+    portal: &Portal,
+    mut does: impl FnMut(&TriggeredFault) -> bool,
+) {
     let idle = struck.extract_if(.., |struck| !does(struck));
     idle.for_each(|struck| portal.spare(&struck));
 }

@@ -24,7 +24,7 @@ use protocol::seal::{Sealed, SealingPublicKey, seal};
 use protocol::sign::SigningKey;
 use protocol::time::Timestamp;
 use rand_chacha::ChaCha20Rng;
-use scenario::fault::{Board, Injection, Struck};
+use scenario::fault::{FaultRules, Injection, TriggeredFault};
 
 use crate::answer::{Answer, Content, Refused};
 use crate::checks::{self, Claim, Proven, Routed, Unread};
@@ -104,7 +104,7 @@ pub struct Portal {
     tally: Tally,
     enrollments: Mutex<Window>,
     searches: Mutex<Budget>,
-    faults: Mutex<Board>,
+    faults: Mutex<FaultRules>,
     /// Whether there are any, so that a request without faults waits for no lock.
     pub(crate) has_faults: AtomicBool,
     /// How often those rules have struck that were taken back.
@@ -682,13 +682,13 @@ impl Portal {
     }
 
     /// The fault rules. Not part of its memory: whoever sets them looks on from outside.
-    pub(crate) fn board(&self) -> MutexGuard<'_, Board> {
+    pub(crate) fn board(&self) -> MutexGuard<'_, FaultRules> {
         locked(&self.faults)
     }
 
-    /// A fault has changed nothing: see [`Board::spare`].
-    pub(crate) fn spare(&self, struck: &Struck) {
-        let is_there = self.board().spare(struck);
+    /// A fault has changed nothing: see [`FaultRules::spare`].
+    pub(crate) fn spare(&self, struck: &TriggeredFault) {
+        let is_there = self.board().undo_trigger(struck);
         if !is_there && let Some(count) = self.struck_before().get_mut(&struck.rule.name) {
             *count = count.saturating_sub(1);
         }
@@ -785,10 +785,10 @@ impl Portal {
 }
 
 /// The board that a portal begins with. What it is drawn from is one child of the seed.
-fn first_board(settings: &Settings, at_ms: u64) -> Board {
+fn first_board(settings: &Settings, at_ms: u64) -> FaultRules {
     let child = Sha256Hex::of(&[b"portal-core faults", &settings.seed[..]].concat());
     let seed = u64::from_be_bytes(std::array::from_fn(|at| child.as_bytes()[at]));
-    Board::with(settings.fault_seed.unwrap_or(seed), &settings.faults, at_ms)
+    FaultRules::with_rules(settings.fault_seed.unwrap_or(seed), &settings.faults, at_ms)
 }
 
 fn refusal(endpoint: Option<Endpoint>, refused: Box<Refused>) -> (Answer, Changes) {

@@ -1,6 +1,6 @@
 //! Who may call the control API: it can revoke a fleet, so a web page must not be able to.
 //!
-//! Without a token only this machine calls it: the address is a loopback one, and `Host` must name one, or a page whose
+//! Without a token only this machine calls it: the address is a loopback one, and `PortalKind` must name one, or a page whose
 //! name was pointed at 127.0.0.1 would be let in (DNS rebinding). With a token, the token is what counts. Writes from a
 //! browser need the same origin either way.
 
@@ -133,7 +133,7 @@ fn bearer(value: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Whether a `Host` value (with or without a port) names this machine's loopback.
+/// Whether a `PortalKind` value (with or without a port) names this machine's loopback.
 fn is_loopback(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => match rest.split_once(']') {

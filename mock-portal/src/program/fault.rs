@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use anyhow::anyhow;
 use scenario::fault::Injection;
-use scenario::page;
+use scenario::reference;
 use serde_json::{Value, json};
 
 use super::cli::{AddFault, FaultCommand};
@@ -13,7 +13,7 @@ use super::{Failure, answer, answer_all};
 
 pub(super) fn run(command: FaultCommand) -> Result<(), Failure> {
     match command {
-        FaultCommand::Kinds => answer_all(page::faults().as_bytes())?,
+        FaultCommand::Kinds => answer_all(reference::faults().as_bytes())?,
         FaultCommand::List { lab, json } => {
             let listed = Client::new(lab)?.get("/faults")?;
             match json {

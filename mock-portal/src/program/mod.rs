@@ -65,7 +65,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Profiles => {
             let manners =
                 |profile| [strictness::told(profile), Manners::of(profile).told()].concat();
-            Ok(answer_all(profile::told(manners).as_bytes())?)
+            Ok(answer_all(profile::describe_all(manners).as_bytes())?)
         }
         Command::Journal(options) => journal::run(options),
         Command::Openapi(options) => openapi::run(&options),

@@ -175,7 +175,7 @@ mod tests {
 
     use http::Response;
     use scenario::Fault;
-    use scenario::fault::kind::{Cut, Part, Slow};
+    use scenario::fault::kind::{Cut, ResponsePart, Slow};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
     use super::super::{Patience, Progress, Watched};
@@ -238,9 +238,9 @@ mod tests {
             let every = Duration::from_millis(250);
             [Fault::Slow(Slow { bytes, every, part })]
         };
-        let seen = played(&slow(Part::All, 15)).await;
+        let seen = played(&slow(ResponsePart::All, 15)).await;
         assert_eq!(seen, (vec![(0, 15), (250, 15), (500, 10)], None));
-        let seen = played(&slow(Part::Body, 1)).await;
+        let seen = played(&slow(ResponsePart::Body, 1)).await;
         assert_eq!(seen, (vec![(0, 38), (250, 1), (500, 1)], None));
     }
 

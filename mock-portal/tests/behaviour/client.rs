@@ -51,7 +51,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// As HTTP/1.1 with a `Host` and, with POST, a `Content-Length`.
+    /// As HTTP/1.1 with a `PortalKind` and, with POST, a `Content-Length`.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut text = format!(
             "{} {} HTTP/1.1\r\nHost: 127.0.0.1\r\n",

@@ -32,7 +32,7 @@ fn the_committed_descriptions_are_the_generated_ones() {
 fn the_page_of_faults_is_the_generated_one() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/faults.md");
     assert!(
-        std::fs::read_to_string(&path).unwrap() == scenario::page::faults(),
+        std::fs::read_to_string(&path).unwrap() == scenario::reference::faults(),
         "{} is old: cargo run -p mock-portal -- fault kinds > docs/faults.md",
         path.display()
     );

@@ -19,7 +19,7 @@ use mock_portal::wire::{Patience, Progress, Script};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
-use scenario::fault::kind::{Bit, Cut, Framing, Http, Part, Slow, Tls};
+use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow, Tls};
 use scenario::{Fault, Share};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -216,7 +216,7 @@ async fn an_answer_that_is_slow_or_wrong_in_a_bit_leaves_the_connection_as_it_is
         let slow = Slow {
             bytes: 50,
             every: Duration::from_millis(1),
-            part: Part::All,
+            part: ResponsePart::All,
         };
         let (last, _) = portal.ask(&[]).await;
         let head = last.len() - BODY.len() - "connection: close\r\n".len();

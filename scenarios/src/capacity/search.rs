@@ -20,7 +20,7 @@ pub struct Search {
 }
 
 impl Search {
-    /// The next size to measure; none when the search has finished.
+    /// The next size to measure, or `None` when the search has finished.
     pub fn next(&self, steps: &[Measurement]) -> Option<(u64, Purpose)> {
         let Some(last) = steps.last() else {
             return Some((self.start.clamp(1, self.maximum), Purpose::Probe));
@@ -51,7 +51,7 @@ impl Search {
         }
     }
 
-    /// The result that these measurements amount to.
+    /// Derives the search result from the measurements.
     pub fn conclude(&self, steps: Vec<Measurement>) -> Capacity {
         let (lower, upper) = bracket(&steps);
         let is_finished = self.next(&steps).is_none();
@@ -122,65 +122,65 @@ mod tests {
     }
 
     #[test]
-    fn any_limit_is_found_within_the_precision() {
+    fn finds_any_limit_within_precision() {
         for limit in (1..300).chain((300..100_000).step_by(997)) {
-            let found = search(|agents, _| up_to(limit, agents, Verdict::Fail));
-            let agents = found.agents.unwrap();
+            let capacity = search(|agents, _| up_to(limit, agents, Verdict::Fail));
+            let agents = capacity.agents.unwrap();
             assert!(
                 agents <= limit && limit as f64 <= agents as f64 * 1.05,
                 "{agents} for {limit}"
             );
-            assert_eq!(found.limited_by, Some(LimitedBy::Portal));
+            assert_eq!(capacity.limited_by, Some(LimitedBy::Portal));
             assert!(
-                found.steps.len() <= 18,
+                capacity.steps.len() <= 18,
                 "{} steps for {limit}",
-                found.steps.len()
+                capacity.steps.len()
             );
         }
     }
 
     #[test]
-    fn the_cause_of_the_limit_is_named() {
-        let found = search(|agents, _| up_to(800, agents, Verdict::Overloaded));
+    fn reports_cause_of_limit() {
+        let capacity = search(|agents, _| up_to(800, agents, Verdict::Overloaded));
         assert_eq!(
-            (found.agents, found.limited_by),
+            (capacity.agents, capacity.limited_by),
             (Some(800), Some(LimitedBy::Generator))
         );
-        let found = search(|_, _| Verdict::Pass);
+        let capacity = search(|_, _| Verdict::Pass);
         assert_eq!(
-            (found.agents, found.limited_by),
+            (capacity.agents, capacity.limited_by),
             (Some(100_000), Some(LimitedBy::Maximum))
         );
-        let found = search(|_, _| Verdict::Fail);
-        assert_eq!((found.agents, found.upper_bound), (None, Some(1)));
+        let capacity = search(|_, _| Verdict::Fail);
+        assert_eq!((capacity.agents, capacity.upper_bound), (None, Some(1)));
     }
 
     #[test]
-    fn an_accidental_failure_does_not_become_the_limit() {
-        let found = search(|agents, purpose| match (agents, purpose) {
+    fn transient_failure_does_not_become_limit() {
+        let capacity = search(|agents, purpose| match (agents, purpose) {
             (400, Purpose::Probe) => Verdict::Fail,
             _ => up_to(1_600, agents, Verdict::Fail),
         });
-        assert_eq!(found.agents, Some(1_600));
+        assert_eq!(capacity.agents, Some(1_600));
     }
 
     #[test]
-    fn a_size_that_fails_the_longer_window_is_not_the_result() {
-        let found = search(|agents, purpose| match purpose {
+    fn rejects_size_that_fails_confirmation() {
+        let capacity = search(|agents, purpose| match purpose {
             Purpose::Confirm => up_to(1_400, agents, Verdict::Fail),
             _ => up_to(1_600, agents, Verdict::Fail),
         });
         assert!(
-            (1_333..=1_400).contains(&found.agents.unwrap()),
-            "{found:?}"
+            (1_333..=1_400).contains(&capacity.agents.unwrap()),
+            "{capacity:?}"
         );
     }
 
     #[test]
-    fn an_unfinished_search_has_no_result() {
+    fn unfinished_search_has_no_result() {
         let mut steps = search(|_, _| Verdict::Pass).steps;
         steps.pop();
-        let found = SEARCH.conclude(steps);
-        assert_eq!((found.agents, found.limited_by), (None, None));
+        let capacity = SEARCH.conclude(steps);
+        assert_eq!((capacity.agents, capacity.limited_by), (None, None));
     }
 }

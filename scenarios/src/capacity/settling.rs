@@ -1,4 +1,5 @@
-//! Decides how long to wait for a resized fleet to become healthy. An overloaded portal may never let it.
+//! Decides how long to wait for a resized fleet to become healthy, which may never happen if the
+//! portal is overloaded.
 
 use record::label::ByLabel;
 use record::series::Gauge;
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wait_ends_when_the_fleet_is_healthy_or_makes_no_progress() {
+    fn wait_ends_when_fleet_is_healthy_or_stalled() {
         let seconds = |healthy: fn(u64) -> u64, rest| {
             let mut settling = Settling::new(100, 10);
             (1..).find(|second| {

@@ -7,40 +7,47 @@ use record::micros::Micros;
 use record::outcome::Outcome;
 use record::verdict::Verdict;
 
-use super::figure::{durations, ended};
+use super::measure::{durations, outcome_counts};
 use super::{Evidence, Expectation, Expected, Limit};
 
-/// How much faster than so far, or than planned, the remaining requests are assumed to arrive.
+/// Safety factor on the rate of the remaining requests, relative to the observed or the planned
+/// rate.
 const RATE_MARGIN: f64 = 2.0;
 
 impl Expectation {
-    /// Whether it will fail however the run continues until `end`. `planned_rate` is the whole fleet's syncs per second.
+    /// Whether the expectation will fail regardless of how the run continues until `end`.
+    /// `planned_rate` is the whole fleet's syncs per second.
     pub fn is_lost(&self, evidence: &Evidence<'_>, end: Micros, planned_rate: f64) -> bool {
-        if self.judge_so_far(evidence).verdict == Verdict::Fail {
+        if self.evaluate_so_far(evidence).verdict == Verdict::Fail {
             return true;
         }
         let budget = self.within_population(evidence, |it| self.expected.failures(it));
-        let Some(Failures { count, of, allowed }) = budget else {
+        let Some(Failures {
+            count,
+            total: of,
+            allowed,
+        }) = budget
+        else {
             return false;
         };
         let so_far = self.expected.window(evidence.window);
         let end = self.expected.during().to.map_or(end, Micros::from);
         let rate = planned_rate.max(of / so_far.length().as_seconds().max(1.0));
         let remaining = RATE_MARGIN * rate * end.since(so_far.until).as_seconds();
-        count > allowed * (of + remaining) && self.judge(evidence).verdict == Verdict::Fail
+        count > allowed * (of + remaining) && self.evaluate(evidence).verdict == Verdict::Fail
     }
 }
 
-/// How many of all samples count against an expectation, and the share that it allows.
+/// The number of samples that violate an expectation, the total, and the allowed share.
 struct Failures {
     count: f64,
-    of: f64,
+    total: f64,
     allowed: f64,
 }
 
 impl Expected {
     fn failures(&self, evidence: &Evidence<'_>) -> Option<Failures> {
-        let (failed, of, allowed) = match self {
+        let (failed, total, allowed) = match self {
             Expected::Latency {
                 of,
                 endpoint,
@@ -54,13 +61,15 @@ impl Expected {
                 (slow, all.count(), 1.0 - percentile / 100.0)
             }
             Expected::Share { outcome, limit, .. } => {
-                let ended = ended(self.samples(evidence)?, self.endpoint());
-                let of = ended.total() - ended[Outcome::Aborted];
+                let outcomes = outcome_counts(self.samples(evidence)?, self.endpoint());
+                let total = outcomes.total() - outcomes[Outcome::Aborted];
                 match limit {
-                    Limit::AtMost(most) => (ended[*outcome], of, most.get()),
-                    Limit::AtLeast(least) | Limit::Exactly(least) => {
-                        (of.saturating_sub(ended[*outcome]), of, 1.0 - least.get())
-                    }
+                    Limit::AtMost(max) => (outcomes[*outcome], total, max.get()),
+                    Limit::AtLeast(min) | Limit::Exactly(min) => (
+                        total.saturating_sub(outcomes[*outcome]),
+                        total,
+                        1.0 - min.get(),
+                    ),
                 }
             }
             Expected::SyncDeficit { at_most, .. } => {
@@ -71,9 +80,9 @@ impl Expected {
             }
             _ => return None,
         };
-        (of > 0).then_some(Failures {
+        (total > 0).then_some(Failures {
             count: failed as f64,
-            of: of as f64,
+            total: total as f64,
             allowed,
         })
     }

@@ -8,7 +8,7 @@ use super::{Expectation, Expected};
 use crate::timeline::{Action, TimelineEntry};
 
 impl Expectation {
-    /// Whether it measures the effect of `step`.
+    /// Whether the expectation measures the effect of `step`.
     pub(crate) fn depends_on(&self, step: &TimelineEntry) -> bool {
         let expected = &self.expected;
         let until = match expected {
@@ -21,7 +21,7 @@ impl Expectation {
         match &step.action {
             Action::Operation(operation) => {
                 let populations = self.population.as_ref().zip(operation.population.as_ref());
-                populations.is_none_or(|(mine, its)| mine == its)
+                populations.is_none_or(|(expected_name, step_name)| expected_name == step_name)
                     && expected.measures_operation(&operation.kind)
             }
             Action::SetDocument(_) => self.needs_manifests(),
@@ -41,12 +41,12 @@ impl Expectation {
         }
     }
 
-    /// Whether it can only pass if agents receive and verify manifests.
+    /// Whether the expectation can pass only if agents receive and verify manifests.
     pub(crate) fn needs_manifests(&self) -> bool {
         self.measures_convergence() || self.expected.measures_updates()
     }
 
-    /// Whether it measures how agents apply documents.
+    /// Whether the expectation measures how agents apply documents.
     pub(crate) fn measures_convergence(&self) -> bool {
         matches!(
             self.expected,

@@ -17,10 +17,11 @@ impl Expectation {
         }
     }
 
-    /// Returns `pass`, `fail` or `no_data`, regardless of `allow_empty`. A failure is `no_data` if chance explains it in a
-    /// reduced fleet, or if operations cut off by the end of the run could have prevented it.
-    pub fn judge(&self, evidence: &Evidence<'_>) -> Evaluation {
-        self.within_population(evidence, |evidence| self.evaluate(evidence))
+    /// Returns `pass`, `fail` or `no_data`, regardless of `allow_empty`. A failure is `no_data` if
+    /// random variation explains it in a reduced fleet, or if operations cut off by the end of the
+    /// run could have prevented it.
+    pub fn evaluate(&self, evidence: &Evidence<'_>) -> Evaluation {
+        self.within_population(evidence, |evidence| self.evaluate_in_scope(evidence))
     }
 
     /// Calls `read` with the evidence of the expectation's population, or of the whole fleet if it names none.
@@ -47,95 +48,97 @@ impl Expectation {
         })
     }
 
-    fn evaluate(&self, evidence: &Evidence<'_>) -> Evaluation {
-        let mut figure = self.expected.figure(evidence);
-        let mut place = self.expected.place(evidence);
+    fn evaluate_in_scope(&self, evidence: &Evidence<'_>) -> Evaluation {
+        let mut measured = self.expected.measure(evidence);
+        let mut period = self.expected.period_text(evidence);
         let bound = self.expected.bound(evidence);
         if let Some(unfinished) = self.expected.undecided_operations(&bound, evidence) {
-            figure = None;
-            place = format!(
+            measured = None;
+            period = format!(
                 "{} unfinished when the run ended; run longer",
                 grouped(unfinished)
             );
         }
-        let may_be_chance = |it| self.expected.may_be_chance(it, evidence, self.agents);
-        let verdict = match bound.verdict(figure) {
-            Verdict::Fail if figure.is_some_and(may_be_chance) => Verdict::NoData,
+        let may_be_random = |it| self.expected.may_be_random(it, evidence, self.agents);
+        let verdict = match bound.verdict(measured) {
+            Verdict::Fail if measured.is_some_and(may_be_random) => Verdict::NoData,
             verdict => verdict,
         };
         Evaluation {
             text: self.text(),
             verdict,
-            figure,
-            of: figure.and_then(|_| self.expected.whole(evidence)),
+            figure: measured,
+            of: measured.and_then(|_| self.expected.total(evidence)),
             bound,
-            place,
+            place: period,
             broke: match verdict {
-                Verdict::Fail => self.expected.broke(&bound, evidence),
+                Verdict::Fail => self.expected.locate_violation(&bound, evidence),
                 _ => None,
             },
         }
     }
 
-    /// Judges it over a run that has ended before its time: what the rest of it could have fulfilled has not failed.
-    pub fn judge_cut_short(&self, evidence: &Evidence<'_>) -> Evaluation {
-        let judgement = self.judge(evidence);
+    /// Evaluates a run that ended early. A failure is `no_data` if the rest of the run could have
+    /// turned it into a pass.
+    pub fn evaluate_cut_short(&self, evidence: &Evidence<'_>) -> Evaluation {
+        let evaluation = self.evaluate(evidence);
         let now = evidence.window.until;
-        let is_open =
-            self.expected.is_open(now) && !self.expected.is_failure_final(&judgement, now);
-        match judgement.verdict {
-            Verdict::Fail if is_open => Evaluation {
+        let is_pending =
+            self.expected.is_pending(now) && !self.expected.is_failure_final(&evaluation, now);
+        match evaluation.verdict {
+            Verdict::Fail if is_pending => Evaluation {
                 verdict: Verdict::NoData,
                 figure: None,
                 of: None,
                 broke: None,
-                ..judgement
+                ..evaluation
             },
-            _ => judgement,
+            _ => evaluation,
         }
     }
 
-    /// Evaluates it during the run. The verdict is `fail` only once the expectation can no longer pass.
-    pub fn judge_so_far(&self, evidence: &Evidence<'_>) -> Evaluation {
-        let mut judgement = self.judge(evidence);
+    /// Evaluates a running test. The verdict is `fail` only once the expectation can no longer
+    /// pass.
+    pub fn evaluate_so_far(&self, evidence: &Evidence<'_>) -> Evaluation {
+        let mut evaluation = self.evaluate(evidence);
         let now = evidence.window.until;
-        let is_open = match judgement.verdict {
-            Verdict::Fail => !self.expected.is_failure_final(&judgement, now),
-            _ => self.expected.is_open(now),
+        let is_pending = match evaluation.verdict {
+            Verdict::Fail => !self.expected.is_failure_final(&evaluation, now),
+            _ => self.expected.is_pending(now),
         };
-        if is_open {
-            judgement.verdict = Verdict::SoFar;
-            judgement.broke = None;
+        if is_pending {
+            evaluation.verdict = Verdict::SoFar;
+            evaluation.broke = None;
         }
-        if !self.expected.is_of_a_part() {
-            judgement.place = "so far".to_owned();
+        if !self.expected.covers_partial_run() {
+            evaluation.place = "so far".to_owned();
         }
-        judgement
+        evaluation
     }
 }
 
 impl Expected {
     /// The number of cut-off operations, if they alone keep the expectation from passing.
     fn undecided_operations(&self, bound: &Bound, evidence: &Evidence<'_>) -> Option<u64> {
-        let (Expected::Operations { kind, state, .. }, Quantity::Count(due)) =
+        let (Expected::Operations { kind, state, .. }, Quantity::Count(required)) =
             (self, bound.limit())
         else {
             return None;
         };
         let ended = evidence.fleet.operations[Kind::from(kind)][*state];
         let cut_off = evidence.fleet.cut_off[Kind::from(kind)];
-        let is_short = !bound.holds(Quantity::Count(ended)) && ended < due;
-        (*state != OperationEnd::Unfinished && is_short && ended + cut_off >= due)
+        let is_short = !bound.holds(Quantity::Count(ended)) && ended < required;
+        (*state != OperationEnd::Unfinished && is_short && ended + cut_off >= required)
             .then_some(cut_off)
     }
 
-    /// Whether a failure at `now` stays one, whatever the rest of the run brings.
+    /// Whether a failure at `now` is certain to remain one for the rest of the run.
     fn is_failure_final(&self, failed: &Evaluation, now: Micros) -> bool {
         let is_over =
             |to: Option<std::time::Duration>| to.is_some_and(|to| Micros::from(to) <= now);
         let is_exceeded = failed
             .figure
-            .is_some_and(|figure| !Bound::AtMost(failed.bound.limit()).holds(figure));
+            .is_some_and(|measured| !Bound::AtMost(failed.bound.limit()).holds(measured));
         match self {
             Expected::Peak {
                 at_most: PeakLimit::Times(_, steady),
@@ -150,7 +153,7 @@ impl Expected {
             Expected::Share { limit, .. } => {
                 [Limit::AtLeast(Share::ALL), Limit::AtMost(Share::NONE)].contains(limit)
             }
-            Expected::Recovery { .. } => !self.is_open(now),
+            Expected::Recovery { .. } => !self.is_pending(now),
             Expected::Agents { .. }
             | Expected::Peak { .. }
             | Expected::DuplicateIdentities { .. } => true,
@@ -164,10 +167,11 @@ impl Expected {
         }
     }
 
-    /// Whether what has not come until `now` may still come: it is no failure before, nor does it hold.
-    fn is_open(&self, now: Micros) -> bool {
-        let begins = self.during().from.map(Micros::from);
-        if begins.is_some_and(|begins| now <= begins) {
+    /// Whether the expected events may still occur after `now`, so that neither a pass nor a
+    /// failure is certain.
+    fn is_pending(&self, now: Micros) -> bool {
+        let start = self.during().from.map(Micros::from);
+        if start.is_some_and(|start| now <= start) {
             return true;
         }
         match self {

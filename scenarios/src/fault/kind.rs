@@ -1,5 +1,5 @@
-//! Everything that can go wrong, as a closed list. The comments here are what `docs/faults.md`, the JSON Schema and an
-//! editor say.
+//! The kinds of fault. The doc comments in the macros also generate `docs/faults.md` and the JSON
+//! Schema.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use protocol::id::ReleaseVersion;
 use protocol::problem::ProblemCode;
 use serde_json::{Value, json};
 
-use crate::form::leaf::{Count, HeaderLine, Positive, Span, read_duration, words};
-use crate::form::{At, Node, Reader, Written, choice, table};
-use crate::mistake::Suggestion;
+use crate::form::leaf::{Count, HeaderLine, Positive, Span, keyword_enum, read_duration};
+use crate::form::{FromToml, Located, Node, Reader, choice, table};
 use crate::node::Cost;
 use crate::share::Share;
+use crate::validation::Suggestion;
 
-/// A byte of an answer, from 0, its status line included.
+/// A byte offset in a response, from 0, including the status line.
 type Byte = Count<0, 1_048_576>;
-/// An HTTP status that ends a request.
+/// A final HTTP status.
 type Status = Count<200, 599>;
-/// How far a clock is off: up to a hundred years either way, in milliseconds.
+/// A clock offset in milliseconds, up to a hundred years in either direction.
 type Offset = Count<-3_155_760_000_000, 3_155_760_000_000>;
 
 choice! {
@@ -88,21 +88,21 @@ choice! {
             /// Disturbs a node task: a step of an operation, enrollment, configuration or update.
             Task(Task) = "task";
             /// The node loses power at a task and reboots.
-            Crash(Moment) = "crash";
+            Crash(TaskPhase) = "crash";
             /// Corrupts a download.
             Fetch(Fetch) = "fetch";
             /// A node cannot write its files.
             Disk(Disk) = "disk";
             /// Delays the node's boot; same forms as `delay`.
             BootDelay(Cost) = "boot_delay";
-            /// A node's clock, for as long as the rule is in force.
+            /// Shifts the node's clock while the rule is active.
             NodeClock(Clock) = "node_clock";
         }
     }
 }
 
 choice! {
-    /// How far a request has come.
+    /// The point at which a request or its response is cut off.
     #[derive(Copy, PartialEq)]
     pub enum Cut {
         words {
@@ -123,10 +123,10 @@ choice! {
 }
 
 impl Cut {
-    /// How many bytes are sent of an answer that has so many.
-    pub fn of(self, length: u64) -> u64 {
+    /// The number of bytes that are sent of a response with this `length`.
+    pub fn bytes_sent(self, length: u64) -> u64 {
         match self {
-            // What is left to chance is a part by the time that it strikes.
+            // `Anywhere` is resolved to `Part` when the rule triggers.
             Self::Before | Self::After | Self::Anywhere => 0,
             Self::Byte(byte) => byte.min(length),
             Self::Part(share) => share.of(length),
@@ -134,31 +134,31 @@ impl Cut {
     }
 }
 
-/// A bit of an answer.
+/// The response bit to flip.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Bit {
-    /// The lowest one of this byte, from 0.
+    /// The lowest bit of the byte at this offset.
     OfByte(u64),
-    /// The highest one of the first byte behind such a part.
+    /// The highest bit of the first byte after this share of the response.
     Behind(Share),
-    /// The highest one of another byte each time.
+    /// The highest bit of a random byte.
     Anywhere,
 }
 
 const ANYWHERE: &str = "anywhere";
 
 impl Bit {
-    /// The byte that it is in, of an answer that has so many.
+    /// The offset of the affected byte in a response with this `length`.
     pub fn byte(self, length: u64) -> u64 {
         match self {
             Self::OfByte(byte) => byte,
             Self::Behind(share) => share.of(length),
-            // What is left to chance is behind a part by the time that it strikes.
+            // `Anywhere` is resolved to `Behind` when the rule triggers.
             Self::Anywhere => 0,
         }
     }
 
-    /// The bit in that byte.
+    /// The bit's mask within that byte.
     pub fn mask(self) -> u8 {
         match self {
             Self::OfByte(_) => 1,
@@ -167,12 +167,12 @@ impl Bit {
     }
 }
 
-impl Written for Bit {
+impl FromToml for Bit {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::String(text) if text.as_ref() == ANYWHERE => Some(Self::Anywhere),
             DeValue::String(_) => {
-                reader.mistyped(node, "a byte offset from 0, or \"anywhere\"");
+                reader.report_type_error(node, "a byte offset from 0, or \"anywhere\"");
                 None
             }
             _ => Byte::read(node, reader).map(|byte| Self::OfByte(byte.get())),
@@ -186,7 +186,7 @@ impl Written for Bit {
 }
 
 table! {
-    /// An answer in small pieces.
+    /// A response that is sent in small pieces.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct Slow {
         /// Bytes per piece. Default 1.
@@ -194,14 +194,14 @@ table! {
         /// The interval between pieces.
         every: Duration as Positive, required;
         /// The affected part of the response. Default all.
-        part: Part as Part, or(Part::All);
+        part: ResponsePart as ResponsePart, or(ResponsePart::All);
     }
 }
 
-words! {
-    /// A part of an answer.
-    pub enum Part ("response part") {
-        /// All of it, from the first byte of the status line.
+keyword_enum! {
+    /// A part of a response.
+    pub enum ResponsePart ("response part") {
+        /// The whole response, from the first byte of the status line.
         All = "all";
         /// Status line and headers.
         Head = "head";
@@ -210,8 +210,8 @@ words! {
     }
 }
 
-words! {
-    /// An answer whose HTTP is wrong.
+keyword_enum! {
+    /// A kind of invalid HTTP response.
     pub enum Framing ("framing") {
         /// Chunked, with an invalid size for the second chunk.
         MalformedChunk = "malformed_chunk";
@@ -230,14 +230,15 @@ words! {
     }
 }
 
-words! {
-    /// HTTP that is right, and written in another way.
+keyword_enum! {
+    /// A valid but unusual form of HTTP response.
     pub enum Http ("HTTP variation") {
         /// Upper-case header names in another order, with an unknown 4 KiB header.
         OtherHead = "other_head";
-        /// It has no `Date`.
+        /// The `Date` header is missing.
         NoDate = "no_date";
-        /// Its body is in two to five chunks. Where it can, one of them ends inside a character.
+        /// The body is sent in two to five chunks. If possible, one of them ends inside a
+        /// character.
         Chunked = "chunked";
         /// The body is sent in two to five writes, split like `chunked`.
         Writes = "writes";
@@ -245,18 +246,18 @@ words! {
 }
 
 table! {
-    /// An answer that sends an agent elsewhere.
+    /// A redirect response.
     #[derive(Debug, Clone, PartialEq)]
     pub struct Redirect {
-        /// Its status.
+        /// The HTTP status.
         status: u64 as Count<300, 399>, required;
         /// The `Location` header. Default: the requested URL.
         to: Option<String> as HeaderLine, maybe;
     }
 }
 
-words! {
-    /// TLS that is not as it should be.
+keyword_enum! {
+    /// A TLS error.
     pub enum Tls ("TLS fault") {
         /// The certificate has expired.
         Expired = "expired";
@@ -274,10 +275,10 @@ words! {
 }
 
 table! {
-    /// A refusal of the protocol's table.
+    /// A protocol error response.
     #[derive(Debug, Clone, PartialEq)]
     pub struct Problem {
-        /// Its code.
+        /// The error code.
         code: ProblemCode as ProblemCode, required;
         /// The `Retry-After` value. Default: 30 s for codes that require one.
         retry_after: Option<RetryAfter> as RetryAfter, maybe;
@@ -291,18 +292,19 @@ table! {
     }
 }
 
-/// A `Retry-After`, right or wrong.
+/// A `Retry-After` header, which may be invalid.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RetryAfter {
-    /// These lines, as they are written: seconds, an old date, nonsense, nothing at all, two of them.
+    /// Literal header values, one per header line. They may be seconds, a past date, invalid or
+    /// empty.
     Lines(Vec<String>),
-    /// The moment so long after the rule came into force, or as long again after that, as a date: the next one, the same for
-    /// everybody.
+    /// A date: the next multiple of this duration after the rule became active. It is the same for
+    /// all agents.
     Date(DateForm, Duration),
 }
 
-words! {
-    /// How HTTP may write a date (RFC 9110, 5.6.7).
+keyword_enum! {
+    /// An HTTP date format (RFC 9110, 5.6.7).
     pub enum DateForm ("date format") {
         /// `Sun, 06 Nov 1994 08:49:37 GMT`
         Imf = "imf_date";
@@ -313,18 +315,18 @@ words! {
     }
 }
 
-impl Written for RetryAfter {
+impl FromToml for RetryAfter {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::Table(_) => {
                 let keys: Vec<&str> = DateForm::ALL.iter().map(|form| form.word()).collect();
-                let (table, key) = crate::form::only_key(node, &[], &keys, reader)?;
+                let (table, key) = crate::form::read_choice_key(node, &[], &keys, reader)?;
                 let form = DateForm::ALL.iter().find(|form| form.word() == key)?;
                 let span = table.required::<Span>(key, reader).value()?;
                 Some(Self::Date(*form, span.0))
             }
             DeValue::Array(_) => {
-                let lines = Vec::<At<HeaderLine>>::read(node, reader)?;
+                let lines = Vec::<Located<HeaderLine>>::read(node, reader)?;
                 Some(Self::Lines(
                     lines.into_iter().map(|at| at.value.0).collect(),
                 ))
@@ -333,16 +335,16 @@ impl Written for RetryAfter {
                 let line = HeaderLine::read(node, reader)?;
                 if let Ok(span) = read_duration(text) {
                     let seconds = span.as_secs_f64().ceil();
-                    let what =
+                    let message =
                         "the header takes seconds without a unit; agents would ignore this value";
-                    let instead = Suggestion::Write(format!("\"{seconds}\""));
-                    reader.wrong(node, what, Some(instead));
+                    let suggestion = Suggestion::Write(format!("\"{seconds}\""));
+                    reader.report(node, message, Some(suggestion));
                     return None;
                 }
                 Some(Self::Lines(vec![line.0]))
             }
             _ => {
-                reader.mistyped(
+                reader.report_type_error(
                     node,
                     "a header value, a list of them, or a date such as { imf_date = \"30s\" }",
                 );
@@ -354,23 +356,23 @@ impl Written for RetryAfter {
     fn schema() -> Value {
         let date = |form: &DateForm| {
             let help = "The next multiple of this duration after the rule became active; the same date for all agents.";
-            let member = (form.word(), Span::schema(), help, true);
-            crate::form::table_schema(help, vec![member])
+            let field = (form.word(), Span::schema(), help, true);
+            crate::form::table_schema(help, vec![field])
         };
-        let mut any = vec![HeaderLine::schema(), Vec::<At<HeaderLine>>::schema()];
-        any.extend(DateForm::ALL.iter().map(date));
-        json!({ "oneOf": any })
+        let mut alternatives = vec![HeaderLine::schema(), Vec::<Located<HeaderLine>>::schema()];
+        alternatives.extend(DateForm::ALL.iter().map(date));
+        json!({ "oneOf": alternatives })
     }
 }
 
-words! {
-    /// What may be wrong with an answer's JSON.
+keyword_enum! {
+    /// An alteration of a response's JSON.
     pub enum Json ("JSON fault") {
-        /// It begins with a byte order mark.
+        /// The body begins with a byte order mark.
         ByteOrderMark = "byte_order_mark";
         /// The first field is repeated with another value.
         DoubledMember = "doubled_member";
-        /// An array of its values in place of the object.
+        /// The object is replaced by an array of its values.
         Array = "array";
         /// Adds unknown fields, which agents must ignore (WIRE-5).
         UnknownMembers = "unknown_members";
@@ -396,7 +398,7 @@ words! {
 }
 
 table! {
-    /// A clock.
+    /// A clock's offset and drift.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct Clock {
         /// The offset in milliseconds; positive is ahead. Default 0.
@@ -409,8 +411,8 @@ table! {
 }
 
 impl Clock {
-    /// How far it is off so long after the rule came into force, all in milliseconds.
-    pub fn off_ms(&self, age_ms: u64) -> i64 {
+    /// The offset including drift, `age_ms` after the rule became active.
+    pub fn total_offset_ms(&self, age_ms: u64) -> i64 {
         let drifts_for = self.drifts_for.map(|span| span.as_millis());
         let age_ms = u128::from(age_ms);
         let age_ms = drifts_for.map_or(age_ms, |span| age_ms.checked_rem(span).unwrap_or(0));
@@ -423,8 +425,8 @@ impl Clock {
     }
 }
 
-words! {
-    /// A document that is not the one that was set.
+keyword_enum! {
+    /// An alteration of the document in a sync response.
     pub enum Document ("document fault") {
         /// The generation is one too low (SYNC-7).
         Stale = "stale";
@@ -434,15 +436,15 @@ words! {
         Foreign = "foreign";
         /// A secret is sent as plain text (SEAL-2).
         ClearSecret = "clear_secret";
-        /// A secret in it is sealed to another key (SEAL-4).
+        /// A secret is sealed to another key (SEAL-4).
         OtherKey = "other_key";
-        /// It has an add-on that its release does not have.
+        /// The document lists an add-on that its release does not have.
         UnknownAddon = "unknown_addon";
     }
 }
 
-words! {
-    /// An operation that is not the one that is due.
+keyword_enum! {
+    /// An alteration of the operation in a sync response.
     pub enum Operation ("operation fault") {
         /// Repeats the agent's last finished operation (OPS-7).
         Again = "again";
@@ -457,8 +459,8 @@ words! {
     }
 }
 
-words! {
-    /// A manifest that is not the release's.
+keyword_enum! {
+    /// An alteration of a release manifest.
     pub enum Manifest ("manifest fault") {
         /// Signed by a key that no agent knows.
         OtherKey = "other_key";
@@ -469,8 +471,8 @@ words! {
     }
 }
 
-words! {
-    /// A snapshot that is not the site's.
+keyword_enum! {
+    /// An alteration of a site snapshot.
     pub enum Snapshot ("snapshot fault") {
         /// The ETag changes on every request although the content does not (CHK-5).
         FlappingTag = "flapping_tag";
@@ -485,19 +487,19 @@ words! {
     }
 }
 
-words! {
-    /// A task that goes wrong.
+keyword_enum! {
+    /// A fault in a node task.
     pub enum Task ("task fault") {
-        /// It fails, without an effect.
+        /// The task fails without any effect.
         Fails = "fails";
-        /// It runs twice.
+        /// The task runs twice.
         Repeats = "repeats";
     }
 }
 
-words! {
-    /// How far a task has come.
-    pub enum Moment ("task phase") {
+keyword_enum! {
+    /// The phase of a task.
+    pub enum TaskPhase ("task phase") {
         /// Before the task has any effect.
         Before = "before";
         /// Partway through the task.
@@ -507,20 +509,20 @@ words! {
     }
 }
 
-words! {
-    /// Something that is fetched.
+keyword_enum! {
+    /// A fault in a download.
     pub enum Fetch ("download fault") {
         /// A binary or image does not match its manifest's SHA-256 (UPD-1, OP-5).
         OtherHash = "other_hash";
     }
 }
 
-words! {
-    /// A disk that takes nothing.
+keyword_enum! {
+    /// The reason why writes fail.
     pub enum Disk ("disk fault") {
-        /// It is full.
+        /// The disk is full.
         Full = "full";
-        /// It is mounted read-only, as after an error.
+        /// The disk is mounted read-only, as after an error.
         ReadOnly = "read_only";
     }
 }

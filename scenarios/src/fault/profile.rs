@@ -1,16 +1,16 @@
-//! Profiles: how a portal treats its agents from the start, as fault rules that it begins with.
+//! Portal profiles: named sets of fault rules that are active from the start.
 //!
-//! `strict` and `friendly` have none. The others are files beside this one, in the form that everybody can write: whoever
-//! wants a profile of their own copies one and changes it.
+//! `strict`, `friendly` and `faithful` have no rules. The others are TOML files in `profile/`. They
+//! use the public rule format, so users can copy and adapt them.
 
 use serde_json::Value;
 
 use super::Injection;
-use crate::form::leaf::words;
-use crate::form::{At, Written as _, form, syntax};
+use crate::form::leaf::keyword_enum;
+use crate::form::{FromToml as _, Located, form, syntax};
 
-words! {
-    /// How a portal treats its agents.
+keyword_enum! {
+    /// A portal's behaviour profile.
     pub enum Profile ("profile") {
         /// Rejects everything that a portal or proxy might reject. No random faults.
         Strict = "strict";
@@ -28,7 +28,7 @@ words! {
 
 #[expect(
     clippy::derivable_impls,
-    reason = "the macro that declares the words has no place for a default"
+    reason = "the macro that declares the enum cannot mark a default variant"
 )]
 impl Default for Profile {
     fn default() -> Self {
@@ -37,38 +37,39 @@ impl Default for Profile {
 }
 
 form! {
-    /// Rules that a portal begins with.
+    /// The rules with which a portal starts.
     struct Rules {
         /// The rules.
-        fault: Vec<At<Injection>>, required;
+        fault: Vec<Located<Injection>>, required;
     }
 }
 
 impl Profile {
-    /// The rules that a portal of this profile begins with; without chance those alone that leave nothing to it.
-    pub fn rules(self, chance: bool) -> Vec<Injection> {
+    /// The rules with which a portal of this profile starts. Random ones are omitted unless
+    /// `include_random` is set.
+    pub fn rules(self, include_random: bool) -> Vec<Injection> {
         let text = match self {
             Self::Strict | Self::Friendly | Self::Faithful => return Vec::new(),
             Self::Hostile => include_str!("profile/hostile.toml"),
             Self::Storm => include_str!("profile/storm.toml"),
         };
-        let mut rules = read(text);
-        rules.retain(|injection| chance || !injection.rule.is_of_chance());
+        let mut rules = parse_rules(text);
+        rules.retain(|injection| include_random || !injection.rule.is_random());
         rules
     }
 
-    /// Whether HTTP that some portal or proxy may refuse is refused.
+    /// Whether the portal rejects HTTP that a real portal or proxy might reject.
     pub fn is_strict(self) -> bool {
         self != Self::Friendly
     }
 }
 
-/// The rules of a shipped profile; that it has no mistake, a test says.
-fn read(text: &str) -> Vec<Injection> {
+/// Parses the rules of a built-in profile. A test checks that they are valid.
+fn parse_rules(text: &str) -> Vec<Injection> {
     let mut reader = crate::form::Reader::default();
-    let read = syntax::with_tree(text, &mut reader, Rules::read);
-    let rules = read.and_then(|rules| rules.fault.value());
-    debug_assert!(reader.found.is_empty(), "{:?}", reader.found);
+    let parsed = syntax::with_tree(text, &mut reader, Rules::read);
+    let rules = parsed.and_then(|rules| rules.fault.value());
+    debug_assert!(reader.errors.is_empty(), "{:?}", reader.errors);
     rules
         .unwrap_or_default()
         .into_iter()
@@ -76,22 +77,26 @@ fn read(text: &str) -> Vec<Injection> {
         .collect()
 }
 
-/// All profiles told to people: what each does, what portal and Manager make of it, as `manners` has it, and the rules that it
-/// begins with.
-pub fn told(manners: impl Fn(Profile) -> Vec<String>) -> String {
+/// Describes all profiles for users: the help text, the lines from `behaviour` about the portal and
+/// the Manager, and the initial rules.
+pub fn describe_all(behaviour: impl Fn(Profile) -> Vec<String>) -> String {
     let mut text = String::new();
     for profile in Profile::ALL {
         let help = profile.help().replace("\n ", " ");
         text.push_str(&format!("{}\n  {help}\n", profile.word()));
-        for line in manners(*profile) {
+        for line in behaviour(*profile) {
             text.push_str(&format!("    {line}\n"));
         }
-        for Injection { rule, written } in profile.rules(true) {
-            let when = match &written["when"] {
+        for Injection {
+            rule,
+            written: json,
+        } in profile.rules(true)
+        {
+            let when = match &json["when"] {
                 Value::Null => String::new(),
                 when => format!(", when {when}"),
             };
-            text.push_str(&format!("    {}: {}{when}\n", rule.name, written["fault"]));
+            text.push_str(&format!("    {}: {}{when}\n", rule.name, json["fault"]));
         }
     }
     text
@@ -102,26 +107,26 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::fault::Lasting;
+    use crate::fault::RuleDuration;
 
     #[test]
-    fn profiles_have_rules_without_a_mistake_and_nothing_of_chance_where_none_is_wanted() {
-        for (profile, least) in [(Profile::Hostile, 20), (Profile::Storm, 3)] {
+    fn profile_rules_are_valid_and_random_ones_can_be_omitted() {
+        for (profile, min_rules) in [(Profile::Hostile, 20), (Profile::Storm, 3)] {
             let rules = profile.rules(true);
-            assert!(rules.len() >= least, "{profile:?}: {}", rules.len());
+            assert!(rules.len() >= min_rules, "{profile:?}: {}", rules.len());
             let names: BTreeSet<_> = rules.iter().map(|it| &it.rule.name).collect();
-            assert_eq!(names.len(), rules.len(), "each has a name of its own");
+            assert_eq!(names.len(), rules.len(), "rule names are unique");
             let lasts = rules.iter().map(|it| it.rule.lasts);
             assert!(
                 lasts
                     .into_iter()
-                    .all(|lasts| lasts == Lasting::UntilCleared)
+                    .all(|lasts| lasts == RuleDuration::UntilCleared)
             );
-            let certain = profile.rules(false);
-            assert!(certain.iter().all(|it| !it.rule.is_of_chance()));
-            assert!(certain.len() < rules.len());
+            let deterministic = profile.rules(false);
+            assert!(deterministic.iter().all(|it| !it.rule.is_random()));
+            assert!(deterministic.len() < rules.len());
         }
-        let told = told(|profile| vec![format!("manners of {profile:?}")]);
-        assert!(told.contains("lost-events") && told.contains("manners of Friendly"));
+        let description = describe_all(|profile| vec![format!("manners of {profile:?}")]);
+        assert!(description.contains("lost-events") && description.contains("manners of Friendly"));
     }
 }

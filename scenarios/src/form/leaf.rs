@@ -1,4 +1,4 @@
-//! The ends of the form: durations, numbers with their range, words, names.
+//! Leaf values of the scenario format: durations, bounded numbers, keywords and names.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -18,15 +18,15 @@ use record::outcome::Outcome;
 use record::result::Protocol;
 use record::series::Gauge;
 
-use super::{Node, Reader, Written, members};
-use crate::mistake::{Suggestion, shown, suggest};
+use super::{FromToml, Node, Reader, table_fields};
 use crate::portal::ClearText;
-use crate::timeline::ServerOf;
+use crate::timeline::ServerSelector;
+use crate::validation::{Suggestion, sanitize, suggest};
 
-/// The longest duration in a scenario: a month.
-pub(crate) const LONGEST: Duration = Duration::from_secs(31 * 86_400);
+/// The longest duration in a scenario: 31 days.
+pub(crate) const DURATION_MAX: Duration = Duration::from_secs(31 * 86_400);
 
-/// A duration, zero included.
+/// A duration that may be zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span(pub(crate) Duration);
 
@@ -34,11 +34,11 @@ pub(crate) struct Span(pub(crate) Duration);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Positive(pub(crate) Duration);
 
-/// A whole number within a range.
+/// An integer within an inclusive range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Count<const MIN: i64, const MAX: i64>(pub(crate) i64);
 
-/// So many times as much: a number from 0.001 to 1000.
+/// A factor from 0.001 to 1000.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Ratio(pub(crate) f64);
 
@@ -46,7 +46,7 @@ pub(crate) struct Ratio(pub(crate) f64);
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Rate(pub(crate) f64);
 
-/// A percentile: above 1, at most 100. Below that somebody means a share.
+/// A percentile above 1 and at most 100. A smaller value was probably intended as a share.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Percentile(pub(crate) f64);
 
@@ -58,24 +58,24 @@ pub(crate) struct Name(pub(crate) String);
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct JsonTable(pub(crate) Map<String, Value>);
 
-/// A word of a closed set.
-pub(crate) trait Word: Sized + Clone {
-    /// What the set is called in an error.
-    const WHAT: &'static str;
+/// An enum that is written as one of a fixed set of strings.
+pub(crate) trait Keyword: Sized + Clone {
+    /// The name of the set in error messages.
+    const DESCRIPTION: &'static str;
 
-    /// Every word with what it stands for.
-    fn words() -> Vec<(&'static str, Self)>;
+    /// All keywords with their values.
+    fn keywords() -> Vec<(&'static str, Self)>;
 }
 
-/// A table from words of a closed set to values.
+/// A table whose keys are keywords.
 #[derive(Debug, Clone)]
-pub(crate) struct ByWord<K, V>(pub(crate) BTreeMap<K, V>);
+pub(crate) struct ByKeyword<K, V>(pub(crate) BTreeMap<K, V>);
 
-/// A table from free keys to values.
+/// A table with arbitrary keys.
 #[derive(Debug, Clone)]
 pub(crate) struct ByName<V>(pub(crate) BTreeMap<String, V>);
 
-impl Written for Span {
+impl FromToml for Span {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         duration(node, reader).map(Span)
     }
@@ -85,15 +85,15 @@ impl Written for Span {
     }
 }
 
-impl Written for Positive {
+impl FromToml for Positive {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        // Zero without a unit is not asked for one.
+        // For a bare zero, report the value instead of the missing unit.
         let duration = match number(node) {
             Some(0.0) => Duration::ZERO,
             _ => duration(node, reader)?,
         };
         if duration.is_zero() {
-            reader.wrong(node, "must be longer than zero", None);
+            reader.report(node, "must be longer than zero", None);
             return None;
         }
         Some(Positive(duration))
@@ -104,26 +104,27 @@ impl Written for Positive {
     }
 }
 
-impl<const MIN: i64, const MAX: i64> Written for Count<MIN, MAX> {
+impl<const MIN: i64, const MAX: i64> FromToml for Count<MIN, MAX> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        let due = match (MIN, MAX) {
+        let expected = match (MIN, MAX) {
             (i64::MIN, i64::MAX) => "a whole number".to_owned(),
             (_, i64::MAX) => format!("a whole number from {MIN}"),
             _ => format!("a whole number from {MIN} to {MAX}"),
         };
         let DeValue::Integer(integer) = node.value else {
-            reader.mistyped(node, &due);
+            reader.report_type_error(node, &expected);
             return None;
         };
         match i64::from_str_radix(integer.as_str(), integer.radix()) {
             Ok(number) if (MIN..=MAX).contains(&number) => Some(Count(number)),
-            // Too large a number is told the largest, also where none was chosen and TOML has it.
+            // For a number that is too large, state the maximum even if it is only TOML's own
+            // limit.
             _ if MAX == i64::MAX && !integer.as_str().starts_with('-') => {
-                reader.mistyped(node, &format!("{due} to {MAX}"));
+                reader.report_type_error(node, &format!("{expected} to {MAX}"));
                 None
             }
             _ => {
-                reader.mistyped(node, &due);
+                reader.report_type_error(node, &expected);
                 None
             }
         }
@@ -142,17 +143,17 @@ impl<const MIN: i64, const MAX: i64> Written for Count<MIN, MAX> {
 }
 
 impl<const MIN: i64, const MAX: i64> Count<MIN, MAX> {
-    /// The number as one that is not negative; a negative one, which only a range below zero allows, is zero.
+    /// The value as an unsigned number. Negative values become zero.
     pub(crate) fn get(self) -> u64 {
         u64::try_from(self.0).unwrap_or(0)
     }
 }
 
-impl Written for crate::share::Share {
+impl FromToml for crate::share::Share {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let share = number(node).and_then(crate::share::Share::new);
         if share.is_none() {
-            reader.mistyped(node, "a share from 0 to 1");
+            reader.report_type_error(node, "a share from 0 to 1");
         }
         share
     }
@@ -162,12 +163,12 @@ impl Written for crate::share::Share {
     }
 }
 
-impl Written for Ratio {
+impl FromToml for Ratio {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match number(node) {
             Some(ratio) if (0.001..=1_000.0).contains(&ratio) => Some(Ratio(ratio)),
             _ => {
-                reader.mistyped(node, "a number from 0.001 to 1000");
+                reader.report_type_error(node, "a number from 0.001 to 1000");
                 None
             }
         }
@@ -178,12 +179,12 @@ impl Written for Ratio {
     }
 }
 
-impl Written for Rate {
+impl FromToml for Rate {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match number(node) {
             Some(rate) if rate > 0.0 => Some(Rate(rate)),
             _ => {
-                reader.mistyped(node, "a number of events per second above 0");
+                reader.report_type_error(node, "a number of events per second above 0");
                 None
             }
         }
@@ -194,20 +195,20 @@ impl Written for Rate {
     }
 }
 
-impl Written for Percentile {
+impl FromToml for Percentile {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match number(node) {
             Some(percentile) if percentile > 1.0 && percentile <= 100.0 => {
                 Some(Percentile(percentile))
             }
             Some(share) if share > 0.0 && share <= 1.0 => {
-                let what = format!("{share} looks like a share; expected a percentile");
-                let instead = Suggestion::Write(format!("{}", (share * 1e5).round() / 1e3));
-                reader.wrong(node, what, Some(instead));
+                let message = format!("{share} looks like a share; expected a percentile");
+                let suggestion = Suggestion::Write(format!("{}", (share * 1e5).round() / 1e3));
+                reader.report(node, message, Some(suggestion));
                 None
             }
             _ => {
-                reader.mistyped(node, "a percentile above 1 and at most 100");
+                reader.report_type_error(node, "a percentile above 1 and at most 100");
                 None
             }
         }
@@ -218,12 +219,12 @@ impl Written for Percentile {
     }
 }
 
-impl Written for bool {
+impl FromToml for bool {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
-            DeValue::Boolean(truth) => Some(*truth),
+            DeValue::Boolean(boolean) => Some(*boolean),
             _ => {
-                reader.mistyped(node, "true or false");
+                reader.report_type_error(node, "true or false");
                 None
             }
         }
@@ -234,12 +235,12 @@ impl Written for bool {
     }
 }
 
-impl Written for String {
+impl FromToml for String {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::String(text) => Some(text.clone().into_owned()),
             _ => {
-                reader.mistyped(node, "a string");
+                reader.report_type_error(node, "a string");
                 None
             }
         }
@@ -250,7 +251,7 @@ impl Written for String {
     }
 }
 
-impl Written for ClearText {
+impl FromToml for ClearText {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         reader.secrets.push(node.span.clone());
         String::read(node, reader).map(ClearText::new)
@@ -261,7 +262,7 @@ impl Written for ClearText {
     }
 }
 
-/// A header's value: what HTTP can carry in a line (RFC 9110, 5.5), whether or not it means anything.
+/// A header value that is syntactically valid (RFC 9110, 5.5), but not necessarily meaningful.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HeaderLine(pub(crate) String);
 
@@ -271,15 +272,15 @@ impl From<HeaderLine> for String {
     }
 }
 
-impl Written for HeaderLine {
+impl FromToml for HeaderLine {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let text = String::read(node, reader)?;
         if !text.chars().all(|char| matches!(char, '\t' | ' '..='~')) {
-            let what = format!(
+            let message = format!(
                 "`{}` is not a valid header value; use printable ASCII, spaces and tabs",
-                shown(&text)
+                sanitize(&text)
             );
-            reader.wrong(node, what, None);
+            reader.report(node, message, None);
             return None;
         }
         Some(Self(text))
@@ -291,29 +292,29 @@ impl Written for HeaderLine {
 }
 
 impl Name {
-    /// Takes a text that is one; else says what is.
+    /// Validates a name. The error describes the allowed form.
     pub(crate) fn new(text: String) -> Result<Self, String> {
-        let is_of_names = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-        let fits = (1..=40).contains(&text.len())
-            && text.bytes().all(is_of_names)
+        let is_name_byte = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+        let is_valid = (1..=40).contains(&text.len())
+            && text.bytes().all(is_name_byte)
             && !text.starts_with('-');
-        match fits {
+        match is_valid {
             true => Ok(Self(text)),
             false => Err(format!(
                 "`{}` is not a valid name: use 1 to 40 of a-z 0-9 -, not beginning with -",
-                shown(&text)
+                sanitize(&text)
             )),
         }
     }
 }
 
-impl Written for Name {
+impl FromToml for Name {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let text = String::read(node, reader)?;
         match Name::new(text) {
             Ok(name) => Some(name),
-            Err(what) => {
-                reader.wrong(node, what, None);
+            Err(message) => {
+                reader.report(node, message, None);
                 None
             }
         }
@@ -324,7 +325,7 @@ impl Written for Name {
     }
 }
 
-impl Written for JsonTable {
+impl FromToml for JsonTable {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::Table(_) => match as_json(node, reader)? {
@@ -332,7 +333,7 @@ impl Written for JsonTable {
                 _ => None,
             },
             _ => {
-                reader.mistyped(node, "a table");
+                reader.report_type_error(node, "a table");
                 None
             }
         }
@@ -343,40 +344,40 @@ impl Written for JsonTable {
     }
 }
 
-impl<K: Word + Ord, V: Written> Written for ByWord<K, V> {
+impl<K: Keyword + Ord, V: FromToml> FromToml for ByKeyword<K, V> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        let words = K::words();
+        let keywords = K::keywords();
         let DeValue::Table(table) = node.value else {
-            reader.mistyped(node, &format!("a table keyed by {}", K::WHAT));
+            reader.report_type_error(node, &format!("a table keyed by {}", K::DESCRIPTION));
             return None;
         };
-        let mut read = Some(BTreeMap::new());
-        for (key, (span, value)) in members(table) {
-            let member = node.member(key, value);
-            let Some((_, word)) = words.iter().find(|(word, _)| *word == key) else {
-                let key_node = Node { span, ..member };
-                let what = format!("unknown {}", K::WHAT);
-                let suggestion = suggest(key, words.iter().map(|(word, _)| *word));
-                reader.wrong(&key_node, what, Some(suggestion));
-                read = None;
+        let mut map = Some(BTreeMap::new());
+        for (key, (span, value)) in table_fields(table) {
+            let field = node.field(key, value);
+            let Some((_, keyword)) = keywords.iter().find(|(keyword, _)| *keyword == key) else {
+                let key_node = Node { span, ..field };
+                let message = format!("unknown {}", K::DESCRIPTION);
+                let suggestion = suggest(key, keywords.iter().map(|(keyword, _)| *keyword));
+                reader.report(&key_node, message, Some(suggestion));
+                map = None;
                 continue;
             };
-            match (V::read(&member, reader), &mut read) {
-                (Some(value), Some(read)) => {
-                    read.insert(word.clone(), value);
+            match (V::read(&field, reader), &mut map) {
+                (Some(value), Some(map)) => {
+                    map.insert(keyword.clone(), value);
                 }
-                (None, _) => read = None,
+                (None, _) => map = None,
                 (Some(_), None) => {}
             }
         }
-        read.map(ByWord)
+        map.map(ByKeyword)
     }
 
     fn schema() -> Value {
-        let words: Vec<&str> = K::words().iter().map(|(word, _)| *word).collect();
+        let keywords: Vec<&str> = K::keywords().iter().map(|(keyword, _)| *keyword).collect();
         json!({
             "type": "object",
-            "propertyNames": { "enum": words },
+            "propertyNames": { "enum": keywords },
             "additionalProperties": V::schema(),
         })
     }
@@ -388,23 +389,23 @@ impl<V> From<ByName<V>> for BTreeMap<String, V> {
     }
 }
 
-impl<V: Written> Written for ByName<V> {
+impl<V: FromToml> FromToml for ByName<V> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let DeValue::Table(table) = node.value else {
-            reader.mistyped(node, "a table");
+            reader.report_type_error(node, "a table");
             return None;
         };
-        let mut read = Some(BTreeMap::new());
-        for (key, (_, value)) in members(table) {
-            match (V::read(&node.member(key, value), reader), &mut read) {
-                (Some(value), Some(read)) => {
-                    read.insert(key.to_owned(), value);
+        let mut map = Some(BTreeMap::new());
+        for (key, (_, value)) in table_fields(table) {
+            match (V::read(&node.field(key, value), reader), &mut map) {
+                (Some(value), Some(map)) => {
+                    map.insert(key.to_owned(), value);
                 }
-                (None, _) => read = None,
+                (None, _) => map = None,
                 (Some(_), None) => {}
             }
         }
-        read.map(ByName)
+        map.map(ByName)
     }
 
     fn schema() -> Value {
@@ -412,36 +413,36 @@ impl<V: Written> Written for ByName<V> {
     }
 }
 
-/// Declares how the words of a closed set are read.
-macro_rules! word {
-    ($Type:ty, $what:expr, $words:expr) => {
-        impl Word for $Type {
-            const WHAT: &'static str = $what;
+/// Implements [`Keyword`] and [`FromToml`] for an existing enum.
+macro_rules! impl_keyword {
+    ($Type:ty, $description:expr, $keywords:expr) => {
+        impl Keyword for $Type {
+            const DESCRIPTION: &'static str = $description;
 
-            fn words() -> Vec<(&'static str, Self)> {
-                $words
+            fn keywords() -> Vec<(&'static str, Self)> {
+                $keywords
             }
         }
 
-        impl Written for $Type {
+        impl FromToml for $Type {
             fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-                a_word(node, reader)
+                read_keyword(node, reader)
             }
 
             fn schema() -> Value {
-                let words: Vec<&str> = <$Type as Word>::words().iter().map(|(w, _)| *w).collect();
-                json!({ "enum": words })
+                let keywords: Vec<&str> = <$Type as Keyword>::keywords().iter().map(|(w, _)| *w).collect();
+                json!({ "enum": keywords })
             }
         }
     };
 }
-pub(crate) use word;
+pub(crate) use impl_keyword;
 
-/// Declares an enum whose values are words alone, each with its help.
-macro_rules! words {
+/// Declares an enum of keywords, each with its help text.
+macro_rules! keyword_enum {
     (
         $(#[doc = $about:literal])+
-        $vis:vis enum $Name:ident ($what:literal) { $( $(#[doc = $help:literal])+ $Word:ident = $word:literal; )* }
+        $vis:vis enum $Name:ident ($description:literal) { $( $(#[doc = $help:literal])+ $Word:ident = $word:literal; )* }
     ) => {
         $(#[doc = $about])+
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
@@ -450,17 +451,17 @@ macro_rules! words {
         }
 
         impl $Name {
-            /// All of them, in the order in which they are told.
+            /// All variants, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$Word),*];
 
-            /// How it is written.
+            /// The keyword in a scenario file.
             pub const fn word(self) -> &'static str {
                 match self {
                     $( Self::$Word => $word, )*
                 }
             }
 
-            /// What it means, for people.
+            /// The help text.
             pub fn help(self) -> &'static str {
                 match self {
                     $( Self::$Word => concat!($($help, "\n"),+).trim(), )*
@@ -468,17 +469,17 @@ macro_rules! words {
             }
         }
 
-        impl $crate::form::leaf::Word for $Name {
-            const WHAT: &'static str = $what;
+        impl $crate::form::leaf::Keyword for $Name {
+            const DESCRIPTION: &'static str = $description;
 
-            fn words() -> Vec<(&'static str, Self)> {
+            fn keywords() -> Vec<(&'static str, Self)> {
                 Self::ALL.iter().map(|it| (it.word(), *it)).collect()
             }
         }
 
-        impl $crate::form::Written for $Name {
+        impl $crate::form::FromToml for $Name {
             fn read(node: &$crate::form::Node<'_>, reader: &mut $crate::form::Reader) -> Option<Self> {
-                $crate::form::leaf::a_word(node, reader)
+                $crate::form::leaf::read_keyword(node, reader)
             }
 
             fn schema() -> serde_json::Value {
@@ -493,30 +494,30 @@ macro_rules! words {
         }
     };
 }
-pub(crate) use words;
+pub(crate) use keyword_enum;
 
-word!(Endpoint, <Endpoint as Label>::WHAT, labels());
-word!(
+impl_keyword!(Endpoint, <Endpoint as Label>::WHAT, labels());
+impl_keyword!(
     ProblemCode,
     "problem code",
     ProblemCode::ALL.iter().map(|c| (c.as_str(), *c)).collect()
 );
-word!(Outcome, <Outcome as Label>::WHAT, labels());
-word!(OperationEnd, <OperationEnd as Label>::WHAT, labels());
-word!(Gauge, "state", labels());
-word!(Protocol, <Protocol as Label>::WHAT, labels());
-word!(ServerOf, "server", ServerOf::ALL.to_vec());
-word!(
+impl_keyword!(Outcome, <Outcome as Label>::WHAT, labels());
+impl_keyword!(OperationEnd, <OperationEnd as Label>::WHAT, labels());
+impl_keyword!(Gauge, "state", labels());
+impl_keyword!(Protocol, <Protocol as Label>::WHAT, labels());
+impl_keyword!(ServerSelector, "server", ServerSelector::ALL.to_vec());
+impl_keyword!(
     Step,
     "step",
     Step::ALL.iter().map(|s| (s.as_str(), *s)).collect()
 );
-word!(
+impl_keyword!(
     Weekday,
     "weekday",
     Weekday::ALL.iter().map(|d| (d.as_str(), *d)).collect()
 );
-word!(
+impl_keyword!(
     OperationKind,
     "operation kind",
     OperationKind::KNOWN
@@ -524,7 +525,7 @@ word!(
         .map(|k| (k.as_str(), k.clone()))
         .collect()
 );
-word!(
+impl_keyword!(
     IngressMode,
     "ingress mode",
     IngressMode::KNOWN
@@ -537,31 +538,33 @@ fn labels<L: Label>() -> Vec<(&'static str, L)> {
     L::all().iter().map(|l| (l.label(), *l)).collect()
 }
 
-pub(crate) fn a_word<W: Word>(node: &Node<'_>, reader: &mut Reader) -> Option<W> {
-    let words = W::words();
+pub(crate) fn read_keyword<W: Keyword>(node: &Node<'_>, reader: &mut Reader) -> Option<W> {
+    let keywords = W::keywords();
     let DeValue::String(text) = node.value else {
-        reader.mistyped(node, &format!("a string that names the {}", W::WHAT));
+        reader.report_type_error(node, &format!("a string that names the {}", W::DESCRIPTION));
         return None;
     };
-    let found = words.iter().find(|(word, _)| *word == text.as_ref());
-    if found.is_none() {
-        let what = format!("unknown {} `{}`", W::WHAT, shown(text));
-        let suggestion = suggest(text, words.iter().map(|(word, _)| *word));
-        reader.wrong(node, what, Some(suggestion));
+    let entry = keywords
+        .iter()
+        .find(|(keyword, _)| *keyword == text.as_ref());
+    if entry.is_none() {
+        let message = format!("unknown {} `{}`", W::DESCRIPTION, sanitize(text));
+        let suggestion = suggest(text, keywords.iter().map(|(keyword, _)| *keyword));
+        reader.report(node, message, Some(suggestion));
     }
-    found.map(|(_, value)| value.clone())
+    entry.map(|(_, value)| value.clone())
 }
 
-/// Declares that a text is read by its type's own check.
+/// Implements [`FromToml`] for types that validate a string in `FromStr`.
 macro_rules! checked_text {
     ($($Type:ty),+) => {
-        $(impl Written for $Type {
+        $(impl FromToml for $Type {
             fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
                 let text = String::read(node, reader)?;
                 match <$Type>::from_str(&text) {
                     Ok(value) => Some(value),
-                    Err(why) => {
-                        reader.wrong(node, why.to_string(), None);
+                    Err(error) => {
+                        reader.report(node, error.to_string(), None);
                         None
                     }
                 }
@@ -606,7 +609,7 @@ impl<const MIN: i64, const MAX: i64> From<Count<MIN, MAX>> for i64 {
     }
 }
 
-/// Units of a duration, the longest first, with their length.
+/// Duration units with their length in microseconds, longest first.
 const UNITS: &[(&str, u64)] = &[
     ("d", 86_400_000_000),
     ("h", 3_600_000_000),
@@ -619,46 +622,43 @@ const UNITS: &[(&str, u64)] = &[
 const DURATION_PATTERN: &str = r"^([0-9]+(\.[0-9]+)?(d|h|m|s|ms|us))+$";
 
 fn duration(node: &Node<'_>, reader: &mut Reader) -> Option<Duration> {
-    const DUE: &str = "a duration with its unit (us, ms, s, m, h, d)";
+    const EXPECTED: &str = "a duration with its unit (us, ms, s, m, h, d)";
     match node.value {
         DeValue::String(text) => match read_duration(text) {
-            Ok(duration) if duration > LONGEST => {
-                let what = format!("`{}` is longer than 31 days", shown(text));
-                reader.wrong(node, what, None);
+            Ok(duration) if duration > DURATION_MAX => {
+                let message = format!("`{}` is longer than 31 days", sanitize(text));
+                reader.report(node, message, None);
                 None
             }
             Ok(duration) => Some(duration),
-            Err(why) => {
-                let what = format!("`{}` is not a duration: {why}", shown(text));
-                let written = text.trim().parse::<f64>();
-                let suggestion = written.ok().filter(|n| *n >= 0.0 && n.is_finite());
+            Err(reason) => {
+                let message = format!("`{}` is not a duration: {reason}", sanitize(text));
+                let bare_number = text.trim().parse::<f64>();
+                let suggestion = bare_number.ok().filter(|n| *n >= 0.0 && n.is_finite());
                 let suggestion =
                     suggestion.map(|_| Suggestion::Write(format!("\"{}s\"", text.trim())));
-                reader.wrong(node, what, suggestion);
+                reader.report(node, message, suggestion);
                 None
             }
         },
         DeValue::Integer(number) => {
-            let what = format!(
-                "expected {DUE}, found the number {}",
-                shown(&number.to_string())
+            let message = format!(
+                "expected {EXPECTED}, found the number {}",
+                sanitize(&number.to_string())
             );
             let suggestion = Suggestion::Write(format!("\"{}s\"", number.as_str()));
             let suggestion = (!number.as_str().starts_with('-')).then_some(suggestion);
-            reader.wrong(node, what, suggestion);
+            reader.report(node, message, suggestion);
             None
         }
         _ => {
-            reader.mistyped(node, DUE);
+            reader.report_type_error(node, EXPECTED);
             None
         }
     }
 }
 
-/// Reads `90s`, `1.5h`, `1h30m`: digits and a unit, as often as one likes, each unit shorter than the one before.
-///
-/// # Errors
-/// If the text is not a duration.
+/// Parses a duration such as `90s`, `1.5h` or `1h30m`. Units must be in descending order.
 pub fn read_duration(text: &str) -> Result<Duration, &'static str> {
     if text.is_empty() {
         return Err("it is empty");
@@ -668,38 +668,38 @@ pub fn read_duration(text: &str) -> Result<Duration, &'static str> {
     }
     let mut rest = text;
     let mut us = 0_f64;
-    let mut longer_than = u64::MAX;
+    let mut previous_unit = u64::MAX;
     while !rest.is_empty() {
         let digits = rest
             .find(|c: char| !(c.is_ascii_digit() || c == '.'))
             .ok_or("it has no unit (us, ms, s, m, h, d)")?;
-        let (number, behind) = rest.split_at(digits);
+        let (number, tail) = rest.split_at(digits);
         let is_number = number.starts_with(|c: char| c.is_ascii_digit())
             && number.ends_with(|c: char| c.is_ascii_digit());
         let number: f64 = match number.parse() {
             Ok(number) if is_number => number,
             _ => return Err("expected a number and a unit, such as 90s or 1h30m"),
         };
-        let letters = behind
+        let letters = tail
             .find(|c: char| !c.is_ascii_alphabetic())
-            .unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(letters);
+            .unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(letters);
         let (_, length) = UNITS
             .iter()
             .find(|(name, _)| *name == unit)
             .ok_or("the unit must be one of us, ms, s, m, h, d")?;
-        if *length >= longer_than {
+        if *length >= previous_unit {
             return Err("units must go from largest to smallest");
         }
-        longer_than = *length;
+        previous_unit = *length;
         us += number * *length as f64;
-        rest = behind;
+        rest = tail;
     }
     // Saturates far above the longest duration that a scenario may have.
     Ok(Duration::from_micros(us.round() as u64))
 }
 
-/// How a duration is written: the reverse of [`read_duration`].
+/// Formats a duration. This is the inverse of [`read_duration`].
 pub(crate) fn duration_text(duration: Duration) -> String {
     let mut us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let mut text = String::new();
@@ -726,39 +726,39 @@ fn number(node: &Node<'_>) -> Option<f64> {
     number.is_finite().then_some(number)
 }
 
-/// A TOML value as JSON. What JSON cannot say (a date, a number without end) is a mistake.
+/// Converts a TOML value to JSON. Dates and non-finite numbers are errors.
 pub(crate) fn as_json(node: &Node<'_>, reader: &mut Reader) -> Option<Value> {
-    reader.places.insert(node.path.clone(), node.span.clone());
+    reader.spans.insert(node.path.clone(), node.span.clone());
     match node.value {
         DeValue::String(text) => Some(text.as_ref().into()),
-        DeValue::Boolean(truth) => Some((*truth).into()),
+        DeValue::Boolean(boolean) => Some((*boolean).into()),
         DeValue::Integer(integer) => {
             let number = i64::from_str_radix(integer.as_str(), integer.radix());
             if number.is_err() {
-                reader.mistyped(node, "a 64-bit number");
+                reader.report_type_error(node, "a 64-bit number");
             }
             number.ok().map(Into::into)
         }
         DeValue::Float(_) => {
             let number = number(node).and_then(serde_json::Number::from_f64);
             if number.is_none() {
-                reader.mistyped(node, "a finite number");
+                reader.report_type_error(node, "a finite number");
             }
             number.map(Value::Number)
         }
         DeValue::Datetime(_) => {
-            reader.mistyped(node, "a JSON value (write the date as a string)");
+            reader.report_type_error(node, "a JSON value (write the date as a string)");
             None
         }
         DeValue::Array(array) => array
             .iter()
             .enumerate()
-            .map(|(at, value)| as_json(&node.element(at, value), reader))
+            .map(|(index, value)| as_json(&node.element(index, value), reader))
             .collect(),
-        DeValue::Table(table) => members(table)
+        DeValue::Table(table) => table_fields(table)
             .into_iter()
             .map(|(key, (_, value))| {
-                Some((key.to_owned(), as_json(&node.member(key, value), reader)?))
+                Some((key.to_owned(), as_json(&node.field(key, value), reader)?))
             })
             .collect::<Option<Map<String, Value>>>()
             .map(Value::Object),
@@ -770,8 +770,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_has_units_that_get_shorter() {
-        let ok = [
+    fn parses_durations_with_descending_units() {
+        let valid = [
             ("0s", 0),
             ("250ms", 250_000),
             ("7us", 7),
@@ -780,20 +780,20 @@ mod tests {
             ("1d2h3m4s5ms6us", 93_784_005_006),
             ("0.5s", 500_000),
         ];
-        for (text, us) in ok {
+        for (text, us) in valid {
             assert_eq!(read_duration(text), Ok(Duration::from_micros(us)), "{text}");
         }
-        let bad = [
+        let invalid = [
             "", "30", "s", "-5s", "5 s", "1.s", ".5s", "1..5s", "5x", "30m1h", "1s1s", "1h30",
             "٣s", "1e3s", "inf",
         ];
-        for text in bad {
+        for text in invalid {
             assert!(read_duration(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn a_duration_is_written_as_it_is_read() {
+    fn duration_text_round_trips() {
         for us in [0, 1, 1_500, 2_500_000, 5_400_000_000, 93_784_005_006] {
             let duration = Duration::from_micros(us);
             assert_eq!(

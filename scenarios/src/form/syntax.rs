@@ -1,52 +1,54 @@
-//! A file's text as a tree of values with their places, or its syntax errors.
+//! Parses TOML text into a tree of values with spans, and reports syntax errors.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
 use super::{Node, Reader};
-use crate::mistake::{Found, Origin};
+use crate::validation::{Origin, PendingError};
 
-/// The largest scenario file. One with a million agents has ten lines about them.
+/// The maximum size of a scenario file. It is ample, because the size does not grow with the number
+/// of agents.
 pub const BYTES_MAX: usize = 1 << 20;
 
-/// Reads `text` and hands its tree to `read`. After a key that is there twice the rest is still read, since nothing else
-/// depends on it; after another syntax error nothing is: what follows would be told in the wrong place.
+/// Parses `text` and passes its tree to `read`. Duplicate keys do not prevent this, because they
+/// affect nothing else. Any other syntax error does, because later errors would have wrong
+/// locations.
 pub(crate) fn with_tree<T>(
     text: &str,
     reader: &mut Reader,
     read: impl FnOnce(&Node<'_>, &mut Reader) -> Option<T>,
 ) -> Option<T> {
     if text.len() > BYTES_MAX {
-        let what = format!(
+        let message = format!(
             "is {} bytes long; a scenario has at most {BYTES_MAX}",
             text.len()
         );
-        reader.found.push(whole_file(what));
+        reader.errors.push(file_error(message));
         return None;
     }
-    // A byte order mark alone is nothing, too.
+    // A file with only a byte order mark is empty too.
     if text
         .trim_start_matches('\u{feff}')
         .lines()
         .all(|line| line.trim().is_empty() || line.trim().starts_with('#'))
     {
-        reader.found.push(whole_file(
+        reader.errors.push(file_error(
             "is empty: a scenario needs `name`, `duration`, `population` and `expect`".to_owned(),
         ));
         return None;
     }
     let (tree, errors): (Spanned<DeTable<'_>>, Vec<Error>) = DeTable::parse_recoverable(text);
-    let mut only_doubled = true;
+    let mut only_duplicates = true;
     for error in &errors {
-        only_doubled &= error.message().contains("duplicate key");
-        reader.found.push(Found {
+        only_duplicates &= error.message().contains("duplicate key");
+        reader.errors.push(PendingError {
             origin: Origin::File(error.span().unwrap_or(0..0)),
             key: String::new(),
-            what: format!("not TOML: {}", error.message().trim()),
+            message: format!("not TOML: {}", error.message().trim()),
             suggestion: None,
         });
     }
-    if !only_doubled {
+    if !only_duplicates {
         return None;
     }
     let root = DeValue::Table(tree.into_inner());
@@ -55,15 +57,15 @@ pub(crate) fn with_tree<T>(
         span: 0..0,
         path: String::new(),
     };
-    let read = read(&node, reader);
-    if errors.is_empty() { read } else { None }
+    let parsed = read(&node, reader);
+    if errors.is_empty() { parsed } else { None }
 }
 
-fn whole_file(what: String) -> Found {
-    Found {
+fn file_error(message: String) -> PendingError {
+    PendingError {
         origin: Origin::File(0..0),
         key: String::new(),
-        what,
+        message,
         suggestion: None,
     }
 }

@@ -276,7 +276,7 @@ impl<'a> Peer<'a> {
                     &url,
                 ],
             ),
-            // It asks TLS for the name in `Host`; for the address and port that stand there otherwise rustls ends the handshake.
+            // It asks TLS for the name in `PortalKind`; for the address and port that stand there otherwise rustls ends the handshake.
             Peer::Hey(program) => command(
                 program,
                 &[

@@ -27,7 +27,7 @@ use record::counters::RequestCounters;
 use record::{Exit, Outcome};
 use scenario::expect::Expected;
 use scenario::fault::Injection;
-use scenario::{Arrival, Referees as Owed};
+use scenario::{Arrival, InvariantSet as Owed};
 
 use crate::machine::{Tree, process_cpu_seconds, uptime_seconds};
 use crate::runs::calm;

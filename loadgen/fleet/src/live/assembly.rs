@@ -144,7 +144,7 @@ impl Assembly<'_> {
             let is_for_any = |(index, token): (u64, &Option<TokenLine>)| {
                 let token = token
                     .as_ref()
-                    .filter(|_| population.wrong_images.takes(index));
+                    .filter(|_| population.wrong_images.selects(index));
                 token.is_some_and(|token| token.boot_image_sha256.is_none())
             };
             if tokens.any(is_for_any) {

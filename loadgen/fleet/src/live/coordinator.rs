@@ -187,7 +187,7 @@ impl Coordinator {
         self.end().await;
         let mut result = self.result(started_at).await;
         let decision = match &result.shard {
-            None => scenario.judge(&mut result),
+            None => scenario.evaluate(&mut result),
             Some(_) => unevaluated(&result),
         };
         (result, decision)

@@ -12,7 +12,7 @@ use record::exposition::Exposition;
 use record::shard::ShardId;
 use record::timeline::{Capability, Unavailable};
 use record::{Decision, RunResult, Snapshot};
-use scenario::{Host, Scenario};
+use scenario::{PortalKind, Scenario};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -116,7 +116,7 @@ pub(super) fn prepare_part(
             )
         }
         None => {
-            told.extend(scenario.without_data(Host::Embedded));
+            told.extend(scenario.no_data_warnings(PortalKind::Embedded));
             (
                 runtime.block_on(making.with_portals(&mut told))?,
                 Unavailable::new(),

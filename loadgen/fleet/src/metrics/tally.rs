@@ -134,7 +134,7 @@ impl Tally {
                 scenario.window(),
                 scenario.excerpts(),
                 scenario.recoveries(),
-                scenario.unwanted(),
+                scenario.violation_criteria(),
                 context,
             )
         }

@@ -18,7 +18,7 @@ pub(crate) fn stem(name: &str) -> String {
 
 /// A rule of a scenario with names of nodes in place of labels, which nobody else knows.
 pub(crate) fn by_names(injection: &Injection, populations: &[Population]) -> Injection {
-    injection.by_names(populations, |name| format!("{}-#", stem(name)))
+    injection.resolve_labels(populations, |name| format!("{}-#", stem(name)))
 }
 
 /// The cluster and node name of an agent, as fault rules refer to them.

@@ -202,7 +202,7 @@ impl Member {
     pub fn new(seed: u64, population: &Population, index: u64, token: TokenLine) -> Self {
         let lineage = Lineage::new(seed, &population.name, index);
         let other_image = lineage.derive(Purpose::BootImage).hash();
-        let boot_image = match population.wrong_images.takes(index) {
+        let boot_image = match population.wrong_images.selects(index) {
             true => None,
             false => token.boot_image_sha256,
         };
@@ -337,7 +337,7 @@ impl Kind {
 
     /// When a member crashes, if it does: spread over what is left of the run when it begins.
     pub fn crash_moment(&self, member: &Member) -> Option<Duration> {
-        let crashes = self.population.node.crash_share.takes(member.index);
+        let crashes = self.population.node.crash_share.selects(member.index);
         let begins = self.population.start_of(member.index);
         crashes.then(|| {
             let draw = member.lineage.derive(Purpose::CrashMoment).fraction();
@@ -357,7 +357,7 @@ pub struct CrashLeaves {
 
 /// Whether the scenario gives this agent credentials or an image that the target must reject.
 pub(crate) fn is_meant_to_be_rejected(population: &Population, index: u64) -> bool {
-    population.wrong_images.takes(index) || population.wrong_keys.takes(index)
+    population.wrong_images.selects(index) || population.wrong_keys.selects(index)
 }
 
 /// What the crash of a member leaves of what was under way.

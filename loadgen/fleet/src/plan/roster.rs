@@ -3,7 +3,7 @@
 use portal_core::control::TokenLine;
 use protocol::id::{ClusterId, NodeName};
 use record::result::{IndexRange, PopulationPart};
-use scenario::{Scenario, ServerOf};
+use scenario::{Scenario, ServerSelector};
 use serde::{Deserialize, Serialize};
 
 use crate::plan::population::Member;
@@ -55,10 +55,10 @@ impl Servers {
     }
 
     /// One of them.
-    pub fn node(&self, which: ServerOf) -> &NodeName {
+    pub fn node(&self, which: ServerSelector) -> &NodeName {
         match which {
-            ServerOf::First => &self.first,
-            ServerOf::Last => &self.last,
+            ServerSelector::First => &self.first,
+            ServerSelector::Last => &self.last,
         }
     }
 }

@@ -19,7 +19,7 @@ pub(crate) fn canaries(scenario: &Scenario) -> Vec<String> {
         .document
         .iter()
         .chain(later)
-        .flat_map(|document| document.secrets_in_clear())
+        .flat_map(|document| document.plaintext_secrets())
         .map(|secret| secret.expose().to_owned())
         .collect();
     // k3s says its nodes' own tokens now and then, in logs that people collect. Without a document there is nothing else to look

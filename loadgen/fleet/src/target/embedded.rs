@@ -303,7 +303,7 @@ impl Ask<Embedded> for DescribeSites {
     async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
         let running = portal.running.lock().await;
         let described = |site: &SiteId| {
-            let input = serde_json::from_value(self.spec.described(site.0));
+            let input = serde_json::from_value(self.spec.to_json(site.0));
             let input = input.map_err(PortalRefused::of)?;
             let put = running.manager().put_site(*site, input);
             put.map_err(PortalRefused::of)?

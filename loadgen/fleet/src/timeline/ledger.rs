@@ -7,7 +7,7 @@ use protocol::pbx::operation::OperationKind;
 use record::agents::AgentName;
 use record::fleet::{Kind, OperationEnd};
 use record::{Fleet, Micros};
-use scenario::{Scenario, ServerOf};
+use scenario::{Scenario, ServerSelector};
 
 use super::selection::Selection;
 use crate::content::audit::{Audit, StoredResult};
@@ -127,7 +127,7 @@ impl Ledger {
                             request
                                 .target
                                 .as_ref()
-                                .unwrap_or(servers.node(ServerOf::First)),
+                                .unwrap_or(servers.node(ServerSelector::First)),
                         );
                     }
                     (None, None)
@@ -168,7 +168,7 @@ impl Ledger {
             let kind = Kind::from(&request.kind);
             let server = || AgentName {
                 cluster: request.cluster.to_string(),
-                node: servers.node(ServerOf::First).to_string(),
+                node: servers.node(ServerSelector::First).to_string(),
             };
             settled
                 .fleet

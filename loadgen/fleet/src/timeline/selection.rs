@@ -68,7 +68,7 @@ impl Selection {
             let first = before + population.cluster_of(self.ranges[at].first);
             before += population.clusters();
             for (number, servers) in (first..).zip(&self.clusters[at]) {
-                if !operation.share.takes(number) {
+                if !operation.share.selects(number) {
                     continue;
                 }
                 let mut params = operation.params.clone();

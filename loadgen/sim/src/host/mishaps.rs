@@ -9,8 +9,8 @@ use agent_core::journal::StepRecord;
 use agent_core::pbx::task::Task;
 use agent_core::time::Monotonic;
 use protocol::endpoint::Endpoint;
-use scenario::fault::kind::{Disk, Moment, Task as TaskFault};
-use scenario::fault::{Fault, Site, Struck};
+use scenario::fault::kind::{Disk, Task as TaskFault, TaskPhase};
+use scenario::fault::{Fault, FaultSite, TriggeredFault};
 
 use super::{Defect, SimHost, ms, step};
 use crate::faults::{Doing, Exposed};
@@ -62,25 +62,30 @@ impl SimHost {
             ..Doing::default()
         };
         if matches!(task, Task::FetchProgram(_) | Task::FetchImage(_))
-            && self.struck(Site::Fetch, doing, now).is_some()
+            && self.struck(FaultSite::Fetch, doing, now).is_some()
         {
             let why = "the download's SHA-256 does not match the manifest";
             return Some(Mishap::Fails(why.to_owned()));
         }
-        let struck = self.struck(Site::Task, doing, now)?;
+        let struck = self.struck(FaultSite::Task, doing, now)?;
         match &struck.rule.fault {
             Fault::Task(TaskFault::Fails) => {
                 Some(Mishap::Fails("injected task failure".to_owned()))
             }
             Fault::Task(TaskFault::Repeats) => Some(Mishap::Repeats),
-            Fault::Crash(Moment::Before) => Some(Mishap::Crash(0)),
-            Fault::Crash(Moment::Inside) => Some(Mishap::Crash(1 + (struck.draw * 3.0) as u32)),
-            Fault::Crash(Moment::After) => Some(Mishap::Crash(u32::MAX)),
+            Fault::Crash(TaskPhase::Before) => Some(Mishap::Crash(0)),
+            Fault::Crash(TaskPhase::Inside) => Some(Mishap::Crash(1 + (struck.draw * 3.0) as u32)),
+            Fault::Crash(TaskPhase::After) => Some(Mishap::Crash(u32::MAX)),
             _ => None,
         }
     }
 
-    pub(super) fn struck(&self, site: Site, doing: Doing, now: Monotonic) -> Option<Struck> {
+    pub(super) fn struck(
+        &self,
+        site: FaultSite,
+        doing: Doing,
+        now: Monotonic,
+    ) -> Option<TriggeredFault> {
         let exposed = Exposed {
             node: &self.server.node,
             cluster: &self.server.cluster,
@@ -93,7 +98,7 @@ impl SimHost {
     /// # Errors
     /// In the system's words.
     pub fn takes_files(&self, now: Monotonic) -> Result<(), &'static str> {
-        let struck = self.struck(Site::File, Doing::default(), now);
+        let struck = self.struck(FaultSite::File, Doing::default(), now);
         match struck.map(|struck| struck.rule.fault.clone()) {
             Some(Fault::Disk(Disk::Full)) => Err("No space left on device (os error 28)"),
             Some(Fault::Disk(Disk::ReadOnly)) => Err("Read-only file system (os error 30)"),
@@ -108,12 +113,12 @@ impl SimHost {
             step: None,
         };
         self.defect() != Some(Defect::NeverSyncs)
-            && self.struck(Site::Departure, doing, now).is_none()
+            && self.struck(FaultSite::Departure, doing, now).is_none()
     }
 
     /// By how much longer than usual a start takes, in milliseconds: to be asked once for each.
     pub fn boot_delay_ms(&self, now: Monotonic) -> u64 {
-        let struck = self.struck(Site::Start, Doing::default(), now);
+        let struck = self.struck(FaultSite::Start, Doing::default(), now);
         struck.map_or(0, |struck| match &struck.rule.fault {
             Fault::BootDelay(cost) => ms(cost.at(struck.draw)),
             _ => 0,
@@ -122,9 +127,11 @@ impl SimHost {
 
     /// How far the wall clock is off beyond what it is by itself, in milliseconds.
     pub fn clock_off_ms(&self, now: Monotonic) -> i64 {
-        let struck = self.struck(Site::NodeClock, Doing::default(), now);
+        let struck = self.struck(FaultSite::NodeClock, Doing::default(), now);
         struck.map_or(0, |struck| match &struck.rule.fault {
-            Fault::NodeClock(clock) => clock.off_ms(now.as_ms().saturating_sub(struck.since_ms)),
+            Fault::NodeClock(clock) => {
+                clock.total_offset_ms(now.as_ms().saturating_sub(struck.since_ms))
+            }
             _ => 0,
         })
     }

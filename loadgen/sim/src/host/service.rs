@@ -6,7 +6,7 @@ use agent_core::pbx::k3s::DropIn;
 use agent_core::pbx::task::{Done, DropIns};
 use agent_core::time::Monotonic;
 use protocol::pbx::sync::ApiState;
-use scenario::fault::Site;
+use scenario::fault::FaultSite;
 
 use super::effects::{Effects, Undone};
 use super::{K3s, NO_BOOTSTRAP, NO_CONFIG, SimHost};
@@ -108,7 +108,7 @@ impl SimHost {
     /// What happens by itself: a k3s that was started serves once it is ready, and its kubelet reports.
     pub(super) fn pass_time(&mut self, now: Monotonic) -> ApiState {
         let coming_up = self.coming_up(now);
-        let is_api_down = self.struck(Site::Api, Doing::default(), now).is_some();
+        let is_api_down = self.struck(FaultSite::Api, Doing::default(), now).is_some();
         let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         cluster.pass_time(now);
         if is_api_down {

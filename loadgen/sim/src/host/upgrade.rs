@@ -6,7 +6,7 @@ use agent_core::pbx::boot::{Health, NodeFacts, Rollout};
 use agent_core::pbx::task::Done;
 use agent_core::time::Monotonic;
 use protocol::id::EntryName;
-use scenario::fault::Site;
+use scenario::fault::FaultSite;
 
 use super::effects::{Effects, Fall, Undone};
 use super::{K3s, KUBE_SYSTEM, SimHost, operation};
@@ -120,7 +120,10 @@ impl SimHost {
     /// The Deployments of `kube-system`, as they are now.
     pub(super) fn rollouts(&self, now: Monotonic) -> Vec<Rollout> {
         let is_sick = self.server.quirks.sick.contains(&self.slots.booted().entry)
-            || self.slots.is_on_trial() && self.struck(Site::Pods, Doing::default(), now).is_some();
+            || self.slots.is_on_trial()
+                && self
+                    .struck(FaultSite::Pods, Doing::default(), now)
+                    .is_some();
         let is_over = match self.k3s {
             K3s::Up { api_at } => api_at.plus_ms(self.server.costs.rollout_ms) <= now,
             K3s::Joining | K3s::Stopped => false,

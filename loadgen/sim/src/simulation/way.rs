@@ -142,7 +142,7 @@ fn unchunked(mut sent: &[u8]) -> Result<Option<Vec<u8>>, Outcome> {
 #[cfg(test)]
 mod tests {
     use scenario::Fault;
-    use scenario::fault::kind::{Bit, Cut, Framing, Http, Part, Slow};
+    use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
 
     use super::*;
 
@@ -163,7 +163,7 @@ mod tests {
         let slow = Slow {
             bytes: 1,
             every: Duration::from_secs(1),
-            part: Part::Body,
+            part: ResponsePart::Body,
         };
         // Its head, and each byte after a pause.
         let late = Way {

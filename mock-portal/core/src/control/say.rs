@@ -17,7 +17,7 @@ use protocol::problem::ProblemCode;
 use protocol::seal::SealingPublicKey;
 use protocol::sign::SigningPublicKey;
 use protocol::time::Timestamp;
-use scenario::fault::InForce;
+use scenario::fault::ActiveRule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -483,11 +483,11 @@ pub struct FaultView {
 }
 
 impl FaultView {
-    pub(super) fn of(held: &InForce, at_ms: u64) -> Self {
+    pub(super) fn of(held: &ActiveRule, at_ms: u64) -> Self {
         Self {
             id: held.id.0,
             name: held.rule.name.clone(),
-            in_force: !held.is_over(at_ms),
+            in_force: !held.is_expired(at_ms),
             struck: held.struck,
             age_ms: at_ms.saturating_sub(held.since_ms),
             rule: held.written.clone(),

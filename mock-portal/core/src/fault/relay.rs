@@ -76,7 +76,7 @@ impl Relay {
         &self.rules
     }
 
-    /// Lets rules match an agent by the scenario's names too; see [`scenario::fault::Board::alias`].
+    /// Lets rules match an agent by the scenario's names too; see [`scenario::fault::FaultRules::alias`].
     pub fn alias(&self, real: (&str, &str), alias: (&str, &str)) {
         self.rules.board().alias(real, alias);
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use flate2::{Compress, Compression, Crc, FlushCompress};
 use scenario::Fault;
-use scenario::fault::board::TakenBack;
-use scenario::fault::kind::{Bit, Cut, Framing, Http, Part, Slow};
+use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
+use scenario::fault::rules::ClearedFlag;
 
 use super::Strikes;
 
@@ -32,7 +32,7 @@ pub struct Script {
     flipped: Vec<Bit>,
     slow: Option<Slow>,
     ends: Vec<(Cut, End)>,
-    taken_back: Vec<TakenBack>,
+    taken_back: Vec<ClearedFlag>,
 }
 
 /// How a connection ends before its time.
@@ -69,7 +69,7 @@ impl Strikes {
 impl Script {
     /// Whether one of the rules was taken back: then nothing is held any more.
     pub fn is_over(&self) -> bool {
-        self.taken_back.iter().any(TakenBack::is_so)
+        self.taken_back.iter().any(ClearedFlag::is_set)
     }
 
     /// What the faults that have struck one request do to its answer on the wire; none if they do nothing there. Of several
@@ -129,7 +129,10 @@ impl Script {
             None => (Answer::new(answer), false),
         };
         let length = answer.length();
-        let ends = self.ends.iter().map(|(cut, end)| (cut.of(length), *end));
+        let ends = self
+            .ends
+            .iter()
+            .map(|(cut, end)| (cut.bytes_sent(length), *end));
         let ends = ends.filter(|(until, _)| *until < length);
         let broken = breaks.then_some((length, End::Close));
         Steps {
@@ -204,9 +207,9 @@ impl Steps {
         };
         let head = self.answer.head as u64;
         let part = match slow.part {
-            Part::All => 0..u64::MAX,
-            Part::Head => 0..head,
-            Part::Body => head..u64::MAX,
+            ResponsePart::All => 0..u64::MAX,
+            ResponsePart::Head => 0..head,
+            ResponsePart::Body => head..u64::MAX,
         };
         match self.at {
             at if at < part.start => part.start,
@@ -495,9 +498,9 @@ mod tests {
         let (head, body) = (HEAD.len(), BODY.len());
         // How many bytes come at a time.
         let rows = [
-            (Part::All, 60, vec![60, head + body - 60]),
-            (Part::Head, 60, vec![60, head - 60, body]),
-            (Part::Body, 4, vec![head, 4, 4, 1]),
+            (ResponsePart::All, 60, vec![60, head + body - 60]),
+            (ResponsePart::Head, 60, vec![60, head - 60, body]),
+            (ResponsePart::Body, 4, vec![head, 4, 4, 1]),
         ];
         for (part, bytes, expected) in rows {
             let slow = Fault::Slow(Slow { bytes, every, part });

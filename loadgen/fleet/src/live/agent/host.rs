@@ -95,7 +95,7 @@ pub(super) async fn life(
             }
         };
         let place = place.begun_late(began.saturating_sub(due));
-        let key = match home.kind.population.wrong_keys.takes(member.index) {
+        let key = match home.kind.population.wrong_keys.selects(member.index) {
             true => Some(WRONG_KEY),
             false => home.api_key.as_deref(),
         };

@@ -81,7 +81,7 @@ impl Coordinator {
         self.end().await;
         let scenario = Arc::clone(&self.scenario);
         let mut result = self.result(started_at).await;
-        let decision = scenario.judge_capacity(&mut result, capacity, judgements);
+        let decision = scenario.evaluate_capacity(&mut result, capacity, judgements);
         (result, decision)
     }
 }

@@ -208,7 +208,7 @@ impl Coordinator {
         let scenario = Arc::clone(&self.scenario);
         let skips = scenario.skips(&self.unavailable);
         let judge = |expected: &Expectation| {
-            let mut judgement = expected.judge_so_far(&evidence);
+            let mut judgement = expected.evaluate_so_far(&evidence);
             if let Some(skip) = skips.expectation(expected, true) {
                 skip.apply(&mut judgement);
             }

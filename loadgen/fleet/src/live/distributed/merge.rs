@@ -71,7 +71,7 @@ pub fn merge(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), String
     }
     let scenario = Scenario::of_run(&merged.run)
         .map_err(|it| format!("cannot read the results' scenario: {it}"))?;
-    let decision = scenario.judge(&mut merged);
+    let decision = scenario.evaluate(&mut merged);
     Ok((merged, decision))
 }
 

@@ -103,7 +103,7 @@ impl ControlClient {
             call(
                 "PUT",
                 format!("/sites/{site}"),
-                request.spec.described(site.0),
+                request.spec.to_json(site.0),
             )
         });
         self.send_all(calls, |response| field(&response.success()?, "tag"))

@@ -1,7 +1,7 @@
-//! A scenario as it is written: the form of the file, key by key.
+//! The scenario file as parsed, before validation across fields.
 //!
-//! The comments here are what the JSON Schema says to an editor. What the values mean for a run, the modules of the valid
-//! types say.
+//! The doc comments in the macros are the descriptions in the JSON Schema. The modules of the
+//! validated types explain how a run uses the values.
 
 use protocol::endpoint::Endpoint;
 use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
@@ -16,44 +16,44 @@ use record::timeline::Capability;
 use crate::expect::{Headcount, Time};
 use crate::fault::{Injection, Profile};
 use crate::form::leaf::{
-    ByName, ByWord, Count, JsonTable, Name, Percentile, Positive, Rate, Ratio, Span,
+    ByKeyword, ByName, Count, JsonTable, Name, Percentile, Positive, Rate, Ratio, Span,
 };
-use crate::form::{At, choice, form};
+use crate::form::{Located, choice, form};
 use crate::node::{Cost, Spread};
 use crate::portal::ClearText;
 use crate::share::Share;
-use crate::timeline::{Condition, Defect, ServerOf};
+use crate::timeline::{Condition, Defect, ServerSelector};
 
-/// How many there may be of something that a run counts.
+/// A non-negative count.
 pub(crate) type Number = Count<0, { i64::MAX }>;
 
 form! {
-    /// A scenario: what a run does, and what is expected of it.
+    /// A scenario: the agents, the timeline and the expectations of a run.
     pub(crate) struct Scenario {
-        /// Its name.
+        /// The scenario's name.
         name: Name, required;
         /// A one-sentence description.
         about: String, optional;
         /// Seed for the random number generator. Default 1.
         seed: Number, optional;
-        /// How long it runs.
+        /// The duration of the run.
         duration: Positive, required;
         /// The initial period excluded from evaluation, except for counts and fleet statistics. Default 0s.
         warm_up: Span, optional;
         /// Required invariants, by name or number. One that is never checked makes the verdict NO_DATA. Default: those of
         /// `pacing`, `no-secret-leak` and `unique-signatures` that apply (see `loadgen explain`).
-        referees: Vec<At<crate::referees::RefereeNumber>>, optional;
+        referees: Vec<Located<crate::invariants::InvariantId>>, optional;
         /// Capabilities that an external target may lack. Steps and expectations that need them are skipped, and the run can
         /// still pass. Default none: anything skipped makes the verdict NO_DATA.
-        optional: Vec<At<Capability>>, optional;
+        optional: Vec<Located<Capability>>, optional;
         /// The groups of agents.
-        population: Vec<At<Population>>, required;
+        population: Vec<Located<Population>>, required;
         /// Settings of the embedded portal.
         portal: Portal, optional;
         /// Actions during the run.
-        timeline: Vec<At<Entry>>, optional;
+        timeline: Vec<Located<Entry>>, optional;
         /// The expectations that decide the verdict.
-        expect: Vec<At<Expect>>, required;
+        expect: Vec<Located<Expect>>, required;
         /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
         generator: Generator, optional;
     }
@@ -62,17 +62,18 @@ form! {
 form! {
     /// Agents of one kind.
     pub(crate) struct Population {
-        /// Its name, unique in the scenario. Its nodes are called NAME-1, NAME-2 and so on, their clusters clu_NAME-1 and so on.
+        /// A name that is unique in the scenario. Nodes are named NAME-1, NAME-2 and so on, and
+        /// their clusters clu_NAME-1 and so on.
         name: Name, required;
         /// The agents' protocol. Default pbx.
         protocol: Protocol, optional;
-        /// How many agents it has.
+        /// The number of agents.
         count: Count<1, 1_000_000>, required;
         /// Servers that share one cluster. Default 1.
         servers_per_cluster: Count<1, 100>, optional;
         /// Labels that fault rules can select, such as {role = "edge"}.
         labels: ByName<String>, optional;
-        /// When its agents begin. Default all at once.
+        /// When the agents start. Default: all at once.
         arrival: Arrival, optional;
         /// The time scale of agent-side durations: 0.2 is five times real speed. Protocol limits do not scale. Default 1.
         tempo: Ratio, optional;
@@ -80,13 +81,13 @@ form! {
         wrong_keys: Share, optional;
         /// The share of nodes that booted an image other than their token's (ENR-8). `pbx` only. Default 0.
         wrong_images: Share, optional;
-        /// The simulated nodes under its agents.
+        /// The model of the simulated nodes.
         node: NodeModel, optional;
     }
 }
 
 choice! {
-    /// When agents begin.
+    /// When agents start.
     pub(crate) enum Arrival {
         words {
             /// All at the start.
@@ -95,8 +96,8 @@ choice! {
         tables {
             /// Start at a constant rate.
             Ramp(Ramp) = "ramp";
-            /// Stage after stage; the counts add up to the population's, or the shares to 1.
-            Stages(Vec<At<Stage>>) = "stages";
+            /// Consecutive stages. The counts add up to the population's, or the shares to 1.
+            Stages(Vec<Located<Stage>>) = "stages";
         }
     }
 }
@@ -112,11 +113,11 @@ form! {
 form! {
     /// A stage of an arrival.
     pub(crate) struct Stage {
-        /// How many agents begin in it.
+        /// The number of agents that start in this stage.
         count: Count<1, 1_000_000>, optional;
-        /// Which share of the population's agents begins in it.
+        /// The share of the population's agents that start in this stage.
         share: Share, optional;
-        /// How long it takes; 0s for all at once.
+        /// The stage's duration; 0s starts all at once.
         over: Span, required;
     }
 }
@@ -124,15 +125,15 @@ form! {
 form! {
     /// The simulated nodes of a population. A cost is a duration, or {uniform = ["1s", "3s"]}.
     pub(crate) struct NodeModel {
-        /// From power on, or from a crash, to the agent's start.
+        /// The time from power-on or a crash until the agent starts.
         boot_time: Cost, optional;
         /// The duration of each host task outside operations. Default: typical for a small server.
         task_cost: Cost, optional;
         /// Durations of operation steps, by name. Default: typical for a small server.
-        step_cost: ByWord<Step, Cost>, optional;
+        step_cost: ByKeyword<Step, Cost>, optional;
         /// The failure rate of operation steps, by name.
-        failure_share: ByWord<Step, Share>, optional;
-        /// How far the clock is off, in milliseconds, or {uniform = [-500, 500]}.
+        failure_share: ByKeyword<Step, Share>, optional;
+        /// The clock offset in milliseconds, or {uniform = [-500, 500]}.
         clock_offset_ms: Spread, optional;
         /// The clock drift in parts per million.
         clock_drift_ppm: Spread, optional;
@@ -158,7 +159,7 @@ form! {
 }
 
 form! {
-    /// The site of an agent that checks in: each has one to itself.
+    /// The site of a check-in agent. Each agent has its own.
     pub(crate) struct Site {
         /// The number of HTTP services. Default 3.
         services: Count<0, 10_000>, optional;
@@ -168,7 +169,8 @@ form! {
 }
 
 form! {
-    /// A document: the state that nodes should have. Secrets in clear; the portal seals them.
+    /// A document: the desired state of the nodes. Secrets are plain text, and the portal seals
+    /// them.
     pub(crate) struct Document {
         /// The release that the nodes are to run.
         release: ReleaseVersion, required;
@@ -181,7 +183,7 @@ form! {
         /// The cluster's secrets. Default: canary values that differ for each cluster and document, and must appear in no output.
         secrets: Secrets, optional;
         /// Add-ons. Default none.
-        addons: Vec<At<Addon>>, optional;
+        addons: Vec<Located<Addon>>, optional;
     }
 }
 
@@ -201,7 +203,7 @@ form! {
     /// When k3s may be restarted.
     pub(crate) struct MaintenanceWindow {
         /// The days on which it begins.
-        days: Vec<At<Weekday>>, required;
+        days: Vec<Located<Weekday>>, required;
         /// When it begins, as HH:MM.
         start: TimeOfDay, required;
         /// How long it is, in minutes.
@@ -224,13 +226,13 @@ form! {
 form! {
     /// A bucket and its keys.
     pub(crate) struct S3 {
-        /// Its URL.
+        /// The endpoint URL.
         endpoint: String, required;
-        /// Its region.
+        /// The bucket's region.
         region: String, required;
-        /// Its name.
+        /// The bucket's name.
         bucket: String, required;
-        /// The folder in it.
+        /// The key prefix within the bucket.
         folder: String, required;
         /// The access key.
         access_key: ClearText, required;
@@ -242,9 +244,9 @@ form! {
 form! {
     /// An add-on.
     pub(crate) struct Addon {
-        /// Its name in the release.
+        /// The add-on's name in the release.
         name: AddonName, required;
-        /// Whether it is on. Default true.
+        /// Whether the add-on is enabled. Default true.
         enabled: bool, optional;
         /// Options for its template.
         options: JsonTable, optional;
@@ -253,7 +255,8 @@ form! {
     }
 }
 
-/// A moment, or a condition, and what happens then. Not a [`form!`]: its key `do` is a word of Rust.
+/// A time or condition, and the action that it triggers. It cannot use [`form!`], because its key
+/// `do` is a Rust keyword.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(crate) at: crate::form::Slot<Span>,
@@ -305,20 +308,20 @@ form! {
         /// The clusters of this population. Default all.
         population: Name, optional;
         /// The server of each cluster that is to run it: first or last. Default the portal's choice.
-        target: ServerOf, optional;
+        target: ServerSelector, optional;
         /// For kinds with a `node` parameter, that server: first or last.
-        node: ServerOf, optional;
+        node: ServerSelector, optional;
         /// The user's consent, required for `diag.collect`.
         consent: Consent, optional;
     }
 }
 
 form! {
-    /// Who agreed to an operation.
+    /// A user's consent to an operation.
     pub(crate) struct Consent {
-        /// The person.
+        /// The consenting user.
         by: String, required;
-        /// What the person agreed to.
+        /// The statement that the user agreed to.
         text: String, required;
     }
 }
@@ -344,7 +347,7 @@ form! {
 form! {
     /// Restarts the portal.
     pub(crate) struct Restart {
-        /// Whether it keeps its state.
+        /// Whether the portal keeps its state.
         with_data: bool, required;
     }
 }
@@ -352,14 +355,14 @@ form! {
 form! {
     /// A release to publish.
     pub(crate) struct Release {
-        /// Its version.
+        /// The release version.
         version: ReleaseVersion, required;
-        /// The agent's version in it.
+        /// The agent's version in the release.
         agent_version: AgentVersion, required;
         /// Its rollback floor. Default: the highest so far.
         floor: Number, optional;
         /// The add-ons that it has. Default none.
-        addons: Vec<At<AddonName>>, optional;
+        addons: Vec<Located<AddonName>>, optional;
         /// A defect of its agent binary. Default none.
         defect: Defect, optional;
     }
@@ -591,7 +594,7 @@ form! {
 }
 
 form! {
-    /// How many agents have updated themselves to a version, and it stayed: none that was put back counts.
+    /// The number of agents that updated to a version and did not roll back.
     pub(crate) struct Updated {
         /// The agent's version.
         to: AgentVersion, required;
@@ -609,7 +612,7 @@ form! {
 }
 
 form! {
-    /// How many results of operations the portal has exactly once: none is lost, none told twice.
+    /// The number of operation results that reach the portal exactly once.
     pub(crate) struct Results {
         /// The number of finished operations, or "all".
         once: Headcount, required;
@@ -695,7 +698,7 @@ form! {
 }
 
 form! {
-    /// A part of the run in which nothing happens.
+    /// The baseline period for the mean rate.
     pub(crate) struct Steady {
         /// The start, in whole seconds. Default: the end of the warm-up.
         from: Span, optional;
@@ -716,7 +719,7 @@ form! {
     }
 }
 
-impl crate::form::Written for Entry {
+impl crate::form::FromToml for Entry {
     fn read(node: &crate::form::Node<'_>, reader: &mut crate::form::Reader) -> Option<Self> {
         let table = crate::form::Table::open(node, &["at", "once", "do"], reader)?;
         Some(Entry {

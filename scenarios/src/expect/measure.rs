@@ -1,8 +1,8 @@
-//! What came of an expectation, and where it broke.
+//! Computes the measured value of an expectation, and locates its violation.
 //!
-//! Requests are judged by what was counted exactly, of a part of the run as of all of it. What the fleet is in each second, and
-//! the second in which something broke, is told by what is kept by the second. A request belongs to the part of the run, and to
-//! the second, in which it ended.
+//! Request metrics use exact counts, for a time range as well as for the whole run. Agent states
+//! and the time of a violation come from the per-second series. A request belongs to the time range
+//! and the second in which it ended.
 
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ use record::series::Gauge;
 use record::statistics::Peak;
 use record::worst::WorstAgents;
 
-use super::chance::BusiestSecond;
+use super::significance::BusiestSecond;
 use super::{Evidence, Expected, Limit, PeakLimit, Time};
 
 impl Expected {
-    /// What came; none without data.
-    pub(super) fn figure(&self, evidence: &Evidence<'_>) -> Option<Quantity> {
+    /// The measured value, or `None` without data.
+    pub(super) fn measure(&self, evidence: &Evidence<'_>) -> Option<Quantity> {
         let fleet = evidence.fleet;
         match self {
             Expected::Latency {
@@ -39,24 +39,24 @@ impl Expected {
                 ..
             } => {
                 let durations = durations(self.samples(evidence)?, *of, *endpoint, *outcome);
-                let figure = percentile_against(&durations, *percentile, (*at_most).into());
-                figure.map(Quantity::Micros)
+                let value = percentile_against(&durations, *percentile, (*at_most).into());
+                value.map(Quantity::Micros)
             }
-            Expected::Count { during, .. } if during.is_all() => {
-                let ended = self.line(evidence).ended;
-                let figure = self.figure_of(&ended, evidence.window);
-                figure.or_else(|| self.none_ends(evidence))
+            Expected::Count { during, .. } if during.is_unbounded() => {
+                let outcomes = self.request_counters(evidence).ended;
+                let value = self.measure_outcomes(&outcomes, evidence.window);
+                value.or_else(|| self.zero_if_started(evidence))
             }
             Expected::Count { .. }
             | Expected::Share { .. }
             | Expected::Throughput { .. }
             | Expected::Retries { .. } => {
-                let ended = ended(self.samples(evidence)?, self.endpoint());
-                let figure = self.figure_of(&ended, self.window(evidence.window));
-                figure.or_else(|| self.none_ends(evidence))
+                let outcomes = outcome_counts(self.samples(evidence)?, self.endpoint());
+                let value = self.measure_outcomes(&outcomes, self.window(evidence.window));
+                value.or_else(|| self.zero_if_started(evidence))
             }
             Expected::Peak { .. } | Expected::Agents { .. } => {
-                self.figure_in(self.window(evidence.window), evidence)
+                self.measure_in_series(self.window(evidence.window), evidence)
             }
             Expected::Enrolled { .. } => {
                 (fleet.agents > 0).then_some(Quantity::Count(fleet.enrolled))
@@ -73,24 +73,24 @@ impl Expected {
             Expected::SyncDeficit { .. } => self.syncs(evidence)?.deficit().map(Quantity::Share),
             Expected::Updated { to, .. } => {
                 let updated = fleet.updated.get(to.as_str());
-                // Nobody has tried: that breaks what asks for some, and shows nothing of what asks for none.
-                let none = Quantity::Count(0);
-                let is_broken = fleet.agents > 0 && !self.bound(evidence).holds(none);
+                // If no agent tried to update, a minimum fails, but a maximum has no data.
+                let zero = Quantity::Count(0);
+                let is_violated = fleet.agents > 0 && !self.bound(evidence).holds(zero);
                 updated
                     .map(|updated| Quantity::Count(*updated))
-                    .or(is_broken.then_some(none))
+                    .or(is_violated.then_some(zero))
             }
             Expected::Operations { kind, state, .. } => {
-                let stand = &fleet.operations[Kind::from(kind)];
-                (stand.total() > 0).then(|| Quantity::Count(stand[*state]))
+                let states = &fleet.operations[Kind::from(kind)];
+                (states.total() > 0).then(|| Quantity::Count(states[*state]))
             }
             Expected::Results { .. } => {
                 (fleet.results.total() > 0).then_some(Quantity::Count(fleet.results.once))
             }
             Expected::Recovery { after, within, .. } => {
                 let recovery = evidence.recovery(*after)?;
-                let back = recovery.share_within((*within).into());
-                back.map(Quantity::Share)
+                let recovered = recovery.share_within((*within).into());
+                recovered.map(Quantity::Share)
             }
             Expected::DuplicateIdentities { .. } => {
                 let has_enrolled =
@@ -101,9 +101,9 @@ impl Expected {
         }
     }
 
-    /// What is held against it.
+    /// The limit to compare the measured value with.
     pub(super) fn bound(&self, evidence: &Evidence<'_>) -> Bound {
-        let whole = self.whole(evidence).unwrap_or(0);
+        let total = self.total(evidence).unwrap_or(0);
         match self {
             Expected::Latency { at_most, .. } | Expected::Staleness { at_most, .. } => {
                 Bound::AtMost(Quantity::Micros((*at_most).into()))
@@ -116,16 +116,16 @@ impl Expected {
             Expected::Enrolled { limit }
             | Expected::Operations { limit, .. }
             | Expected::Updated { limit, .. } => {
-                limit.map(|head| Quantity::Count(head.of(whole))).bound()
+                limit.map(|head| Quantity::Count(head.of(total))).bound()
             }
-            Expected::Results { once } => Bound::Exactly(Quantity::Count(once.of(whole))),
+            Expected::Results { once } => Bound::Exactly(Quantity::Count(once.of(total))),
             Expected::Convergence { share, .. } | Expected::Recovery { share, .. } => {
                 Bound::AtLeast(Quantity::Share(share.get()))
             }
             Expected::SyncDeficit { at_most, .. } => Bound::AtMost(Quantity::Share(at_most.get())),
             Expected::Retries { at_most, .. } => Bound::AtMost(Quantity::Ratio(*at_most)),
             Expected::Peak { at_most, .. } => {
-                let allowed = self.busiest(evidence).map(BusiestSecond::with_chance);
+                let allowed = self.peak_limit(evidence).map(BusiestSecond::with_allowance);
                 Bound::AtMost(match at_most {
                     PeakLimit::Times(times, _) => Quantity::Ratio(allowed.unwrap_or(*times)),
                     PeakLimit::OfFleet(share) => {
@@ -137,38 +137,44 @@ impl Expected {
         }
     }
 
-    /// Of how many its figure is a part.
-    pub(super) fn whole(&self, evidence: &Evidence<'_>) -> Option<u64> {
+    /// The total, for values that are reported as "N of total".
+    pub(super) fn total(&self, evidence: &Evidence<'_>) -> Option<u64> {
         match self {
             Expected::Enrolled { .. } => Some(evidence.agents),
             Expected::Updated { .. } => Some(evidence.updatable),
             Expected::Operations { kind, .. } => {
                 Some(evidence.fleet.operations[Kind::from(kind)].total())
             }
-            Expected::Results { .. } => Some(evidence.results_due()),
+            Expected::Results { .. } => Some(evidence.expected_results()),
             _ => None,
         }
     }
 
-    /// Where it broke, if it did: the first second that breaks the bound by itself, or the agents that break it.
-    pub(super) fn broke(&self, bound: &Bound, evidence: &Evidence<'_>) -> Option<ViolationDetails> {
+    /// Locates a violation: the first second that violates `bound` on its own, or the agents
+    /// responsible.
+    pub(super) fn locate_violation(
+        &self,
+        bound: &Bound,
+        evidence: &Evidence<'_>,
+    ) -> Option<ViolationDetails> {
         let (series, fleet) = (evidence.series, evidence.fleet);
         let window = self.window(evidence.window);
-        let breaks = |step: &Window| {
-            let figure = self.figure_in(*step, evidence);
-            figure.is_some_and(|figure| !bound.holds(figure))
+        let violates = |step: &Window| {
+            let value = self.measure_in_series(*step, evidence);
+            value.is_some_and(|value| !bound.holds(value))
         };
-        // Where there may be some, the first one has broken nothing yet.
-        let first = |agents: &WorstAgents, allowed: u64| {
+        // If the limit tolerates some offenders, the first one does not mark the time of the
+        // violation.
+        let first_violation = |agents: &WorstAgents, allowed: u64| {
             (agents.since()).filter(|_| bound.limit() == Quantity::Count(allowed))
         };
         let step = match self {
             Expected::Enrolled { .. } => {
                 return match bound.limit() {
-                    Quantity::Count(due) if fleet.enrolled < due => {
+                    Quantity::Count(required) if fleet.enrolled < required => {
                         ViolationDetails::from_agents(&fleet.not_enrolled)
                     }
-                    // Too many are: that is nobody's fault.
+                    // Too many agents enrolled, so there are no offenders.
                     _ => None,
                 };
             }
@@ -180,90 +186,99 @@ impl Expected {
                 return ViolationDetails::new(Some((*after + *within).into()), late);
             }
             Expected::DuplicateIdentities { .. } => {
-                return ViolationDetails::new(first(&fleet.doubled, 0), who(&fleet.doubled));
+                return ViolationDetails::new(
+                    first_violation(&fleet.doubled, 0),
+                    names_and_count(&fleet.doubled),
+                );
             }
-            // A sum over all that is judged, which no moment breaks by itself.
+            // The deficit is a sum over the window, so the violation has no single time.
             Expected::SyncDeficit { .. } => {
                 return ViolationDetails::from_agents(&self.syncs(evidence)?.missing);
             }
             Expected::Results { .. } => return ViolationDetails::from_agents(&fleet.not_once),
             Expected::Operations { kind, state, .. } => {
-                let ends = &fleet.unsuccessful[Kind::from(kind)];
-                return match (state, short_of(bound, self.figure(evidence)?)) {
-                    (OperationEnd::Succeeded, Some(short)) => {
+                let end_states = &fleet.unsuccessful[Kind::from(kind)];
+                return match (state, shortfall_of(bound, self.measure(evidence)?)) {
+                    (OperationEnd::Succeeded, Some(shortfall)) => {
                         let mut all = WorstAgents::default();
-                        ends.iter().for_each(|(_, agents)| all.add(agents));
-                        let due = self.whole(evidence)?;
-                        ViolationDetails::new(first(&all, due), (all.names(), short))
+                        end_states.iter().for_each(|(_, agents)| all.add(agents));
+                        let required = self.total(evidence)?;
+                        ViolationDetails::new(
+                            first_violation(&all, required),
+                            (all.names(), shortfall),
+                        )
                     }
-                    // Nobody is to blame for an operation that went well, or did not go as badly as it should.
+                    // There are no offenders if too many operations succeeded or too few failed.
                     (OperationEnd::Succeeded, None) | (_, Some(_)) => None,
-                    (_, None) => ViolationDetails::new(first(&ends[*state], 0), who(&ends[*state])),
+                    (_, None) => ViolationDetails::new(
+                        first_violation(&end_states[*state], 0),
+                        names_and_count(&end_states[*state]),
+                    ),
                 };
             }
             Expected::Updated { to, .. } => {
-                let short = short_of(bound, self.figure(evidence)?)?;
+                let shortfall = shortfall_of(bound, self.measure(evidence)?)?;
                 let others = fleet.not_updated.get(to.as_str())?;
-                return ViolationDetails::new(others.since(), (others.names(), short));
+                return ViolationDetails::new(others.since(), (others.names(), shortfall));
             }
-            // The one in which they became too many.
+            // Find the bucket in which the count exceeded the limit.
             Expected::Count {
                 endpoint,
                 outcome,
-                limit: Limit::AtMost(most) | Limit::Exactly(most),
+                limit: Limit::AtMost(max) | Limit::Exactly(max),
                 ..
             } => {
                 let mut sum = 0;
                 series.steps(window).find(|step| {
                     sum += series.ended_during(*step, *endpoint)[*outcome];
-                    sum > *most
+                    sum > *max
                 })
             }
-            // By the second only the durations of successes are kept.
+            // The time series has the latencies of successes only.
             Expected::Latency { outcome, .. } if *outcome != Outcome::Ok => None,
-            Expected::Latency { .. } => series.latencies().steps(window).find(breaks),
+            Expected::Latency { .. } => series.latencies().steps(window).find(violates),
             Expected::Peak { .. } => {
-                let busiest = self.busiest(evidence)?;
-                let most = busiest.with_chance() * busiest.of * series.width_seconds() as f64;
+                let peak = self.peak_limit(evidence)?;
+                let max = peak.with_allowance() * peak.baseline * series.width_seconds() as f64;
                 series
                     .steps(window)
-                    .find(|step| series.started_during(*step) as f64 > most)
+                    .find(|step| series.started_during(*step) as f64 > max)
             }
             Expected::Share { .. }
             | Expected::Throughput { .. }
             | Expected::Agents { .. }
-            | Expected::Retries { .. } => series.steps(window).find(breaks),
+            | Expected::Retries { .. } => series.steps(window).find(violates),
             Expected::Count { .. } => None,
         };
-        // Where there are too few of them, whoever sent some is not to blame.
-        let too_few = short_of(bound, self.figure(evidence)?);
+        // If the count is too low, the agents that contributed to it are not offenders.
+        let too_few = shortfall_of(bound, self.measure(evidence)?);
         let offenders = self.offenders(evidence).filter(|_| too_few.is_none());
         let at = step.map(|step| step.from);
-        // What is not kept by the second is known of whoever did it.
+        // If the time series cannot locate the violation, use the offenders' timestamp.
         let at = at.or(offenders.and_then(WorstAgents::since));
-        ViolationDetails::new(at, offenders.map_or_else(Default::default, who))
+        ViolationDetails::new(at, offenders.map_or_else(Default::default, names_and_count))
     }
 
-    /// The agents that did what it does not want.
+    /// The agents that violated the expectation.
     fn offenders<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WorstAgents> {
         let now = evidence.window.until;
-        let unwanted = self.unwanted(evidence.window)?;
+        let criterion = self.violation_criterion(evidence.window)?;
         let mut offenders = evidence.fleet.unwanted.iter();
-        let offenders = offenders.find(|offenders| offenders.of.truncated_at(now) == unwanted)?;
+        let offenders = offenders.find(|offenders| offenders.of.truncated_at(now) == criterion)?;
         Some(&offenders.agents)
     }
 
-    /// What it does not want of single agents, where so much of the run is judged; none where it is about something else, or asks
-    /// for more of it.
-    pub(crate) fn unwanted(&self, judged: Window) -> Option<ViolationRule> {
-        let what = match *self {
+    /// The per-agent behaviour that violates the expectation, given the measurement `window`.
+    /// `None` if violations cannot be attributed to agents, as with a minimum count.
+    pub(crate) fn violation_criterion(&self, window: Window) -> Option<ViolationRule> {
+        let kind = match *self {
             Expected::Latency {
                 of,
                 outcome,
                 at_most,
                 ..
             } => match of {
-                // That is the generator's.
+                // Lateness is caused by the generator.
                 Time::Lateness => return None,
                 Time::Connect => ViolationKind::Connect(at_most.into()),
                 Time::Service => ViolationKind::Service(outcome, at_most.into()),
@@ -290,7 +305,7 @@ impl Expected {
             _ => return None,
         };
         let during = match self {
-            _ if !self.during().is_all() => Period::Part(self.window(judged)),
+            _ if !self.during().is_unbounded() => Period::Part(self.window(window)),
             Expected::Count { .. } | Expected::Staleness { .. } | Expected::Convergence { .. } => {
                 Period::Run
             }
@@ -298,14 +313,14 @@ impl Expected {
         };
         Some(ViolationRule {
             endpoint: self.endpoint(),
-            what,
+            what: kind,
             during,
         })
     }
 
-    /// What came in a part of the run, from what is kept by the second; none without data.
-    fn figure_in(&self, window: Window, evidence: &Evidence<'_>) -> Option<Quantity> {
-        // All of it may lie in the warm-up.
+    /// The measured value in `window` according to the time series, or `None` without data.
+    fn measure_in_series(&self, window: Window, evidence: &Evidence<'_>) -> Option<Quantity> {
+        // The window is empty if it is entirely within the warm-up.
         if window.from >= window.until {
             return None;
         }
@@ -317,19 +332,19 @@ impl Expected {
                 at_most,
                 ..
             } => {
-                let kept = match of {
+                let metric = match of {
                     Time::Lateness => LatencyKind::Lateness,
                     Time::Service => LatencyKind::Service(*endpoint),
                     Time::Response => LatencyKind::Response(*endpoint),
                     Time::Connect => return None,
                 };
                 let latencies = evidence.series.latencies();
-                let figure = latencies.quantile(kept, window, percentile / 100.0)?;
+                let value = latencies.quantile(metric, window, percentile / 100.0)?;
                 let limit = Micros::from(*at_most);
-                // What cannot be told apart from the limit keeps it.
-                Some(Quantity::Micros(match are_distinguishable(figure, limit) {
-                    true => figure,
-                    false => figure.min(limit),
+                // A value that the series cannot distinguish from the limit passes.
+                Some(Quantity::Micros(match are_distinguishable(value, limit) {
+                    true => value,
+                    false => value.min(limit),
                 }))
             }
             Expected::Peak { at_most, .. } => {
@@ -342,7 +357,7 @@ impl Expected {
                     }
                 }
             }
-            // Nobody has a document where none was ever set.
+            // No agent can converge if no document was ever set.
             Expected::Agents {
                 state: Gauge::Converged,
                 ..
@@ -356,46 +371,55 @@ impl Expected {
                 worst.map(Quantity::Share)
             }
             _ => {
-                let ended = evidence.series.ended_during(window, self.endpoint());
-                let figure = self.figure_of(&ended, window);
-                figure.or_else(|| self.none_ends(evidence))
+                let outcomes = evidence.series.ended_during(window, self.endpoint());
+                let value = self.measure_outcomes(&outcomes, window);
+                value.or_else(|| self.zero_if_started(evidence))
             }
         }
     }
 
-    /// What it comes to by how requests ended in a part of the run; none where none has, or where it is of something else.
-    fn figure_of(&self, ended: &ByLabel<Outcome, u64>, window: Window) -> Option<Quantity> {
-        // What the end of the run cut off has not ended by itself.
-        let all = ended.total() - ended[Outcome::Aborted];
-        let succeeded = ended.iter().filter(|(outcome, _)| outcome.is_success());
+    /// Computes the measured value from the outcome counts in `window`. `None` if no request ended,
+    /// or if the expectation does not measure outcomes.
+    fn measure_outcomes(
+        &self,
+        outcomes: &ByLabel<Outcome, u64>,
+        window: Window,
+    ) -> Option<Quantity> {
+        // Requests aborted by the end of the run have no real outcome.
+        let completed = outcomes.total() - outcomes[Outcome::Aborted];
+        let succeeded = outcomes.iter().filter(|(outcome, _)| outcome.is_success());
         let succeeded: u64 = succeeded.map(|(_, count)| count).sum();
         match self {
-            // "None of these" is only shown where some could have come.
+            // A count of zero is meaningful only if some requests ended.
             Expected::Count { outcome, .. } => {
-                (ended.total() > 0).then(|| Quantity::Count(ended[*outcome]))
+                (outcomes.total() > 0).then(|| Quantity::Count(outcomes[*outcome]))
             }
-            Expected::Share { outcome, .. } => {
-                (all > 0).then(|| Quantity::Share(ended[*outcome] as f64 / all as f64))
-            }
-            // Where none has ended, `none_ends` knows whether any could have.
-            Expected::Throughput { .. } if all > 0 => {
+            Expected::Share { outcome, .. } => (completed > 0)
+                .then(|| Quantity::Share(outcomes[*outcome] as f64 / completed as f64)),
+            // `zero_if_started` handles the case in which no request ended.
+            Expected::Throughput { .. } if completed > 0 => {
                 window.rate(succeeded).map(Quantity::PerSecond)
             }
             Expected::Retries { at_most, .. } => {
-                // Where none has succeeded yet, the first that does takes one request more: that may be too many already, and is
-                // never few enough.
-                let requests = if succeeded == 0 { all + 1 } else { all };
+                // Without a success, the first one needs at least one more request. That lower
+                // bound can prove a failure, but never a pass.
+                let requests = if succeeded == 0 {
+                    completed + 1
+                } else {
+                    completed
+                };
                 let ratio = requests as f64 / succeeded.max(1) as f64;
-                let is_known = succeeded > 0 || (all > 0 && ratio > *at_most);
+                let is_known = succeeded > 0 || (completed > 0 && ratio > *at_most);
                 is_known.then_some(Quantity::Ratio(ratio))
             }
             _ => None,
         }
     }
 
-    /// Where requests are asked for and none ends: that is none, if the run ever called there.
-    fn none_ends(&self, evidence: &Evidence<'_>) -> Option<Quantity> {
-        let none = match self {
+    /// For a minimum count or rate without completed requests: zero, provided that the run started
+    /// any such request.
+    fn zero_if_started(&self, evidence: &Evidence<'_>) -> Option<Quantity> {
+        let zero = match self {
             Expected::Throughput {
                 limit: Limit::AtLeast(_) | Limit::Exactly(_),
                 ..
@@ -406,31 +430,31 @@ impl Expected {
             } => Quantity::Count(0),
             _ => return None,
         };
-        (self.line(evidence).started > 0).then_some(none)
+        (self.request_counters(evidence).started > 0).then_some(zero)
     }
 
-    /// Where all of the requests went that it is about.
-    fn line(&self, evidence: &Evidence<'_>) -> EndpointCounters {
+    /// The request counters of the expectation's endpoint, or their total.
+    fn request_counters(&self, evidence: &Evidence<'_>) -> EndpointCounters {
         match self.endpoint() {
             Some(endpoint) => evidence.account.endpoint(endpoint).clone(),
             None => evidence.account.total(),
         }
     }
 
-    /// The busiest second of a part of the run.
+    /// The busiest second in `window`.
     fn peak(&self, window: Window, evidence: &Evidence<'_>) -> Option<Peak> {
         let steady = match self {
             Expected::Peak {
                 at_most: PeakLimit::Times(_, steady),
                 ..
-            } => steady.of(evidence.window),
+            } => steady.resolve(evidence.window),
             _ => window,
         };
         Peak::of(window, steady, evidence.series)
     }
 
-    /// What a limit on a busiest second comes to; none without data, and for what is about no second.
-    pub(super) fn busiest(&self, evidence: &Evidence<'_>) -> Option<BusiestSecond> {
+    /// The limit on the busiest second. `None` without data, or if this is not a peak expectation.
+    pub(super) fn peak_limit(&self, evidence: &Evidence<'_>) -> Option<BusiestSecond> {
         let Expected::Peak { at_most, .. } = self else {
             return None;
         };
@@ -438,16 +462,16 @@ impl Expected {
         Some(match at_most {
             PeakLimit::Times(times, _) => BusiestSecond {
                 limit: *times,
-                of: peak.mean_per_second,
+                baseline: peak.mean_per_second,
             },
             PeakLimit::OfFleet(share) => BusiestSecond {
                 limit: share.get(),
-                of: evidence.remaining_agents() as f64,
+                baseline: evidence.remaining_agents() as f64,
             },
         })
     }
 
-    /// Whose requests it is about; those of all endpoints if none is named.
+    /// The endpoint that is measured. `None` means all.
     pub(super) fn endpoint(&self) -> Option<Endpoint> {
         match self {
             Expected::Latency { endpoint, .. }
@@ -460,67 +484,70 @@ impl Expected {
         }
     }
 
-    /// The part of the run that its figure is of, where so much of it is judged.
-    pub(super) fn window(&self, judged: Window) -> Window {
-        self.during().of(match self {
+    /// The period that the measured value covers, given the measurement `window`.
+    pub(super) fn window(&self, window: Window) -> Window {
+        self.during().resolve(match self {
             Expected::Count { .. } | Expected::Staleness { .. } => Window {
                 from: Micros::ZERO,
-                ..judged
+                ..window
             },
-            _ => judged,
+            _ => window,
         })
     }
 
-    /// The part of the run that is kept by itself for it, where so much of the run is judged.
-    pub(crate) fn excerpt(&self, judged: Window) -> Option<Window> {
-        let is_of_seconds = matches!(self, Expected::Agents { .. } | Expected::Peak { .. });
-        (!self.during().is_all() && !is_of_seconds).then(|| self.window(judged))
+    /// The period for which the recorder must store separate samples, if any, given the measurement
+    /// `window`.
+    pub(crate) fn excerpt(&self, window: Window) -> Option<Window> {
+        let uses_series = matches!(self, Expected::Agents { .. } | Expected::Peak { .. });
+        (!self.during().is_unbounded() && !uses_series).then(|| self.window(window))
     }
 
-    /// The requests that it is about; none where its part of the run is no time at all, or was not kept.
+    /// The request samples in the expectation's time range. `None` if the range is empty or was not
+    /// recorded.
     pub(super) fn samples<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Samples> {
-        match self.during().is_all() {
+        match self.during().is_unbounded() {
             true => (evidence.window.length() > Micros::ZERO).then_some(evidence.samples),
-            false => Some(&self.kept(evidence)?.samples),
+            false => Some(&self.find_excerpt(evidence)?.samples),
         }
     }
 
-    /// The syncs that it is about; none where its part of the run is no time at all, or was not kept.
+    /// The sync statistics in the expectation's time range. `None` if the range is empty or was not
+    /// recorded.
     pub(super) fn syncs<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Syncs> {
-        match self.during().is_all() {
+        match self.during().is_unbounded() {
             true => Some(&evidence.fleet.syncs),
-            false => Some(&self.kept(evidence)?.syncs),
+            false => Some(&self.find_excerpt(evidence)?.syncs),
         }
     }
 
-    /// What was kept of the part of the run that it names.
-    fn kept<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WindowMetrics> {
+    /// The separate samples of the expectation's time range.
+    fn find_excerpt<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WindowMetrics> {
         let window = self.window(evidence.window);
-        // A run that has not come to its end begins nothing beyond that.
+        // In an unfinished run, compare only the part of the range that has elapsed.
         let now = evidence.window.until;
         let mut excerpts = evidence.excerpts.iter();
-        let kept = excerpts.find(|excerpt| excerpt.window.truncated_at(now) == window);
-        kept.filter(|_| window.length() > Micros::ZERO)
+        let matching = excerpts.find(|excerpt| excerpt.window.truncated_at(now) == window);
+        matching.filter(|_| window.length() > Micros::ZERO)
     }
 }
 
-/// How many are missing to a number; none where there are enough.
-fn short_of(bound: &Bound, figure: Quantity) -> Option<u64> {
-    match (bound.limit(), figure) {
-        (Quantity::Count(due), Quantity::Count(came)) => {
-            due.checked_sub(came).filter(|short| *short > 0)
-        }
+/// The amount by which a count is below its limit, if it is.
+fn shortfall_of(bound: &Bound, value: Quantity) -> Option<u64> {
+    match (bound.limit(), value) {
+        (Quantity::Count(required), Quantity::Count(actual)) => required
+            .checked_sub(actual)
+            .filter(|shortfall| *shortfall > 0),
         _ => None,
     }
 }
 
-fn who(agents: &WorstAgents) -> (Vec<AgentName>, u64) {
+fn names_and_count(agents: &WorstAgents) -> (Vec<AgentName>, u64) {
     (agents.names(), agents.agents())
 }
 
 impl Evidence<'_> {
     /// The results of finished operations, plus those that lost agents will never deliver.
-    fn results_due(&self) -> u64 {
+    fn expected_results(&self) -> u64 {
         let fleet = self.fleet;
         let queued: u64 = fleet.operations.values().map(ByLabel::total).sum();
         match fleet.lost {
@@ -537,31 +564,36 @@ impl Evidence<'_> {
         self.fleet.agents.saturating_sub(self.fleet.lost)
     }
 
-    /// How the fleet came back after a moment.
+    /// The recovery statistics for the point in time `after`.
     fn recovery(&self, after: Duration) -> Option<&Recovery> {
         let mut recoveries = self.fleet.recoveries.iter();
         recoveries.find(|recovery| recovery.after == after.into())
     }
 }
 
-/// How requests ended that were due inside the window; of all endpoints if none is named.
-pub(super) fn ended(samples: &Samples, endpoint: Option<Endpoint>) -> ByLabel<Outcome, u64> {
-    let mut ended: ByLabel<Outcome, u64> = ByLabel::default();
+/// The outcome counts of the requests in `samples`, for one endpoint or for all.
+pub(super) fn outcome_counts(
+    samples: &Samples,
+    endpoint: Option<Endpoint>,
+) -> ByLabel<Outcome, u64> {
+    let mut counts: ByLabel<Outcome, u64> = ByLabel::default();
     let cells = samples.cells();
-    for (_, outcome, cell) in cells.filter(|(of, ..)| endpoint.is_none_or(|one| one == *of)) {
-        ended[outcome] += cell.count;
+    for (_, outcome, cell) in cells
+        .filter(|(cell_endpoint, ..)| endpoint.is_none_or(|selected| selected == *cell_endpoint))
+    {
+        counts[outcome] += cell.count;
     }
-    ended
+    counts
 }
 
-/// The durations that an expectation is about.
+/// The latency histogram that an expectation selects.
 pub(super) fn durations(
     samples: &Samples,
-    of: Time,
+    kind: Time,
     endpoint: Option<Endpoint>,
     outcome: Outcome,
 ) -> Histogram {
-    match of {
+    match kind {
         Time::Lateness => samples.lateness.clone(),
         Time::Connect => {
             let mut all = samples.connections.full.clone();
@@ -574,7 +606,7 @@ pub(super) fn durations(
                 endpoint.is_none_or(|endpoint| *e == endpoint) && *o == outcome
             });
             for (_, _, cell) in cells {
-                all.add(match of {
+                all.add(match kind {
                     Time::Service => &cell.service,
                     Time::Lateness | Time::Connect | Time::Response => &cell.response,
                 });
@@ -584,13 +616,13 @@ pub(super) fn durations(
     }
 }
 
-/// A percentile; one that keeps the limit is never told as longer than it, although a histogram rounds up in its third
-/// digit.
+/// A percentile, capped at `limit` if it meets the limit, because the histogram rounds up in the
+/// third digit.
 fn percentile_against(durations: &Histogram, percentile: f64, limit: Micros) -> Option<Micros> {
-    let figure = durations.quantile(percentile / 100.0)?;
-    let due = (durations.count() as f64 * (percentile / 100.0)).ceil() as u64;
-    match durations.count_within(limit) >= due {
-        true => Some(figure.min(limit)),
-        false => Some(figure),
+    let value = durations.quantile(percentile / 100.0)?;
+    let rank = (durations.count() as f64 * (percentile / 100.0)).ceil() as u64;
+    match durations.count_within(limit) >= rank {
+        true => Some(value.min(limit)),
+        false => Some(value),
     }
 }

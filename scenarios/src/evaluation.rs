@@ -1,0 +1,389 @@
+//! Evaluates a whole run. This module collects the findings, and `record` derives the verdict from
+//! them.
+
+use std::collections::BTreeSet;
+
+use record::counters::EndpointCounters;
+use record::evaluation::{ViolationDetails, grouped};
+use record::invariant::UNCHECKED;
+use record::label::Label;
+use record::micros::Micros;
+use record::outcome::{Class, Outcome};
+use record::result::{InvariantReport, RunResult};
+use record::timeline::{StepStatus, Unavailable};
+use record::verdict::{Decision, Exit, Findings, Verdict, decide};
+
+use crate::expect::{Evidence, Expectation};
+use crate::invariants::{InvariantId, InvariantSet, PortalKind};
+use crate::scenario::Scenario;
+use crate::timeline::Action;
+use crate::{failures, slowdown};
+
+impl Scenario {
+    /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
+    /// `result`, and returns the verdict. Any earlier evaluation is replaced.
+    pub fn evaluate(&self, result: &mut RunResult) -> Decision {
+        self.count_injections(result);
+        let unavailable = self.unavailable_in(result);
+        let skips = self.skips(&unavailable);
+        let mut evaluations: Vec<_> = {
+            let evidence = Evidence::from(&*result);
+            let is_cut_short =
+                evidence.window.until < self.window().until || result.stopped.is_some();
+            let evaluate = match is_cut_short {
+                true => Expectation::evaluate_cut_short,
+                false => Expectation::evaluate,
+            };
+            self.expect.iter().map(|e| evaluate(e, &evidence)).collect()
+        };
+        let required_steps = self
+            .skips(&result.unavailable)
+            .steps()
+            .filter(|(_, skip)| !skip.is_optional);
+        let mut step_problems: Vec<String> = required_steps.map(|(text, _)| text).collect();
+        step_problems.extend(self.ineffective_steps(result));
+        let stopped = result
+            .stopped
+            .as_ref()
+            .map(|reason| format!("stopped early: {reason}"));
+        step_problems.splice(..0, stopped);
+        let mut required = self.required_invariants(portal_kind_of(result));
+        required.retain(|invariant| skips.invariant(*invariant).is_none());
+        let mut findings = Findings {
+            interrupted: interrupted(result),
+            preflight: never_responded(&result.account.total()),
+            broken: self.invariant_violations(result),
+            overloaded: self.overloaded(result),
+            no_data: step_problems.clone(),
+            ..Findings::default()
+        };
+        findings
+            .no_data
+            .extend(self.unchecked_invariants(&required, result));
+        let has_documents = result.fleet.responses.agents_with_document > 0;
+        let mut skipped = 0;
+        for (expectation, evaluation) in self.expect.iter().zip(&mut evaluations) {
+            if let Some(skip) = skips.expectation(expectation, has_documents) {
+                skip.apply(evaluation);
+                skipped += 1;
+                if !skip.is_optional || skipped == self.expect.len() {
+                    findings.no_data.push(evaluation.to_string());
+                }
+                continue;
+            }
+            let message = evaluation.to_string();
+            let message = message
+                .split_once(' ')
+                .map_or(message.as_str(), |(_, rest)| rest.trim_start());
+            match evaluation.verdict {
+                Verdict::Pass => findings.held += 1,
+                // `allow_empty` does not cover a failure that was attributed to random variation.
+                Verdict::NoData if expectation.allow_empty && evaluation.figure.is_none() => {
+                    findings.held += 1;
+                }
+                Verdict::NoData | Verdict::SoFar | Verdict::Skipped => {
+                    findings.no_data.push(message.to_owned());
+                }
+                Verdict::Fail | Verdict::Overloaded | Verdict::Aborted => {
+                    findings.not_held.push(message.to_owned());
+                }
+            }
+        }
+        let mut decision = decide(&findings);
+        let slowdown = slowdown::in_run(result, &self.fault_periods(result))
+            .filter(|_| findings.overloaded.is_empty());
+        if decision.exit == Exit::Held {
+            decision.reason.push_str(&caveats(result, skipped));
+            for clause in failures::describe(result).iter().chain(&slowdown) {
+                decision.reason.push_str(&format!("; {clause}"));
+            }
+        }
+        result.notes.extend(slowdown);
+        // Without this note, a reader would assume that the whole timeline took effect.
+        if let (Exit::NotHeld, Some(first)) = (decision.exit, step_problems.first()) {
+            let more = match step_problems.len() - 1 {
+                0 => String::new(),
+                more => format!(" (and {more} more)"),
+            };
+            decision.reason.push_str(&format!("; also, {first}{more}"));
+        }
+        result.expectations = evaluations;
+        for report in &mut result.referees {
+            let is_required = required
+                .iter()
+                .any(|invariant| invariant.get() == report.number);
+            report.owed = is_required;
+        }
+        result.set_decision(&decision);
+        decision
+    }
+
+    /// The capabilities that an external target lacked at preflight, and those whose control calls failed later.
+    fn unavailable_in(&self, result: &RunResult) -> Unavailable {
+        let mut unavailable = result.unavailable.clone();
+        for (entry, step) in self.timeline.iter().zip(&result.timeline) {
+            if let (PortalKind::Foreign, Some(capability), StepStatus::Done(execution)) = (
+                portal_kind_of(result),
+                entry.action.capability(),
+                &step.became,
+            ) && execution.refused > 0
+            {
+                unavailable.insert(capability, format!("a `{capability}` control call failed"));
+            }
+        }
+        unavailable
+    }
+
+    /// Writes each fault rule's injection count into its timeline step.
+    fn count_injections(&self, result: &mut RunResult) {
+        let at_portal = result.portal.as_ref().map(|portal| &portal.struck);
+        let (at_portal, at_nodes) = (at_portal.cloned(), &result.fleet.struck);
+        for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
+            if let (Action::Inject(injection), StepStatus::Done(execution)) =
+                (&entry.action, &mut step.became)
+                && injection.rule.fault.is_counted()
+            {
+                let name = &injection.rule.name;
+                let at_portal = at_portal.as_ref().and_then(|counts| counts.get(name));
+                let at_nodes = at_nodes.get(name);
+                execution.struck = Some(at_portal.unwrap_or(&0) + at_nodes.unwrap_or(&0));
+            }
+        }
+    }
+
+    /// Describes the timeline steps that had no effect: their condition was never met, they were
+    /// rejected, or their fault never triggered. Random faults that may plausibly miss a small
+    /// fleet are exempt.
+    fn ineffective_steps(&self, result: &RunResult) -> Vec<String> {
+        let steps = self.timeline.iter().zip(&result.timeline);
+        let ineffective = steps.filter(|(entry, step)| {
+            let is_random = match &entry.action {
+                Action::Inject(injection) => injection.rule.may_never_trigger(self.agents()),
+                _ => false,
+            };
+            // A control adapter that rejects some of its calls leaves part of the fleet untested.
+            let is_partial = result.run.portal.is_some()
+                && matches!(&step.became, StepStatus::Done(execution) if execution.refused > 0);
+            let ended_early = result.interrupted || result.stopped.is_some();
+            (step.became.had_no_effect() || is_partial) && !ended_early && !is_random
+        });
+        let messages = ineffective.map(|(_, step)| match &step.became {
+            StepStatus::Done(execution) if execution.refused > 0 => {
+                format!("timeline: {}: {execution}", step.what)
+            }
+            StepStatus::Done(execution) if execution.meant == 0 => {
+                format!("a timeline step selected no agents: {}", step.what)
+            }
+            StepStatus::Done(_) => format!("a fault never triggered: {}", step.what),
+            _ => format!("a timeline step was never reached: {}", step.what),
+        });
+        messages.collect()
+    }
+
+    /// Describes the signs that the generator, not the portal, was the bottleneck.
+    fn overloaded(&self, result: &RunResult) -> Vec<String> {
+        let mut messages = Vec::new();
+        let limit = Micros::from(self.generator.lateness_p99_at_most);
+        if let Some(lateness) = result.samples.lateness.quantile(0.99)
+            && lateness > limit
+        {
+            messages.push(format!(
+                "the generator could not keep up: 99 % of requests started at most {lateness} late, {limit} is allowed; \
+                 {OVERLOAD_ADVICE}"
+            ));
+        }
+        let total = result.account.total();
+        let allowed = self.generator.dropped_share_at_most;
+        if total.dropped as f64 > allowed.get() * total.planned as f64 {
+            messages.push(format!(
+                "the generator could not keep up: it dropped {} of {} requests, {allowed} is allowed; {OVERLOAD_ADVICE}",
+                grouped(total.dropped),
+                grouped(total.planned)
+            ));
+        }
+        for report in result.referees.iter().filter(|it| it.breaches > 0) {
+            if let Some(max_lateness) = self.explaining_lateness(report, result) {
+                messages.push(format!(
+                    "the generator was up to {max_lateness} late, which may have caused this: {}; {OVERLOAD_ADVICE}",
+                    describe_violations(report)
+                ));
+            }
+        }
+        for (outcome, resource) in [
+            (Outcome::ClientPorts, "source ports"),
+            (Outcome::ClientFiles, "file descriptors"),
+        ] {
+            let count = total.ended[outcome];
+            if count > 0 {
+                messages.push(format!(
+                    "the generator ran out of {resource}: {} requests were not sent",
+                    grouped(count)
+                ));
+            }
+        }
+        for population in result
+            .populations
+            .iter()
+            .filter(|population| population.agent_count() < population.count)
+        {
+            let missing = population.count - population.agent_count();
+            messages.push(format!(
+                "{} of {} agents of `{}` are missing from this result, so it cannot be evaluated",
+                grouped(missing),
+                grouped(population.count),
+                population.name
+            ));
+        }
+        messages
+    }
+
+    /// Describes violations of the invariants that apply to every run.
+    pub(crate) fn invariant_violations(&self, result: &RunResult) -> Vec<String> {
+        let counter_errors = result.counter_errors();
+        let mut messages: Vec<String> = counter_errors
+            .iter()
+            .map(|error| format!("request counters are inconsistent: {error}"))
+            .collect();
+        let agent_reports = result.referees.iter().filter(|report| {
+            report.breaches > 0 && self.explaining_lateness(report, result).is_none()
+        });
+
+        if result.fleet.duplicate_identities > 0 {
+            let offenders = ViolationDetails::from_agents(&result.fleet.doubled);
+            let offenders =
+                offenders.map_or_else(String::new, |offenders| format!(", broken {offenders}"));
+            messages.push(format!(
+                "{} identities are duplicated or shared between agents{offenders}",
+                grouped(result.fleet.duplicate_identities)
+            ));
+        }
+        // Causes come before their effects: an agent with a shared identity cannot open its secrets.
+        messages.extend(record::summary::violations(result));
+        messages.extend(agent_reports.map(describe_violations));
+        messages
+    }
+
+    /// The generator's maximum lateness, if it is large enough to have caused the violations in
+    /// `report`.
+    fn explaining_lateness(&self, report: &InvariantReport, result: &RunResult) -> Option<Micros> {
+        let checks_durations =
+            InvariantId::new(report.number).is_some_and(InvariantId::checks_durations);
+        let max_lateness = result.samples.lateness.max()?;
+        let limit = Micros::from(self.generator.lateness_p99_at_most);
+        (checks_durations && max_lateness > limit).then_some(max_lateness)
+    }
+
+    /// Describes the required invariants that were never checked.
+    fn unchecked_invariants(
+        &self,
+        required: &BTreeSet<InvariantId>,
+        result: &RunResult,
+    ) -> Vec<String> {
+        let was_checked = |number| {
+            let report = result
+                .referees
+                .iter()
+                .find(|report| report.number == number);
+            report.is_some_and(|report| report.judged > 0)
+        };
+        let reason = match self.referees {
+            InvariantSet::Named(_) => "`referees` requires it",
+            InvariantSet::Default => "this scenario requires it by default",
+        };
+        required
+            .iter()
+            .copied()
+            .filter(|invariant| !was_checked(invariant.get()))
+            .map(|invariant| {
+                format!(
+                    "invariant {} was never checked, but {reason}: {}",
+                    invariant.get(),
+                    self.remedy(invariant)
+                )
+            })
+            .collect()
+    }
+}
+
+/// Advice for an overloaded generator.
+const OVERLOAD_ADVICE: &str = "try fewer `--agents` or an idle machine";
+
+/// Whether the run used the embedded or an external portal.
+fn portal_kind_of(result: &RunResult) -> PortalKind {
+    match result.run.portal {
+        None => PortalKind::Embedded,
+        Some(_) => PortalKind::Foreign,
+    }
+}
+
+pub(crate) fn interrupted(result: &RunResult) -> Vec<String> {
+    match result.interrupted {
+        true => vec!["interrupted; the report is partial".to_owned()],
+        false => Vec::new(),
+    }
+}
+
+/// Reports a portal that responded to no request. It counts as unreachable, regardless of the
+/// expectations.
+pub(crate) fn never_responded(total: &EndpointCounters) -> Vec<String> {
+    if total.started == 0 || total.of(Class::Answered) > 0 {
+        return Vec::new();
+    }
+    let most_frequent = total
+        .ended
+        .iter()
+        .filter(|(_, count)| **count > 0)
+        .max_by_key(|(outcome, count)| (**count, std::cmp::Reverse(outcome.index())));
+    let most_frequent = most_frequent.map_or_else(String::new, |(outcome, count)| {
+        format!(", most often `{outcome}` ({})", grouped(*count))
+    });
+    vec![format!(
+        "the portal never responded: {} requests were sent{most_frequent}",
+        grouped(total.started)
+    )]
+}
+
+/// Describes the violations of one invariant.
+fn describe_violations(report: &InvariantReport) -> String {
+    let count = match report.breaches {
+        1 => "1 violation".to_owned(),
+        more => format!("{} violations", grouped(more)),
+    };
+    let first = report.broken.first();
+    format!(
+        "invariant {} ({}) had {count}: {}",
+        report.number,
+        report.name,
+        first.map_or("no details", String::as_str)
+    )
+}
+
+/// Facts that qualify a PASS, each starting with a separator.
+fn caveats(result: &RunResult, skipped: usize) -> String {
+    let mut text = String::new();
+    let steps = result
+        .timeline
+        .iter()
+        .filter(|step| step.became == StepStatus::LeftOut)
+        .count();
+    if skipped + steps > 0 {
+        text.push_str(&format!(
+            "; skipped as optional: {skipped} of the expectations, {steps} of the steps"
+        ));
+    }
+    let fleet = &result.fleet;
+    if fleet.lost > 0 {
+        text.push_str(&format!(
+            "; {} of {} agents gave up or never enrolled",
+            grouped(fleet.lost),
+            grouped(fleet.agents)
+        ));
+    }
+    if result.run.portal.is_some() && fleet.responses.agents_with_document == 0 {
+        text.push_str("; no agent received a document");
+    }
+    if result.run.portal.is_some() && result.notes.iter().any(|it| it.starts_with(UNCHECKED)) {
+        text.push_str("; not all content was checked (see the notes)");
+    }
+    text
+}

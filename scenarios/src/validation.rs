@@ -1,0 +1,273 @@
+//! Validation errors of a scenario. Each is printed on one line, with its location and a suggested
+//! fix.
+
+use std::fmt;
+use std::ops::Range;
+
+use serde_json::{Value, json};
+
+/// The maximum number of errors to print. A file with more is probably not a scenario at all.
+const PRINTED_MAX: usize = 100;
+
+/// All errors in a scenario, in file order. Errors in command-line options come last.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ValidationErrors {
+    file: String,
+    errors: Vec<ValidationError>,
+}
+
+/// One error in a scenario.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ValidationError {
+    pub place: SourceLocation,
+    /// The key path, such as `population[0].arrival.ramp.over`. It is empty for errors about the
+    /// whole file.
+    pub key: String,
+    /// The error message.
+    pub what: String,
+    pub suggestion: Option<Suggestion>,
+}
+
+/// The location of a validation error.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SourceLocation {
+    /// In the scenario file.
+    File {
+        /// Counted from 1.
+        line: usize,
+        /// In characters, counted from 1.
+        column: usize,
+    },
+    /// In a command-line option, such as `--agents`.
+    Option(&'static str),
+}
+
+/// A suggested fix.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Suggestion {
+    /// The closest known name.
+    DidYouMean(String),
+    /// All valid values.
+    OneOf(Vec<String>),
+    /// Replacement text.
+    Write(String),
+}
+
+/// A byte range in the file, or a command-line option.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Origin {
+    File(Range<usize>),
+    Option(&'static str),
+}
+
+/// A validation error whose line and column have not been computed yet.
+#[derive(Debug, Clone)]
+pub(crate) struct PendingError {
+    pub(crate) origin: Origin,
+    pub(crate) key: String,
+    pub(crate) message: String,
+    pub(crate) suggestion: Option<Suggestion>,
+}
+
+impl ValidationErrors {
+    pub(crate) fn new(file: &str, text: &str, pending: Vec<PendingError>) -> Self {
+        let mut located: Vec<(usize, ValidationError)> = pending
+            .into_iter()
+            .map(|pending| {
+                let (offset, location) = match pending.origin {
+                    Origin::File(span) => (span.start, location_of(text, span.start)),
+                    Origin::Option(option) => (usize::MAX, SourceLocation::Option(option)),
+                };
+                let error = ValidationError {
+                    place: location,
+                    key: pending.key,
+                    what: pending.message,
+                    suggestion: pending.suggestion,
+                };
+                (offset, error)
+            })
+            .collect();
+        located.sort_by_key(|(offset, _)| *offset);
+        ValidationErrors {
+            file: file.to_owned(),
+            errors: located.into_iter().map(|(_, error)| error).collect(),
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &ValidationError> {
+        self.errors.iter()
+    }
+
+    /// The number of errors, which is at least one.
+    #[expect(clippy::len_without_is_empty, reason = "there is always at least one")]
+    pub fn len(&self) -> usize {
+        self.errors.len()
+    }
+
+    /// A JSON array of `{file, line, column, key, what, suggestion}`. Errors in command-line
+    /// options have `option` in place of `line` and `column`.
+    pub fn to_json(&self) -> Value {
+        let list = self.errors.iter().map(|error| {
+            let suggestion = error.suggestion.as_ref().map(|s| match s {
+                Suggestion::DidYouMean(name) => json!({ "did_you_mean": name }),
+                Suggestion::OneOf(names) => json!({ "one_of": names }),
+                Suggestion::Write(text) => json!({ "write": text }),
+            });
+            let mut object = json!({
+                "file": self.file,
+                "key": error.key,
+                "what": error.what,
+                "suggestion": suggestion,
+            });
+            match error.place {
+                SourceLocation::File { line, column } => {
+                    object["line"] = line.into();
+                    object["column"] = column.into();
+                }
+                SourceLocation::Option(option) => object["option"] = option.into(),
+            }
+            object
+        });
+        list.collect()
+    }
+}
+
+impl std::error::Error for ValidationErrors {}
+
+impl fmt::Display for ValidationErrors {
+    /// One line per error: `file:line:column: key: message; did you mean …`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, error) in self.errors.iter().take(PRINTED_MAX).enumerate() {
+            if index > 0 {
+                f.write_str("\n")?;
+            }
+            match error.place {
+                SourceLocation::File { line, column } => {
+                    write!(f, "{}:{line}:{column}: ", self.file)?
+                }
+                SourceLocation::Option(option) => write!(f, "{option}: ")?,
+            }
+            error.fmt(f)?;
+        }
+        match self.errors.len().saturating_sub(PRINTED_MAX) {
+            0 => Ok(()),
+            more => write!(f, "\n{}: and {more} more", self.file),
+        }
+    }
+}
+
+impl fmt::Display for ValidationError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.key.is_empty() {
+            write!(f, "{}: ", self.key)?;
+        }
+        f.write_str(&self.what)?;
+        match &self.suggestion {
+            None => Ok(()),
+            Some(Suggestion::DidYouMean(name)) => write!(f, "; did you mean `{name}`?"),
+            Some(Suggestion::OneOf(names)) => write!(f, "; expected one of {}", names.join(", ")),
+            Some(Suggestion::Write(text)) => write!(f, "; write {text}"),
+        }
+    }
+}
+
+/// Suggests the entry of `known` that is closest to `input`, or lists all of them if none is close.
+pub(crate) fn suggest<'a>(input: &str, known: impl IntoIterator<Item = &'a str>) -> Suggestion {
+    // An input with at least half of its letters right is treated as a typo.
+    const SIMILARITY_MIN: f64 = 0.5;
+    let known: Vec<&str> = known.into_iter().collect();
+    let similarity = |k: &str| strsim::normalized_damerau_levenshtein(&input.to_lowercase(), k);
+    let nearest = known
+        .iter()
+        .map(|k| (similarity(k), *k))
+        .max_by(|(a, _), (b, _)| a.total_cmp(b));
+    match nearest {
+        Some((similarity, k)) if similarity >= SIMILARITY_MIN => {
+            Suggestion::DidYouMean(k.to_owned())
+        }
+        _ => Suggestion::OneOf(known.into_iter().map(ToOwned::to_owned).collect()),
+    }
+}
+
+/// Prepares file content for an error message. Truncates it to 60 characters and escapes control
+/// characters, so that it cannot flood or control the terminal.
+pub(crate) fn sanitize(text: &str) -> String {
+    let mut escaped: String = text.chars().take(60).flat_map(char::escape_debug).collect();
+    if text.chars().nth(60).is_some() {
+        escaped.push('…');
+    }
+    escaped
+}
+
+fn location_of(text: &str, offset: usize) -> SourceLocation {
+    // The parser's offset may be past the end or inside a character.
+    let mut offset = offset.min(text.len());
+    while !text.is_char_boundary(offset) {
+        offset -= 1;
+    }
+    let before = &text[..offset];
+    let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
+    SourceLocation::File {
+        line: before.matches('\n').count() + 1,
+        column: before[line_start..].chars().count() + 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locations_count_characters_from_one() {
+        let text = "a = 1\n# größer\nbä = 2\n";
+        let rows = [
+            (0, 1, 1),
+            (4, 1, 5),
+            (6, 2, 1),
+            (text.find("= 2").unwrap(), 3, 4),
+            (text.find('ö').unwrap() + 1, 2, 5),
+            (9_999, 4, 1),
+        ];
+        for (offset, line, column) in rows {
+            assert_eq!(
+                location_of(text, offset),
+                SourceLocation::File { line, column },
+                "{offset}"
+            );
+        }
+    }
+
+    #[test]
+    fn suggests_closest_name_or_lists_all() {
+        let known = ["count", "arrival", "tempo"];
+        let rows = [
+            ("cuont", Suggestion::DidYouMean("count".to_owned())),
+            ("Arrival", Suggestion::DidYouMean("arrival".to_owned())),
+            (
+                "speed",
+                Suggestion::OneOf(known.map(ToOwned::to_owned).to_vec()),
+            ),
+        ];
+        for (input, suggestion) in rows {
+            assert_eq!(suggest(input, known), suggestion, "{input}");
+        }
+    }
+
+    #[test]
+    fn error_output_is_bounded() {
+        let pending = PendingError {
+            origin: Origin::File(0..1),
+            key: String::new(),
+            message: "wrong".to_owned(),
+            suggestion: None,
+        };
+        let errors = ValidationErrors::new("f.toml", "x", vec![pending; 1_000]);
+        let text = errors.to_string();
+        assert_eq!(text.lines().count(), PRINTED_MAX + 1);
+        assert!(text.ends_with("f.toml: and 900 more"), "{text}");
+        assert_eq!(
+            sanitize(&"\u{1b}[31m".repeat(40)).matches('\u{1b}').count(),
+            0
+        );
+    }
+}
