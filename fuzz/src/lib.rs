@@ -5,8 +5,8 @@ use std::fs;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::services::MANAGED;
-use agent_core::checkin::task::Seen;
-use agent_core::checkin::volumes::place;
+use agent_core::checkin::task::HostState;
+use agent_core::checkin::volumes::resolve_directory;
 use agent_drive::files::Root;
 use agent_node::checkin;
 use agent_node::config::{Config, without_token};
@@ -120,7 +120,7 @@ fn config(text: &[u8]) {
 /// whole file, or as a record whose hash is right.
 fn start_with(name: &str, text: &[u8]) {
     let place = tempfile::tempdir().expect("a place for files");
-    let root = Root::new(place.path());
+    let root = Root::new(resolve_directory.path());
     let folder = StateFolder::open(&root).expect("an empty one can be had");
     match serde_json::from_slice::<&RawValue>(text) {
         Ok(record) => {
@@ -168,7 +168,7 @@ fn snapshot(body: &[u8]) {
         mail: MailSettings::default(),
     };
     for service in MANAGED {
-        if let Ok(wanted) = (service.wants)(&snapshot, &facts, &Seen::default()) {
+        if let Ok(wanted) = (service.wants)(&snapshot, &facts, &HostState::default()) {
             for file in wanted
                 .files
                 .iter()
@@ -184,7 +184,11 @@ fn snapshot(body: &[u8]) {
 /// `state.json` and `snapshot.json` of a site's host, as a disk may leave them.
 fn site_state(text: &[u8]) {
     let place = tempfile::tempdir().expect("a place for files");
-    let folder = StateFolder::of("opensource-agent", place.path().to_owned(), 0o711);
+    let folder = StateFolder::of(
+        "opensource-agent",
+        resolve_directory.path().to_owned(),
+        0o711,
+    );
     let folder = folder.expect("an empty one can be had");
     for name in ["state.json", "snapshot.json"] {
         match serde_json::from_slice::<&RawValue>(text) {
@@ -211,7 +215,7 @@ fn mountinfo(text: &[u8]) {
         uid: None,
         gid: None,
     };
-    if let Ok(directory) = place(mounts, &volume) {
+    if let Ok(directory) = resolve_directory(mounts, &volume) {
         let leads_out = |name: &String| matches!(&**name, "" | "." | "..") || name.contains('/');
         assert!(!directory.names.iter().any(leads_out), "{directory:?}");
         assert!(!directory.names.is_empty(), "{directory:?}");

@@ -1,37 +1,37 @@
-//! The one wait after a failure (ANS-8): b = min(300 s, 10 s · 2ⁿ), uniform in [max(5 s, b/2), b].
+//! Exponential backoff (ANS-8): b = min(300 s, 10 s · 2ⁿ), with the delay uniform in [max(5 s,
+//! b/2), b].
 //!
-//! The portal's failures, a host's and a disk's are waited for alike; what counts as one, and what ends the row, is said
-//! where the row is kept.
+//! Portal, host and disk failures all use this schedule. The owner of each [`Backoff`] decides
+//! which results count as a failure or a success.
 
 use protocol::mutant;
 
 use crate::limits::Limits;
-use crate::seed::Chance;
+use crate::seed::SeededRng;
 
-/// A row of failures.
+/// A counter of consecutive failures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// Failures in a row so far.
     pub fn failures(self) -> u32 {
         self.failures
     }
 
-    /// One more failure: the wait after it, in milliseconds.
-    pub fn fail(&mut self, limits: &Limits, chance: &mut Chance) -> u64 {
+    /// Records a failure and returns the delay before the next attempt, in milliseconds.
+    pub fn fail(&mut self, limits: &Limits, rng: &mut SeededRng) -> u64 {
         if mutant!("begins-its-backoff-anew") && self.failures == 3 {
             self.succeed();
         }
         self.failures = self.failures.saturating_add(1);
-        let waits_longer = !mutant!("waits-no-longer-each-time");
-        let (low, high) = bounds_ms(limits, if waits_longer { self.failures } else { 1 });
-        chance.between(low, high)
+        let grows = !mutant!("waits-no-longer-each-time");
+        let (low, high) = bounds_ms(limits, if grows { self.failures } else { 1 });
+        rng.between(low, high)
     }
 
-    /// A success ends the row.
+    /// Resets the failure count.
     pub fn succeed(&mut self) {
         if !mutant!("never-forgets-a-failure") {
             self.failures = 0;
@@ -39,7 +39,8 @@ impl Backoff {
     }
 }
 
-/// The shortest and the longest wait, in milliseconds, after so many failures in a row, from 1.
+/// The minimum and maximum delay in milliseconds after `failures` consecutive failures (at least
+/// 1).
 pub fn bounds_ms(limits: &Limits, failures: u32) -> (u64, u64) {
     let doublings = failures.saturating_sub(1).min(63);
     let base = limits
@@ -56,7 +57,7 @@ mod tests {
 
     // rule ANS-8
     #[test]
-    fn ans_8_the_base_doubles_from_10_s_to_5_min_and_the_wait_lies_in_its_upper_half() {
+    fn ans_8_base_doubles_from_10_s_to_5_min_with_jitter_in_upper_half() {
         let rows = [
             (1, 5_000, 10_000),
             (2, 10_000, 20_000),
@@ -78,28 +79,28 @@ mod tests {
 
     // rule ANS-8
     #[test]
-    fn ans_8_a_row_of_failures_waits_by_its_length_and_a_success_ends_it() {
-        let mut chance = Seed(3).child(Purpose::BackoffJitter);
+    fn ans_8_delay_grows_with_failures_and_resets_on_success() {
+        let mut rng = Seed(3).child(Purpose::BackoffJitter);
         let mut backoff = Backoff::default();
         for failures in 1..=20 {
-            let wait = backoff.fail(&Limits::REAL, &mut chance);
+            let wait = backoff.fail(&Limits::REAL, &mut rng);
             let (low, high) = bounds_ms(&Limits::REAL, failures);
             assert!((low..=high).contains(&wait), "{wait} after {failures}");
         }
         backoff.succeed();
-        assert!((5_000..=10_000).contains(&backoff.fail(&Limits::REAL, &mut chance)));
+        assert!((5_000..=10_000).contains(&backoff.fail(&Limits::REAL, &mut rng)));
     }
 
     // rule ANS-11
     #[test]
-    fn ans_11_a_thousand_agents_that_fail_together_come_back_over_seconds() {
+    fn ans_11_simultaneous_failures_spread_their_retries() {
         let mut by_second = [0_u32; 301];
         for agent in 0..1_000 {
-            let mut chance = Seed(agent).child(Purpose::BackoffJitter);
-            let wait = Backoff::default().fail(&Limits::REAL, &mut chance);
+            let mut rng = Seed(agent).child(Purpose::BackoffJitter);
+            let wait = Backoff::default().fail(&Limits::REAL, &mut rng);
             by_second[usize::try_from(wait / 1_000).unwrap()] += 1;
         }
-        let most = by_second.iter().max().unwrap();
-        assert!(*most < 300, "{most} agents in one second");
+        let peak = by_second.iter().max().unwrap();
+        assert!(*peak < 300, "{peak} agents in one second");
     }
 }

@@ -1,8 +1,9 @@
-//! The journal: what is on disk, and therefore what may be done.
+//! The journal tracks the state that is on disk, and therefore which tasks may run.
 //!
-//! A step is recorded before it starts (OPS-2), and that is a type: only [`Journal::recorded`] makes a [`Recorded`] task,
-//! only from what the disk is known to hold, and a world performs nothing else. What a step found started after a crash
-//! means is [`found_started`] and [`after_probe`]. Which steps there are, and in which order, is the lanes' affair.
+//! A step is recorded before it starts (OPS-2). The types enforce this: only [`Journal::recorded`]
+//! creates a [`Recorded`] task, only from state that is known to be on disk, and drivers perform no
+//! other tasks. [`resume_action`] and [`after_probe`] decide how to resume a step that a crash
+//! interrupted. The sub-state machines define the steps and their order.
 
 use std::fmt;
 use std::ops::Deref;
@@ -13,26 +14,25 @@ use protocol::mutant;
 use crate::machine::{Evidence, StoreFailure, Ticket};
 pub use crate::work::Work;
 
-/// What was recorded before a task was handed out: which work, which step of it, which try. Each machine has its own kinds of
-/// work; those of the portal protocol are the usual ones.
+/// The record that is persisted before a task is issued. Each machine has its own work type; the
+/// default is the portal protocol's.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct StepRecord<W = Work> {
-    /// The work and its step.
     pub work: W,
-    /// Which try of this step, from 1. Each start of the program that finds the step started is another.
+    /// The attempt number, from 1. Each process start that finds the step in progress counts as
+    /// another attempt.
     pub attempt: u32,
 }
 
-/// A durable record that can tell whether it holds the record of a step.
+/// Persisted state that can be checked for a step's record.
 pub trait Ledger {
-    /// What it has records of.
     type Work;
 
-    /// Whether a crash now would leave this step's record behind.
+    /// Whether this state contains the step's record, so that the record would survive a crash.
     fn holds(&self, record: &StepRecord<Self::Work>) -> bool;
 }
 
-/// A task whose record is on disk. Made by [`Journal::recorded`] and by nothing else.
+/// A task whose record is on disk. Only [`Journal::recorded`] can create one.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Recorded<T, W = Work> {
     task: T,
@@ -40,7 +40,6 @@ pub struct Recorded<T, W = Work> {
 }
 
 impl<T, W> Recorded<T, W> {
-    /// What was recorded.
     pub fn record(&self) -> &StepRecord<W> {
         &self.record
     }
@@ -54,17 +53,18 @@ impl<T, W> Deref for Recorded<T, W> {
     }
 }
 
-/// What a lane does about a step that the disk says is started, and that nobody is at.
+/// How to resume a step that is recorded as started but is not running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Resume {
-    /// It runs, again if need be.
+    /// Run the step, possibly for a second time.
     Run,
-    /// The node is looked at first.
+    /// Probe the node first.
     Probe,
 }
 
-/// The first half of the resume table: a step found started after a crash (OPS-2, OPS-4).
-pub fn found_started(work: &Work) -> Resume {
+/// The first half of the resume table: decides how to resume a step that a crash interrupted
+/// (OPS-2, OPS-4).
+pub fn resume_action(work: &Work) -> Resume {
     if work.is_destructive() && !mutant!("repeats-what-destroys") {
         Resume::Probe
     } else {
@@ -72,59 +72,62 @@ pub fn found_started(work: &Work) -> Resume {
     }
 }
 
-/// What a lane does about a step that the node was looked at for.
+/// How to continue after probing the node for an interrupted step.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AfterProbe<D> {
-    /// It runs: nothing of it has happened.
+    /// The step has had no effect yet, so run it.
     Run,
-    /// It is over: work goes on behind it.
+    /// The step has completed, so continue with the next one.
     GoOn(D),
-    /// It fails for good and is never run again by itself, with what was seen.
+    /// The step fails permanently and is never retried automatically. Contains the probe's
+    /// findings.
     FailForGood(String),
 }
 
-/// The second half of the resume table: a destructive step after a look at the node (OPS-4).
+/// The second half of the resume table: decides how to continue a destructive step after a probe
+/// (OPS-4).
 pub fn after_probe<D>(evidence: Evidence<D>) -> AfterProbe<D> {
     match evidence {
         Evidence::NotStarted => AfterProbe::Run,
-        Evidence::Completed(done) => AfterProbe::GoOn(done),
-        Evidence::Unclear(seen) => AfterProbe::FailForGood(seen),
+        Evidence::Completed(output) => AfterProbe::GoOn(output),
+        Evidence::Unclear(findings) => AfterProbe::FailForGood(findings),
     }
 }
 
-/// A durable record, as it is wanted and as it is on disk. One write at a time; changes made meanwhile go into the next.
+/// The latest state and its last persisted version. Only one write is in flight at a time; changes
+/// made meanwhile go into the next.
 pub struct Journal<D> {
-    wanted: Arc<D>,
+    latest: Arc<D>,
     on_disk: Arc<D>,
     writing: Option<(Ticket, Arc<D>)>,
 }
 
 impl<D: Ledger + Clone> Journal<D> {
-    /// After a boot everything that was read is on disk.
+    /// Creates a journal from the state that was read from disk.
     pub fn boot(durable: Arc<D>) -> Self {
         Self {
-            wanted: Arc::clone(&durable),
+            latest: Arc::clone(&durable),
             on_disk: durable,
             writing: None,
         }
     }
 
-    /// Changes the record; the change is on disk only later.
+    /// Returns the state for modification. The change is persisted by a later write.
     pub fn change(&mut self) -> &mut D {
-        Arc::make_mut(&mut self.wanted)
+        Arc::make_mut(&mut self.latest)
     }
 
-    /// What the disk is known to hold: the only thing to rely on before an effect.
+    /// The state that is known to be on disk. Side effects may depend only on this.
     pub fn on_disk(&self) -> &D {
         &self.on_disk
     }
 
-    /// Whether everything that is wanted is on disk.
+    /// Whether all changes are on disk.
     pub fn is_settled(&self) -> bool {
-        Arc::ptr_eq(&self.wanted, &self.on_disk)
+        Arc::ptr_eq(&self.latest, &self.on_disk)
     }
 
-    /// The proof that a task's record is on disk; none while it is not.
+    /// Wraps a task as proof that its record is on disk. Returns `None` until it is.
     pub fn recorded<T>(
         &self,
         record: StepRecord<D::Work>,
@@ -134,16 +137,18 @@ impl<D: Ledger + Clone> Journal<D> {
         is_on_disk.then_some(Recorded { task, record })
     }
 
-    /// What to write next, if anything waits and nothing is being written.
+    /// Starts a write and returns the state to store, unless nothing has changed or a write is in
+    /// flight.
     pub fn write(&mut self, ticket: Ticket) -> Option<Arc<D>> {
         if self.writing.is_some() || self.is_settled() {
             return None;
         }
-        self.writing = Some((ticket, Arc::clone(&self.wanted)));
-        Some(Arc::clone(&self.wanted))
+        self.writing = Some((ticket, Arc::clone(&self.latest)));
+        Some(Arc::clone(&self.latest))
     }
 
-    /// The answer to a write. `None` if it is not the one under way.
+    /// Handles the result of a write. Returns `None` if the ticket is not that of the write in
+    /// flight.
     pub fn written(
         &mut self,
         ticket: Ticket,
@@ -160,9 +165,9 @@ impl<D: Ledger + Clone> Journal<D> {
 impl<D> Deref for Journal<D> {
     type Target = D;
 
-    /// The record as it is wanted.
+    /// The latest state, including changes that are not on disk yet.
     fn deref(&self) -> &D {
-        &self.wanted
+        &self.latest
     }
 }
 
@@ -170,8 +175,8 @@ impl<D: fmt::Debug> fmt::Debug for Journal<D> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
             .debug_struct("Journal")
-            .field("wanted", &self.wanted)
-            .field("settled", &Arc::ptr_eq(&self.wanted, &self.on_disk))
+            .field("wanted", &self.latest)
+            .field("settled", &Arc::ptr_eq(&self.latest, &self.on_disk))
             .finish_non_exhaustive()
     }
 }

@@ -3,7 +3,7 @@
 //! A driver passes inputs and the time to a [`machine::Machine`] and performs the actions it returns, through the traits in
 //! [`port`]. The same engines run on a node, in a load test and in virtual time. [`pbx`] implements the portal protocol and
 //! [`checkin`] the Manager protocol. [`journal`] ensures that a step is stored before it runs, [`limits`] holds the timing
-//! constants, and [`note`] the log events.
+//! constants, and [`log_event`] the log events.
 //!
 //! Rule IDs such as ANS-8 are defined in `docs/rules.md`.
 
@@ -11,8 +11,8 @@ pub mod backoff;
 pub mod checkin;
 pub mod journal;
 pub mod limits;
+pub mod log_event;
 pub mod machine;
-pub mod note;
 pub mod pbx;
 pub mod port;
 mod reason;

@@ -1,11 +1,12 @@
-//! The face of a machine: one value that is fed and drained.
+//! The interface between an agent's state machine and its I/O driver.
 //!
-//! **One rule of use:** give it one input ([`Machine::handle`]), drain its actions to the end ([`Machine::poll_action`]),
-//! then look at its wake ([`Machine::poll_wake`]). Whoever does that is the postman: it waits, sends, writes and performs,
-//! and decides nothing.
+//! The driver passes one input ([`Machine::handle`]), drains all actions
+//! ([`Machine::poll_action`]), and then reads the next deadline ([`Machine::poll_wake`]). The
+//! driver waits, sends, writes and runs tasks, but makes no decisions.
 //!
-//! [`Machine::boot`] is the only constructor. A crash is "drop the value, keep the disk, boot again", so recovery is the
-//! ordinary start. The face is generic over the protocol that the machine speaks.
+//! [`Machine::boot`] is the only constructor. A crash is modelled by dropping the machine and
+//! booting another from the same disk, so recovery is an ordinary start. The interface is generic
+//! over the machine's protocol.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -18,142 +19,143 @@ use protocol::time::UnixSeconds;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::Recorded;
-use crate::note::Note;
+use crate::log_event::LogEvent;
 use crate::seed::Seed;
 use crate::time::{Monotonic, Now};
 
-/// A machine that decides everything that an agent does.
+/// A sans-I/O state machine that makes all of an agent's decisions.
 pub trait Machine: Sized + Send + fmt::Debug {
-    /// What it keeps on disk.
+    /// The persisted state.
     type Durable: Clone + fmt::Debug + Send + Sync + 'static;
-    /// What it is told once, at its start.
+    /// The settings passed at boot.
     type Facts: Clone + fmt::Debug + Send + Sync + 'static;
-    /// What a look at the node shows.
+    /// The observed state of the node.
     type Observation: Clone + fmt::Debug + Send + Sync + 'static;
-    /// What it asks a portal.
+    /// A request to the control plane.
     type Request: Clone + fmt::Debug + Send + Sync + 'static;
-    /// What a portal answers.
+    /// A response from the control plane.
     type Reply: Clone + fmt::Debug + Send + Sync + 'static;
-    /// What it asks of the host.
+    /// A task for the host.
     type Task: fmt::Debug + Send + Sync + 'static;
-    /// What it has records of before it asks that.
+    /// The unit of work that is recorded before a task is issued.
     type Work: fmt::Debug + Send + Sync + 'static;
-    /// What a task of the host came to.
+    /// The output of a successful task.
     type Done: Clone + fmt::Debug + Send + Sync + 'static;
-    /// What it asks about a lease that it shares with others; [`Infallible`](std::convert::Infallible) where it shares none.
+    /// A request for a lease shared with other agents; [`Infallible`](std::convert::Infallible) if
+    /// there is none.
     type LeaseCall: Clone + fmt::Debug + Send + Sync + 'static;
-    /// What it is answered then.
+    /// The response to a lease request.
     type LeaseReply: Clone + fmt::Debug + Send + Sync + 'static;
 
-    /// A start of the program, with what is on disk; the only constructor. `seed` is a new one at each boot.
+    /// Starts a machine from the persisted state. `seed` must be different for each boot.
     fn boot(durable: Arc<Self::Durable>, facts: Self::Facts, seed: Seed, now: Now) -> Self;
 
-    /// Takes one input. An input with a ticket that is not outstanding changes nothing.
+    /// Handles one input. An input whose ticket is not outstanding is ignored.
     fn handle(&mut self, input: Input<Self>, now: Now);
 
-    /// The next thing to do; drain it to the end after each input, and once after the boot.
+    /// Returns the next action. Call this until it returns `None`, after the boot and after each
+    /// input.
     fn poll_action(&mut self) -> Option<Action<Self>>;
 
-    /// When to send the next [`Input::Tick`] if nothing else happens before, and why. To be asked after the actions are
-    /// drained; it may lie in the past. A tick before its time is harmless.
+    /// Returns when to send the next [`Input::Tick`] if no other input arrives first. Call this
+    /// after draining the actions. The time may be in the past, and an early tick is harmless.
     fn poll_wake(&self) -> Option<Wake>;
 }
 
-/// Names an action, so that its answer finds it. Tickets of two boots differ, because their seeds do.
+/// Matches an action to its result. Tickets differ between boots because they derive from the seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u32);
 
-/// What a machine is told.
+/// An input from the driver.
 #[derive(Debug)]
 pub enum Input<M: Machine> {
-    /// The wake's time has come, or any other reason to look at the clock.
+    /// The wake time has been reached. May also be sent at any other time.
     Tick,
-    /// What the node shows; answers [`Action::Observe`].
+    /// The result of [`Action::Observe`].
     Observed(Ticket, M::Observation),
-    /// What the portal answered, or that nothing came back; answers [`Action::Call`].
+    /// The result of [`Action::Call`].
     Reply(Ticket, Result<M::Reply, Unreachable>),
-    /// Whether the record is on disk, durably; answers [`Action::Store`].
+    /// The result of [`Action::Store`]. `Ok` means that the state is durably on disk.
     Stored(Ticket, Result<(), StoreFailure>),
-    /// Whether all of the sealed values open; answers [`Action::Open`].
+    /// The result of [`Action::Open`].
     Opened(Ticket, Result<(), Unopenable>),
-    /// Lines of the log of a task that is running; may be dropped by a world that is short of memory.
+    /// Log lines of a running task. A driver that is short of memory may drop them.
     Progress(Ticket, Vec<LogLine>),
-    /// What a task came to; answers [`Action::Perform`].
+    /// The result of [`Action::Perform`].
     Performed(Ticket, Result<M::Done, TaskFailure>),
-    /// What the node shows of a step that was found started; answers [`Action::Probe`].
+    /// The result of [`Action::Probe`].
     Probed(Ticket, Evidence<M::Done>),
-    /// What was said about the lease, or that nothing was; answers [`Action::Lease`].
+    /// The result of [`Action::Lease`].
     Leased(Ticket, Result<M::LeaseReply, LeaseFailure>),
 }
 
-/// What a machine wants done.
+/// An action for the driver to perform.
 #[derive(Debug)]
 pub enum Action<M: Machine> {
-    /// Look at the node. Asked before each report.
+    /// Observe the node. Requested before each report.
     Observe(Ticket),
-    /// Ask the portal. One at a time.
+    /// Send a request to the control plane. At most one is in flight.
     Call(Ticket, Call<M::Request>),
-    /// Put this on disk, durably: the old record or the new one is there after a crash, never a mixture. Nothing that
-    /// depends on it is done before the answer. One at a time.
+    /// Persist this state atomically and durably: after a crash, the disk has either the old or the
+    /// new state. Actions that depend on it wait for the result. At most one is in flight.
     Store(Ticket, Arc<M::Durable>),
-    /// Do these sealed values open with any key that the node holds? They are not to be kept open.
+    /// Check that each sealed value can be decrypted with one of the node's keys. The plaintext
+    /// must not be retained.
     Open(Ticket, Vec<(FieldPath, Sealed)>),
-    /// Do this to the node, beside everything else, and answer before the deadline; never cancelled. One at a time,
-    /// [`Action::Probe`] included.
+    /// Run a task on the node, concurrently with other actions, and report its result by the
+    /// deadline. Tasks are never cancelled. At most one task or [`Action::Probe`] is in flight.
     Perform(Ticket, Recorded<M::Task, M::Work>, Deadline),
-    /// Look what the node shows of this task, which was found started after a crash; change nothing.
+    /// Check, without changing the node, how far a task had progressed when a crash interrupted it.
     Probe(Ticket, Recorded<M::Task, M::Work>),
-    /// Ask about the lease, beside everything else, and answer before the deadline: whoever holds it must be able to renew
-    /// it while a task of half an hour runs. One at a time.
+    /// Send a lease request and report its result by the deadline. It runs concurrently with other
+    /// actions, because the holder must be able to renew during a 30-minute task. At most one is in
+    /// flight.
     Lease(Ticket, M::LeaseCall, Deadline),
-    /// End this program: whoever starts it starts what is in its place now. Nothing is wanted or told after this (UPD-1).
+    /// Exit the process, so that the supervisor starts the binary that is now installed. No action
+    /// or input follows (UPD-1).
     Exit,
-    /// Something worth knowing; nothing to be answered.
-    Note(Note),
+    /// Log an event. There is no result.
+    Note(LogEvent),
 }
 
-/// A request, and when it was due.
+/// A request with its signing parameters and scheduled time.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Call<R> {
-    /// The request.
     pub request: R,
-    /// How it is to be signed; none where the request proves itself otherwise.
+    /// The signing parameters; `None` if the request is authenticated in another way.
     pub stamp: Option<Stamp>,
-    /// When it was due, for measuring latency from there. Never after the action that carries it.
+    /// When the request was due; latency is measured from here. Never later than the action itself.
     pub intended: Monotonic,
 }
 
-/// How a request is to be signed: the machine decides when and by whom, the postman has the key.
+/// The parameters for signing a request. The machine chooses them, and the driver has the private
+/// key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Stamp {
-    /// The agent's ID.
     pub agent: protocol::id::AgentId,
-    /// The key.
     pub key: KeyHandle,
     /// The timestamp to sign.
     pub at: UnixSeconds,
 }
 
-/// Names a pair of key pairs that a task of the host made; the private halves never enter a machine.
+/// Identifies a signing key and a sealing key that a host task generated. The private keys never
+/// enter a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyHandle {
-    /// The key that signs.
     pub signing: SigningPublicKey,
     /// The key that secrets are sealed to.
     pub sealing: SealingPublicKey,
 }
 
-/// When a machine wants to be woken, and why.
+/// The time and reason of a machine's next timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Wake {
-    /// When.
     pub at: Monotonic,
-    /// Why.
     pub why: WakeReason,
 }
 
 impl Wake {
-    /// The first of those that there are; of two at one moment the one that is named first.
+    /// Returns the earliest wake. On a tie, the first in the array wins.
     pub fn first_of<const N: usize>(wakes: [Option<Wake>; N]) -> Option<Wake> {
         let mut first: Option<Wake> = None;
         for wake in wakes {
@@ -167,89 +169,89 @@ impl Wake {
     }
 }
 
-/// Why a machine waits; each reason has bounds that a referee can hold it to.
+/// The reason for a timer. Each has bounds that an invariant checker can verify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum WakeReason {
-    /// The first sync after a start, at most [`first_sync_ms_max`](crate::limits::Limits::first_sync_ms_max) after it
-    /// (SYNC-10).
+    /// The first sync, at most [`first_sync_ms_max`](crate::limits::Limits::first_sync_ms_max)
+    /// after startup (SYNC-10).
     FirstSync,
-    /// The next sync, an interval after the last one was due (SYNC-1).
+    /// The next sync, one interval after the previous one was due (SYNC-1).
     SyncDue,
-    /// So many calls in a row have failed (ANS-8, and all that backs off like it).
+    /// Backoff after failed requests (ANS-8, and the rules that back off in the same way).
     Backoff {
-        /// Failures in a row, from 1.
+        /// Consecutive failures, from 1.
         failures: u32,
     },
-    /// The portal said how long to wait (ANS-7).
+    /// The portal sent `Retry-After` (ANS-7).
     PortalsWord {
-        /// Its word in seconds, at most a day's; the wait is that long or up to
+        /// The requested delay, capped at one day. The actual delay is up to
         /// [`retry_after_spread_ms_max`](crate::limits::Limits::retry_after_spread_ms_max) longer.
         seconds: u64,
     },
-    /// A request is to be signed again, with the next second, another clock or another key: after
-    /// [`SIGN_AGAIN_MS`](crate::limits::SIGN_AGAIN_MS) (ANS-3, ANS-4, ANS-5).
+    /// A request is signed again after [`SIGN_AGAIN_MS`](crate::limits::SIGN_AGAIN_MS), with the
+    /// next timestamp, a corrected clock or another key (ANS-3, ANS-4, ANS-5).
     SignAgain,
-    /// The cluster's configuration is to be applied again (SYNC-3).
+    /// The cluster configuration is due to be reapplied (SYNC-3).
     Reapply,
-    /// The lease is to be renewed or looked at again, at most
-    /// [`lease_alone_ms`](crate::limits::Limits::lease_alone_ms) after the last answer (SYNC-6).
+    /// The lease is renewed or polled, at most
+    /// [`lease_alone_ms`](crate::limits::Limits::lease_alone_ms) after the last response (SYNC-6).
     Lease,
-    /// The maintenance window opens, in which k3s is to be restarted (SYNC-5).
+    /// The maintenance window opens for a pending k3s restart (SYNC-5).
     WindowOpens,
-    /// A task of the host has failed and is to be tried again, after a wait as in a backoff.
+    /// A failed host task is retried with backoff.
     TaskRetry {
-        /// Failures in a row, from 1.
+        /// Consecutive failures, from 1.
         failures: u32,
     },
-    /// A step of an operation looks again, [`health_look_ms`](crate::limits::Limits::health_look_ms) after the last look
-    /// (OP-6).
+    /// An operation step polls again, [`health_look_ms`](crate::limits::Limits::health_look_ms)
+    /// after its last check (OP-6).
     LooksAgain,
-    /// A record could not be written and is to be tried again, after a wait as in a backoff (FAIL-7).
+    /// A failed write of the state is retried with backoff (FAIL-7).
     StoreRetry {
-        /// Failures in a row, from 1.
+        /// Consecutive failures, from 1.
         failures: u32,
     },
-    /// A task of the host must have ended by now.
+    /// A host task reaches its deadline.
     TaskDeadline,
 }
 
-/// By when a task must have ended. The world enforces it and answers with a failure; the machine only tells.
+/// The time by which a task must end. The driver enforces it by reporting a failure; the machine
+/// only logs an overrun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Deadline(pub Monotonic);
 
-/// Nothing came back from the portal, or not in time: no name, no connection, no TLS, no whole answer.
+/// No complete response arrived in time, because of a DNS, connection, TLS or transfer failure.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{why}")]
 pub struct Unreachable {
-    /// What happened, for the log.
+    /// The cause, for the log.
     pub why: Cow<'static, str>,
 }
 
-/// A record that is not on disk, as far as is known; it may be.
+/// Persisting the state failed. The write may still have reached the disk.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{message}")]
 pub struct StoreFailure {
-    /// Which file and why: `state.json: no space left on device`.
+    /// The file and the error, such as `state.json: no space left on device`.
     pub message: String,
 }
 
-/// Nothing was said about the lease, or not in time; what was to be written may be written.
+/// A lease request failed or timed out. A write may still have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{why}")]
 pub struct LeaseFailure {
-    /// What happened, for the log.
+    /// The cause, for the log.
     pub why: Cow<'static, str>,
 }
 
-/// A sealed value that does not open.
+/// A sealed value cannot be decrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{field} cannot be decrypted")]
 pub struct Unopenable {
-    /// Its member.
     pub field: FieldPath,
 }
 
-/// The path of a member in a message: `secrets.s3.access_key`.
+/// The path of a JSON field in a message, such as `secrets.s3.access_key`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FieldPath(pub String);
 
@@ -259,33 +261,33 @@ impl fmt::Display for FieldPath {
     }
 }
 
-/// A task of the host that failed.
+/// The error of a failed host task.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{message}")]
 pub struct TaskFailure {
-    /// What went wrong.
     pub message: String,
-    /// The last lines of the task's log, as far as the host kept them; the machine cuts it to the last 200 (OPS-3).
+    /// The last lines of the task's log that the host retained. The machine truncates them to 200
+    /// (OPS-3).
     pub log_tail: Vec<LogLine>,
 }
 
-/// What the node shows of a task that was found started after a crash (OPS-4).
+/// The result of probing for a task that a crash interrupted (OPS-4).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Evidence<D> {
-    /// It has not begun; it may be performed.
+    /// The task has not started and may be run.
     NotStarted,
-    /// It is complete, with what it came to.
+    /// The task has completed with this output.
     Completed(D),
-    /// Neither, with what was seen. A destructive step fails for good.
+    /// The probe was inconclusive, with these findings. A destructive step then fails permanently.
     Unclear(String),
 }
 
-/// A line of a log: at most 1 KiB, without a line break (OPS-8).
+/// A log line of at most 1 KiB, without a line break (OPS-8).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LogLine(String);
 
 impl LogLine {
-    /// A line; what is longer than 1 KiB is cut off, at a character's end.
+    /// Truncates the text at the first line break, or at the last character boundary within 1 KiB.
     pub fn new(line: impl Into<String>) -> Self {
         let mut line = line.into();
         line.truncate(line.floor_char_boundary(LOG_LINE_BYTES_MAX));
@@ -295,12 +297,10 @@ impl LogLine {
         Self(line)
     }
 
-    /// The text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The text, by itself.
     pub fn into_string(self) -> String {
         self.0
     }
@@ -317,10 +317,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ops_8_a_log_line_is_cut_at_1_kib_and_at_a_characters_end() {
+    fn ops_8_log_line_is_truncated_to_1_kib_at_char_boundary() {
         assert_eq!(LogLine::new("x".repeat(2000)).as_str().len(), 1024);
-        let cut = LogLine::new(format!("{}é", "x".repeat(1023)));
-        assert_eq!(cut.as_str(), "x".repeat(1023));
+        let truncated = LogLine::new(format!("{}é", "x".repeat(1023)));
+        assert_eq!(truncated.as_str(), "x".repeat(1023));
         assert_eq!(LogLine::new("one\ntwo").as_str(), "one");
     }
 }

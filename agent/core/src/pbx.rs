@@ -1,26 +1,27 @@
 //! The agent of the portal protocol.
 //!
-//! [`Agent`] owns order, the lanes own rules: it routes inputs to lanes and says whose turn it is.
+//! Each concern is a sub-state machine with its own rules. [`Agent`] routes inputs to them and
+//! schedules their actions.
 //!
-//! | Module | What it decides |
+//! | Module | Responsibility |
 //! |---|---|
-//! | [`facts`], [`boot`], [`task`], [`lease`], [`durable`] | nothing: what an agent is told, asks of its host and of its cluster, and keeps |
-//! | `agent` | whose turn it is |
-//! | `pace` | when this agent may call at all; the table of answers |
-//! | `enroll` | from a token to an identity and a node that runs |
-//! | `sync` | when a report is due, and what it says |
-//! | `document`, `converge` | taking the desired state; putting it into force |
-//! | `manifest` | which manifest is believed |
-//! | `update` | replacing the agent's own program, and leaving alone what failed |
-//! | `lead` | which of a cluster's agents may change its configuration |
-//! | `window` | whether a moment lies in the maintenance window, and when the next one begins |
-//! | [`k3s`] | what k3s reads of the agent: drop-ins as text, Secrets key by key |
-//! | [`addon`] | add-ons: what they may consist of, their table of decisions, a round over them |
-//! | `operate` | which operations are begun, and carrying them out step by step |
-//! | `steps`, `rotate` | what each step does, a file a family; a rotation of the keys |
-//! | [`diagnostics`] | what a diagnostic bundle may hold |
-//! | `events`, `deliver` | what an operation leaves behind; how the portal gets it |
-//! | `shared` | nothing: what all lanes share |
+//! | [`facts`], [`boot`], [`task`], [`lease`], [`durable`] | Types for inputs, host tasks, Lease requests and persisted state |
+//! | `agent` | Scheduling of the sub-state machines |
+//! | `pacing` | When requests may be sent, and how each response status is handled |
+//! | `enroll` | Exchanging a token for an identity, and setting up the node |
+//! | `sync` | The schedule and content of reports |
+//! | `document`, `converge` | Accepting the desired state, and applying it |
+//! | `manifest` | Manifest verification |
+//! | `update` | Self-update, and bans of failed versions |
+//! | `leadership` | Electing the agent that may change the cluster's configuration |
+//! | `window` | Maintenance window calculations |
+//! | [`k3s`] | Rendering k3s drop-ins and Secrets |
+//! | [`addon`] | Add-on objects, their decision table and their reconciliation |
+//! | `operate` | Admitting operations and running their steps |
+//! | `steps`, `rotate` | The steps of each operation family; key rotation |
+//! | [`diagnostics`] | The permitted content of a diagnostic bundle |
+//! | `events`, `deliver` | Recording operation events, and delivering them to the portal |
+//! | `shared` | State shared by all sub-state machines |
 
 pub mod addon;
 mod agent;
@@ -35,11 +36,11 @@ mod enroll;
 mod events;
 pub mod facts;
 pub mod k3s;
-mod lead;
+mod leadership;
 pub mod lease;
 mod manifest;
 mod operate;
-mod pace;
+mod pacing;
 
 mod rotate;
 mod shared;

@@ -1,7 +1,7 @@
-//! What a world must offer for a machine to live in it, in the machine's own words.
+//! The I/O interfaces that a driver needs to run a machine.
 //!
-//! Three worlds do: a node, a live fleet, a virtual clock. `std` futures only; nothing here is a runtime. The postman that
-//! drives a machine over these ports stands on a higher floor.
+//! They are implemented for a real node, a live fleet and virtual time. They use only `std` futures
+//! and need no particular runtime. The driver itself is in a higher-level crate.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -15,80 +15,83 @@ use crate::machine::{
 };
 use crate::time::{Monotonic, Now};
 
-/// The portal, as a machine reaches it.
+/// The connection to the control plane.
 pub trait Portal<M: Machine> {
-    /// Signs, sends and reads one answer. Tries once: the machine decides whether and when again.
+    /// Signs and sends a request, and reads the response. It never retries, because the machine
+    /// decides that.
     fn call(
         &mut self,
         call: Call<M::Request>,
     ) -> impl Future<Output = Result<M::Reply, Unreachable>> + Send;
 }
 
-/// The node that a machine is responsible for. A clone is another handle to the same node.
+/// The node that a machine manages. A clone is another handle to the same node.
 pub trait Host<M: Machine>: Clone {
-    /// What the node shows now.
+    /// Observes the node's current state.
     fn observe(&self) -> impl Future<Output = M::Observation> + Send;
 
-    /// Whether all of these open, with any key that the node holds; the first that does not is named.
+    /// Checks that each value can be decrypted with one of the node's keys. The error names the
+    /// first that cannot.
     fn open(
         &self,
         values: Vec<(FieldPath, Sealed)>,
     ) -> impl Future<Output = Result<(), Unopenable>> + Send;
 
-    /// Does a task, and hands over its log as it grows.
+    /// Runs a task, passing its log output to `lines` as it is produced.
     fn perform(
         &self,
         task: &Recorded<M::Task, M::Work>,
         lines: impl FnMut(Vec<LogLine>) + Send,
     ) -> impl Future<Output = Result<M::Done, TaskFailure>> + Send;
 
-    /// What the node shows of a task that was found started; changes nothing.
+    /// Checks how far an interrupted task had progressed, without changing the node.
     fn probe(
         &self,
         task: &Recorded<M::Task, M::Work>,
     ) -> impl Future<Output = Evidence<M::Done>> + Send;
 
-    /// Asks about the lease, once.
+    /// Sends a lease request, without retries.
     fn lease(
         &self,
         call: M::LeaseCall,
     ) -> impl Future<Output = Result<M::LeaseReply, LeaseFailure>> + Send;
 }
 
-/// Where a machine's durable record is kept.
+/// Storage for a machine's persisted state.
 pub trait Store<M: Machine> {
-    /// Replaces the record atomically and durably (FILE-12).
+    /// Replaces the state atomically and durably (FILE-12).
     fn store(
         &mut self,
         durable: Arc<M::Durable>,
     ) -> impl Future<Output = Result<(), StoreFailure>> + Send;
 }
 
-/// A world's clocks.
+/// The source of time.
 pub trait Clock {
-    /// Both of them, now.
+    /// Reads the monotonic and the wall clock.
     fn now(&self) -> Now;
 
-    /// Waits until the monotonic one says so.
+    /// Sleeps until the monotonic clock reaches `at`.
     fn sleep_until(&self, at: Monotonic) -> impl Future<Output = ()> + Send;
 }
 
-/// Taps at a machine's boundary: the same record of a run in every world.
+/// Observes a machine's inputs and outputs, so that a run is recorded in the same way in every
+/// environment.
 pub trait Watch<M: Machine> {
-    /// A machine starts from this record.
+    /// Called when a machine boots from this state.
     fn boot(&mut self, _now: Now, _durable: &M::Durable) {}
 
-    /// A machine is about to be told this.
+    /// Called before a machine handles an input.
     fn input(&mut self, _now: Now, _input: &Input<M>) {}
 
-    /// A machine wants this done.
+    /// Called for each action that a machine returns.
     fn action(&mut self, _now: Now, _action: &Action<M>) {}
 
-    /// A machine's actions are drained, and this is its wake.
+    /// Called with the machine's next wake after its actions are drained.
     fn wake(&mut self, _now: Now, _wake: Option<Wake>) {}
 }
 
-/// Watches nothing.
+/// A [`Watch`] that does nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Unwatched;
 

@@ -5,28 +5,28 @@ use std::fmt;
 use protocol::problem::ProblemCode;
 use serde::{Deserialize, Serialize};
 
-/// Why an agent sends nothing any more.
+/// The reason why an agent has stopped sending requests.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IdleReason {
-    /// Its identity was revoked; asked once again at each start (ANS-4).
+    /// The identity was revoked. The agent checks again once at each startup (ANS-4).
     Revoked {
         /// The portal's code, if it gave one.
         code: Option<ProblemCode>,
     },
-    /// Its token was refused three times; a new token comes with a new server (ENR-7).
+    /// The token was rejected three times. A new token requires a new server (ENR-7).
     TokenRefused {
-        /// The last code; none where a crash has swallowed the last answer.
+        /// The last code; `None` if a crash lost the last response.
         code: Option<ProblemCode>,
     },
-    /// Its request to be enrolled was refused with 400 three times (ANS-2).
+    /// The enrollment request was rejected with 400 three times (ANS-2).
     EnrollmentRefused {
-        /// The last code, or the status where there was none.
+        /// The last problem code, or the HTTP status if there was none.
         code: String,
     },
-    /// The node has booted another image than its release's (ENR-8).
+    /// The booted image is not that of the node's release (ENR-8).
     ImageMismatch,
-    /// Who it was cannot be read any more (FILE-13); a new identity comes with a new server.
+    /// The stored identity is unreadable (FILE-13). A new identity requires a new server.
     IdentityLost,
 }
 
@@ -69,15 +69,15 @@ pub(crate) fn unauthorized(code: ProblemCode) -> Option<&'static str> {
     }
 }
 
-/// Why a version is left alone.
+/// The reason why a version is banned.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BanReason {
-    /// It was put back by the rollback timer.
+    /// The rollback timer reverted it.
     RolledBack,
     /// It does not run on this node.
     DoesNotRun,
-    /// The portal does not speak its protocol any more.
+    /// The portal no longer supports its protocol version.
     TooOld,
 }
 
@@ -98,10 +98,10 @@ impl fmt::Display for BanReason {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::note::Note;
+    use crate::log_event::LogEvent;
 
     #[test]
-    fn only_a_revocation_is_called_one() {
+    fn only_revoked_code_is_described_as_revocation() {
         for (code, expected) in [
             (ProblemCode::Revoked, "identity is revoked"),
             (ProblemCode::BadSignature, "rejects the agent's signature"),
@@ -111,7 +111,7 @@ mod tests {
             let code = Some(code);
             for text in [
                 IdleReason::Revoked { code }.to_string(),
-                Note::Revoked { code }.to_string(),
+                LogEvent::Revoked { code }.to_string(),
             ] {
                 assert!(text.contains(expected), "{text}");
                 assert_eq!(text.contains("revoked"), is_revoked, "{text}");

@@ -1,6 +1,7 @@
 //! Names of the units of work that the journal records and log events refer to.
 //!
-//! They are defined below the engines, so that [`journal`](crate::journal) and [`note`](crate::note) need not import one.
+//! They are defined below the engines, so that [`journal`](crate::journal) and
+//! [`log_event`](crate::log_event) need not import one.
 
 use std::fmt;
 
@@ -8,40 +9,30 @@ use protocol::id::{AgentVersion, Generation, OperationId};
 use protocol::pbx::operation::Step;
 use serde::{Deserialize, Serialize};
 
-/// A piece of work that has steps, at one of them.
+/// A unit of work and its current step.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Work {
     /// The enrollment (ENR-1 to ENR-6).
-    Enrollment {
-        /// Its step.
-        step: EnrollStep,
-    },
-    /// Putting a document into force; recorded as a whole, since each of its steps can be repeated (SYNC-2).
+    Enrollment { step: EnrollStep },
+    /// Applying a document. Only the document is recorded, because each step can be repeated
+    /// (SYNC-2).
     Document {
-        /// The document.
         generation: Generation,
-        /// Its step.
         step: DocumentStep,
     },
-    /// The agent's own update (UPD-1).
+    /// A self-update (UPD-1).
     Update {
-        /// The version that it goes to.
+        /// The target version.
         version: AgentVersion,
-        /// Its step.
         step: UpdateStep,
     },
     /// An operation.
-    Operation {
-        /// Its ID.
-        operation: OperationId,
-        /// Its step.
-        step: Step,
-    },
+    Operation { operation: OperationId, step: Step },
 }
 
 impl Work {
-    /// Whether its step stops or starts k3s, so that this node does not see its cluster for a while.
-    pub fn moves_k3s(&self) -> bool {
+    /// Whether the step stops or starts k3s, which interrupts this node's view of the cluster.
+    pub fn interrupts_k3s(&self) -> bool {
         match self {
             Self::Enrollment { step } => *step == EnrollStep::StartK3s,
             Self::Document { step, .. } => *step == DocumentStep::RestartK3s,
@@ -57,7 +48,8 @@ impl Work {
         }
     }
 
-    /// Whether its step destroys something, so that a crash inside it is looked at and never simply repeated (OPS-4).
+    /// Whether the step is destructive. After a crash such a step is probed, never simply repeated
+    /// (OPS-4).
     pub fn is_destructive(&self) -> bool {
         match self {
             Self::Enrollment { .. } | Self::Document { .. } | Self::Update { .. } => false,
@@ -67,7 +59,7 @@ impl Work {
 }
 
 impl fmt::Display for Work {
-    /// `enrollment ask`, `document 18 write_secrets`, `operation op_1 save`.
+    /// Formats as `enrollment ask`, `document 18 write_secrets` or `operation op_1 save`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Enrollment { step } => write!(formatter, "enrollment {step}"),
@@ -82,27 +74,27 @@ impl fmt::Display for Work {
     }
 }
 
-/// A step of the enrollment, in its order.
+/// The steps of an enrollment, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EnrollStep {
-    /// The keys are made and kept (ENR-1).
+    /// Generate and store the keys (ENR-1).
     MakeKeys,
-    /// The server's number is asked for (ENR-2).
+    /// Query the provider's server ID (ENR-2).
     ReadServerId,
-    /// The portal is asked (ENR-3).
+    /// Send the enrollment request (ENR-3).
     Ask,
-    /// Its answer is kept (ENR-5).
+    /// Store the response (ENR-5).
     StoreAnswer,
-    /// The token is deleted from the configuration (ENR-5).
+    /// Delete the token from the configuration (ENR-5).
     DropToken,
-    /// k3s's configuration is written (ENR-6).
+    /// Write k3s's configuration (ENR-6).
     WriteK3s,
-    /// k3s is started.
+    /// Start k3s.
     StartK3s,
-    /// Its API is waited for.
+    /// Wait for the Kubernetes API.
     WaitApi,
-    /// The Secrets are written.
+    /// Write the Secrets.
     WriteSecrets,
 }
 
@@ -122,23 +114,23 @@ impl fmt::Display for EnrollStep {
     }
 }
 
-/// A step of the agent's own update, in its order.
+/// The steps of a self-update, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateStep {
-    /// The new program is fetched.
+    /// Download the new binary.
     Fetch,
-    /// It is seen to run.
+    /// Check that it runs.
     Check,
-    /// The running program is kept as the previous one.
+    /// Back up the running binary.
     Keep,
-    /// The rollback timer is started.
+    /// Start the rollback timer.
     Arm,
-    /// The programs are swapped.
+    /// Swap the binaries.
     Swap,
-    /// The new program runs, until its first good sync.
+    /// Run the new binary until its first successful sync.
     Trial,
-    /// It stays, and the timer is stopped.
+    /// Make the new binary permanent and stop the timer.
     Commit,
 }
 
@@ -156,23 +148,24 @@ impl fmt::Display for UpdateStep {
     }
 }
 
-/// A step of putting a document into force, in its order (SYNC-2).
+/// The steps of applying a document, in order (SYNC-2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DocumentStep {
-    /// The host's configuration.
+    /// Write the host's configuration.
     WriteDropIns,
-    /// k3s lets go of the first-start manifests of the document's add-ons; on every server, since each has its own.
+    /// Make k3s stop managing the first-start manifests of the document's add-ons. This runs on
+    /// every server, since each has its own copies.
     LetGoOfManifests,
-    /// The restart of k3s that a drop-in needs, in the maintenance window.
+    /// Restart k3s in the maintenance window if a drop-in requires it.
     RestartK3s,
-    /// The cluster's Secrets; the leader's alone.
+    /// Write the cluster's Secrets. Leader only.
     WriteSecrets,
-    /// The add-ons, one after the other; the leader's alone.
+    /// Reconcile the add-ons one by one. Leader only.
     Addons,
 }
 
 impl DocumentStep {
-    /// Whether it changes the cluster's configuration, which is the leader's alone (SYNC-6).
+    /// Whether the step changes the cluster's configuration, which only the leader may do (SYNC-6).
     pub fn changes_cluster(self) -> bool {
         match self {
             Self::WriteDropIns | Self::LetGoOfManifests | Self::RestartK3s => false,

@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use agent_core::log_event::{LogEvent, Severity};
 use agent_core::machine::{
     Action, Deadline, Input, LeaseFailure, LogLine, Machine, TaskFailure, Ticket,
 };
-use agent_core::note::{Note, Severity};
 use agent_core::port::{Clock, Host, Portal, Store, Watch};
 use agent_core::seed::Seed;
 use protocol::limits::LOG_TAIL_LINES_MAX;
@@ -400,7 +400,7 @@ impl Log {
 }
 
 /// A note as an event of the log. Counting them is the watch's.
-pub fn tell(note: &Note) {
+pub fn tell(note: &LogEvent) {
     // Notes quote the portal and the Manager.
     let text = || protocol::text::printable(&note.to_string());
     match note.severity() {

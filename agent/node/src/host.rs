@@ -58,7 +58,7 @@ use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Observation;
 use agent_core::pbx::k3s::{Value, secrets};
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::pbx::task::{Done, KeySlot, Secrets, Task};
+use agent_core::pbx::task::{KeySlot, Secrets, Task, TaskOutput};
 use agent_core::port::{self, Clock as _};
 use agent_drive::files::{Outlives, Root, replace};
 use agent_drive::http_portal::Signer;
@@ -245,7 +245,7 @@ impl<'a> Node<'a> {
         self.0.units.run_of(k3s::UNIT).await
     }
 
-    async fn done(&self, task: &Recorded<Task>, tell: Tell<'_>) -> Result<Done, Undone> {
+    async fn done(&self, task: &Recorded<Task>, tell: Tell<'_>) -> Result<TaskOutput, Undone> {
         let Parts {
             folder,
             units,
@@ -277,7 +277,7 @@ impl<'a> Node<'a> {
                     last_seen: id,
                 }
                 .write(folder)?;
-                return Ok(Done::ServerId(id));
+                return Ok(TaskOutput::ServerId(id));
             }
             Task::StoreBootstrap(answer) => {
                 let (mut file, _) = folder.record(BOOTSTRAP)?;
@@ -328,7 +328,7 @@ impl<'a> Node<'a> {
             Task::WriteDropIns(wanted) => {
                 k3s.write_drop_ins(wanted, self.k3s_run().await?.as_deref())?;
                 let restart_pending = k3s.are_unread_by(self.k3s_run().await?.as_deref());
-                return Ok(Done::DropIns { restart_pending });
+                return Ok(TaskOutput::DropIns { restart_pending });
             }
             Task::LetGoOfManifests(addons) => {
                 let passed = &self.0.manifests_passed;
@@ -352,16 +352,18 @@ impl<'a> Node<'a> {
             Task::CommitProgram => programs.commit(folder, units).await?,
             Task::LookAtAddons(look) => {
                 let seen = cluster.look_at_addons(look).await?;
-                return Ok(Done::AddonsSeen(Box::new(seen)));
+                return Ok(TaskOutput::AddonsSeen(Box::new(seen)));
             }
             Task::ApplyAddon { objects, .. } => {
                 let open = |sealed: &Sealed| self.records().open_sealed(sealed);
-                return Ok(Done::AddonApplied(
+                return Ok(TaskOutput::AddonApplied(
                     cluster.apply_addon(objects, open).await?,
                 ));
             }
             Task::EmptyPlatform(platform) => {
-                return Ok(Done::Applications(cluster.empty_platform(platform).await?));
+                return Ok(TaskOutput::Applications(
+                    cluster.empty_platform(platform).await?,
+                ));
             }
             Task::DeleteAddon { objects, .. } => {
                 for doomed in objects {
@@ -375,7 +377,7 @@ impl<'a> Node<'a> {
                 seal_to,
             } => {
                 let token = cluster.token_of(account, *lifetime_seconds).await?;
-                return Ok(Done::TokenIssued {
+                return Ok(TaskOutput::TokenIssued {
                     token: seal(seal_to, token.text.expose(), &mut chance()?),
                     lifetime_seconds: token.lifetime_seconds,
                 });
@@ -385,23 +387,25 @@ impl<'a> Node<'a> {
                 let token = token.ok_or_else(|| undone("the token cannot be decrypted"))?;
                 let kubeconfig = cluster.kubeconfig_of(&token, &self.0.name).await?;
                 let sealed = seal(recipient, kubeconfig.expose(), &mut chance()?);
-                return Ok(Done::KubeconfigSealed(sealed));
+                return Ok(TaskOutput::KubeconfigSealed(sealed));
             }
-            Task::ListAccounts => return Ok(Done::Accounts(cluster.accounts_and_orphans().await?)),
+            Task::ListAccounts => {
+                return Ok(TaskOutput::Accounts(cluster.accounts_and_orphans().await?));
+            }
             Task::DeleteAccounts(accounts) => {
                 for account in accounts {
                     cluster.delete_account(account).await?;
                 }
             }
             Task::CollectDiagnostics => {
-                return Ok(Done::Collected(diagnose::collect(&self.0).await));
+                return Ok(TaskOutput::Collected(diagnose::collect(&self.0).await));
             }
             Task::Cordon(node) => return self.cordon(task, node).await,
             Task::Evict(node) => {
                 let left = self
                     .drain(task, node, DrainOptions::default(), tell)
                     .await?;
-                return Ok(Done::Evicted {
+                return Ok(TaskOutput::Evicted {
                     left: left.into_keys().collect(),
                 });
             }
@@ -411,20 +415,20 @@ impl<'a> Node<'a> {
             Task::Drain(node, options) => {
                 let left = drain::with_reasons(&self.drain(task, node, *options, tell).await?);
                 left.iter().for_each(|pod| tell(pod));
-                return Ok(Done::Evicted { left });
+                return Ok(TaskOutput::Evicted { left });
             }
             Task::Uncordon(node) => cluster.uncordon(node).await?,
             Task::ConfirmGone { node, silent_ms } => {
                 let uid = cluster
                     .silent(node, Duration::from_millis(*silent_ms))
                     .await?;
-                return Ok(Done::Gone { uid });
+                return Ok(TaskOutput::Gone { uid });
             }
             Task::DeleteNode { node, uid } => cluster.forget(node, uid).await?,
             Task::ForgetStaleNodes { grace_ms } => {
                 let grace = Duration::from_millis(*grace_ms);
                 let forgotten = cluster.forget_silent(&self.0.name, grace).await?;
-                return Ok(Done::NodesForgotten(forgotten));
+                return Ok(TaskOutput::NodesForgotten(forgotten));
             }
             Task::StopK3s(what_for) => self.stop_k3s(what_for, tell).await?,
             Task::SaveSnapshot { name } => return self.save_snapshot(name, tell).await,
@@ -443,13 +447,13 @@ impl<'a> Node<'a> {
             } => return self.reboot(task, entry, *return_after_ms).await,
             Task::CheckHealth => return self.health().await,
             Task::Commit { entry } => {
-                return Ok(Done::Booted(slots.keep(entry, units).await?));
+                return Ok(TaskOutput::Booted(slots.keep(entry, units).await?));
             }
         }
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
-    fn make_keys(&self, slot: KeySlot) -> Result<Done, Undone> {
+    fn make_keys(&self, slot: KeySlot) -> Result<TaskOutput, Undone> {
         let mut records = self.records();
         match slot {
             KeySlot::First => {
@@ -458,7 +462,7 @@ impl<'a> Node<'a> {
                     None => records.add_keys(drawn()?, drawn()?)?,
                 };
                 crash_point!("keys.made");
-                Ok(Done::Keys {
+                Ok(TaskOutput::Keys {
                     handle,
                     proof: None,
                 })
@@ -473,7 +477,7 @@ impl<'a> Node<'a> {
                 let handle = records.add_keys(drawn()?, drawn()?)?;
                 crash_point!("keys.made");
                 let proof = records.sign(&handle, &rotation_proof_bytes(&old, &handle.signing));
-                Ok(Done::Keys { handle, proof })
+                Ok(TaskOutput::Keys { handle, proof })
             }
         }
     }
@@ -643,7 +647,7 @@ impl port::Host<Agent> for Node<'_> {
         &self,
         task: &Recorded<Task>,
         lines: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<Done, TaskFailure> {
+    ) -> Result<TaskOutput, TaskFailure> {
         let mut log = OperationLog::of(self.0.folder.path(), task.record(), lines);
         log.tell("begins");
         // What k3s says may hold a token.
@@ -664,7 +668,7 @@ impl port::Host<Agent> for Node<'_> {
         })
     }
 
-    async fn probe(&self, task: &Recorded<Task>) -> Evidence<Done> {
+    async fn probe(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         self.evidence_of(task).await
     }
 

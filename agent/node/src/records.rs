@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use agent_core::machine::KeyHandle;
 use agent_core::pbx::durable::{
-    Durable, DurableRefused, EnrollStep, Enrollment, Identity, KeyPairs,
+    Durable, EnrollStep, Enrollment, Identity, KeyPairs, LoadStateError,
 };
 use agent_drive::files::Root;
 use protocol::seal::{Sealed, SealingSecretKey, Secret};
@@ -48,7 +48,7 @@ pub enum NotRemembered {
     Unusable(#[from] Unusable),
     /// A newer program has written the record.
     #[error("{STATE}: {0}")]
-    Newer(DurableRefused),
+    Newer(LoadStateError),
 }
 
 /// What is in `identity.json`.
@@ -264,11 +264,11 @@ pub(crate) fn peek(root: &Root) -> Result<Remembered, NotRemembered> {
 }
 
 /// What a newer program has written is none of this one's business, and no broken record.
-type Kept = Result<Durable, DurableRefused>;
+type Kept = Result<Durable, LoadStateError>;
 
 fn durable(record: &RawValue) -> serde_json::Result<Kept> {
     match Durable::read(record.get().as_bytes()) {
-        Err(DurableRefused::Unreadable(why)) => Err(why),
+        Err(LoadStateError::Unreadable(why)) => Err(why),
         read => Ok(read),
     }
 }

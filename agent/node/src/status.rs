@@ -6,8 +6,8 @@
 use std::fs;
 use std::sync::Arc;
 
+use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Ticket};
-use agent_core::note::Note;
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
 use agent_core::port::Watch;
@@ -258,7 +258,7 @@ impl Watch<Agent> for Reporting {
         {
             self.asked = Some((*ticket, Arc::clone(report)));
         }
-        if let Action::Note(note @ Note::BackedOff { .. }) = action {
+        if let Action::Note(note @ LogEvent::BackedOff { .. }) = action {
             self.write(FAILURE, printable(&note.to_string()).as_bytes());
         }
     }
@@ -284,7 +284,7 @@ impl Watch<Agent> for Reporting {
 
 #[cfg(test)]
 mod tests {
-    use agent_core::pbx::durable::{IdleReason, RunningOperation, StepData, TakenDocument};
+    use agent_core::pbx::durable::{AcceptedDocument, IdleReason, RunningOperation, StepData};
     use protocol::id::Generation;
     use protocol::json::RawJson;
     use protocol::pbx::operation::{OperationKind, OperationOffer, Step};
@@ -334,7 +334,7 @@ mod tests {
             next_sequence: 1,
             data: StepData::ServerRejoin,
         };
-        let taken = TakenDocument {
+        let taken = AcceptedDocument {
             generation: Generation(2),
             release: "2026.11.1".parse().unwrap(),
             raw: RawJson::of(&json!({})),
@@ -369,7 +369,7 @@ mod tests {
             status.unwrap().problems.concat()
         };
         let now = agent_core::port::Clock::now(&agent_drive::NodeClock::start());
-        let note = Note::BackedOff {
+        let note = LogEvent::BackedOff {
             endpoint: protocol::endpoint::Endpoint::Sync,
             status: Some(302),
             why: "to https://me:pw@a.example \u{1b}".into(),

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use agent_core::checkin::Agent;
-use agent_core::checkin::note::{Ending, Note};
+use agent_core::checkin::log_event::{LogEvent, RunOutcome};
 use agent_core::machine::Action;
 use agent_core::port::{Clock as _, Watch};
 use agent_core::seed::Seed;
@@ -141,10 +141,10 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
         }
     })?;
     match ending.take() {
-        None | Some(Ending::Finished) => Ok(()),
+        None | Some(RunOutcome::Finished) => Ok(()),
         // The log has told why.
-        Some(Ending::Unreachable(_)) => bail!("the host's status could not be reported"),
-        Some(Ending::Refused(_)) => bail!("the check-in was rejected"),
+        Some(RunOutcome::Unreachable(_)) => bail!("the host's status could not be reported"),
+        Some(RunOutcome::Refused(_)) => bail!("the check-in was rejected"),
     }
 }
 
@@ -208,17 +208,19 @@ fn manager(settings: &Settings) -> anyhow::Result<HttpManager> {
 
 /// How the run has ended, as the engine told it.
 #[derive(Debug, Clone, Default)]
-struct Watched(Arc<Mutex<Option<Ending>>>);
+struct Watched(Arc<Mutex<Option<RunOutcome>>>);
 
 impl Watched {
-    fn take(&self) -> Option<Ending> {
+    fn take(&self) -> Option<RunOutcome> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
 impl Watch<Agent> for Watched {
     fn action(&mut self, _: Now, action: &Action<Agent>) {
-        if let Action::Note(agent_core::note::Note::CheckIn(Note::Leaves(ending))) = action {
+        if let Action::Note(agent_core::log_event::LogEvent::CheckIn(LogEvent::Leaves(ending))) =
+            action
+        {
             let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             *told = Some(ending.clone());
         }

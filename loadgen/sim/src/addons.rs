@@ -12,10 +12,10 @@ use std::sync::Arc;
 use agent_core::pbx::addon::object::{
     ADDON_LABEL, Content, MANAGED_LABEL, NAMESPACE, Object, ObjectId, ObjectKind,
 };
-use agent_core::pbx::addon::seen::{
-    AddonsSeen, AppliedObject, Fingerprint, Look, Release, SeenObject, Status,
+use agent_core::pbx::addon::observed::{
+    AddonQuery, AppliedObject, Fingerprint, ObservedAddons, ObservedObject, Release, Status,
 };
-use agent_core::pbx::task::{Doomed, Uid};
+use agent_core::pbx::task::{DeletionTarget, Uid};
 use agent_core::time::Monotonic;
 use litemap::LiteMap;
 use protocol::hash::Sha256Hex;
@@ -144,7 +144,12 @@ pub struct AddonsApi<'a> {
 /// What an agent asks of it.
 impl AddonsApi<'_> {
     /// What a look shows.
-    pub fn look(&mut self, look: &Look, now: Monotonic, costs: &AddonCosts) -> AddonsSeen {
+    pub fn look(
+        &mut self,
+        look: &AddonQuery,
+        now: Monotonic,
+        costs: &AddonCosts,
+    ) -> ObservedAddons {
         let Self {
             addons, obstacles, ..
         } = self;
@@ -154,7 +159,7 @@ impl AddonsApi<'_> {
             .objects
             .iter()
             .filter(|(id, it)| it.is_managed || it.is_applied || id.kind() == ObjectKind::Secret);
-        let seen = |(id, object): (&ObjectId, &SimObject)| SeenObject {
+        let seen = |(id, object): (&ObjectId, &SimObject)| ObservedObject {
             id: id.clone(),
             addon: object.addon.clone(),
             is_applied: object.is_applied,
@@ -174,7 +179,7 @@ impl AddonsApi<'_> {
             installed.is_some_and(|it| *it != Installed::Gone) && !has_chart(release)
         };
         let is_down = |it: &&DeploymentRef| !addons.is_available(it, now, costs, obstacles);
-        AddonsSeen {
+        ObservedAddons {
             objects: objects.map(seen).collect(),
             releases: look.releases.iter().filter(is_there).cloned().collect(),
             unavailable: look.deployments.iter().filter(is_down).cloned().collect(),
@@ -260,7 +265,7 @@ impl AddonsApi<'_> {
     }
 
     /// Deletes an object that still has this UID; what has a controller goes when that is through.
-    pub fn delete(&mut self, doomed: &Doomed, now: Monotonic) {
+    pub fn delete(&mut self, doomed: &DeletionTarget, now: Monotonic) {
         let objects = &mut self.addons.objects;
         let Some(object) = objects
             .get_mut(&doomed.id)
@@ -293,7 +298,7 @@ impl AddonsApi<'_> {
     pub fn delete_by_hand(&mut self, id: &ObjectId, now: Monotonic) {
         if let Some(uid) = self.addons.objects.get(id).map(|object| uid(object.uid)) {
             self.delete(
-                &Doomed {
+                &DeletionTarget {
                     id: id.clone(),
                     uid,
                 },

@@ -26,11 +26,11 @@ use agent_core::journal::{StepRecord, Work};
 use agent_core::machine::{
     Evidence, FieldPath, KeyHandle, LeaseFailure, LogLine, TaskFailure, Unopenable,
 };
-use agent_core::pbx::addon::seen::Fingerprint;
+use agent_core::pbx::addon::observed::Fingerprint;
 use agent_core::pbx::diagnostics::{self, Section};
 use agent_core::pbx::facts::Observation;
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::pbx::task::{Done, DropIns, KeySlot, Secrets, Task};
+use agent_core::pbx::task::{DropIns, KeySlot, Secrets, Task, TaskOutput};
 use agent_core::time::Monotonic;
 use litemap::LiteMap;
 use protocol::id::{
@@ -99,7 +99,7 @@ pub struct Quirks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ended {
     /// The agent hears what it came to.
-    Told(Result<Done, TaskFailure>),
+    Told(Result<TaskOutput, TaskFailure>),
     /// The node went down with the agent on it, and comes back.
     WentDown,
 }
@@ -560,7 +560,7 @@ impl SimHost {
     }
 
     /// What the node shows of a task that was found started; changes nothing (OPS-4).
-    pub fn probe(&self, record: &StepRecord, task: &Task) -> Evidence<Done> {
+    pub fn probe(&self, record: &StepRecord, task: &Task) -> Evidence<TaskOutput> {
         let no_evidence = Evidence::Unclear("this task leaves no evidence".to_owned());
         let Some(operation) = operation(record) else {
             return no_evidence;
@@ -568,21 +568,21 @@ impl SimHost {
         match task {
             Task::ResetRestore { .. } => match self.resets.get(operation) {
                 None => Evidence::NotStarted,
-                Some(Reset::Complete) => Evidence::Completed(Done::Plain),
+                Some(Reset::Complete) => Evidence::Completed(TaskOutput::Plain),
                 Some(Reset::Begun) => Evidence::Unclear(
                     "the reset unit ran but left no result".to_owned(),
                 ),
             },
             Task::Reboot { entry, .. } => match self.slots.reboot(operation, entry) {
                 Reboot::NotIssued => Evidence::NotStarted,
-                Reboot::Booted(booted) => Evidence::Completed(Done::Booted(booted)),
+                Reboot::Booted(booted) => Evidence::Completed(TaskOutput::Booted(booted)),
                 Reboot::Unclear => Evidence::Unclear(
                     "a reboot was about to be issued in this boot, and no entry is set for one boot"
                         .to_owned(),
                 ),
             },
             Task::ClearDatastore(_) if self.set_aside.contains(operation) => {
-                Evidence::Completed(Done::Plain)
+                Evidence::Completed(TaskOutput::Plain)
             }
             Task::ClearDatastore(_) if self.has_datastore => Evidence::NotStarted,
             Task::ClearDatastore(_) => Evidence::Unclear(
@@ -599,36 +599,36 @@ impl SimHost {
         task: &Task,
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         match task {
             Task::MakeKeys(KeySlot::First) => self.make_first_keys(effects),
             Task::MakeKeys(KeySlot::Next { old }) => self.make_next_keys(old, effects),
             Task::PromoteKeys { new, taken } => self.promote_keys(new, taken, effects),
             Task::FetchProgram(program) => {
                 (self.programs).fetch(program, &self.server.quirks.programs, effects)?;
-                Ok(Done::Plain)
+                Ok(TaskOutput::Plain)
             }
             Task::CheckProgram(version) => {
                 self.programs.check(version, &self.server.quirks.programs)?;
-                Ok(Done::Plain)
+                Ok(TaskOutput::Plain)
             }
             Task::KeepProgram => {
                 self.programs.keep(effects)?;
-                Ok(Done::Plain)
+                Ok(TaskOutput::Plain)
             }
             Task::ArmRollback { version, after_ms } => {
                 self.programs.arm(version, *after_ms, now, effects)?;
-                Ok(Done::Plain)
+                Ok(TaskOutput::Plain)
             }
             Task::SwapPrograms(sha256) => {
                 self.programs.swap(*sha256, effects)?;
-                Ok(Done::Plain)
+                Ok(TaskOutput::Plain)
             }
             Task::CommitProgram => {
                 self.programs.commit(effects)?;
-                Ok(Done::Plain)
+                Ok(TaskOutput::Plain)
             }
-            Task::ReadServerId => Ok(Done::ServerId(self.server.id)),
+            Task::ReadServerId => Ok(TaskOutput::ServerId(self.server.id)),
             Task::StoreBootstrap(answer) => self.store_bootstrap(answer, effects),
             Task::DropToken => self.drop_token(effects),
             Task::WriteK3sConfig => self.configure_k3s(effects),
@@ -636,7 +636,7 @@ impl SimHost {
             Task::StopK3s(what_for) => self.stop_for(what_for, effects),
             Task::RestartK3s => self.restart_k3s(now, effects),
             Task::WaitApi => match self.cluster().is_served_by(&self.server.node) {
-                true => Ok(Done::Plain),
+                true => Ok(TaskOutput::Plain),
                 false => Err(ApiDown.into()),
             },
             Task::WriteSecrets(Secrets::Bootstrap) => {
@@ -663,10 +663,10 @@ impl SimHost {
                 seal_to,
             } => self.request_token(account, *lifetime_seconds, seal_to, now, effects),
             Task::SealKubeconfig { token, recipient } => self.seal_kubeconfig(token, recipient),
-            Task::ListAccounts => Ok(Done::Accounts(self.cluster().accounts()?)),
+            Task::ListAccounts => Ok(TaskOutput::Accounts(self.cluster().accounts()?)),
             Task::DeleteAccounts(names) => self.delete_accounts(names, effects),
             Task::ListBucket(s3) => self.list_bucket(s3),
-            Task::CollectDiagnostics => Ok(Done::Collected(diagnostics::bundle(
+            Task::CollectDiagnostics => Ok(TaskOutput::Collected(diagnostics::bundle(
                 Section::ALL.map(|section| (section, self.section(section))),
             ))),
             Task::ClearDatastore(params) => self.clear_datastore(params, record, effects),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use agent_core::checkin::facts::Observation;
 use agent_core::checkin::services::MANAGED;
-use agent_core::checkin::task::{Done, Held, Look, Seen, Task};
+use agent_core::checkin::task::{FileState, HostState, InspectRequest, Task, TaskOutput};
 use protocol::checkin::{Service, UnitState};
 
 /// What its nginx says of itself.
@@ -17,9 +17,9 @@ const MOUNTS: &str = "1 0 0:1 / / rw - ext4 root rw\n2 1 0:2 / /mnt/volumes rw -
 #[derive(Debug, Clone, Default)]
 pub struct SimSite {
     hostname: String,
-    files: BTreeMap<String, Held>,
-    staged: BTreeMap<String, Held>,
-    kept: BTreeMap<String, Held>,
+    files: BTreeMap<String, FileState>,
+    staged: BTreeMap<String, FileState>,
+    kept: BTreeMap<String, FileState>,
     /// Services that have been loaded once.
     running: Vec<Service>,
 }
@@ -64,22 +64,22 @@ impl SimSite {
     }
 
     /// Does a task.
-    pub fn perform(&mut self, task: &Task) -> Done {
+    pub fn perform(&mut self, task: &Task) -> TaskOutput {
         match task {
-            Task::Look(look) => return Done::Seen(Box::new(self.look(look))),
-            Task::ReadMounts => return Done::Mounts(MOUNTS.to_owned()),
-            Task::ReadMailboxes => return Done::Mailboxes(Default::default()),
+            Task::Look(look) => return TaskOutput::Seen(Box::new(self.look(look))),
+            Task::ReadMounts => return TaskOutput::Mounts(MOUNTS.to_owned()),
+            Task::ReadMailboxes => return TaskOutput::Mailboxes(Default::default()),
             Task::Run(_) | Task::MakeDirectory(_) | Task::CollectMailboxes(_) => {}
             Task::MakeFolders(folders) => {
                 let made = folders.iter();
                 self.files
-                    .extend(made.map(|folder| (folder.path.clone(), folder.held())));
+                    .extend(made.map(|folder| (folder.path.clone(), folder.expected_state())));
             }
             Task::Disable(service) => self.running.retain(|it| it != service),
             Task::Stage(files) => {
                 for file in files {
                     self.kept.remove(&file.path);
-                    self.staged.insert(file.path.clone(), file.held());
+                    self.staged.insert(file.path.clone(), file.expected_state());
                 }
             }
             Task::Replace(places) => {
@@ -112,17 +112,17 @@ impl SimSite {
                 }
             }
         }
-        Done::Plain
+        TaskOutput::Plain
     }
 
-    fn look(&self, look: &Look) -> Seen {
+    fn look(&self, look: &InspectRequest) -> HostState {
         let files = look.files.iter();
         let files = files.filter_map(|path| Some((path.clone(), self.files.get(path)?.clone())));
-        Seen {
+        HostState {
             files: files.collect(),
             nginx_build: NGINX.to_owned(),
             nginx_runs: self.running.contains(&Service::Nginx),
-            ..Seen::default()
+            ..HostState::default()
         }
     }
 }

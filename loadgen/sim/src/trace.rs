@@ -9,12 +9,12 @@ use std::io::Read as _;
 use std::sync::Arc;
 
 use agent_core::journal::{Ledger as _, StepRecord, Work};
+use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Call, Evidence, Input, Ticket, Wake};
-use agent_core::note::Note;
 use agent_core::pbx::Agent;
-use agent_core::pbx::durable::{Durable, TakenDocument};
+use agent_core::pbx::durable::{AcceptedDocument, Durable};
 use agent_core::pbx::lease::{Holder, LeaseCall, LeaseReply};
-use agent_core::pbx::task::{Done, Task};
+use agent_core::pbx::task::{Task, TaskOutput};
 use flate2::read::GzDecoder;
 use foldhash::fast::FixedState;
 use protocol::id::OperationId;
@@ -115,7 +115,7 @@ pub struct Tap {
     /// The last report, so that its free text is shown again only when it has changed.
     reported: Option<Arc<SyncReport>>,
     /// The document of the last record, and hashes of what else it had, for the same reason.
-    recorded: (Option<Arc<TakenDocument>>, [Option<u64>; 6]),
+    recorded: (Option<Arc<AcceptedDocument>>, [Option<u64>; 6]),
     /// The last arguments of the two tasks that are repeated every few minutes, as hashes, for the same reason.
     secrets: Option<u64>,
     look: Option<u64>,
@@ -169,7 +169,7 @@ impl Tap {
                         place: "a task's log",
                         text: format!("{failure:?}"),
                     }),
-                    Ok(Done::Collected(collected)) => see(&Event::Text {
+                    Ok(TaskOutput::Collected(collected)) => see(&Event::Text {
                         place: "a diagnostic bundle",
                         text: text_of(&collected.bundle),
                     }),
@@ -269,7 +269,7 @@ impl Tap {
                     place: "a log line",
                     text: format!("{note:?}"),
                 });
-                if let Note::OperationEnded { operation, .. } = note {
+                if let LogEvent::OperationEnded { operation, .. } = note {
                     see(&Event::OperationEnded(operation.clone()));
                 }
             }

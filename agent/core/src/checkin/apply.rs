@@ -1,141 +1,159 @@
-//! The way of one service to its configuration, and the way back (SVC-2, SVC-5, SVC-6).
+//! Applies one service's configuration, and rolls it back on failure (SVC-2, SVC-5, SVC-6).
 //!
 //! ```text
-//! look ─► stage ─► test ─► replace ─► settle ─► load ─► in force
-//!           └────────┴─► as before  └───┴─────────┴─► put back ─► settle ─► load ─► as before
+//! scan ─► stage ─► test ─► replace ─► settle ─► load ─► applied
+//!           └────────┴─► unchanged  └───┴─────────┴─► roll back ─► settle ─► load ─► unchanged
 //! ```
 //!
-//! To settle is what has to be done with files in their places: tables are made out of them, and some programs can test them only there.
+//! The settle commands need the files at their final paths: they build lookup tables, and some
+//! services can only test their files there.
 //!
-//! What it replaces is recorded before it begins. A run that finds such a record takes the whole of it back first, whatever has
-//! happened of it, and is then a run like any other.
+//! The paths are persisted before any file is replaced. A run that finds this rollback record first
+//! rolls back all of the files, however far the interrupted apply had progressed, and then
+//! continues normally.
 
 use protocol::checkin::{LastApply, RawSnapshot, Service};
 use protocol::hash::Sha256Hex;
 
 use super::durable::Work;
 use super::facts::BootFacts;
-use super::services::{Managed, Wanted};
-use super::task::{Done, File, Folder, Look, Place, Seen, Task};
+use super::services::{DesiredFiles, ManagedService};
+use super::task::{
+    DirectorySpec, File, FileReplacement, HostState, InspectRequest, Task, TaskOutput,
+};
 
-/// What a report tells of a failure at most, in characters.
+/// The maximum length of a failure's detail in a report, in characters.
 const DETAIL_CHARS_MAX: usize = 2_000;
 
-/// A service on its way.
+/// An apply in progress for one service.
 #[derive(Debug)]
 pub(super) struct Apply {
-    managed: &'static Managed,
+    managed: &'static ManagedService,
     step: Step,
-    /// Those of the files that are not like that yet.
+    /// The files that differ from their desired state.
     changed: Vec<File>,
-    places: Vec<Place>,
-    /// What all of them are, so that the same is not tried over and over.
-    of: Sha256Hex,
-    /// What of the snapshot is not in them.
-    lacking: Vec<String>,
-    /// What stood in the way.
-    failed: Option<String>,
-    /// It runs and is started at each boot, or that is none of the agent's business.
+    replacements: Vec<FileReplacement>,
+    /// A hash of all desired files, used to delay retries of the same content.
+    content_hash: Sha256Hex,
+    /// The parts of the snapshot that were left out, each with the reason.
+    skipped: Vec<String>,
+    /// The first error.
+    error: Option<String>,
+    /// True if the service is running and enabled, or if the agent does not manage that.
     is_on: bool,
     was_loaded: bool,
-    /// Folders that are not as they should be.
-    folders: Vec<Folder>,
+    /// Directories that are missing or have the wrong owner or mode.
+    directories: Vec<DirectorySpec>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
-    Look(Look),
-    /// What a run that was cut off has left beside files goes first: it could be taken for what this one keeps, and it may be secret.
-    Sweep(Vec<Place>),
-    MakeFolders,
+    Inspect(InspectRequest),
+    /// Removes staged and backup files left by an interrupted run. They could be mistaken for this
+    /// run's backups, and may contain secrets.
+    Sweep(Vec<FileReplacement>),
+    CreateDirectories,
     Stage,
     Test,
     Replace,
-    /// The number of the command.
+    /// Runs the settle command with this index.
     Settle(usize),
     Load,
     Enable,
-    PutBack,
-    /// The same commands, over the files from before.
+    RollBack,
+    /// Runs the settle commands on the restored files.
     SettleAgain(usize),
     LoadAgain,
     Clear,
 }
 
-/// Where a service stands after a step.
+/// The state of an apply after a step.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Now {
-    /// It goes on.
-    OnItsWay,
-    /// The files at these places are about to be replaced: to be recorded before the next step.
-    Replaces(Vec<Place>),
-    /// It is about to be started for good: to be recorded as well, so that somebody ends it one day.
-    Enables,
-    /// It is through. What it has kept and staged is of no use any more, and `clears` is what is left to do once that is recorded:
-    /// taken back without its record, it would put half of the old files back.
-    Through { ending: Ending, clears: bool },
+pub(super) enum Progress {
+    Running,
+    /// These files are about to be replaced. The caller must persist them before the next step.
+    WillReplace(Vec<FileReplacement>),
+    /// The service is about to be enabled. The caller must persist that, so that a later run can
+    /// disable it.
+    WillEnable,
+    /// The apply has finished. If `needs_cleanup` is set, its staged and backup files must be
+    /// removed, but only after the outcome is persisted: a rollback with some backups missing would
+    /// restore only part of the old files.
+    Finished {
+        outcome: ApplyOutcome,
+        needs_cleanup: bool,
+    },
 }
 
-/// How it ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Ending {
+pub(super) struct ApplyOutcome {
     pub(super) last: LastApply,
     pub(super) detail: Option<String>,
     /// All problems for the log, if they do not fit into `detail`.
     pub(super) overflow: Vec<String>,
-    /// Something stood in the way. Where there is only something lacking, the rest is in force, and is put right like any other.
+    /// Whether an error occurred. Skipped entries alone do not count: the rest is applied, and its
+    /// drift is corrected as usual.
     pub(super) has_failed: bool,
-    /// What it was about.
-    pub(super) of: Sha256Hex,
-    /// The files that were replaced and are in force.
+    pub(super) content_hash: Sha256Hex,
+    /// The files that were replaced successfully.
     pub(super) replaced: Vec<String>,
-    /// The way back is not through: the next run goes on with it.
-    pub(super) is_half_done: bool,
+    /// The rollback failed; the next run continues it.
+    pub(super) rollback_incomplete: bool,
 }
 
-impl Ending {
-    /// Of a service that has no files: there is nothing to do for it, or they cannot be made.
-    pub(super) fn without_files(why: Option<String>) -> Self {
-        let last = match why {
+impl ApplyOutcome {
+    /// The outcome for a service without files: either it has nothing to do, or rendering failed
+    /// with `error`.
+    pub(super) fn without_files(error: Option<String>) -> Self {
+        let last = match error {
             None => LastApply::Success,
             Some(_) => LastApply::Failure,
         };
         Self {
             last,
-            has_failed: why.is_some(),
-            of: Sha256Hex::of(why.as_deref().unwrap_or_default().as_bytes()),
-            detail: why,
+            has_failed: error.is_some(),
+            content_hash: Sha256Hex::of(error.as_deref().unwrap_or_default().as_bytes()),
+            detail: error,
             overflow: Vec::new(),
             replaced: Vec::new(),
-            is_half_done: false,
+            rollback_incomplete: false,
         }
     }
 }
 
 impl Apply {
-    pub(super) fn begin(managed: &'static Managed, look: Look, is_on: bool) -> Self {
+    pub(super) fn begin(
+        managed: &'static ManagedService,
+        request: InspectRequest,
+        is_on: bool,
+    ) -> Self {
         Self {
             managed,
-            step: Step::Look(look),
+            step: Step::Inspect(request),
             changed: Vec::new(),
-            places: Vec::new(),
-            of: Sha256Hex::of(b""),
-            lacking: Vec::new(),
-            failed: None,
+            replacements: Vec::new(),
+            content_hash: Sha256Hex::of(b""),
+            skipped: Vec::new(),
+            error: None,
             is_on,
             was_loaded: false,
-            folders: Vec::new(),
+            directories: Vec::new(),
         }
     }
 
-    /// Takes back what a run before has left half done. Whether it was on then is what `is_on` says.
-    pub(super) fn taken_back(managed: &'static Managed, places: Vec<Place>, is_on: bool) -> Self {
+    /// Rolls back an apply that an earlier run left unfinished. `is_on` is the service's state at
+    /// that time.
+    pub(super) fn resume_rollback(
+        managed: &'static ManagedService,
+        replacements: Vec<FileReplacement>,
+        is_on: bool,
+    ) -> Self {
         Self {
-            step: Step::PutBack,
-            places,
-            failed: Some("the agent was interrupted while replacing the files".to_owned()),
+            step: Step::RollBack,
+            replacements,
+            error: Some("the agent was interrupted while replacing the files".to_owned()),
             was_loaded: true,
-            ..Self::begin(managed, Look::default(), is_on)
+            ..Self::begin(managed, InspectRequest::default(), is_on)
         }
     }
 
@@ -143,14 +161,14 @@ impl Apply {
         self.managed.service
     }
 
-    /// Whether it is through, but for what it has left lying around.
+    /// Whether only the cleanup remains.
     pub(super) fn is_clearing(&self) -> bool {
         self.step == Step::Clear
     }
 
     pub(super) fn work(&self) -> Work {
         match self.step {
-            Step::Look(_) | Step::MakeFolders => Work::Anytime,
+            Step::Inspect(_) | Step::CreateDirectories => Work::Anytime,
             Step::Sweep(_) | Step::Clear => Work::Clear(self.service()),
             Step::Enable => Work::Enable(self.service()),
             _ => Work::Apply(self.service()),
@@ -159,184 +177,198 @@ impl Apply {
 
     pub(super) fn task(&self) -> Task {
         match &self.step {
-            Step::Look(look) => Task::Look(look.clone()),
-            Step::Sweep(places) => Task::Clear(places.clone()),
-            Step::MakeFolders => Task::MakeFolders(self.folders.clone()),
+            Step::Inspect(request) => Task::Look(request.clone()),
+            Step::Sweep(replacements) => Task::Clear(replacements.clone()),
+            Step::CreateDirectories => Task::MakeFolders(self.directories.clone()),
             Step::Stage => Task::Stage(self.changed.clone()),
-            Step::Test => Task::Run(self.managed.test_of(&self.changed).unwrap_or_default()),
-            Step::Settle(at) | Step::SettleAgain(at) => {
-                let words = self.managed.settles[*at].iter();
-                Task::Run(words.map(|word| (*word).to_owned()).collect())
+            Step::Test => Task::Run(self.managed.test_command(&self.changed).unwrap_or_default()),
+            Step::Settle(index) | Step::SettleAgain(index) => {
+                let args = self.managed.settles[*index].iter();
+                Task::Run(args.map(|arg| (*arg).to_owned()).collect())
             }
             Step::Enable => Task::Enable(self.service()),
-            Step::Replace => Task::Replace(self.places.clone()),
+            Step::Replace => Task::Replace(self.replacements.clone()),
             Step::Load | Step::LoadAgain => {
-                Task::Load(self.service(), (self.managed.load)(&self.places))
+                Task::Load(self.service(), (self.managed.load)(&self.replacements))
             }
-            Step::PutBack => Task::PutBack(self.places.clone()),
-            Step::Clear => Task::Clear(self.places.clone()),
+            Step::RollBack => Task::PutBack(self.replacements.clone()),
+            Step::Clear => Task::Clear(self.replacements.clone()),
         }
     }
 
-    /// It cannot go on: what it is about to do could not be recorded.
-    pub(super) fn without_record(self, why: &str) -> Ending {
-        let failed = Some(format!(
-            "cannot save the rollback record, so no file was replaced: {why}"
+    /// Aborts the apply because its rollback record could not be persisted.
+    pub(super) fn abort_unrecorded(self, error: &str) -> ApplyOutcome {
+        let error = Some(format!(
+            "cannot save the rollback record, so no file was replaced: {error}"
         ));
-        Self { failed, ..self }.ending(false)
+        Self { error, ..self }.into_outcome(false)
     }
 
-    /// What came of its task.
-    pub(super) fn done(
+    /// Advances to the next step, given the result of the current task.
+    pub(super) fn advance(
         &mut self,
-        result: Result<Done, String>,
+        result: Result<TaskOutput, String>,
         snapshot: Option<&RawSnapshot>,
         facts: &BootFacts,
-    ) -> Now {
+    ) -> Progress {
         let result = match (&self.step, result) {
-            (Step::Look(_), Ok(Done::Seen(seen))) => return self.compare(snapshot, facts, &seen),
+            (Step::Inspect(_), Ok(TaskOutput::Seen(host_state))) => {
+                return self.compare(snapshot, facts, &host_state);
+            }
             (_, result) => result,
         };
-        if let (Err(why), None) = (&result, &self.failed) {
-            self.failed = Some(why.clone());
+        if let (Err(error), None) = (&result, &self.error) {
+            self.error = Some(error.clone());
         }
-        let is_done = result.is_ok();
-        let has_next = |at: usize| at + 1 < self.managed.settles.len();
-        let settles = !self.managed.settles.is_empty();
+        let succeeded = result.is_ok();
+        let has_next = |index: usize| index + 1 < self.managed.settles.len();
+        let has_settle_commands = !self.managed.settles.is_empty();
         self.step = match self.step {
-            Step::Sweep(_) if is_done => return self.prepares(),
-            Step::MakeFolders if is_done => return self.begins(),
-            Step::Stage if is_done && self.managed.test_of(&self.changed).is_some() => Step::Test,
-            Step::Stage | Step::Test if is_done => Step::Replace,
-            Step::Replace if is_done && settles => Step::Settle(0),
-            Step::Settle(at) if is_done && has_next(at) => Step::Settle(at + 1),
-            Step::Replace | Step::Settle(_) if is_done => {
+            Step::Sweep(_) if succeeded => return self.create_directories(),
+            Step::CreateDirectories if succeeded => return self.start_staging(),
+            Step::Stage if succeeded && self.managed.test_command(&self.changed).is_some() => {
+                Step::Test
+            }
+            Step::Stage | Step::Test if succeeded => Step::Replace,
+            Step::Replace if succeeded && has_settle_commands => Step::Settle(0),
+            Step::Settle(index) if succeeded && has_next(index) => Step::Settle(index + 1),
+            Step::Replace | Step::Settle(_) if succeeded => {
                 self.was_loaded = true;
                 Step::Load
             }
-            Step::Load if is_done && !self.is_on => return self.enables(),
-            Step::Replace | Step::Settle(_) => Step::PutBack,
-            Step::Load if !is_done => Step::PutBack,
-            Step::PutBack if !is_done => return self.through(true, false),
-            Step::PutBack if settles => Step::SettleAgain(0),
-            Step::SettleAgain(at) if has_next(at) => Step::SettleAgain(at + 1),
-            // What did not run before is not started with what it had then.
-            Step::PutBack | Step::SettleAgain(_) if self.was_loaded && self.is_on => {
+            Step::Load if succeeded && !self.is_on => return self.start_enabling(),
+            Step::Replace | Step::Settle(_) => Step::RollBack,
+            Step::Load if !succeeded => Step::RollBack,
+            Step::RollBack if !succeeded => return self.finish(true, false),
+            Step::RollBack if has_settle_commands => Step::SettleAgain(0),
+            Step::SettleAgain(index) if has_next(index) => Step::SettleAgain(index + 1),
+            // A service that was not running is not started with its old files.
+            Step::RollBack | Step::SettleAgain(_) if self.was_loaded && self.is_on => {
                 Step::LoadAgain
             }
             Step::Enable => {
-                let has_replaced = !self.places.is_empty();
-                return self.through(false, has_replaced);
+                let has_replaced = !self.replacements.is_empty();
+                return self.finish(false, has_replaced);
             }
-            Step::Look(_) | Step::Sweep(_) | Step::MakeFolders | Step::Clear => {
-                return self.through(false, false);
+            Step::Inspect(_) | Step::Sweep(_) | Step::CreateDirectories | Step::Clear => {
+                return self.finish(false, false);
             }
             Step::Stage
             | Step::Test
             | Step::Load
-            | Step::PutBack
+            | Step::RollBack
             | Step::SettleAgain(_)
-            | Step::LoadAgain => return self.through(false, true),
+            | Step::LoadAgain => return self.finish(false, true),
         };
-        Now::OnItsWay
+        Progress::Running
     }
 
-    fn compare(&mut self, snapshot: Option<&RawSnapshot>, facts: &BootFacts, seen: &Seen) -> Now {
-        let wanted = match snapshot.map(|snapshot| (self.managed.wants)(snapshot, facts, seen)) {
-            Some(Ok(wanted)) => wanted,
-            Some(Err(why)) => {
-                let why = why.to_string();
-                self.of = Sha256Hex::of(why.as_bytes());
-                self.failed = Some(why);
-                return self.through(false, false);
-            }
-            None => Wanted::default(),
-        };
-        let whole: String = (wanted.files.iter())
+    fn compare(
+        &mut self,
+        snapshot: Option<&RawSnapshot>,
+        facts: &BootFacts,
+        host_state: &HostState,
+    ) -> Progress {
+        let desired =
+            match snapshot.map(|snapshot| (self.managed.wants)(snapshot, facts, host_state)) {
+                Some(Ok(desired)) => desired,
+                Some(Err(error)) => {
+                    let error = error.to_string();
+                    self.content_hash = Sha256Hex::of(error.as_bytes());
+                    self.error = Some(error);
+                    return self.finish(false, false);
+                }
+                None => DesiredFiles::default(),
+            };
+        let all_content: String = (desired.files.iter())
             .map(|file| format!("{} {:o}\n{}\n", file.path, file.mode, file.content))
             .collect();
-        self.of = Sha256Hex::of(whole.as_bytes());
-        self.lacking = wanted.lacking;
-        self.changed = (wanted.files.into_iter())
-            .filter(|file| !file.is(seen.files.get(&file.path)))
+        self.content_hash = Sha256Hex::of(all_content.as_bytes());
+        self.skipped = desired.lacking;
+        self.changed = (desired.files.into_iter())
+            .filter(|file| !file.matches(host_state.files.get(&file.path)))
             .collect();
-        let place = |file: &File| Place {
+        let to_replacement = |file: &File| FileReplacement {
             path: file.path.clone(),
-            was_there: seen.files.contains_key(&file.path),
+            was_there: host_state.files.contains_key(&file.path),
         };
-        self.places = self.changed.iter().map(place).collect();
-        let is_other = |folder: &Folder| !folder.is(seen.files.get(&folder.path));
-        self.folders = wanted.folders.into_iter().filter(is_other).collect();
-        if seen.left_over.is_empty() {
-            return self.prepares();
+        self.replacements = self.changed.iter().map(to_replacement).collect();
+        let differs =
+            |directory: &DirectorySpec| !directory.matches(host_state.files.get(&directory.path));
+        self.directories = desired.folders.into_iter().filter(differs).collect();
+        if host_state.left_over.is_empty() {
+            return self.create_directories();
         }
-        let left = seen.left_over.iter().map(|path| Place {
+        let leftovers = host_state.left_over.iter().map(|path| FileReplacement {
             path: path.clone(),
             was_there: false,
         });
-        self.step = Step::Sweep(left.collect());
-        Now::OnItsWay
+        self.step = Step::Sweep(leftovers.collect());
+        Progress::Running
     }
 
-    /// There is nothing beside its files.
-    fn prepares(&mut self) -> Now {
-        if self.folders.is_empty() {
-            return self.begins();
+    /// Continues after leftover files have been removed.
+    fn create_directories(&mut self) -> Progress {
+        if self.directories.is_empty() {
+            return self.start_staging();
         }
-        self.step = Step::MakeFolders;
-        Now::OnItsWay
+        self.step = Step::CreateDirectories;
+        Progress::Running
     }
 
-    /// Its folders are there.
-    fn begins(&mut self) -> Now {
+    /// Continues after the directories have been created.
+    fn start_staging(&mut self) -> Progress {
         if self.changed.is_empty() {
             return match self.is_on {
-                true => self.through(false, false),
-                false => self.enables(),
+                true => self.finish(false, false),
+                false => self.start_enabling(),
             };
         }
         self.step = Step::Stage;
-        Now::Replaces(self.places.clone())
+        Progress::WillReplace(self.replacements.clone())
     }
 
-    fn enables(&mut self) -> Now {
+    fn start_enabling(&mut self) -> Progress {
         self.step = Step::Enable;
-        Now::Enables
+        Progress::WillEnable
     }
 
-    /// What it is about, once it has compared.
-    pub(super) fn of(&self) -> Sha256Hex {
-        self.of
+    /// The hash of the desired files. Valid after the comparison.
+    pub(super) fn content_hash(&self) -> Sha256Hex {
+        self.content_hash
     }
 
-    fn through(&mut self, is_half_done: bool, clears: bool) -> Now {
-        let rest = Self {
+    fn finish(&mut self, rollback_incomplete: bool, needs_cleanup: bool) -> Progress {
+        let cleanup = Self {
             step: Step::Clear,
-            places: self.places.clone(),
-            ..Self::begin(self.managed, Look::default(), true)
+            replacements: self.replacements.clone(),
+            ..Self::begin(self.managed, InspectRequest::default(), true)
         };
-        let ending = std::mem::replace(self, rest).ending(is_half_done);
-        Now::Through { ending, clears }
+        let outcome = std::mem::replace(self, cleanup).into_outcome(rollback_incomplete);
+        Progress::Finished {
+            outcome,
+            needs_cleanup,
+        }
     }
 
-    fn ending(self, is_half_done: bool) -> Ending {
-        let has_failed = self.failed.is_some();
-        let replaced = match &self.failed {
+    fn into_outcome(self, rollback_incomplete: bool) -> ApplyOutcome {
+        let has_failed = self.error.is_some();
+        let replaced = match &self.error {
             None => self.changed.into_iter().map(|file| file.path).collect(),
             Some(_) => Vec::new(),
         };
-        let why: Vec<String> = self.failed.into_iter().chain(self.lacking).collect();
-        let (detail, overflow) = match why.join("; ") {
+        let problems: Vec<String> = self.error.into_iter().chain(self.skipped).collect();
+        let (detail, overflow) = match problems.join("; ") {
             all if all.chars().count() <= DETAIL_CHARS_MAX => (all, Vec::new()),
             all => (
-                format!("{} problems, all in the host's log: {all}", why.len())
+                format!("{} problems, all in the host's log: {all}", problems.len())
                     .chars()
                     .take(DETAIL_CHARS_MAX)
                     .collect(),
-                why,
+                problems,
             ),
         };
-        Ending {
+        ApplyOutcome {
             overflow,
             last: match detail.is_empty() {
                 true => LastApply::Success,
@@ -344,9 +376,9 @@ impl Apply {
             },
             detail: Some(detail).filter(|detail| !detail.is_empty()),
             has_failed,
-            of: self.of,
+            content_hash: self.content_hash,
             replaced,
-            is_half_done,
+            rollback_incomplete,
         }
     }
 }

@@ -8,13 +8,13 @@ use serde_json::json;
 
 use super::facts::BootFacts;
 use super::field::{Field, Skipped};
-use super::services::{Cannot, Wanted, rendered};
-use super::task::{File, Look, Seen};
+use super::services::{DesiredFiles, RenderError, render_template};
+use super::task::{File, HostState, InspectRequest};
 use super::values::{address, forwarder, ipv4, mac, mask, name};
 
-/// What is read once, at its start.
+/// The main file, which dnsmasq reads only at startup.
 pub const PATH: &str = "/etc/dnsmasq.conf";
-/// The lists, which it reads again when it is told to.
+/// The list files, which dnsmasq rereads on SIGHUP.
 pub const LISTS: [&str; 4] = [
     "/var/lib/dnsmasq/dhcp-hosts",
     "/var/lib/dnsmasq/hosts",
@@ -36,33 +36,41 @@ fn unset(site: &Field<'_>) -> Vec<&'static str> {
 }
 
 /// The files to inspect; none while there is nothing to do.
-pub(super) fn looks(snapshot: &RawSnapshot, _: &BootFacts) -> Result<Option<Look>, Cannot> {
-    let site = Field::part(snapshot, "site");
+pub(super) fn inspect_request(
+    snapshot: &RawSnapshot,
+    _: &BootFacts,
+) -> Result<Option<InspectRequest>, RenderError> {
+    let site = Field::section(snapshot, "site");
     if !site.is_null() {
         site.get("nodes").items()?;
     }
     let files = [PATH].into_iter().chain(LISTS).map(str::to_owned).collect();
-    Ok(unset(&site).is_empty().then(|| Look {
+    Ok(unset(&site).is_empty().then(|| InspectRequest {
         files,
-        ..Look::default()
+        ..InspectRequest::default()
     }))
 }
 
-/// Why there is nothing to do.
-pub(super) fn idle(snapshot: &RawSnapshot) -> Option<String> {
-    let site = Field::part(snapshot, "site");
+/// The reason why dnsmasq is left unchanged, if the site's settings are incomplete.
+pub(super) fn idle_reason(snapshot: &RawSnapshot) -> Option<String> {
+    let site = Field::section(snapshot, "site");
     let unset = unset(&site).join(", ");
     (!site.is_null() && !unset.is_empty()).then(|| format!("unchanged because the site's network settings are incomplete; set {unset} in the Manager"))
 }
 
-pub(super) fn wants(snapshot: &RawSnapshot, _: &BootFacts, seen: &Seen) -> Result<Wanted, Cannot> {
-    let site = Field::part(snapshot, "site");
+pub(super) fn desired_files(
+    snapshot: &RawSnapshot,
+    _: &BootFacts,
+    host_state: &HostState,
+) -> Result<DesiredFiles, RenderError> {
+    let site = Field::section(snapshot, "site");
     if !unset(&site).is_empty() {
-        return Ok(Wanted::default());
+        return Ok(DesiredFiles::default());
     }
     let mut skipped = Skipped::default();
     let previous = |option| {
-        seen.text(PATH)
+        host_state
+            .text(PATH)
             .lines()
             .find_map(|line| line.strip_prefix(option))
             .map(str::to_owned)
@@ -73,7 +81,7 @@ pub(super) fn wants(snapshot: &RawSnapshot, _: &BootFacts, seen: &Seen) -> Resul
         None => domain?,
     };
     let range = skipped.ok(range(&site)).or_else(|| previous("dhcp-range="));
-    let main = rendered(
+    let main = render_template(
         "dnsmasq.conf",
         include_str!("templates/dnsmasq.conf"),
         &json!({"domain": domain, "range": range}),
@@ -86,18 +94,23 @@ pub(super) fn wants(snapshot: &RawSnapshot, _: &BootFacts, seen: &Seen) -> Resul
     let lists = LISTS
         .into_iter()
         .zip([Some(leases), Some(hosts), gateway, servers])
-        .map(|(path, text)| File::open(path, text.unwrap_or_else(|| seen.text(path).into_owned())));
-    Ok(Wanted {
-        files: std::iter::once(File::open(PATH, main))
+        .map(|(path, text)| {
+            File::world_readable(
+                path,
+                text.unwrap_or_else(|| host_state.text(path).into_owned()),
+            )
+        });
+    Ok(DesiredFiles {
+        files: std::iter::once(File::world_readable(PATH, main))
             .chain(lists)
             .collect(),
         lacking: skipped.0,
-        ..Wanted::default()
+        ..DesiredFiles::default()
     })
 }
 
 /// The value of `dhcp-range`.
-fn range(site: &Field<'_>) -> Result<String, Cannot> {
+fn range(site: &Field<'_>) -> Result<String, RenderError> {
     let (field, mask) = (site.get("dhcpRange"), site.get("subnetMask").read(mask)?);
     let text = field.text()?;
     let ends: Vec<_> = text
@@ -123,8 +136,9 @@ fn servers(field: &Field<'_>, skipped: &mut Skipped) -> Option<String> {
     let entries = text
         .split(|c: char| c.is_whitespace() || ",;".contains(c))
         .filter(|it| !it.is_empty());
-    let valid = entries
-        .filter_map(|it| skipped.ok(forwarder(|| field.path.clone(), it).map_err(Cannot::from)));
+    let valid = entries.filter_map(|it| {
+        skipped.ok(forwarder(|| field.path.clone(), it).map_err(RenderError::from))
+    });
     let lines: String = valid.map(|it| format!("server={it}\n")).collect();
     skipped.ok(Some(lines)
         .filter(|it| !it.is_empty())

@@ -1,7 +1,7 @@
-//! What a run leaves for the next one (CHK-4).
+//! The state that persists between runs (CHK-4).
 //!
-//! Of what the host should have there is the last snapshot as it came, and nothing that was made out of it: no password and no
-//! rendered file is kept (CHK-11).
+//! The last snapshot is stored as received. Nothing derived from it is stored: no password and no
+//! rendered file (CHK-11).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,90 +12,85 @@ use protocol::checkin::{
 use protocol::hash::Sha256Hex;
 use serde::{Deserialize, Serialize};
 
-use super::task::Place;
+use super::task::FileReplacement;
 use crate::journal::{Ledger, StepRecord};
 
-/// The wait after the first failure, in seconds (CHK-6).
+/// The delay after the first failure, in seconds (CHK-6).
 const RETRY_SECONDS_FIRST: u64 = 30;
-/// The longest, in seconds (CHK-6).
+/// The maximum delay, in seconds (CHK-6).
 const RETRY_SECONDS_MAX: u64 = 15 * 60;
 
-/// The record.
+/// The check-in agent's persisted state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Durable {
-    /// The tag of the last snapshot that came: what is sent (CHK-11).
+    /// The tag of the last snapshot received, which is sent with each check-in (CHK-11).
     pub seen: Option<EntityTag>,
-    /// The tag of the last snapshot all of which was in force.
+    /// The tag of the last snapshot that was applied completely.
     pub applied: Option<EntityTag>,
-    /// How each service was left.
-    pub services: BTreeMap<Service, Left>,
-    /// How each volume was left.
-    pub volumes: BTreeMap<VolumeId, LeftVolume>,
-    /// Results that no answered check-in has carried yet (VOL-3).
+    pub services: BTreeMap<Service, ServiceStatus>,
+    pub volumes: BTreeMap<VolumeId, VolumeStatus>,
+    /// Results that the Manager has not acknowledged yet (VOL-3).
     pub undelivered: BTreeMap<VolumeId, VolumeResult>,
-    /// Services whose files are being replaced, each with the way back (SVC-6).
-    pub underway: BTreeMap<Service, Vec<Place>>,
-    /// Services that were started with the claim, and end with it (MAIL-3).
+    /// Rollback records of the services whose files are being replaced (SVC-6).
+    pub underway: BTreeMap<Service, Vec<FileReplacement>>,
+    /// Services that were enabled for the mail claim and are disabled when it is lost (MAIL-3).
     pub enabled: BTreeSet<Service>,
-    /// The last snapshot. It is a file of its own: nobody who looks for a state wants to scroll through a site.
+    /// The last snapshot. It is stored in a separate file to keep the state file readable.
     #[serde(skip)]
     pub snapshot: Option<Arc<RawSnapshot>>,
 }
 
-/// How a service was left.
+/// The result of a service's last apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Left {
-    /// What is reported of it.
+pub struct ServiceStatus {
     pub last: LastApply,
-    /// What is missing, or why it failed.
+    /// The error, or the entries that were skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// When it is tried again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
 }
 
-/// How a volume was left.
+/// The result of a volume's last apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeftVolume {
-    /// What came of it.
+pub struct VolumeStatus {
     pub result: VolumeResult,
-    /// What it was about.
+    /// The hash of the volume's specification.
     pub of: Sha256Hex,
-    /// When it is tried again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
 }
 
-impl LeftVolume {
-    /// Whether it was made like this, so that its directory is its container's by now.
-    pub fn is_like(&self, wanted: Sha256Hex) -> bool {
-        self.result.applied && self.of == wanted
+impl VolumeStatus {
+    /// Whether this specification was applied successfully, so that the directory now belongs to
+    /// its container.
+    pub fn is_applied(&self, spec_hash: Sha256Hex) -> bool {
+        self.result.applied && self.of == spec_hash
     }
 }
 
-/// When something that failed is tried again (CHK-6).
+/// The retry schedule of a failed apply (CHK-6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {
-    /// How often in a row it has failed.
+    /// Consecutive failures.
     pub failures: u32,
-    /// Not before this.
+    /// The earliest time of the next attempt.
     pub at: Seconds,
-    /// What it was about; something else is tried at once.
+    /// The hash of the content that failed. Different content is tried immediately.
     pub of: Sha256Hex,
 }
 
-/// What a task belongs to.
+/// The unit of work that a task belongs to, which determines the record that it requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Work {
-    /// What can be done at any time, and leaves nothing half done.
+    /// Tasks that are safe at any time and need no record.
     Anytime,
     /// Replacing a service's files.
     Apply(Service),
-    /// Removing what a service's way back needs.
+    /// Removing a service's staged and backup files.
     Clear(Service),
-    /// Starting a service for good.
+    /// Enabling a service.
     Enable(Service),
 }
 
@@ -113,23 +108,24 @@ impl Ledger for Durable {
 }
 
 impl Retry {
-    /// After one more failure of the same thing, or the first one.
-    pub fn after(before: Option<Self>, of: Sha256Hex, now: Seconds) -> Self {
-        let same = before.filter(|before| before.of == of);
+    /// The schedule after another failure. The count restarts if the content has changed.
+    pub fn after(previous: Option<Self>, content_hash: Sha256Hex, now: Seconds) -> Self {
+        let same = previous.filter(|previous| previous.of == content_hash);
         let failures = same.map_or(0, |same| same.failures).saturating_add(1);
         let doublings = (failures - 1).min(16);
         let wait = (RETRY_SECONDS_FIRST << doublings).min(RETRY_SECONDS_MAX);
         Self {
             failures,
             at: Seconds(now.0.saturating_add(wait)),
-            of,
+            of: content_hash,
         }
     }
 
-    /// Whether it is to be waited for. A clock that was set back makes nobody wait longer than the longest wait.
-    pub fn holds_back(&self, of: Sha256Hex, now: Seconds) -> bool {
-        let left = self.at.0.saturating_sub(now.0);
-        self.of == of && (1..=RETRY_SECONDS_MAX).contains(&left)
+    /// Whether the retry of this content must still wait. A clock that was set back never extends
+    /// the wait beyond the maximum delay.
+    pub fn is_delayed(&self, content_hash: Sha256Hex, now: Seconds) -> bool {
+        let remaining = self.at.0.saturating_sub(now.0);
+        self.of == content_hash && (1..=RETRY_SECONDS_MAX).contains(&remaining)
     }
 }
 
@@ -139,22 +135,22 @@ mod tests {
 
     // rule CHK-6
     #[test]
-    fn chk_6_what_fails_is_tried_again_after_30_s_doubling_to_15_min() {
-        let of = Sha256Hex::of(b"this");
+    fn chk_6_retry_delay_doubles_from_30_s_to_15_min() {
+        let content_hash = Sha256Hex::of(b"this");
         let (mut retry, mut now) = (None, 1_771_234_560);
         let mut waits = Vec::new();
         for _ in 0..8 {
-            let next = Retry::after(retry, of, Seconds(now));
+            let next = Retry::after(retry, content_hash, Seconds(now));
             waits.push(next.at.0 - now);
-            assert!(next.holds_back(of, Seconds(next.at.0 - 1)));
-            assert!(!next.holds_back(of, next.at));
-            assert!(!next.holds_back(Sha256Hex::of(b"that"), Seconds(now)));
+            assert!(next.is_delayed(content_hash, Seconds(next.at.0 - 1)));
+            assert!(!next.is_delayed(content_hash, next.at));
+            assert!(!next.is_delayed(Sha256Hex::of(b"that"), Seconds(now)));
             (retry, now) = (Some(next), next.at.0);
         }
         assert_eq!(waits, [30, 60, 120, 240, 480, 900, 900, 900]);
         let other = Retry::after(retry, Sha256Hex::of(b"that"), Seconds(now));
-        assert_eq!(other.failures, 1, "something else begins anew");
-        let set_back = Seconds(now - 100_000);
-        assert!(!retry.unwrap().holds_back(of, set_back));
+        assert_eq!(other.failures, 1, "different content restarts the count");
+        let earlier_time = Seconds(now - 100_000);
+        assert!(!retry.unwrap().is_delayed(content_hash, earlier_time));
     }
 }

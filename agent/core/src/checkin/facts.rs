@@ -1,4 +1,4 @@
-//! What a run is told at its start, and what a look at the host shows.
+//! The settings that a run starts with, and its observations of the host.
 
 use core::net::Ipv4Addr;
 use std::collections::BTreeMap;
@@ -7,16 +7,15 @@ use protocol::checkin::{Group, Service, SiteId, UnitState};
 
 use super::mail::MailSettings;
 
-/// What a run is told once.
+/// The settings of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootFacts {
-    /// The site.
     pub site: SiteId,
-    /// What is enabled, in the order of the settings (ENV-1).
+    /// The enabled groups, in the configured order (ENV-1).
     pub groups: Vec<Group>,
-    /// Whether the Manager is on this host: its first site is described through the pages that nginx then has of it.
+    /// Whether the Manager runs on this host. If so, nginx must serve the Manager's pages before
+    /// the first site exists.
     pub is_with_manager: bool,
-    /// Where the mail's things are.
     pub mail: MailSettings,
 }
 
@@ -28,15 +27,15 @@ impl BootFacts {
     }
 }
 
-/// What the host is like.
+/// The host's current state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observation {
-    /// Its name, as the kernel has it.
+    /// The kernel's host name.
     pub hostname: String,
-    /// Its first address that is not its own loopback's.
+    /// The first non-loopback address.
     pub address: Option<Ipv4Addr>,
-    /// The states of the services' units; none of one that systemd does not tell of.
+    /// The states of the services' units. Units that systemd does not report are absent.
     pub states: BTreeMap<Service, UnitState>,
-    /// Programs of the enabled groups that are not there.
+    /// Binaries that the enabled groups need but that are not installed.
     pub missing: Vec<String>,
 }

@@ -7,8 +7,8 @@ use protocol::checkin::snapshot::SnapshotPartError;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::services::Cannot;
-use super::values::{self, Unfit};
+use super::services::RenderError;
+use super::values::{self, InvalidValue};
 
 /// An unparsed value and its path. A missing value reads as null.
 pub(super) struct Field<'a> {
@@ -19,7 +19,7 @@ pub(super) struct Field<'a> {
 
 impl<'a> Field<'a> {
     /// A top-level part of the snapshot.
-    pub(super) fn part(snapshot: &'a RawSnapshot, name: &str) -> Self {
+    pub(super) fn section(snapshot: &'a RawSnapshot, name: &str) -> Self {
         Self {
             path: name.to_owned(),
             ..Self::new(String::new(), snapshot.as_str()).get(name)
@@ -53,7 +53,7 @@ impl<'a> Field<'a> {
     }
 
     /// The error never quotes the value, which may be a secret.
-    pub(super) fn parse<T: Deserialize<'a>>(&self) -> Result<T, Cannot> {
+    pub(super) fn parse<T: Deserialize<'a>>(&self) -> Result<T, RenderError> {
         serde_json::from_str(self.json).map_err(|_| {
             self.error(if self.is_null() {
                 "it is missing"
@@ -63,15 +63,15 @@ impl<'a> Field<'a> {
         })
     }
 
-    pub(super) fn error(&self, why: impl Into<String>) -> Cannot {
+    pub(super) fn error(&self, reason: impl Into<String>) -> RenderError {
         SnapshotPartError {
             field: self.path.clone(),
-            why: why.into(),
+            why: reason.into(),
         }
         .into()
     }
 
-    pub(super) fn items(&self) -> Result<Vec<Self>, Cannot> {
+    pub(super) fn items(&self) -> Result<Vec<Self>, RenderError> {
         let items: Vec<&RawValue> = self.parse()?;
         Ok(items
             .into_iter()
@@ -81,7 +81,7 @@ impl<'a> Field<'a> {
     }
 
     /// A string, or the digits of a number.
-    pub(super) fn text(&self) -> Result<String, Cannot> {
+    pub(super) fn text(&self) -> Result<String, RenderError> {
         if self.json.bytes().all(|byte| byte.is_ascii_digit()) {
             Ok(self.json.to_owned())
         } else {
@@ -92,10 +92,10 @@ impl<'a> Field<'a> {
     /// Validates the text with a function from [`values`].
     pub(super) fn read<T>(
         &self,
-        check: impl FnOnce(fn() -> String, &str) -> Result<T, Unfit>,
-    ) -> Result<T, Cannot> {
+        check: impl FnOnce(fn() -> String, &str) -> Result<T, InvalidValue>,
+    ) -> Result<T, RenderError> {
         check(String::new, &self.text()?).map_err(|error| {
-            Unfit {
+            InvalidValue {
                 field: self.path.clone(),
                 ..error
             }
@@ -103,12 +103,12 @@ impl<'a> Field<'a> {
         })
     }
 
-    pub(super) fn port(&self) -> Result<u16, Cannot> {
+    pub(super) fn port(&self) -> Result<u16, RenderError> {
         self.read(values::port)
     }
 
     /// A boolean, also as databases and forms spell it.
-    pub(super) fn flag(&self) -> Result<bool, Cannot> {
+    pub(super) fn flag(&self) -> Result<bool, RenderError> {
         match self.json.trim_matches('"') {
             "true" | "1" => Ok(true),
             "false" | "0" => Ok(false),
@@ -123,16 +123,16 @@ pub(super) struct Skipped(pub(super) Vec<String>);
 
 impl Skipped {
     /// Returns the value, or records the error.
-    pub(super) fn ok<T>(&mut self, result: Result<T, Cannot>) -> Option<T> {
+    pub(super) fn ok<T>(&mut self, result: Result<T, RenderError>) -> Option<T> {
         self.ok_for("", result)
     }
 
-    /// The same, adding a name by which the operator can find the entry.
-    pub(super) fn ok_for<T>(&mut self, name: &str, result: Result<T, Cannot>) -> Option<T> {
+    /// Like [`Self::ok`], but adds a name by which the operator can find the entry.
+    pub(super) fn ok_for<T>(&mut self, name: &str, result: Result<T, RenderError>) -> Option<T> {
         result
             .map_err(|error| {
                 let reason = match error {
-                    Cannot::Part(part) => part.to_string(),
+                    RenderError::Part(part) => part.to_string(),
                     other => other.to_string(),
                 };
                 self.0.push(if name.is_empty() {

@@ -1,12 +1,14 @@
-//! The mail: OpenDKIM, Dovecot, Postfix and the helper, on the one host that holds the claim (MAIL-1).
+//! Renders the configuration of OpenDKIM, Dovecot, Postfix and the mail helper on the host that
+//! holds the mail claim (MAIL-1).
 //!
 //! ```text
-//! people ────────► Postfix (587, 465) ─► helper ─► OpenDKIM ─┬─► other servers
+//! users ─────────► Postfix (587, 465) ─► helper ─► OpenDKIM ─┬─► other servers
 //! other servers ─► Postfix (25) ─────────────────────────────┴─► Dovecot: a mailbox
 //! ```
 //!
-//! Who has an account, and with which password, Postfix and Dovecot ask the Manager's database at every turn. The helper adds what a
-//! message needs so that people can unsubscribe; it comes before OpenDKIM, whose signature covers that.
+//! Postfix and Dovecot query the Manager's database for accounts and passwords on every lookup. The
+//! helper adds the unsubscribe information to a message. It runs before OpenDKIM so that the
+//! signature covers this information.
 //!
 //! Mail is deferred while the helper or OpenDKIM is down, because a message sent without its signature or unsubscribe link
 //! cannot be recalled.
@@ -21,45 +23,46 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::facts::BootFacts;
-use super::services::{Cannot, Wanted, rendered};
-use super::task::{File, Folder, Look, Seen};
-use super::values::{self, name, pem, plain, printable, relay, word};
+use super::services::{DesiredFiles, RenderError, render_template};
+use super::task::{DirectorySpec, File, HostState, InspectRequest};
+use super::values::{self, name, one_of, pem, plain, printable, relay};
 
-/// Postfix's queue, which is all of the file system that it sees: sockets that it uses are in it.
+/// Postfix's queue directory. Postfix sees no other part of the file system, so the sockets that it
+/// uses must be inside.
 pub const QUEUE: &str = "/var/spool/postfix";
-/// Shown to whoever asks for a name that has no certificate.
-const NO_CERTIFICATE: (&str, &str) = (
+/// The fallback certificate and key for names without a certificate.
+const FALLBACK_CERTIFICATE: (&str, &str) = (
     "/etc/ssl/certs/ssl-cert-snakeoil.pem",
     "/etc/ssl/private/ssl-cert-snakeoil.key",
 );
 
-/// Where the mail's things are on a host, and what its settings say besides (ENV-1).
+/// The host's mail paths and settings (ENV-1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MailSettings {
-    /// The agent's state directory, which has OpenDKIM's tables and keys in it.
+    /// The agent's state directory, which contains OpenDKIM's tables and keys.
     pub state: String,
-    /// The Manager: links of unsubscription lead there (MAIL-6).
+    /// The Manager's URL, which is the base of unsubscribe links (MAIL-6).
     pub manager: String,
-    /// The helper's own folder.
+    /// The helper's installation directory.
     pub helper: String,
-    /// The folder of its socket.
+    /// The directory of the helper's socket.
     pub helper_socket: String,
-    /// The folder of OpenDKIM's socket.
+    /// The directory of OpenDKIM's socket.
     pub opendkim_socket: String,
-    /// The folder of the mailboxes.
+    /// The directory of the mailboxes.
     pub mailboxes: String,
-    /// The file that says how long mailboxes have been without an account.
+    /// The file that records how long each mailbox has been without an account.
     pub unclaimed: String,
-    /// How long they are kept then, in seconds.
+    /// How long a mailbox without an account is retained, in seconds.
     pub retention: u64,
-    /// What Postfix shows the database; the host's own knows it without.
+    /// Postfix's database password. A database on the same host needs none.
     pub postfix_password: Option<PlaintextSecret>,
-    /// What Dovecot shows it.
+    /// Dovecot's database password.
     pub dovecot_password: Option<PlaintextSecret>,
 }
 
 impl Default for MailSettings {
-    /// As the packages have it.
+    /// The layout of the packages.
     fn default() -> Self {
         Self {
             state: "/var/lib/opensource-agent".to_owned(),
@@ -76,61 +79,61 @@ impl Default for MailSettings {
     }
 }
 
-/// What stands in a service's files on the mail host.
-pub(super) type Makes = fn(&Mail, &BootFacts, &Seen) -> Result<Wanted, Cannot>;
+/// Renders one mail service's files.
+pub(super) type RenderFn = fn(&Mail, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>;
 
-/// What a service's files depend on; nothing on a host that does not hold the claim.
-pub(super) fn looks(
+/// The inputs to inspect for a mail service; `None` on a host without the claim.
+pub(super) fn inspect_request(
     snapshot: &RawSnapshot,
     facts: &BootFacts,
-    makes: Makes,
-) -> Result<Option<Look>, Cannot> {
+    render: RenderFn,
+) -> Result<Option<InspectRequest>, RenderError> {
     let Some((mail, _)) = entries::read(snapshot)? else {
         return Ok(None);
     };
-    let wanted = makes(&mail, facts, &Seen::default())?;
-    let files = wanted.files.into_iter().map(|file| file.path);
-    let folders = wanted.folders.into_iter().map(|folder| folder.path);
-    Ok(Some(Look {
-        files: files.chain(folders).collect(),
+    let desired = render(&mail, facts, &HostState::default())?;
+    let files = desired.files.into_iter().map(|file| file.path);
+    let directories = desired.folders.into_iter().map(|directory| directory.path);
+    Ok(Some(InspectRequest {
+        files: files.chain(directories).collect(),
         certificates: names(&mail)?,
-        ..Look::default()
+        ..InspectRequest::default()
     }))
 }
 
-/// What stands in a service's files; nothing on a host that does not hold the claim.
-pub(super) fn wants(
+/// A mail service's files; empty on a host without the claim.
+pub(super) fn desired_files(
     snapshot: &RawSnapshot,
     facts: &BootFacts,
-    seen: &Seen,
+    host_state: &HostState,
     service: Service,
-    makes: Makes,
-) -> Result<Wanted, Cannot> {
+    render: RenderFn,
+) -> Result<DesiredFiles, RenderError> {
     let Some((mail, mut skipped)) = entries::read(snapshot)? else {
-        return Ok(Wanted::default());
+        return Ok(DesiredFiles::default());
     };
-    Ok(Wanted {
+    Ok(DesiredFiles {
         lacking: skipped.remove(&service).unwrap_or_default().0,
-        ..makes(&mail, facts, seen)?
+        ..render(&mail, facts, host_state)?
     })
 }
 
-/// Every name that somebody may ask for.
-fn names(mail: &Mail) -> Result<BTreeSet<String>, Cannot> {
+/// All server names that a TLS client may request.
+fn names(mail: &Mail) -> Result<BTreeSet<String>, RenderError> {
     let keys = mail.dkim.iter().enumerate();
-    let keys = keys.map(|(at, key)| name(|| format!("mail.dkim[{at}].domain"), &key.domain));
-    let own = mail.hostname.iter();
-    let own = own.map(|own| name(|| "mail.hostname".to_owned(), own));
-    let all = keys.chain(received(mail)).chain(own);
+    let keys = keys.map(|(index, key)| name(|| format!("mail.dkim[{index}].domain"), &key.domain));
+    let hostname = mail.hostname.iter();
+    let hostname = hostname.map(|hostname| name(|| "mail.hostname".to_owned(), hostname));
+    let all = keys.chain(receive_domains(mail)).chain(hostname);
     Ok(all.collect::<Result<_, _>>()?)
 }
 
-fn received(mail: &Mail) -> impl Iterator<Item = Result<String, values::Unfit>> {
+fn receive_domains(mail: &Mail) -> impl Iterator<Item = Result<String, values::InvalidValue>> {
     let domains = mail.receive_domains.iter().enumerate();
-    domains.map(|(at, domain)| name(|| format!("mail.receiveDomains[{at}]"), domain))
+    domains.map(|(index, domain)| name(|| format!("mail.receiveDomains[{index}]"), domain))
 }
 
-/// The certificates that there are: of the host itself, and of each name.
+/// The available certificates: the host's default, and one per name.
 #[derive(Serialize)]
 struct Certificates {
     own: Certificate,
@@ -142,16 +145,16 @@ struct Certificate {
     name: String,
     file: String,
     key: String,
-    /// Another one with each renewal.
+    /// A fingerprint that changes with each renewal.
     mark: String,
 }
 
 impl Certificates {
-    fn of(mail: &Mail, seen: &Seen) -> Result<Self, Cannot> {
+    fn new(mail: &Mail, host_state: &HostState) -> Result<Self, RenderError> {
         let names = names(mail)?;
         let usable = |name: &String| {
-            let (file, key) = seen.certificate_files(name);
-            let mark = seen.certificates.get(name)?.clone();
+            let (file, key) = host_state.certificate_files(name);
+            let mark = host_state.certificates.get(name)?.clone();
             Some(Certificate {
                 name: name.clone(),
                 file,
@@ -159,13 +162,16 @@ impl Certificates {
                 mark,
             })
         };
-        let own = mail.hostname.as_ref().map(|own| own.to_ascii_lowercase());
-        let own = own.as_ref().and_then(usable);
+        let default_certificate = mail
+            .hostname
+            .as_ref()
+            .map(|default_certificate| default_certificate.to_ascii_lowercase());
+        let default_certificate = default_certificate.as_ref().and_then(usable);
         Ok(Self {
-            own: own.unwrap_or_else(|| Certificate {
+            own: default_certificate.unwrap_or_else(|| Certificate {
                 name: String::new(),
-                file: NO_CERTIFICATE.0.to_owned(),
-                key: NO_CERTIFICATE.1.to_owned(),
+                file: FALLBACK_CERTIFICATE.0.to_owned(),
+                key: FALLBACK_CERTIFICATE.1.to_owned(),
                 mark: String::new(),
             }),
             others: names.iter().filter_map(usable).collect(),
@@ -173,19 +179,24 @@ impl Certificates {
     }
 }
 
-/// The database, every value checked.
+/// Validated database settings.
 #[derive(Serialize)]
 struct Database {
-    /// Its server and its port, if it is another host.
+    /// The host and port of a remote server.
     server: Option<(String, u16)>,
     name: String,
 }
 
 impl Database {
-    fn read(database: &MailDatabase) -> Result<Self, Cannot> {
-        let field = |member: &str| format!("mail.db.{member}");
-        let known = "database type; only postgres is supported";
-        word(|| field("dialect"), &database.dialect, &["postgres"], known)?;
+    fn read(database: &MailDatabase) -> Result<Self, RenderError> {
+        let field = |key_name: &str| format!("mail.db.{key_name}");
+        let expected = "database type; only postgres is supported";
+        one_of(
+            || field("dialect"),
+            &database.dialect,
+            &["postgres"],
+            expected,
+        )?;
         let server = database.host.as_deref().filter(|host| !host.is_empty());
         let server = server
             .map(|host| name(|| field("host"), host))
@@ -201,58 +212,67 @@ impl Database {
     }
 }
 
-/// OpenDKIM: a key for each domain.
-pub(super) fn opendkim(mail: &Mail, facts: &BootFacts, _: &Seen) -> Result<Wanted, Cannot> {
-    let folder = format!("{}/mail", facts.mail.state);
+/// Renders OpenDKIM's configuration and one key per domain.
+pub(super) fn opendkim(
+    mail: &Mail,
+    facts: &BootFacts,
+    _: &HostState,
+) -> Result<DesiredFiles, RenderError> {
+    let directory = format!("{}/mail", facts.mail.state);
     let (mut keys, mut table, mut signed) = (Vec::new(), String::new(), String::new());
-    for (at, key) in mail.dkim.iter().enumerate() {
-        let field = |member: &str| format!("mail.dkim[{at}].{member}");
+    for (index, key) in mail.dkim.iter().enumerate() {
+        let field = |key_name: &str| format!("mail.dkim[{index}].{key_name}");
         let domain = name(|| field("domain"), &key.domain)?;
         let selector = name(|| field("selector"), &key.selector)?;
-        let path = format!("{folder}/dkim/{domain}.private");
+        let path = format!("{directory}/dkim/{domain}.private");
         let public = format!("{selector}._domainkey.{domain}");
         table.push_str(&format!("{public} {domain}:{selector}:{path}\n"));
         signed.push_str(&format!("*@{domain} {public}\n"));
         keys.push(File {
             mode: 0o600,
             owner: "opendkim:opendkim",
-            ..File::open(path, pem(|| field("privateKey"), &key.private_key.0)?)
+            ..File::world_readable(path, pem(|| field("privateKey"), &key.private_key.0)?)
         });
     }
-    let page = json!({"socket": facts.mail.opendkim_socket, "folder": folder});
-    let main = rendered(
+    let context = json!({"socket": facts.mail.opendkim_socket, "folder": directory});
+    let main = render_template(
         "opendkim.conf",
         include_str!("templates/opendkim.conf"),
-        &page,
+        &context,
     )?;
     let files = [
-        File::open("/etc/opendkim.conf", main),
-        File::open(format!("{folder}/opendkim-keytable"), table),
-        File::open(format!("{folder}/opendkim-signingtable"), signed),
+        File::world_readable("/etc/opendkim.conf", main),
+        File::world_readable(format!("{directory}/opendkim-keytable"), table),
+        File::world_readable(format!("{directory}/opendkim-signingtable"), signed),
     ];
-    let socket = Folder {
+    let socket = DirectorySpec {
         path: facts.mail.opendkim_socket.clone(),
-        mode: SOCKETS,
+        mode: SOCKET_DIR_MODE,
         owner: "opendkim:postfix",
     };
-    Ok(Wanted {
+    Ok(DesiredFiles {
         files: files.into_iter().chain(keys).collect(),
         folders: vec![
-            Folder::open(folder.clone()),
-            Folder::open(format!("{folder}/dkim")),
+            DirectorySpec::world_readable(directory.clone()),
+            DirectorySpec::world_readable(format!("{directory}/dkim")),
             socket,
         ],
-        ..Wanted::default()
+        ..DesiredFiles::default()
     })
 }
 
-/// What is made in such a folder belongs to the folder's group: Postfix may use a socket there, and nobody else.
-const SOCKETS: u32 = 0o2750;
+/// The mode of socket directories. The setgid bit gives a new socket the directory's group, so that
+/// only Postfix can use it.
+const SOCKET_DIR_MODE: u32 = 0o2750;
 
-/// Dovecot: mailboxes, and who may read them.
-pub(super) fn dovecot(mail: &Mail, facts: &BootFacts, seen: &Seen) -> Result<Wanted, Cannot> {
-    let page = json!({
-        "certificates": Certificates::of(mail, seen)?,
+/// Renders Dovecot's configuration for mailboxes and authentication.
+pub(super) fn dovecot(
+    mail: &Mail,
+    facts: &BootFacts,
+    host_state: &HostState,
+) -> Result<DesiredFiles, RenderError> {
+    let context = json!({
+        "certificates": Certificates::new(mail, host_state)?,
         "database": Database::read(&mail.db)?,
         "user": plain(|| "mail.db.dovecotUser".to_owned(), &mail.db.dovecot_user)?,
         "password": facts.mail.dovecot_password,
@@ -260,63 +280,67 @@ pub(super) fn dovecot(mail: &Mail, facts: &BootFacts, seen: &Seen) -> Result<Wan
     });
     let main = File {
         mode: 0o600,
-        ..File::open(
+        ..File::world_readable(
             "/etc/dovecot/dovecot.conf",
-            rendered(
+            render_template(
                 "dovecot.conf",
                 include_str!("templates/dovecot.conf"),
-                &page,
+                &context,
             )?,
         )
     };
-    let mailboxes = Folder {
+    let mailboxes = DirectorySpec {
         path: facts.mail.mailboxes.clone(),
         mode: 0o750,
         owner: "vmail:vmail",
     };
-    Ok(Wanted {
+    Ok(DesiredFiles {
         files: vec![main],
         folders: vec![mailboxes],
-        ..Wanted::default()
+        ..DesiredFiles::default()
     })
 }
 
-/// Postfix: who may send, and where what comes in goes.
-pub(super) fn postfix(mail: &Mail, facts: &BootFacts, seen: &Seen) -> Result<Wanted, Cannot> {
-    let certificates = Certificates::of(mail, seen)?;
-    let own = mail.hostname.as_ref();
-    let own = own.map(|own| name(|| "mail.hostname".to_owned(), own));
-    let (relay, account) = relayhost(mail)?;
-    let in_queue = |folder: &str| {
-        let below = folder.strip_prefix(QUEUE).unwrap_or(folder);
-        below.trim_start_matches('/').to_owned()
+/// Renders Postfix's configuration for permitted senders and for delivery.
+pub(super) fn postfix(
+    mail: &Mail,
+    facts: &BootFacts,
+    host_state: &HostState,
+) -> Result<DesiredFiles, RenderError> {
+    let certificates = Certificates::new(mail, host_state)?;
+    let hostname = mail.hostname.as_ref();
+    let hostname = hostname.map(|hostname| name(|| "mail.hostname".to_owned(), hostname));
+    let (relay, credentials) = relayhost(mail)?;
+    let in_queue = |directory: &str| {
+        let relative = directory.strip_prefix(QUEUE).unwrap_or(directory);
+        relative.trim_start_matches('/').to_owned()
     };
-    let page = json!({
-        "hostname": own.transpose()?,
+    let context = json!({
+        "hostname": hostname.transpose()?,
         "bytes_max": u64::from(mail.message_size_limit_mb) * 1024 * 1024,
         "certificates": certificates,
         "relay": relay,
-        "relay_asks": !account.is_empty(),
+        "relay_asks": !credentials.is_empty(),
         "helper": in_queue(&facts.mail.helper_socket),
         "opendkim": in_queue(&facts.mail.opendkim_socket),
     });
-    let main = rendered(
+    let main = render_template(
         "postfix-main.cf",
         include_str!("templates/postfix-main.cf"),
-        &page,
+        &context,
     )?;
-    let domains: Result<String, _> = received(mail)
-        .map(|domain| Ok::<_, values::Unfit>(domain? + " ok\n"))
+    let domains: Result<String, _> = receive_domains(mail)
+        .map(|domain| Ok::<_, values::InvalidValue>(domain? + " ok\n"))
         .collect();
     let by_name = certificates.others.iter();
     let by_name = by_name.map(|it| format!("# {}\n{} {} {}\n", it.mark, it.name, it.key, it.file));
     let secret = |path: &str, content: String| File {
         mode: 0o600,
-        ..File::open(path, content)
+        ..File::world_readable(path, content)
     };
     let database = Database::read(&mail.db)?;
     let user = plain(|| "mail.db.postfixUser".to_owned(), &mail.db.postfix_user)?;
-    let asks = |name: &str, query: &str| {
+    let sql_map = |name: &str, query: &str| {
         let server = match &database.server {
             Some((server, port)) => format!("{server}:{port}"),
             None => "unix:/var/run/postgresql".to_owned(),
@@ -331,58 +355,63 @@ pub(super) fn postfix(mail: &Mail, facts: &BootFacts, seen: &Seen) -> Result<Wan
         File {
             mode: 0o640,
             owner: "root:postfix",
-            ..File::open(format!("/etc/postfix/sql/{name}.cf"), content)
+            ..File::world_readable(format!("/etc/postfix/sql/{name}.cf"), content)
         }
     };
-    Ok(Wanted {
+    Ok(DesiredFiles {
         files: vec![
-            File::open("/etc/postfix/main.cf", main),
-            File::open(
+            File::world_readable("/etc/postfix/main.cf", main),
+            File::world_readable(
                 "/etc/postfix/master.cf",
                 include_str!("templates/postfix-master.cf").to_owned(),
             ),
-            File::open("/etc/postfix/vdomains", domains?),
+            File::world_readable("/etc/postfix/vdomains", domains?),
             secret("/etc/postfix/sni_map", by_name.collect()),
-            secret("/etc/postfix/sasl_passwd", account),
-            asks(
+            secret("/etc/postfix/sasl_passwd", credentials),
+            sql_map(
                 "senders",
                 "SELECT login FROM mail_senders_v WHERE sender = '%s'",
             ),
-            asks(
+            sql_map(
                 "mailboxes",
                 "SELECT 1 FROM mail_recipients_v WHERE recipient = '%s'",
             ),
         ],
-        ..Wanted::default()
+        ..DesiredFiles::default()
     })
 }
 
-/// Where all mail for elsewhere goes, and what that server is shown: a line of `sasl_passwd`, or nothing.
-fn relayhost(mail: &Mail) -> Result<(Option<String>, String), Cannot> {
-    let Some(told) = &mail.relayhost else {
+/// Returns the relay for outgoing mail, and its credentials as the content of `sasl_passwd` (empty
+/// if there are none).
+fn relayhost(mail: &Mail) -> Result<(Option<String>, String), RenderError> {
+    let Some(settings) = &mail.relayhost else {
         return Ok((None, String::new()));
     };
-    let field = |member: &str| format!("mail.relayhost.{member}");
-    let host = relay(|| field("host"), &told.host)?;
-    let Some(user) = told.username.as_deref().filter(|user| !user.is_empty()) else {
+    let field = |key_name: &str| format!("mail.relayhost.{key_name}");
+    let host = relay(|| field("host"), &settings.host)?;
+    let Some(user) = settings.username.as_deref().filter(|user| !user.is_empty()) else {
         return Ok((Some(host), String::new()));
     };
     let user = values::login(|| field("username"), user)?;
-    let password = told
+    let password = settings
         .password
         .as_ref()
         .map_or("", |password| password.0.trim_end());
-    // A refusal would show it.
+    // This validator keeps the password out of its error message.
     let password = printable(|| field("password"), password)?;
-    let account = host
+    let credentials = host
         .split(", ")
         .map(|relay| format!("{relay} {user}:{password}\n"))
         .collect();
-    Ok((Some(host), account))
+    Ok((Some(host), credentials))
 }
 
-/// The helper: JSON that it lays over its own settings.
-pub(super) fn helper(mail: &Mail, facts: &BootFacts, _: &Seen) -> Result<Wanted, Cannot> {
+/// Renders the JSON file that overrides the helper's default settings.
+pub(super) fn helper(
+    mail: &Mail,
+    facts: &BootFacts,
+    _: &HostState,
+) -> Result<DesiredFiles, RenderError> {
     let settings = json!({
         "socket": format!("{}/milter.sock", facts.mail.helper_socket),
         "db": {
@@ -395,23 +424,24 @@ pub(super) fn helper(mail: &Mail, facts: &BootFacts, _: &Seen) -> Result<Wanted,
         },
         "unsubscribe": {"baseUrl": facts.mail.manager, "keys": mail.unsubscribe.keys},
     });
-    // It runs with Postfix's group and not with its own, so only a user can be told apart.
+    // The helper runs with Postfix's group instead of its own, so access must be restricted by
+    // user.
     let local = File {
         mode: 0o600,
         owner: "opensource-mail:opensource-mail",
-        ..File::open(
+        ..File::world_readable(
             format!("{}/config.local.json", facts.mail.helper),
             format!("{settings:#}\n"),
         )
     };
-    let socket = Folder {
+    let socket = DirectorySpec {
         path: facts.mail.helper_socket.clone(),
-        mode: SOCKETS,
+        mode: SOCKET_DIR_MODE,
         owner: "opensource-mail:postfix",
     };
-    Ok(Wanted {
+    Ok(DesiredFiles {
         files: vec![local],
         folders: vec![socket],
-        ..Wanted::default()
+        ..DesiredFiles::default()
     })
 }

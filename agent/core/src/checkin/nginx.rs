@@ -1,11 +1,12 @@
-//! nginx: the site's names and ports, as the Manager lists them (SVC-10).
+//! Renders nginx's configuration for the site's host names and ports (SVC-10).
 //!
-//! A name needs the certificate of its domain. Where there is none the name is left out, and whoever asks for it gets the page of
-//! an unknown one; all others are served (SVC-8). But what is served already is not taken away because its certificate has broken
-//! meanwhile: a running nginx still has the one that it was started with.
+//! A host name needs its domain's certificate. Without one the name is omitted and gets the page
+//! for unknown hosts, while all other names are served (SVC-8). A name that is already served is
+//! not removed just because its certificate has since become invalid: a running nginx still has the
+//! certificate that it loaded.
 
 mod directives;
-mod listed;
+mod entries;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,30 +14,33 @@ use protocol::checkin::RawSnapshot;
 use serde::Serialize;
 
 pub use self::directives::top_level_directives;
-use self::listed::{Access, Listed, ListedStream};
+use self::entries::{Access, Entries, StreamEntry};
 use super::facts::BootFacts;
-use super::services::{Cannot, Wanted, rendered};
-use super::task::{File, Folder, Look, Seen};
+use super::services::{DesiredFiles, RenderError, render_template};
+use super::task::{DirectorySpec, File, HostState, InspectRequest};
 
-/// Its one file.
+/// The only file that the agent writes for nginx.
 pub const PATH: &str = "/etc/nginx/nginx.conf";
-/// Where the pages and the landing page lie that come with the agent.
+/// The directory of the static pages and the landing page that ship with the agent.
 pub const SHARE: &str = "/usr/share/opensource-agent";
 /// The upstream documentation site. If it is installed, it replaces the landing page.
 const DOCUMENTATION: &str = "/opt/opensource-server/mie-opensource-landing/site";
-/// nginx makes the last folder of its cache, and no other.
+/// nginx creates only the last component of its cache path, so the agent creates this parent.
 const CACHE: &str = "/var/cache/nginx";
-/// Below this no name has pages of its own.
+/// The URL prefix that is reserved for the agent's pages on every host name.
 const PAGES_PATH: &str = "/.opensource-agent/";
 
-/// What its configuration depends on.
-pub(super) fn looks(snapshot: &RawSnapshot, _: &BootFacts) -> Result<Option<Look>, Cannot> {
-    let listed = Listed::read(snapshot)?;
-    Ok(Some(Look {
+/// The inputs that the configuration depends on.
+pub(super) fn inspect_request(
+    snapshot: &RawSnapshot,
+    _: &BootFacts,
+) -> Result<Option<InspectRequest>, RenderError> {
+    let entries = Entries::read(snapshot)?;
+    Ok(Some(InspectRequest {
         files: [PATH, CACHE, DOCUMENTATION].map(str::to_owned).into(),
-        certificates: listed.domains_needed(),
+        certificates: entries.domains_needed(),
         nginx: true,
-        auth_servers: listed
+        auth_servers: entries
             .hosts
             .iter()
             .filter_map(|host| match &host.access {
@@ -44,7 +48,7 @@ pub(super) fn looks(snapshot: &RawSnapshot, _: &BootFacts) -> Result<Option<Look
                 _ => None,
             })
             .collect(),
-        ports: listed
+        ports: entries
             .streams
             .iter()
             .map(|it| (it.port, it.is_udp))
@@ -53,56 +57,70 @@ pub(super) fn looks(snapshot: &RawSnapshot, _: &BootFacts) -> Result<Option<Look
 }
 
 /// Renders the configuration.
-pub(super) fn wants(snapshot: &RawSnapshot, _: &BootFacts, seen: &Seen) -> Result<Wanted, Cannot> {
-    let listed = Listed::read(snapshot)?;
-    let build = Build::read(&seen.nginx_build, &seen.nginx_modules);
-    let (streams, no_ports) = open_ports(&listed, &build, seen);
-    // What the running nginx has `loaded` still works, even if it could not be loaded again.
-    let render = |loaded: &str| -> Result<File, Cannot> {
-        let marks = seen
+pub(super) fn desired_files(
+    snapshot: &RawSnapshot,
+    _: &BootFacts,
+    host_state: &HostState,
+) -> Result<DesiredFiles, RenderError> {
+    let entries = Entries::read(snapshot)?;
+    let build = Build::read(&host_state.nginx_build, &host_state.nginx_modules);
+    let (streams, port_problems) = open_ports(&entries, &build, host_state);
+    // Everything in `loaded`, the running configuration, still works even if it could not be loaded
+    // again.
+    let render = |loaded: &str| -> Result<File, RenderError> {
+        let loaded_marks = host_state
             .no_certificate
             .keys()
             .map(|domain| {
                 (
                     domain.as_str(),
-                    mark_in(loaded, &seen.certificate_files(domain).0),
+                    recorded_mark(loaded, &host_state.certificate_files(domain).0),
                 )
             })
             .collect::<BTreeMap<_, _>>();
-        let mark = |domain: &str| match marks.get(domain) {
+        let mark = |domain: &str| match loaded_marks.get(domain) {
             Some(mark) => mark.map(str::to_owned),
-            None => Some(seen.certificates.get(domain).cloned().unwrap_or_default()),
+            None => Some(
+                host_state
+                    .certificates
+                    .get(domain)
+                    .cloned()
+                    .unwrap_or_default(),
+            ),
         };
-        let unusable = seen
+        let unusable = host_state
             .bad_auth_servers
             .keys()
             .filter(|server| !loaded.contains(&format!("proxy_pass {server}/oauth2/auth;")))
             .collect();
-        let page = Page::of(&listed, &streams, build, seen, &unusable, &mark);
-        Ok(File::open(
+        let context = TemplateContext::new(&entries, &streams, build, host_state, &unusable, &mark);
+        Ok(File::world_readable(
             PATH,
-            rendered("nginx.conf", &template(&seen.nginx_tuning), &page)?,
+            render_template("nginx.conf", &template(&host_state.nginx_tuning), &context)?,
         ))
     };
-    let current = seen.text(PATH);
-    let is_degraded = !seen.no_certificate.is_empty() || !seen.bad_auth_servers.is_empty();
-    let stays = seen.nginx_runs && is_degraded && render(&current)?.is(seen.files.get(PATH));
-    let loaded = if stays { &current } else { "" };
-    let mut lacking = [listed.skipped.0.clone(), no_ports].concat();
-    for (domain, why) in &seen.no_certificate {
-        let stays = mark_in(loaded, &seen.certificate_files(domain).0).map_or(
+    let current = host_state.text(PATH);
+    let is_degraded =
+        !host_state.no_certificate.is_empty() || !host_state.bad_auth_servers.is_empty();
+    let keep_current = host_state.nginx_runs
+        && is_degraded
+        && render(&current)?.matches(host_state.files.get(PATH));
+    let loaded = if keep_current { &current } else { "" };
+    let mut problems = [entries.skipped.0.clone(), port_problems].concat();
+    for (domain, reason) in &host_state.no_certificate {
+        let suffix = recorded_mark(loaded, &host_state.certificate_files(domain).0).map_or(
             "",
             |_| "; nginx keeps the loaded certificate until it restarts",
         );
-        lacking.push(format!("no certificate for {domain}: {why}{stays}"));
+        problems.push(format!("no certificate for {domain}: {reason}{suffix}"));
     }
-    lacking.extend(seen.bad_auth_servers.iter().map(|(server, why)| {
-        format!("auth server {server}: {why}; its services return 503 once nginx reloads")
+    problems.extend(host_state.bad_auth_servers.iter().map(|(server, reason)| {
+        format!("auth server {server}: {reason}; its services return 503 once nginx reloads")
     }));
-    Ok(Wanted {
+    Ok(DesiredFiles {
         files: vec![render(loaded)?],
-        folders: vec![Folder::open(CACHE)],
-        lacking,
+        folders: vec![DirectorySpec::world_readable(CACHE)],
+        lacking: problems,
     })
 }
 
@@ -138,7 +156,7 @@ fn certificate(domain: &str) -> String {
     format!("/etc/ssl/certs/{domain}.crt")
 }
 
-/// The files of a domain's certificate and of its key.
+/// The paths of a domain's certificate and key.
 pub fn certificate_files(domain: &str) -> (String, String) {
     (
         certificate(domain),
@@ -146,66 +164,67 @@ pub fn certificate_files(domain: &str) -> (String, String) {
     )
 }
 
-/// What the file says of the certificate that a domain had when it was written; nothing if it had none.
-fn mark_in<'a>(content: &'a str, certificate: &str) -> Option<&'a str> {
+/// The fingerprint that a configuration records for a certificate; `None` if it does not use the
+/// certificate.
+fn recorded_mark<'a>(content: &'a str, certificate: &str) -> Option<&'a str> {
     let line = format!("ssl_certificate {certificate};");
     let rest = content.split_once(&line)?.1.lines().next()?;
     Some(rest.trim_start_matches([' ', '#']))
 }
 
-/// The ports that can be opened, and why others cannot: nginx would refuse the whole file for one of them.
+/// Returns the streams whose ports can be opened, and a reason for each of the others. One unusable
+/// port would make nginx reject the whole file.
 fn open_ports<'a>(
-    listed: &'a Listed,
+    entries: &'a Entries,
     build: &Build,
-    seen: &Seen,
-) -> (Vec<&'a ListedStream>, Vec<String>) {
-    let (mut open, mut lacking) = (Vec::new(), Vec::new());
-    if !build.stream && !listed.streams.is_empty() {
-        let why = "nginx lacks the stream module; install libnginx-mod-stream";
-        return (open, vec![why.to_owned()]);
+    host_state: &HostState,
+) -> (Vec<&'a StreamEntry>, Vec<String>) {
+    let (mut open, mut problems) = (Vec::new(), Vec::new());
+    if !build.stream && !entries.streams.is_empty() {
+        let reason = "nginx lacks the stream module; install libnginx-mod-stream";
+        return (open, vec![reason.to_owned()]);
     }
-    let mut taken = BTreeSet::from([(80, false), (443, false)]);
+    let mut used_ports = BTreeSet::from([(80, false), (443, false)]);
     if build.http3 {
-        taken.insert((443, true));
+        used_ports.insert((443, true));
     }
-    for stream in &listed.streams {
+    for stream in &entries.streams {
         let (field, port) = (&stream.field, stream.port);
-        if seen.busy_ports.contains(&(port, stream.is_udp)) {
-            lacking.push(format!(
+        if host_state.busy_ports.contains(&(port, stream.is_udp)) {
+            problems.push(format!(
                 "{field} is {port}, which another program on this host uses"
             ));
-        } else if taken.insert((port, stream.is_udp)) {
+        } else if used_ports.insert((port, stream.is_udp)) {
             open.push(stream);
         } else {
-            lacking.push(format!(
+            problems.push(format!(
                 "{field} is {port}, which another service already uses"
             ));
         }
     }
-    (open, lacking)
+    (open, problems)
 }
 
-/// What an nginx can do, as far as its configuration depends on it.
+/// The capabilities of an nginx build that affect the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Build {
-    /// From 1.25.1 on HTTP/2 is a directive of its own.
+    /// HTTP/2 is a separate directive from version 1.25.1 on.
     pub http2_directive: bool,
-    /// HTTP/3 was built in.
     pub http3: bool,
-    /// It can forward ports: built in, or enabled as a module.
+    /// Whether the stream module is built in or enabled as a dynamic module.
     pub stream: bool,
 }
 
 impl Build {
-    /// Reads what `nginx -V` says, and the names in the folder of enabled modules.
-    pub fn read(told: &str, modules: &[String]) -> Self {
-        let version = told.split("nginx/").nth(1).unwrap_or_default();
+    /// Parses the output of `nginx -V` and the file names in the directory of enabled modules.
+    pub fn read(version_output: &str, modules: &[String]) -> Self {
+        let version = version_output.split("nginx/").nth(1).unwrap_or_default();
         let mut numbers = version
             .split(|c: char| !c.is_ascii_digit())
             .map(|number| number.parse::<u32>().unwrap_or(0));
         let mut number = || numbers.next().unwrap_or(0);
         let version = (number(), number(), number());
-        let is_built_with = |option| told.split_whitespace().any(|word| word == option);
+        let is_built_with = |option| version_output.split_whitespace().any(|arg| arg == option);
         Self {
             http2_directive: version >= (1, 25, 1),
             http3: version >= (1, 25, 1) && is_built_with("--with-http_v3_module"),
@@ -215,9 +234,9 @@ impl Build {
     }
 }
 
-/// What the template is given.
+/// The template's context.
 #[derive(Serialize)]
-struct Page<'a> {
+struct TemplateContext<'a> {
     build: Build,
     share: &'static str,
     pages_path: &'static str,
@@ -254,18 +273,18 @@ struct Stream<'a> {
     backend: &'a str,
 }
 
-impl<'a> Page<'a> {
-    fn of(
-        listed: &'a Listed,
-        streams: &[&'a ListedStream],
+impl<'a> TemplateContext<'a> {
+    fn new(
+        entries: &'a Entries,
+        streams: &[&'a StreamEntry],
         build: Build,
-        seen: &'a Seen,
+        host_state: &'a HostState,
         unusable_servers: &BTreeSet<&String>,
         mark: &dyn Fn(&str) -> Option<String>,
     ) -> Self {
-        let hosts = listed.hosts.iter().filter_map(|host| {
+        let hosts = entries.hosts.iter().filter_map(|host| {
             let mark = mark(&host.domain)?;
-            let (certificate, key) = seen.certificate_files(&host.domain);
+            let (certificate, key) = host_state.certificate_files(&host.domain);
             let (access, auth_server) = match &host.access {
                 Access::Public => ("everybody", None),
                 Access::Authenticated(server) if !unusable_servers.contains(server) => {
@@ -283,8 +302,8 @@ impl<'a> Page<'a> {
                 auth_server,
             })
         });
-        let domains = listed.domains.iter().filter_map(|name| {
-            let (certificate, key) = seen.certificate_files(name);
+        let domains = entries.domains.iter().filter_map(|name| {
+            let (certificate, key) = host_state.certificate_files(name);
             Some(Domain {
                 name,
                 certificate,
@@ -301,8 +320,8 @@ impl<'a> Page<'a> {
             build,
             share: SHARE,
             pages_path: PAGES_PATH,
-            is_new: listed.is_new,
-            site: match seen.files.contains_key(DOCUMENTATION) {
+            is_new: entries.is_new,
+            site: match host_state.files.contains_key(DOCUMENTATION) {
                 true => DOCUMENTATION.to_owned(),
                 false => format!("{SHARE}/site"),
             },

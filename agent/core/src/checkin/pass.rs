@@ -1,7 +1,7 @@
-//! A run of the agent: check in, bring everything into force, check in again, leave (CHK-1, CHK-5).
+//! One run of the agent: check in, apply everything, check in again, exit (CHK-1, CHK-5).
 //!
-//! One thing is done after the other, and the record comes first whenever it has changed. A host is kept as it was wanted last also
-//! while its Manager is away.
+//! Actions run one at a time, and changed state is always persisted first. If the Manager is
+//! unreachable, the last stored snapshot is still applied.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -16,13 +16,13 @@ use protocol::checkin::{
 use protocol::hash::Sha256Hex;
 
 use super::apply::{self, Apply};
-use super::durable::{Durable, Left, LeftVolume, Retry, Work};
+use super::durable::{Durable, Retry, ServiceStatus, VolumeStatus, Work};
 use super::facts::{BootFacts, Observation};
-use super::mailboxes::{Collect, collect};
-use super::note::{Ending, Note};
-use super::services::{MANAGED, Managed};
-use super::task::{Done, Task};
-use super::volumes::{Directory, place};
+use super::log_event::{LogEvent, RunOutcome};
+use super::mailboxes::{CollectionPlan, collect};
+use super::services::{MANAGED, ManagedService};
+use super::task::{Task, TaskOutput};
+use super::volumes::{Directory, resolve_directory};
 use crate::journal::{Journal, Recorded, StepRecord};
 use crate::machine::{
     Action, Call, Deadline, Input, Machine, TaskFailure, Ticket, Unreachable, Wake,
@@ -30,60 +30,61 @@ use crate::machine::{
 use crate::seed::{Purpose, Seed};
 use crate::time::{Monotonic, Now};
 
-/// Check-ins of a run that may bring a snapshot; one more tells how the last of them went (CHK-5).
+/// The maximum number of check-ins per run that may deliver a snapshot. One more reports the result
+/// of the last (CHK-5).
 const PASSES_MAX: u32 = 5;
-/// After so long a run begins nothing more, in milliseconds; the next one goes on.
+/// After this many milliseconds a run starts no more jobs, and leaves them to the next run.
 const RUN_MS_MAX: u64 = 5 * 60 * 1_000;
-/// What a Manager keeps of a volume's message, in characters.
+/// The number of characters of a volume's message that the Manager stores.
 const MESSAGE_CHARS_MAX: usize = 2_000;
 
-/// A run of the agent.
+/// The state machine of one run.
 #[derive(Debug)]
 pub struct Agent {
     facts: BootFacts,
     journal: Journal<Durable>,
     now: Now,
-    begun: Monotonic,
-    notes: VecDeque<Note>,
+    started_at: Monotonic,
+    log_events: VecDeque<LogEvent>,
     stage: Stage,
-    /// What is under way.
-    waits_for: Option<Ticket>,
+    /// The ticket of the action in flight.
+    pending_ticket: Option<Ticket>,
     next_ticket: u32,
-    /// A record that could not be written is tried again with the next change.
-    store_fails: Option<String>,
+    /// The error of the last write, which is retried after the next state change.
+    store_error: Option<String>,
     check_ins: u32,
-    /// A snapshot came in this run.
-    is_new: bool,
-    /// There is something that the Manager does not know yet.
-    has_news: bool,
-    /// Volumes whose results it is being told.
-    told: Vec<VolumeId>,
-    has_worked: bool,
-    /// Services that ran when the host was looked at.
+    /// Whether a changed snapshot arrived in this run.
+    has_new_snapshot: bool,
+    /// Whether there are results that the Manager has not received yet.
+    has_unreported: bool,
+    /// The volumes whose results are in the current check-in.
+    reported_volumes: Vec<VolumeId>,
+    has_applied: bool,
+    /// The services that were running at the last observation.
     running: BTreeSet<Service>,
-    ending: Ending,
+    outcome: RunOutcome,
 }
 
 #[derive(Debug)]
 enum Stage {
-    Looks,
-    Asks(Box<Observation>),
-    Works(Box<Job>, VecDeque<Job>),
-    Leaves,
-    Gone,
+    Observing,
+    CheckingIn(Box<Observation>),
+    Applying(Box<Job>, VecDeque<Job>),
+    Exiting,
+    Exited,
 }
 
-/// Something to bring into force.
+/// A unit of work in a run.
 #[derive(Debug)]
 enum Job {
-    Service(&'static Managed),
+    Service(&'static ManagedService),
     Apply(Apply),
-    /// There is nothing to do for it any more.
-    Disable(&'static Managed),
+    /// Stops a service that is no longer needed.
+    Disable(&'static ManagedService),
     Volumes(Vec<ListedVolume>),
     Volume(ListedVolume, Directory),
     Mailboxes(Vec<String>),
-    Collect(Collect),
+    Collect(CollectionPlan),
 }
 
 impl Machine for Agent {
@@ -94,7 +95,7 @@ impl Machine for Agent {
     type Reply = Reply;
     type Task = Task;
     type Work = Work;
-    type Done = Done;
+    type Done = TaskOutput;
     type LeaseCall = Infallible;
     type LeaseReply = Infallible;
 
@@ -103,45 +104,45 @@ impl Machine for Agent {
             facts,
             journal: Journal::boot(durable),
             now,
-            begun: now.monotonic,
-            notes: VecDeque::new(),
-            stage: Stage::Looks,
-            waits_for: None,
+            started_at: now.monotonic,
+            log_events: VecDeque::new(),
+            stage: Stage::Observing,
+            pending_ticket: None,
             next_ticket: seed.child(Purpose::Tickets).draw() as u32,
-            store_fails: None,
+            store_error: None,
             check_ins: 0,
-            is_new: false,
-            has_news: false,
-            told: Vec::new(),
-            has_worked: false,
+            has_new_snapshot: false,
+            has_unreported: false,
+            reported_volumes: Vec::new(),
+            has_applied: false,
             running: BTreeSet::new(),
-            ending: Ending::Finished,
+            outcome: RunOutcome::Finished,
         };
-        agent.take_back();
+        agent.schedule_rollbacks();
         agent
     }
 
     fn handle(&mut self, input: Input<Self>, now: Now) {
         self.now = now;
-        let (ticket, given) = match input {
+        let (ticket, completion) = match input {
             Input::Stored(ticket, result) => {
-                (ticket, Given::Stored(result.map_err(|it| it.message)))
+                (ticket, Completion::Stored(result.map_err(|it| it.message)))
             }
-            Input::Observed(ticket, seen) => (ticket, Given::Seen(seen)),
-            Input::Reply(ticket, reply) => (ticket, Given::Reply(reply)),
-            Input::Performed(ticket, done) => (ticket, Given::Done(done)),
+            Input::Observed(ticket, observation) => (ticket, Completion::Observed(observation)),
+            Input::Reply(ticket, reply) => (ticket, Completion::Reply(reply)),
+            Input::Performed(ticket, result) => (ticket, Completion::Performed(result)),
             Input::Tick
             | Input::Opened(..)
             | Input::Progress(..)
             | Input::Probed(..)
             | Input::Leased(..) => return,
         };
-        if self.waits_for != Some(ticket) {
+        if self.pending_ticket != Some(ticket) {
             return;
         }
-        self.waits_for = None;
-        match given {
-            Given::Stored(result) => {
+        self.pending_ticket = None;
+        match completion {
+            Completion::Stored(result) => {
                 self.journal.written(
                     ticket,
                     result
@@ -149,42 +150,45 @@ impl Machine for Agent {
                         .map_err(|message| crate::machine::StoreFailure { message }),
                 );
                 if let Err(message) = result {
-                    self.note(Note::StoreFailed {
+                    self.log(LogEvent::StoreFailed {
                         message: message.clone(),
                     });
-                    self.store_fails = Some(message);
+                    self.store_error = Some(message);
                 }
             }
-            Given::Seen(seen) => {
-                let runs =
+            Completion::Observed(observation) => {
+                let is_running =
                     |state: &UnitState| !matches!(state, UnitState::Inactive | UnitState::Failed);
-                let states = seen.states.iter().filter(|(_, state)| runs(state));
+                let states = observation
+                    .states
+                    .iter()
+                    .filter(|(_, state)| is_running(state));
                 self.running = states.map(|(service, _)| *service).collect();
-                self.stage = Stage::Asks(Box::new(seen));
+                self.stage = Stage::CheckingIn(Box::new(observation));
             }
-            Given::Reply(reply) => self.replied(reply),
-            Given::Done(done) => self.performed(done),
+            Completion::Reply(reply) => self.handle_reply(reply),
+            Completion::Performed(result) => self.handle_task_result(result),
         }
     }
 
     fn poll_action(&mut self) -> Option<Action<Self>> {
         loop {
-            if let Some(note) = self.notes.pop_front() {
-                return Some(Action::Note(crate::note::Note::CheckIn(note)));
+            if let Some(event) = self.log_events.pop_front() {
+                return Some(Action::Note(crate::log_event::LogEvent::CheckIn(event)));
             }
-            if self.waits_for.is_some() {
+            if self.pending_ticket.is_some() {
                 return None;
             }
-            if self.store_fails.is_none()
+            if self.store_error.is_none()
                 && let Some(durable) = self.journal.write(Ticket(self.next_ticket))
             {
                 return Some(Action::Store(self.ticket(), durable));
             }
             match &self.stage {
-                Stage::Looks => return Some(Action::Observe(self.ticket())),
-                Stage::Asks(seen) => {
-                    let request = self.check_in(seen);
-                    self.told = request.report.volumes.keys().copied().collect();
+                Stage::Observing => return Some(Action::Observe(self.ticket())),
+                Stage::CheckingIn(observation) => {
+                    let request = self.check_in(observation);
+                    self.reported_volumes = request.report.volumes.keys().copied().collect();
                     self.check_ins += 1;
                     let call = Call {
                         request,
@@ -193,54 +197,54 @@ impl Machine for Agent {
                     };
                     return Some(Action::Call(self.ticket(), call));
                 }
-                Stage::Works(..) => {
-                    if let Some(task) = self.work() {
+                Stage::Applying(..) => {
+                    if let Some(task) = self.next_task() {
                         let deadline = Deadline(self.now.monotonic.plus_ms(task.ms_max()));
                         return Some(Action::Perform(self.ticket(), task, deadline));
                     }
                 }
-                Stage::Leaves => {
-                    self.stage = Stage::Gone;
-                    let ending = mem::replace(&mut self.ending, Ending::Finished);
-                    self.note(Note::Leaves(ending));
+                Stage::Exiting => {
+                    self.stage = Stage::Exited;
+                    let outcome = mem::replace(&mut self.outcome, RunOutcome::Finished);
+                    self.log(LogEvent::Leaves(outcome));
                 }
-                Stage::Gone => {
-                    // Nothing is waited for any more that could end this one.
-                    self.waits_for = Some(Ticket(self.next_ticket));
+                Stage::Exited => {
+                    // Wait for a ticket that is never issued, so that no further action follows.
+                    self.pending_ticket = Some(Ticket(self.next_ticket));
                     return Some(Action::Exit);
                 }
             }
         }
     }
 
-    /// Whatever it waits for has a limit of its own.
+    /// No timer is needed, because every action has its own timeout.
     fn poll_wake(&self) -> Option<Wake> {
         None
     }
 }
 
-/// An answer to what was under way.
-enum Given {
+/// The result of the action in flight.
+enum Completion {
     Stored(Result<(), String>),
-    Seen(Observation),
+    Observed(Observation),
     Reply(Result<Reply, Unreachable>),
-    Done(Result<Done, TaskFailure>),
+    Performed(Result<TaskOutput, TaskFailure>),
 }
 
 impl Agent {
     fn ticket(&mut self) -> Ticket {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket = self.next_ticket.wrapping_add(1);
-        self.waits_for = Some(ticket);
+        self.pending_ticket = Some(ticket);
         ticket
     }
 
-    fn note(&mut self, note: Note) {
-        self.notes.push_back(note);
+    fn log(&mut self, event: LogEvent) {
+        self.log_events.push_back(event);
     }
 
     fn change(&mut self) -> &mut Durable {
-        self.store_fails = None;
+        self.store_error = None;
         self.journal.change()
     }
 
@@ -248,82 +252,86 @@ impl Agent {
         Seconds(u64::try_from(self.now.wall.unix_ms() / 1_000).unwrap_or(0))
     }
 
-    /// What a run before has left half done comes first (SVC-6).
-    fn take_back(&mut self) {
+    /// Schedules the rollback of applies that an earlier run left unfinished, before all other work
+    /// (SVC-6).
+    fn schedule_rollbacks(&mut self) {
         let mut jobs = VecDeque::new();
-        for (service, places) in self.journal.underway.clone() {
-            self.note(Note::TakesBack { service });
-            let managed = Managed::of(service);
+        for (service, replacements) in self.journal.underway.clone() {
+            self.log(LogEvent::TakesBack { service });
+            let managed = ManagedService::of(service);
             let is_on = !managed.is_switched || self.journal.enabled.contains(&service);
-            let apply = Apply::taken_back(managed, places, is_on);
+            let apply = Apply::resume_rollback(managed, replacements, is_on);
             jobs.push_back(Job::Apply(apply));
         }
-        self.go_on(jobs);
+        self.start_next_job(jobs);
     }
 
-    fn check_in(&self, seen: &Observation) -> CheckIn {
-        let report = report(&self.facts, &self.journal, seen, self.time());
-        // rule CHK-11: without its snapshot a tag would keep the next one away.
-        let known = self.journal.snapshot.as_ref();
+    fn check_in(&self, observation: &Observation) -> CheckIn {
+        let report = report(&self.facts, &self.journal, observation, self.time());
+        // rule CHK-11: sending a tag without having its snapshot would stop the Manager from
+        // resending it.
+        let stored_snapshot = self.journal.snapshot.as_ref();
         CheckIn {
-            tag: known.and(self.journal.seen.clone()),
+            tag: stored_snapshot.and(self.journal.seen.clone()),
             report: Arc::new(report),
         }
     }
 
-    fn replied(&mut self, reply: Result<Reply, Unreachable>) {
+    fn handle_reply(&mut self, reply: Result<Reply, Unreachable>) {
         let is_last = self.check_ins > PASSES_MAX;
-        let mut is_other = false;
+        let mut is_changed = false;
         match reply {
-            Ok(Reply::NotModified) => self.is_told(),
+            Ok(Reply::NotModified) => self.mark_delivered(),
             Ok(Reply::Snapshot { tag, snapshot }) => {
-                match against(&snapshot, &self.facts, self.journal.snapshot.as_deref()) {
-                    Some(why) => {
-                        self.ending = Ending::Refused(CheckInErrorResponse {
+                match rejection_reason(&snapshot, &self.facts, self.journal.snapshot.as_deref()) {
+                    Some(reason) => {
+                        self.outcome = RunOutcome::Refused(CheckInErrorResponse {
                             status: 200,
                             code: None,
-                            message: Some(why),
+                            message: Some(reason),
                         });
                     }
                     None => {
-                        self.is_told();
+                        self.mark_delivered();
                         if !is_last {
-                            is_other = self.journal.snapshot.as_deref() != Some(&snapshot);
-                            self.take(tag, snapshot, is_other);
+                            is_changed = self.journal.snapshot.as_deref() != Some(&snapshot);
+                            self.store_snapshot(tag, snapshot, is_changed);
                         }
                     }
                 }
             }
-            Ok(Reply::Refused(refusal)) => self.ending = Ending::Refused(refusal),
-            Err(unreachable) => self.ending = Ending::Unreachable(unreachable.why.into_owned()),
+            Ok(Reply::Refused(rejection)) => self.outcome = RunOutcome::Refused(rejection),
+            Err(unreachable) => {
+                self.outcome = RunOutcome::Unreachable(unreachable.why.into_owned())
+            }
         }
-        let is_done = is_last || self.has_worked && !is_other;
+        let is_done = is_last || self.has_applied && !is_changed;
         match self.journal.snapshot.clone() {
             Some(snapshot) if !is_done => self.plan(&snapshot),
-            _ => self.stage = Stage::Leaves,
+            _ => self.stage = Stage::Exiting,
         }
     }
 
-    /// The Manager knows what it was told.
-    fn is_told(&mut self) {
-        self.has_news = false;
-        for volume in mem::take(&mut self.told) {
+    /// Marks the results in the last check-in as delivered.
+    fn mark_delivered(&mut self) {
+        self.has_unreported = false;
+        for volume in mem::take(&mut self.reported_volumes) {
             self.change().undelivered.remove(&volume);
         }
     }
 
-    fn take(
+    fn store_snapshot(
         &mut self,
         tag: Option<protocol::checkin::EntityTag>,
         snapshot: RawSnapshot,
-        is_other: bool,
+        is_changed: bool,
     ) {
-        if is_other {
-            self.is_new = true;
-            self.note(Note::NewSnapshot { tag: tag.clone() });
+        if is_changed {
+            self.has_new_snapshot = true;
+            self.log(LogEvent::NewSnapshot { tag: tag.clone() });
             let status = snapshot.mail_status().ok().flatten();
             if let Some(status) = status.filter(|status| *status != MailStatus::Holder) {
-                self.note(Note::NoMail { status });
+                self.log(LogEvent::NoMail { status });
             }
             self.change().snapshot = Some(Arc::new(snapshot));
         }
@@ -332,85 +340,95 @@ impl Agent {
         }
     }
 
-    /// Everything that the snapshot is about, whether it seems to have changed or not (CHK-7).
+    /// Schedules jobs for everything in the snapshot, whether or not it appears to have changed
+    /// (CHK-7).
     fn plan(&mut self, snapshot: &RawSnapshot) {
         let enabled: BTreeSet<_> = self.facts.services().collect();
-        // Where a way back is not through, the next run goes on with it, and until then nobody touches what it needs.
-        let is_open = |it: &&Managed| self.journal.on_disk().underway.contains_key(&it.service);
-        let (looked_after, others): (Vec<_>, Vec<_>) = (MANAGED.iter())
-            .filter(|it| !is_open(it))
+        // Skip services with an unfinished rollback. The next run continues it, and needs the
+        // backup files intact.
+        let is_rolling_back =
+            |it: &&ManagedService| self.journal.on_disk().underway.contains_key(&it.service);
+        let (active, others): (Vec<_>, Vec<_>) = (MANAGED.iter())
+            .filter(|it| !is_rolling_back(it))
             .partition(|it| enabled.contains(&it.service));
-        let mut jobs: VecDeque<Job> = looked_after.into_iter().map(Job::Service).collect();
-        // rule MAIL-3: a group that was taken out of the settings.
-        let left = others
+        let mut jobs: VecDeque<Job> = active.into_iter().map(Job::Service).collect();
+        // rule MAIL-3: disable the services of a group that was removed from the settings.
+        let to_disable = others
             .into_iter()
             .filter(|it| self.journal.enabled.contains(&it.service));
-        jobs.extend(left.map(Job::Disable));
+        jobs.extend(to_disable.map(Job::Disable));
         let volumes = snapshot.volumes();
         let listed: BTreeSet<VolumeId> = volumes.iter().map(|volume| volume.id).collect();
         if self.journal.volumes.keys().any(|id| !listed.contains(id)) {
             self.change().volumes.retain(|id, _| listed.contains(id));
         }
         let now = self.time();
-        let waits = |volume: &ListedVolume| {
-            let left = self.journal.volumes.get(&volume.id);
-            let retry = left.and_then(|left| left.retry);
-            retry.is_some_and(|retry| retry.holds_back(about(volume), now))
+        let is_delayed = |volume: &ListedVolume| {
+            let status = self.journal.volumes.get(&volume.id);
+            let retry = status.and_then(|status| status.retry);
+            retry.is_some_and(|retry| retry.is_delayed(volume_hash(volume), now))
         };
-        let volumes: Vec<_> = volumes.into_iter().filter(|it| !waits(it)).collect();
+        let volumes: Vec<_> = volumes.into_iter().filter(|it| !is_delayed(it)).collect();
         if !volumes.is_empty() {
             jobs.push_back(Job::Volumes(volumes));
         }
-        // An old snapshot does not know of new accounts.
-        let has_mail = self.facts.groups.contains(&Group::Mail) && self.ending == Ending::Finished;
+        // Collect mailboxes only after a successful check-in, because a stale snapshot lacks new
+        // accounts.
+        let has_mail =
+            self.facts.groups.contains(&Group::Mail) && self.outcome == RunOutcome::Finished;
         if let (true, Ok(Some(mail))) = (has_mail, snapshot.mail()) {
             jobs.push_back(Job::Mailboxes(mail.mailbox_ids));
         }
-        self.go_on(jobs);
+        self.start_next_job(jobs);
     }
 
-    fn go_on(&mut self, mut jobs: VecDeque<Job>) {
-        let since = self.now.monotonic.since(self.begun).as_millis();
-        let is_over = since > u128::from(RUN_MS_MAX);
+    fn start_next_job(&mut self, mut jobs: VecDeque<Job>) {
+        let elapsed_ms = self.now.monotonic.since(self.started_at).as_millis();
+        let timed_out = elapsed_ms > u128::from(RUN_MS_MAX);
         match jobs.pop_front() {
-            Some(job) if !is_over => self.stage = Stage::Works(Box::new(job), jobs),
-            _ => self.has_ended(!is_over),
+            Some(job) if !timed_out => self.stage = Stage::Applying(Box::new(job), jobs),
+            _ => self.finish_pass(!timed_out),
         }
     }
 
-    /// Everything was tried.
-    fn has_ended(&mut self, is_whole: bool) {
-        // What was taken back comes before the first check-in.
+    /// Ends a pass. `is_complete` is false if the time limit cut it short.
+    fn finish_pass(&mut self, is_complete: bool) {
+        // Rollbacks run before the first check-in.
         if self.check_ins == 0 {
-            self.stage = Stage::Looks;
+            self.stage = Stage::Observing;
             return;
         }
-        self.has_worked = true;
-        if is_whole && self.is_in_force() && self.journal.applied != self.journal.seen {
-            let seen = self.journal.seen.clone();
-            self.change().applied = seen;
+        self.has_applied = true;
+        if is_complete && self.is_fully_applied() && self.journal.applied != self.journal.seen {
+            let latest_tag = self.journal.seen.clone();
+            self.change().applied = latest_tag;
         }
-        let tells = (self.is_new || self.has_news) && self.ending == Ending::Finished;
-        self.is_new = false;
-        self.stage = if tells { Stage::Looks } else { Stage::Leaves };
+        let should_report =
+            (self.has_new_snapshot || self.has_unreported) && self.outcome == RunOutcome::Finished;
+        self.has_new_snapshot = false;
+        self.stage = if should_report {
+            Stage::Observing
+        } else {
+            Stage::Exiting
+        };
     }
 
-    fn is_in_force(&self) -> bool {
+    fn is_fully_applied(&self) -> bool {
         let services = self.facts.services();
         let mut services = services.filter_map(|service| self.journal.services.get(&service));
         let mut volumes = self.journal.volumes.values();
-        services.all(|left| left.last == LastApply::Success)
-            && volumes.all(|left| left.result.applied)
+        services.all(|status| status.last == LastApply::Success)
+            && volumes.all(|status| status.result.applied)
     }
 
-    /// The next task of what is under way. None if that has come to its end without one.
-    fn work(&mut self) -> Option<Recorded<Task, Work>> {
-        let Stage::Works(job, jobs) = mem::replace(&mut self.stage, Stage::Leaves) else {
+    /// The next task of the current job; `None` if the job ended without one.
+    fn next_task(&mut self) -> Option<Recorded<Task, Work>> {
+        let Stage::Applying(job, jobs) = mem::replace(&mut self.stage, Stage::Exiting) else {
             return None;
         };
         let (work, task) = match &*job {
             Job::Service(managed) => {
-                self.begin(managed, jobs);
+                self.begin_service(managed, jobs);
                 return None;
             }
             Job::Apply(apply) => (apply.work(), apply.task()),
@@ -418,307 +436,331 @@ impl Agent {
             Job::Volume(_, directory) => (Work::Anytime, Task::MakeDirectory(directory.clone())),
             Job::Disable(managed) => (Work::Anytime, Task::Disable(managed.service)),
             Job::Mailboxes(_) => (Work::Anytime, Task::ReadMailboxes),
-            Job::Collect(collect) => (Work::Anytime, Task::CollectMailboxes(collect.clone())),
+            Job::Collect(plan) => (Work::Anytime, Task::CollectMailboxes(plan.clone())),
         };
         match self.journal.recorded(StepRecord { work, attempt: 1 }, task) {
             Some(task) => {
-                self.stage = Stage::Works(job, jobs);
+                self.stage = Stage::Applying(job, jobs);
                 Some(task)
             }
             None => {
                 if let Job::Apply(apply) = *job
                     && !apply.is_clearing()
                 {
-                    let why = self.store_fails.clone().unwrap_or_default();
+                    let error = self.store_error.clone().unwrap_or_default();
                     let service = apply.service();
-                    let ending = apply.without_record(&why);
-                    self.ends(service, ending);
+                    let outcome = apply.abort_unrecorded(&error);
+                    self.record_service_outcome(service, outcome);
                 }
-                self.go_on(jobs);
+                self.start_next_job(jobs);
                 None
             }
         }
     }
 
-    fn begin(&mut self, managed: &'static Managed, jobs: VecDeque<Job>) {
+    fn begin_service(&mut self, managed: &'static ManagedService, jobs: VecDeque<Job>) {
         let snapshot = self.journal.snapshot.clone();
         let service = managed.service;
-        let (runs, is_enabled) = (
+        let (is_running, is_enabled) = (
             self.running.contains(&service),
             self.journal.enabled.contains(&service),
         );
-        let looks = snapshot.as_ref();
-        match looks.map(|snapshot| (managed.looks)(snapshot, &self.facts)) {
-            Some(Ok(Some(look))) => {
-                let is_on = !managed.is_switched || runs && is_enabled;
-                let apply = Apply::begin(managed, look, is_on);
-                self.stage = Stage::Works(Box::new(Job::Apply(apply)), jobs);
+        let current_snapshot = snapshot.as_ref();
+        match current_snapshot.map(|snapshot| (managed.looks)(snapshot, &self.facts)) {
+            Some(Ok(Some(request))) => {
+                let is_on = !managed.is_switched || is_running && is_enabled;
+                let apply = Apply::begin(managed, request, is_on);
+                self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
             }
             // rule MAIL-3: the claim is lost. A host that never held it keeps its own mail services.
             Some(Ok(None)) if managed.is_switched && is_enabled => {
-                self.stage = Stage::Works(Box::new(Job::Disable(managed)), jobs);
+                self.stage = Stage::Applying(Box::new(Job::Disable(managed)), jobs);
             }
             other => {
-                if let (true, Some(why)) = (self.is_new, managed.idle(snapshot.as_deref())) {
-                    self.note(Note::Idle { service, why });
+                if let (true, Some(reason)) =
+                    (self.has_new_snapshot, managed.idle(snapshot.as_deref()))
+                {
+                    self.log(LogEvent::Idle {
+                        service,
+                        why: reason,
+                    });
                 }
-                // Nothing to do is done.
-                let why = other.and_then(Result::err).map(|why| why.to_string());
-                self.ends(service, apply::Ending::without_files(why));
-                self.go_on(jobs);
+                // Having nothing to do counts as success.
+                let error = other.and_then(Result::err).map(|error| error.to_string());
+                self.record_service_outcome(service, apply::ApplyOutcome::without_files(error));
+                self.start_next_job(jobs);
             }
         }
     }
 
-    fn performed(&mut self, done: Result<Done, TaskFailure>) {
-        let Stage::Works(job, mut jobs) = mem::replace(&mut self.stage, Stage::Leaves) else {
+    fn handle_task_result(&mut self, result: Result<TaskOutput, TaskFailure>) {
+        let Stage::Applying(job, mut jobs) = mem::replace(&mut self.stage, Stage::Exiting) else {
             return;
         };
-        let done = done.map_err(|failure| failure.message);
+        let result = result.map_err(|failure| failure.message);
         match *job {
-            Job::Service(_) => self.go_on(jobs),
+            Job::Service(_) => self.start_next_job(jobs),
             Job::Apply(mut apply) => {
                 let snapshot = self.journal.snapshot.clone();
                 let (service, is_clearing) = (apply.service(), apply.is_clearing());
-                match apply.done(done, snapshot.as_deref(), &self.facts) {
-                    apply::Now::Through { .. } if is_clearing => self.go_on(jobs),
-                    apply::Now::OnItsWay => {
-                        self.stage = Stage::Works(Box::new(Job::Apply(apply)), jobs);
+                match apply.advance(result, snapshot.as_deref(), &self.facts) {
+                    apply::Progress::Finished { .. } if is_clearing => self.start_next_job(jobs),
+                    apply::Progress::Running => {
+                        self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
                     }
-                    apply::Now::Enables => {
+                    apply::Progress::WillEnable => {
                         let has_replaced = self.journal.underway.contains_key(&service);
-                        if !has_replaced && self.is_held_back(&apply) {
-                            self.go_on(jobs);
+                        if !has_replaced && self.is_retry_delayed(&apply) {
+                            self.start_next_job(jobs);
                             return;
                         }
                         if !self.journal.enabled.contains(&service) {
                             self.change().enabled.insert(service);
                         }
-                        self.stage = Stage::Works(Box::new(Job::Apply(apply)), jobs);
+                        self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
                     }
-                    apply::Now::Replaces(places) => {
-                        if self.is_held_back(&apply) {
-                            self.go_on(jobs);
+                    apply::Progress::WillReplace(replacements) => {
+                        if self.is_retry_delayed(&apply) {
+                            self.start_next_job(jobs);
                             return;
                         }
-                        let left = self.journal.services.get(&service);
-                        let retry = left.and_then(|left| left.retry);
-                        let unsure = Left {
+                        let status = self.journal.services.get(&service);
+                        let retry = status.and_then(|status| status.retry);
+                        let unknown_status = ServiceStatus {
                             last: LastApply::Unknown,
                             detail: None,
                             retry,
                         };
                         let durable = self.change();
-                        durable.underway.insert(service, places);
-                        durable.services.insert(service, unsure);
-                        self.stage = Stage::Works(Box::new(Job::Apply(apply)), jobs);
+                        durable.underway.insert(service, replacements);
+                        durable.services.insert(service, unknown_status);
+                        self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
                     }
-                    apply::Now::Through { ending, clears } => {
-                        self.ends(service, ending);
-                        if clears {
+                    apply::Progress::Finished {
+                        outcome,
+                        needs_cleanup,
+                    } => {
+                        self.record_service_outcome(service, outcome);
+                        if needs_cleanup {
                             jobs.push_front(Job::Apply(apply));
                         }
-                        self.go_on(jobs);
+                        self.start_next_job(jobs);
                     }
                 }
             }
             Job::Volumes(volumes) => {
                 for volume in volumes.into_iter().rev() {
-                    let directory = match (&volume.volume, &done) {
-                        (Err(why), _) => Err(why.to_string()),
-                        (Ok(volume), Ok(Done::Mounts(mounts))) => {
-                            place(mounts, volume).map_err(|why| why.to_string())
+                    let directory = match (&volume.volume, &result) {
+                        (Err(error), _) => Err(error.to_string()),
+                        (Ok(volume), Ok(TaskOutput::Mounts(mounts))) => {
+                            resolve_directory(mounts, volume).map_err(|error| error.to_string())
                         }
                         (Ok(_), Ok(_)) => Err("cannot read the mount table".to_owned()),
-                        (Ok(_), Err(why)) => Err(why.clone()),
+                        (Ok(_), Err(error)) => Err(error.clone()),
                     };
                     match directory {
                         Ok(directory) => {
-                            let left = self.journal.volumes.get(&volume.id);
+                            let status = self.journal.volumes.get(&volume.id);
                             let directory = Directory {
-                                is_in_use: left.is_none_or(|left| left.of == about(&volume)),
+                                is_in_use: status
+                                    .is_none_or(|status| status.of == volume_hash(&volume)),
                                 ..directory
                             };
                             jobs.push_front(Job::Volume(volume, directory));
                         }
-                        Err(why) => self.has_made(&volume, Err(why)),
+                        Err(error) => self.record_volume_result(&volume, Err(error)),
                     }
                 }
-                self.go_on(jobs);
+                self.start_next_job(jobs);
             }
             Job::Volume(volume, _) => {
-                self.has_made(&volume, done.map(drop));
-                self.go_on(jobs);
+                self.record_volume_result(&volume, result.map(drop));
+                self.start_next_job(jobs);
             }
             Job::Disable(managed) => {
                 let service = managed.service;
-                if done.is_ok() && self.journal.enabled.contains(&service) {
+                if result.is_ok() && self.journal.enabled.contains(&service) {
                     self.change().enabled.remove(&service);
-                    self.note(Note::Ended { service });
+                    self.log(LogEvent::Ended { service });
                 }
-                self.ends(service, apply::Ending::without_files(done.err()));
-                self.go_on(jobs);
+                self.record_service_outcome(
+                    service,
+                    apply::ApplyOutcome::without_files(result.err()),
+                );
+                self.start_next_job(jobs);
             }
             Job::Mailboxes(accounts) => {
-                match done {
-                    Ok(Done::Mailboxes(found)) => {
+                match result {
+                    Ok(TaskOutput::Mailboxes(scan)) => {
                         let retention = self.facts.mail.retention;
-                        let collect = collect(found, &accounts, retention);
-                        jobs.extend(collect.map(Job::Collect));
+                        let plan = collect(scan, &accounts, retention);
+                        jobs.extend(plan.map(Job::Collect));
                     }
                     Ok(_) => {}
-                    Err(why) => self.note(Note::Mailboxes { why }),
+                    Err(error) => self.log(LogEvent::Mailboxes { why: error }),
                 }
-                self.go_on(jobs);
+                self.start_next_job(jobs);
             }
-            Job::Collect(collect) => {
-                match done {
-                    Ok(_) => (collect.remove.into_iter())
-                        .for_each(|name| self.note(Note::MailboxRemoved { name })),
-                    Err(why) => self.note(Note::Mailboxes { why }),
+            Job::Collect(plan) => {
+                match result {
+                    Ok(_) => (plan.remove.into_iter())
+                        .for_each(|name| self.log(LogEvent::MailboxRemoved { name })),
+                    Err(error) => self.log(LogEvent::Mailboxes { why: error }),
                 }
-                self.go_on(jobs);
+                self.start_next_job(jobs);
             }
         }
     }
 
-    /// rule CHK-6
-    fn is_held_back(&self, apply: &Apply) -> bool {
-        let left = self.journal.services.get(&apply.service());
-        let retry = left.and_then(|left| left.retry);
-        retry.is_some_and(|retry| retry.holds_back(apply.of(), self.time()))
+    /// Whether the retry of this content must still wait (rule CHK-6).
+    fn is_retry_delayed(&self, apply: &Apply) -> bool {
+        let status = self.journal.services.get(&apply.service());
+        let retry = status.and_then(|status| status.retry);
+        retry.is_some_and(|retry| retry.is_delayed(apply.content_hash(), self.time()))
     }
 
-    /// Records how a service is left, if that is news.
-    fn ends(&mut self, service: Service, ending: apply::Ending) {
-        let before = self.journal.services.get(&service).cloned();
-        let was_tried = self.journal.underway.contains_key(&service);
-        let mut retry = before.as_ref().and_then(|left| left.retry);
-        let is_waited_for = retry.is_some_and(|retry| retry.holds_back(ending.of, self.time()));
-        if !ending.has_failed {
+    /// Persists and logs a service's outcome, if it has changed.
+    fn record_service_outcome(&mut self, service: Service, outcome: apply::ApplyOutcome) {
+        let previous = self.journal.services.get(&service).cloned();
+        let was_attempted = self.journal.underway.contains_key(&service);
+        let mut retry = previous.as_ref().and_then(|status| status.retry);
+        let is_delayed =
+            retry.is_some_and(|retry| retry.is_delayed(outcome.content_hash, self.time()));
+        if !outcome.has_failed {
             retry = None;
-        } else if was_tried || !is_waited_for {
-            retry = Some(Retry::after(retry, ending.of, self.time()));
+        } else if was_attempted || !is_delayed {
+            retry = Some(Retry::after(retry, outcome.content_hash, self.time()));
         }
-        let left = Left {
-            last: ending.last,
-            detail: ending.detail,
+        let status = ServiceStatus {
+            last: outcome.last,
+            detail: outcome.detail,
             retry,
         };
-        let tells = before.as_ref().is_none_or(|before| {
-            (before.last, &before.detail) != (left.last, &left.detail) || was_tried
+        let should_report = previous.as_ref().is_none_or(|previous| {
+            (previous.last, &previous.detail) != (status.last, &status.detail) || was_attempted
         });
-        if tells {
-            self.has_news = true;
-            if let Some(why) = &left.detail {
-                self.note(Note::NotApplied {
+        if should_report {
+            self.has_unreported = true;
+            if let Some(error) = &status.detail {
+                self.log(LogEvent::NotApplied {
                     service,
-                    last: left.last,
-                    why: why.clone(),
+                    last: status.last,
+                    why: error.clone(),
                 });
             }
         }
-        if tells || self.is_new {
-            for why in ending.overflow {
-                self.note(Note::NotApplied {
+        if should_report || self.has_new_snapshot {
+            for error in outcome.overflow {
+                self.log(LogEvent::NotApplied {
                     service,
-                    last: left.last,
-                    why,
+                    last: status.last,
+                    why: error,
                 });
             }
         }
-        if !ending.replaced.is_empty() {
-            self.note(Note::Applied {
+        if !outcome.replaced.is_empty() {
+            self.log(LogEvent::Applied {
                 service,
-                files: ending.replaced,
+                files: outcome.replaced,
             });
         }
-        if before.as_ref() != Some(&left) {
-            self.change().services.insert(service, left);
+        if previous.as_ref() != Some(&status) {
+            self.change().services.insert(service, status);
         }
-        if was_tried && !ending.is_half_done {
+        if was_attempted && !outcome.rollback_incomplete {
             self.change().underway.remove(&service);
         }
     }
 
-    /// Records what came of a volume, and what the Manager is to be told of it (VOL-3).
-    fn has_made(&mut self, volume: &ListedVolume, made: Result<(), String>) {
-        let made = made.map_err(|why| why.chars().take(MESSAGE_CHARS_MAX).collect::<String>());
-        let before = self.journal.volumes.get(&volume.id).cloned();
-        let of = about(volume);
-        let retry = made.is_err().then(|| {
-            let before = before.as_ref().and_then(|left| left.retry);
-            Retry::after(before, of, self.time())
+    /// Persists a volume's result and queues it for the Manager (VOL-3).
+    fn record_volume_result(&mut self, volume: &ListedVolume, outcome: Result<(), String>) {
+        let outcome =
+            outcome.map_err(|error| error.chars().take(MESSAGE_CHARS_MAX).collect::<String>());
+        let previous = self.journal.volumes.get(&volume.id).cloned();
+        let spec_hash = volume_hash(volume);
+        let retry = outcome.is_err().then(|| {
+            let previous = previous.as_ref().and_then(|status| status.retry);
+            Retry::after(previous, spec_hash, self.time())
         });
-        if let Err(why) = &made {
-            self.note(Note::NoVolume {
+        if let Err(error) = &outcome {
+            self.log(LogEvent::NoVolume {
                 volume: volume.id,
-                why: why.clone(),
+                why: error.clone(),
             });
         }
         let result = VolumeResult {
-            applied: made.is_ok(),
-            message: made.err(),
+            applied: outcome.is_ok(),
+            message: outcome.err(),
         };
-        let is_same = before
+        let is_unchanged = previous
             .as_ref()
-            .is_some_and(|before| before.result == result);
-        if !is_same || self.is_new || !result.applied {
-            self.has_news = true;
+            .is_some_and(|previous| previous.result == result);
+        if !is_unchanged || self.has_new_snapshot || !result.applied {
+            self.has_unreported = true;
             self.change().undelivered.insert(volume.id, result.clone());
         }
-        let left = LeftVolume { result, of, retry };
-        if before.as_ref() != Some(&left) {
-            self.change().volumes.insert(volume.id, left);
+        let status = VolumeStatus {
+            result,
+            of: spec_hash,
+            retry,
+        };
+        if previous.as_ref() != Some(&status) {
+            self.change().volumes.insert(volume.id, status);
         }
     }
 }
 
-/// Why a snapshot is not what a host should have, if it is not: it would lose everything that it serves.
-pub fn against(
+/// Returns the reason to reject a snapshot that is not for this host's site. Applying it would
+/// remove everything that the host serves.
+pub fn rejection_reason(
     snapshot: &RawSnapshot,
     facts: &BootFacts,
-    before: Option<&RawSnapshot>,
+    previous: Option<&RawSnapshot>,
 ) -> Option<String> {
-    let own = facts.site;
-    let had_site = || before.is_some_and(|before| !matches!(before.site(), Ok(None)));
+    let own_site = facts.site;
+    let had_site = || previous.is_some_and(|previous| !matches!(previous.site(), Ok(None)));
     // Only the ID is read, so that an invalid entry cannot disable this check.
-    let site = super::field::Field::part(snapshot, "site");
+    let site = super::field::Field::section(snapshot, "site");
     let id: Option<protocol::checkin::SiteId> = if site.is_null() {
         None
     } else {
         Some(site.get("id").parse().ok()?)
     };
     match id {
-        Some(id) if id != own => Some(format!(
-            "the snapshot is for site {id}, but this host serves site {own}"
+        Some(id) if id != own_site => Some(format!(
+            "the snapshot is for site {id}, but this host serves site {own_site}"
         )),
         None if had_site() || !facts.is_with_manager => Some(format!(
-            "unknown site {own}; create it in the Manager, or correct SITE_ID"
+            "unknown site {own_site}; create it in the Manager, or correct SITE_ID"
         )),
         _ => None,
     }
 }
 
-/// What a host says of itself: of the results of volumes as many as the Manager reads.
-pub fn report(facts: &BootFacts, durable: &Durable, seen: &Observation, now: Seconds) -> Report {
+/// Builds the host's report, with as many volume results as fit into the Manager's size limit.
+pub fn report(
+    facts: &BootFacts,
+    durable: &Durable,
+    observation: &Observation,
+    now: Seconds,
+) -> Report {
     let services = facts.services().map(|service| {
-        let left = durable.services.get(&service);
+        let status = durable.services.get(&service);
         let report = ServiceReport {
-            state: seen.states.get(&service).copied(),
-            last_apply: left.map_or(LastApply::Unknown, |left| left.last),
-            detail: left.and_then(|left| left.detail.clone()),
+            state: observation.states.get(&service).copied(),
+            last_apply: status.map_or(LastApply::Unknown, |status| status.last),
+            detail: status.and_then(|status| status.detail.clone()),
         };
         (service, report)
     });
     let mut report = Report {
         site_id: facts.site,
-        hostname: seen.hostname.clone(),
+        hostname: observation.hostname.clone(),
         current_time: now,
-        ipv4_address: seen.address,
+        ipv4_address: observation.address,
         services: services.collect(),
         enabled_services: facts.groups.clone(),
-        missing_binaries: seen.missing.clone(),
+        missing_binaries: observation.missing.clone(),
         volumes: durable.undelivered.clone(),
     };
     while let Some(half) = report.volumes.keys().nth(report.volumes.len() / 2).copied()
@@ -729,11 +771,11 @@ pub fn report(facts: &BootFacts, durable: &Durable, seen: &Observation, now: Sec
     report
 }
 
-/// What a volume is wanted like.
-fn about(volume: &ListedVolume) -> Sha256Hex {
+/// The hash of a volume's specification.
+fn volume_hash(volume: &ListedVolume) -> Sha256Hex {
     let text = match &volume.volume {
-        Ok(volume) => serde_json::to_vec(volume).expect("a volume is made of what JSON has"),
-        Err(why) => why.to_string().into_bytes(),
+        Ok(volume) => serde_json::to_vec(volume).expect("a volume always serializes to JSON"),
+        Err(error) => error.to_string().into_bytes(),
     };
     Sha256Hex::of(&text)
 }

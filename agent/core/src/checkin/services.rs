@@ -1,4 +1,4 @@
-//! The services that are looked after: one entry and its template add one (SVC-9).
+//! The table of managed services. Adding a service takes one entry and its template (SVC-9).
 
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
@@ -8,117 +8,125 @@ use protocol::checkin::{RawSnapshot, Service};
 use serde::Serialize;
 
 use super::facts::BootFacts;
-use super::task::{File, Folder, Load, Look, Place, Seen, staged};
-use super::values::Unfit;
+use super::task::{DirectorySpec, File, FileReplacement, HostState, InspectRequest, Load, staged};
+use super::values::InvalidValue;
 use super::{dnsmasq, mail, nginx};
 
-/// A service, its program, and how it takes its configuration.
+/// Describes how to render, test and load one service's configuration.
 #[derive(Debug)]
-pub struct Managed {
-    /// Which one.
+pub struct ManagedService {
     pub service: Service,
     /// The systemd unit.
     pub unit: &'static str,
-    /// The programs that it cannot do without, as they are reported.
+    /// The binaries that the service requires, by the names used in reports.
     pub programs: &'static [&'static str],
-    /// What its files depend on; none while there is nothing to do for it.
-    pub looks: fn(&RawSnapshot, &BootFacts) -> Result<Option<Look>, Cannot>,
-    /// What a site would have to say for that, if it does not.
-    idle: fn(&RawSnapshot) -> Option<String>,
-    /// What stands in its files.
-    pub wants: fn(&RawSnapshot, &BootFacts, &Seen) -> Result<Wanted, Cannot>,
-    /// The file that its program tests before it is replaced, and how, less the file's name (SVC-5).
+    /// Returns the inputs that the files depend on, or `None` if the service has nothing to do.
+    pub looks: fn(&RawSnapshot, &BootFacts) -> Result<Option<InspectRequest>, RenderError>,
+    /// Explains which site settings are missing, if that is why the service has nothing to do.
+    idle_reason: fn(&RawSnapshot) -> Option<String>,
+    /// Renders the service's files.
+    pub wants: fn(&RawSnapshot, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>,
+    /// The file to test before it is replaced, and the test command without its final path argument
+    /// (SVC-5).
     test: Option<(&'static str, &'static [&'static str])>,
-    /// What has to succeed once its files are in their places; also when they are put back.
+    /// Commands that must succeed once the files are at their final paths. They also run after a
+    /// rollback.
     pub settles: &'static [&'static [&'static str]],
-    /// How it takes its files, if those at these places have changed.
-    pub load: fn(&[Place]) -> Load,
-    /// What it is told after that; whether it has heard it does not matter.
+    /// Selects the reload method, given the files that changed.
+    pub load: fn(&[FileReplacement]) -> Load,
+    /// A command to run after loading. Its failure is ignored.
     pub after: Option<&'static [&'static str]>,
-    /// It runs while there is something to do for it, and not otherwise (MAIL-3). Others are as the host's administrator has them.
+    /// Whether the agent enables and disables the service as needed (MAIL-3). Other services are
+    /// left as the administrator set them.
     pub is_switched: bool,
 }
 
-/// What a service should have.
+/// The desired files and directories of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
-    /// Its files, the main one first.
+pub struct DesiredFiles {
+    /// The files, starting with the main one.
     pub files: Vec<File>,
-    /// Folders that it needs besides.
-    pub folders: Vec<Folder>,
-    /// What of the snapshot is not in them, and why.
+    /// Directories that the service also needs.
+    pub folders: Vec<DirectorySpec>,
+    /// The parts of the snapshot that were left out, each with the reason.
     pub lacking: Vec<String>,
 }
 
-/// Why a service's files cannot be made.
+/// A service's files cannot be rendered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Cannot {
-    /// The snapshot lacks something.
+pub enum RenderError {
+    /// A part of the snapshot is missing or malformed.
     #[error("the snapshot cannot be read: {0}")]
     Part(#[from] SnapshotPartError),
-    /// A value of the snapshot would change more than its own place.
+    /// A value in the snapshot could inject configuration.
     #[error("{0}")]
-    Value(#[from] Unfit),
-    /// A template of ours.
+    Value(#[from] InvalidValue),
+    /// A built-in template failed.
     #[error("cannot render the template {0}: {1}")]
     Template(&'static str, String),
 }
 
-/// All of them, in the order in which they are brought into force.
-pub const MANAGED: &[Managed] = &[
-    Managed {
+/// All managed services, in the order in which they are applied.
+pub const MANAGED: &[ManagedService] = &[
+    ManagedService {
         service: Service::Nginx,
         unit: "nginx.service",
         programs: &["nginx"],
-        looks: nginx::looks,
-        idle: |_| None,
-        wants: nginx::wants,
+        looks: nginx::inspect_request,
+        idle_reason: |_| None,
+        wants: nginx::desired_files,
         test: Some((nginx::PATH, &["nginx", "-q", "-t", "-c"])),
         settles: &[],
         load: |_| Load::Reload,
         after: None,
         is_switched: false,
     },
-    Managed {
+    ManagedService {
         service: Service::Dnsmasq,
         unit: "dnsmasq.service",
         programs: &["dnsmasq"],
-        looks: dnsmasq::looks,
-        idle: dnsmasq::idle,
-        wants: dnsmasq::wants,
+        looks: dnsmasq::inspect_request,
+        idle_reason: dnsmasq::idle_reason,
+        wants: dnsmasq::desired_files,
         test: Some((dnsmasq::PATH, &["dnsmasq", "--test", "-C"])),
         settles: &[],
         load: |changed| {
-            let main = changed.iter().any(|place| place.path == dnsmasq::PATH);
+            let main = changed.iter().any(|file| file.path == dnsmasq::PATH);
             if main { Load::Restart } else { Load::Hangup }
         },
         after: None,
         is_switched: false,
     },
-    Managed {
+    ManagedService {
         service: Service::Opendkim,
         unit: "opendkim.service",
         programs: &[],
-        looks: |snapshot, facts| mail::looks(snapshot, facts, mail::opendkim),
-        idle: |_| None,
-        wants: |snapshot, facts, seen| {
-            mail::wants(snapshot, facts, seen, Service::Opendkim, mail::opendkim)
+        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::opendkim),
+        idle_reason: |_| None,
+        wants: |snapshot, facts, host_state| {
+            mail::desired_files(
+                snapshot,
+                facts,
+                host_state,
+                Service::Opendkim,
+                mail::opendkim,
+            )
         },
-        // It reads its tables as well, so they have to be there.
+        // OpenDKIM's test also reads the tables, so it must run after the files are replaced.
         test: None,
         settles: &[&["opendkim", "-n"]],
         load: |_| Load::Restart,
         after: None,
         is_switched: true,
     },
-    Managed {
+    ManagedService {
         service: Service::Dovecot,
         unit: "dovecot.service",
         programs: &[],
-        looks: |snapshot, facts| mail::looks(snapshot, facts, mail::dovecot),
-        idle: |_| None,
-        wants: |snapshot, facts, seen| {
-            mail::wants(snapshot, facts, seen, Service::Dovecot, mail::dovecot)
+        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::dovecot),
+        idle_reason: |_| None,
+        wants: |snapshot, facts, host_state| {
+            mail::desired_files(snapshot, facts, host_state, Service::Dovecot, mail::dovecot)
         },
         test: Some(("/etc/dovecot/dovecot.conf", &["doveconf", "-n", "-c"])),
         settles: &[],
@@ -126,15 +134,15 @@ pub const MANAGED: &[Managed] = &[
         after: Some(&["doveadm", "auth", "cache", "flush"]),
         is_switched: true,
     },
-    Managed {
+    ManagedService {
         service: Service::Postfix,
         unit: "postfix.service",
-        // It hands mail to the two others.
+        // Postfix passes mail to the other two.
         programs: &["postfix", "dovecot", "opendkim"],
-        looks: |snapshot, facts| mail::looks(snapshot, facts, mail::postfix),
-        idle: |_| None,
-        wants: |snapshot, facts, seen| {
-            mail::wants(snapshot, facts, seen, Service::Postfix, mail::postfix)
+        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::postfix),
+        idle_reason: |_| None,
+        wants: |snapshot, facts, host_state| {
+            mail::desired_files(snapshot, facts, host_state, Service::Postfix, mail::postfix)
         },
         test: None,
         settles: &[
@@ -145,15 +153,21 @@ pub const MANAGED: &[Managed] = &[
         after: None,
         is_switched: true,
     },
-    Managed {
+    ManagedService {
         service: Service::MailHelper,
         unit: "opensource-mail-helper.service",
-        // It is no program but a folder of its own.
+        // The helper is installed as a directory, not as a binary.
         programs: &[],
-        looks: |snapshot, facts| mail::looks(snapshot, facts, mail::helper),
-        idle: |_| None,
-        wants: |snapshot, facts, seen| {
-            mail::wants(snapshot, facts, seen, Service::MailHelper, mail::helper)
+        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::helper),
+        idle_reason: |_| None,
+        wants: |snapshot, facts, host_state| {
+            mail::desired_files(
+                snapshot,
+                facts,
+                host_state,
+                Service::MailHelper,
+                mail::helper,
+            )
         },
         test: None,
         settles: &[],
@@ -163,58 +177,60 @@ pub const MANAGED: &[Managed] = &[
     },
 ];
 
-impl Managed {
-    /// The entry of a service.
+impl ManagedService {
+    /// Looks up a service's entry.
     pub fn of(service: Service) -> &'static Self {
-        let found = MANAGED.iter().find(|managed| managed.service == service);
-        found.expect("a test holds that each service has an entry")
+        let entry = MANAGED.iter().find(|managed| managed.service == service);
+        entry.expect("every service has an entry")
     }
 
-    /// Why there is nothing to do for it, where that is the site's doing.
+    /// The reason why the service has nothing to do, if the site's settings are the cause.
     pub fn idle(&self, snapshot: Option<&RawSnapshot>) -> Option<String> {
-        (self.idle)(snapshot?)
+        (self.idle_reason)(snapshot?)
     }
 
-    /// The command that finds out whether the program takes its main file, if that is among those that are staged.
-    pub fn test_of(&self, changed: &[File]) -> Option<Vec<String>> {
-        let (main, words) = self.test?;
+    /// The command that tests the staged main file; `None` if that file is unchanged or the service
+    /// has no such test.
+    pub fn test_command(&self, changed: &[File]) -> Option<Vec<String>> {
+        let (main, args) = self.test?;
         changed.iter().find(|file| file.path == main)?;
-        let words = words.iter().map(|word| (*word).to_owned());
-        Some(words.chain([staged(main)]).collect())
+        let args = args.iter().map(|arg| (*arg).to_owned());
+        Some(args.chain([staged(main)]).collect())
     }
 }
 
-/// What a template writes. Its values were checked, so they stand there as they are (SVC-7).
-pub(super) fn rendered(
+/// Renders a template. Values are inserted without escaping, so they must have been validated
+/// (SVC-7).
+pub(super) fn render_template(
     name: &'static str,
     template: &str,
-    page: &impl Serialize,
-) -> Result<String, Cannot> {
-    let fails = |why: String| Cannot::Template(name, why);
+    context: &impl Serialize,
+) -> Result<String, RenderError> {
+    let template_error = |message: String| RenderError::Template(name, message);
     let syntax = SyntaxConfig::builder()
         .trim_blocks(true)
         .lstrip_blocks(true)
         .keep_trailing_newline(true)
         .build();
     let mut environment = Environment::new();
-    environment.set_syntax(syntax.map_err(|error| fails(error.to_string()))?);
+    environment.set_syntax(syntax.map_err(|error| template_error(error.to_string()))?);
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
     let template = environment.template_from_named_str(name, template);
     template
-        .and_then(|template| template.render(Value::from(Serde(page))))
-        .map_err(|error| fails(error.to_string()))
+        .and_then(|template| template.render(Value::from(Serde(context))))
+        .map_err(|error| template_error(error.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    // rule SVC-9: an entry is all that a service needs, and each has one.
+    // rule SVC-9: a service needs only an entry, and each service has one.
     #[test]
     fn svc_9_every_service_has_an_entry() {
         for service in Service::ALL {
-            assert_eq!(Managed::of(*service).service, *service);
+            assert_eq!(ManagedService::of(*service).service, *service);
         }
         assert_eq!(MANAGED.len(), Service::ALL.len());
     }

@@ -1,4 +1,5 @@
-//! What a run asks of its host. Each task can be done again after it was cut off anywhere.
+//! The tasks that the check-in agent asks its host to perform. Each can be repeated safely after an
+//! interruption at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -6,57 +7,58 @@ use std::fmt;
 use protocol::checkin::Service;
 use serde::{Deserialize, Serialize};
 
-use super::mailboxes::{Collect, Found};
+use super::mailboxes::{CollectionPlan, MailboxScan};
 use super::volumes::Directory;
 
-/// The agent's own user and group, whatever they are called.
+/// The owner string that stands for the agent's own user and group, regardless of their real names.
 pub const AGENT: &str = "root:root";
 
-/// Where a file lies until it replaces another one.
+/// The path at which a file is staged before it replaces `path`.
 pub fn staged(path: &str) -> String {
     format!("{path}.opensource-agent.staged")
 }
 
-/// Where a file lies that was replaced, until what replaced it is in force.
-pub fn kept(path: &str) -> String {
+/// The path at which a replaced file is backed up until its replacement has been loaded.
+pub fn backup_path(path: &str) -> String {
     format!("{path}.opensource-agent.before")
 }
 
-/// Something for the host to do.
+/// A task for the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Task {
-    /// Says what there is; changes nothing.
-    Look(Look),
-    /// Makes folders, unless they are there, and gives them their owners and modes.
-    MakeFolders(Vec<Folder>),
-    /// Writes files beside those that they are to replace.
+    /// Inspects the host without changing it.
+    Look(InspectRequest),
+    /// Creates missing directories and sets their owners and modes.
+    MakeFolders(Vec<DirectorySpec>),
+    /// Writes files to their staging paths.
     Stage(Vec<File>),
-    /// Runs a program, which must succeed.
+    /// Runs a command, which must succeed.
     Run(Vec<String>),
-    /// Keeps what lies at these places, and puts the staged files there.
-    Replace(Vec<Place>),
-    /// Puts back what was kept of these places, as far as anything was; what was not there before goes.
-    PutBack(Vec<Place>),
-    /// Removes what was staged for these places, and what was kept of them.
-    Clear(Vec<Place>),
-    /// Has a service take its configuration, or starts it.
+    /// Backs up these files and moves the staged files into place.
+    Replace(Vec<FileReplacement>),
+    /// Restores the backups that exist, and removes files that did not exist before.
+    PutBack(Vec<FileReplacement>),
+    /// Removes the staged and backup copies of these files.
+    Clear(Vec<FileReplacement>),
+    /// Makes a service load its configuration, or starts it.
     Load(Service, Load),
-    /// Starts a service, and has it started at each boot.
+    /// Starts a service and enables it at boot.
     Enable(Service),
-    /// Stops a service, and has it started no more.
+    /// Stops a service and disables it at boot.
     Disable(Service),
-    /// Says which mailboxes there are, and what is known of those that nobody has an account for; changes nothing.
+    /// Lists the mailboxes and reads the record of those without an account. Changes nothing.
     ReadMailboxes,
-    /// Removes mailboxes, and notes which others wait for it (MAIL-4).
-    CollectMailboxes(Collect),
-    /// Says what is mounted where: the text of `/proc/self/mountinfo`.
+    /// Removes expired mailboxes and writes the record of the remaining unclaimed ones (MAIL-4).
+    CollectMailboxes(CollectionPlan),
+    /// Reads `/proc/self/mountinfo`.
     ReadMounts,
-    /// Makes a directory, unless it is there, and gives it its owner and mode, unless it is in use (VOL-2).
+    /// Creates a directory if it is missing, and sets its owner and mode unless it is in use
+    /// (VOL-2).
     MakeDirectory(Directory),
 }
 
 impl Task {
-    /// How long it may take, in milliseconds.
+    /// The task's timeout in milliseconds.
     pub fn ms_max(&self) -> u64 {
         match self {
             Self::MakeFolders(_)
@@ -70,7 +72,8 @@ impl Task {
             // nginx builds a TLS context per service whenever it reads its configuration: once for a test, twice for a reload.
             Self::Look(_) | Self::Run(_) => 120_000,
             Self::Load(Service::Nginx, _) => 240_000,
-            // systemd gives a service 90 s to start, and as long to end; a mailbox may have a million files.
+            // systemd allows a service 90 s to start or stop, and a mailbox may have a million
+            // files.
             Self::Load(..) | Self::Enable(_) | Self::Disable(_) | Self::CollectMailboxes(_) => {
                 100_000
             }
@@ -78,14 +81,14 @@ impl Task {
     }
 }
 
-/// What a service's files depend on.
+/// The host inputs that a service's files depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Look {
-    /// Files and folders as they are.
+pub struct InspectRequest {
+    /// The paths of the files and directories to read.
     pub files: Vec<String>,
-    /// Domains whose certificates are wanted.
+    /// The domains whose certificates are needed.
     pub certificates: BTreeSet<String>,
-    /// Whether it matters which nginx there is.
+    /// Whether to inspect the nginx installation.
     pub nginx: bool,
     /// URLs of authentication servers, which nginx must be able to resolve.
     pub auth_servers: BTreeSet<String>,
@@ -93,34 +96,34 @@ pub struct Look {
     pub ports: BTreeSet<(u16, bool)>,
 }
 
-/// What came of a [`Look`].
+/// The result of an [`InspectRequest`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
-    /// The files that are there, by their places.
-    pub files: BTreeMap<String, Held>,
-    /// What tells a domain's certificate from the one before it, so that a renewed one is loaded.
+pub struct HostState {
+    /// The existing files, by path.
+    pub files: BTreeMap<String, FileState>,
+    /// A fingerprint of each domain's certificate, so that a renewal causes a reload.
     pub certificates: BTreeMap<String, String>,
-    /// Why a domain's certificate is of no use.
+    /// The domains without a usable certificate, each with the reason.
     pub no_certificate: BTreeMap<String, String>,
-    /// Files beside which a run that was cut off has left something.
+    /// Files for which an interrupted run left a staged or backup copy.
     pub left_over: Vec<String>,
-    /// Whether nginx runs, as far as anybody knows.
+    /// Whether nginx is known to be running.
     pub nginx_runs: bool,
-    /// What `nginx -V` says.
+    /// The output of `nginx -V`.
     pub nginx_build: String,
-    /// The names in nginx's folder of enabled modules.
+    /// The file names in nginx's directory of enabled modules.
     pub nginx_modules: Vec<String>,
     /// The directives that the operator's `conf.d` sets for the whole `http` block.
     pub nginx_tuning: BTreeSet<String>,
     /// The authentication servers that nginx cannot use, each with the reason.
     pub bad_auth_servers: BTreeMap<String, String>,
-    /// The ports that another program has.
+    /// The ports that another process uses.
     pub busy_ports: BTreeSet<(u16, bool)>,
     /// The spelling of a domain in its certificate's file name, where it has capitals.
     pub certificate_names: BTreeMap<String, String>,
 }
 
-impl Seen {
+impl HostState {
     /// A file's content; empty if there is none.
     pub fn text(&self, path: &str) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(
@@ -141,38 +144,37 @@ impl Seen {
     }
 }
 
-/// A file or a folder that is there.
+/// The current state of a file or directory.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Held {
-    /// What is in it; nothing of what is no plain file.
+pub struct FileState {
+    /// The content; `None` unless it is a regular file.
     pub content: Option<Vec<u8>>,
-    /// Its permission bits.
+    /// Permission bits.
     pub mode: u32,
-    /// Whose it is: names of a user and a group, as `chown` has them.
+    /// `user:group`, as for `chown`.
     pub owner: String,
 }
 
-impl fmt::Debug for Held {
+impl fmt::Debug for FileState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let length = self.content.as_ref().map(Vec::len);
         write!(f, "Held({length:?} bytes, {:o} {})", self.mode, self.owner)
     }
 }
 
-/// A folder as it should be.
+/// The desired state of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Folder {
-    /// Where it is.
+pub struct DirectorySpec {
     pub path: String,
-    /// Its permission bits.
+    /// Permission bits.
     pub mode: u32,
-    /// Whose it is: names of a user and a group, as `chown` has them.
+    /// `user:group`, as for `chown`.
     pub owner: &'static str,
 }
 
-impl Folder {
-    /// One that everybody may look into, and the agent has made.
-    pub fn open(path: impl Into<String>) -> Self {
+impl DirectorySpec {
+    /// A world-readable directory owned by the agent.
+    pub fn world_readable(path: impl Into<String>) -> Self {
         Self {
             path: path.into(),
             mode: 0o755,
@@ -180,31 +182,29 @@ impl Folder {
         }
     }
 
-    /// How it is once it is there.
-    pub fn held(&self) -> Held {
-        Held {
+    /// The state of the directory once it has been created.
+    pub fn expected_state(&self) -> FileState {
+        FileState {
             content: None,
             mode: self.mode,
             owner: self.owner.to_owned(),
         }
     }
 
-    /// Whether this is what is there.
-    pub fn is(&self, held: Option<&Held>) -> bool {
-        held.is_some_and(|held| (&*held.owner, held.mode) == (self.owner, self.mode))
+    /// Whether the actual state matches.
+    pub fn matches(&self, actual: Option<&FileState>) -> bool {
+        actual.is_some_and(|actual| (&*actual.owner, actual.mode) == (self.owner, self.mode))
     }
 }
 
-/// A file as it should be.
+/// The desired state of a file.
 #[derive(Clone, PartialEq, Eq)]
 pub struct File {
-    /// Where it lies.
     pub path: String,
-    /// Its permission bits.
+    /// Permission bits.
     pub mode: u32,
-    /// Whose it is: names of a user and a group, as `chown` has them.
+    /// `user:group`, as for `chown`.
     pub owner: &'static str,
-    /// What stands in it.
     pub content: String,
 }
 
@@ -215,8 +215,8 @@ impl fmt::Debug for File {
 }
 
 impl File {
-    /// One that everybody may read, and the agent has written.
-    pub fn open(path: impl Into<String>, content: String) -> Self {
+    /// A world-readable file owned by the agent.
+    pub fn world_readable(path: impl Into<String>, content: String) -> Self {
         Self {
             path: path.into(),
             mode: 0o644,
@@ -225,61 +225,59 @@ impl File {
         }
     }
 
-    /// How it is once it is there.
-    pub fn held(&self) -> Held {
-        Held {
+    /// The state of the file once it has been written.
+    pub fn expected_state(&self) -> FileState {
+        FileState {
             content: Some(self.content.clone().into_bytes()),
             mode: self.mode,
             owner: self.owner.to_owned(),
         }
     }
 
-    /// Whether this is what is there.
-    pub fn is(&self, held: Option<&Held>) -> bool {
-        held.is_some_and(|held| {
-            (&*held.owner, held.mode) == (self.owner, self.mode)
-                && held.content.as_deref() == Some(self.content.as_bytes())
+    /// Whether the actual state matches.
+    pub fn matches(&self, actual: Option<&FileState>) -> bool {
+        actual.is_some_and(|actual| {
+            (&*actual.owner, actual.mode) == (self.owner, self.mode)
+                && actual.content.as_deref() == Some(self.content.as_bytes())
         })
     }
 
-    /// Whether only some may read it: what stands in it is not shown either.
+    /// Whether the file is not world-readable, in which case its content must not be printed.
     pub fn is_secret(&self) -> bool {
         self.mode & 0o004 == 0
     }
 }
 
-/// Where a file is replaced, and what has to be there if that is taken back.
+/// A file that is being replaced, with the information needed to roll it back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
-    /// The file.
+pub struct FileReplacement {
     pub path: String,
-    /// Whether there was one before.
+    /// Whether the file existed before.
     pub was_there: bool,
 }
 
-/// How a service takes its configuration.
+/// How a service loads its configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Load {
-    /// It reloads, and has done so when it shows new processes: an nginx that cannot use its new configuration keeps the old one
-    /// and says so to nobody but its log. One that does not run is started.
+    /// Reloads and waits for new worker processes, because an nginx that cannot use its new
+    /// configuration keeps the old one and reports that only in its log. Starts the service if it
+    /// is not running.
     Reload,
-    /// It reloads by a command of its own that tells how it went. One that does not run is started.
+    /// Reloads with the service's own command, which reports failure. Starts the service if it is
+    /// not running.
     Command,
-    /// It is started anew.
+    /// Restarts the service.
     Restart,
-    /// It reads its lists again (SIGHUP); one that does not run is started.
+    /// Sends SIGHUP so that the service rereads its lists. Starts the service if it is not running.
     Hangup,
 }
 
-/// What a task came to.
+/// The output of a successful task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Done {
-    /// It is done.
+pub enum TaskOutput {
     Plain,
-    /// What there is.
-    Seen(Box<Seen>),
-    /// What is mounted where.
+    Seen(Box<HostState>),
+    /// The content of `/proc/self/mountinfo`.
     Mounts(String),
-    /// Which mailboxes there are.
-    Mailboxes(Found),
+    Mailboxes(MailboxScan),
 }

@@ -1,31 +1,33 @@
-//! What a value of the Manager may be made of, before it stands in a file (SVC-7): nothing that could end a line, a word or a block
-//! there. Who reads a value gets it in its one spelling.
+//! Validates values from the Manager before they are written to a file (SVC-7). No value may
+//! contain anything that could end a line, token or block there. Each validator returns the value
+//! in its canonical form.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A value that must not stand in a file.
+/// A value that is not safe to write to a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field} is {value:?}, which is not a valid {expected}")]
-pub struct Unfit {
-    /// Where it stands: `nginx.httpServices[0].externalHostname`.
+pub struct InvalidValue {
+    /// The field's path, such as `nginx.httpServices[0].externalHostname`.
     pub field: String,
-    /// The value, cut.
+    /// The value, truncated to 80 characters.
     pub value: String,
-    /// What it should be.
+    /// A description of the valid values.
     pub expected: &'static str,
 }
 
-fn unfit(field: String, value: &str, expected: &'static str) -> Unfit {
+fn invalid(field: String, value: &str, expected: &'static str) -> InvalidValue {
     let value = value.chars().take(80).collect();
-    Unfit {
+    InvalidValue {
         field,
         value,
         expected,
     }
 }
 
-/// A name of hosts: labels of letters, digits, `-` and `_` (RFC 1123, and what DNS has besides), in lower case.
-pub fn name(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
+/// A host name, returned in lower case. Labels consist of letters, digits, `-` and `_` (RFC 1123,
+/// plus the underscore that DNS allows).
+pub fn name(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let is_label = |label: &str| {
         let in_alphabet = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         (1..=63).contains(&label.len()) && label.bytes().all(in_alphabet)
@@ -34,46 +36,46 @@ pub fn name(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
     let bare = bare.strip_suffix('.').unwrap_or(bare);
     match bare.len() <= 253 && bare.split('.').all(is_label) {
         true => Ok(bare.to_ascii_lowercase()),
-        false => Err(unfit(field(), text, "host name")),
+        false => Err(invalid(field(), text, "host name")),
     }
 }
 
-/// An address, which may carry the length of its network; that is cut off.
-pub fn address(field: impl Fn() -> String, text: &str) -> Result<IpAddr, Unfit> {
+/// An IP address. A prefix length is dropped.
+pub fn address(field: impl Fn() -> String, text: &str) -> Result<IpAddr, InvalidValue> {
     let bare = match text.trim().split_once('/') {
         Some((bare, length)) if length.parse::<u8>().is_ok_and(|bits| bits <= 128) => bare,
-        Some(_) => return Err(unfit(field(), text, "address")),
+        Some(_) => return Err(invalid(field(), text, "address")),
         None => text,
     };
     let address = bare.trim().parse();
-    address.map_err(|_| unfit(field(), text, "address"))
+    address.map_err(|_| invalid(field(), text, "address"))
 }
 
 /// An IPv4 address. A prefix length is dropped.
-pub fn ipv4(field: impl Fn() -> String, text: &str) -> Result<Ipv4Addr, Unfit> {
+pub fn ipv4(field: impl Fn() -> String, text: &str) -> Result<Ipv4Addr, InvalidValue> {
     match address(&field, text) {
         Ok(IpAddr::V4(address)) => Ok(address),
-        _ => Err(unfit(field(), text, "IPv4 address")),
+        _ => Err(invalid(field(), text, "IPv4 address")),
     }
 }
 
 /// A subnet mask, or its length as `24` or `/24`.
-pub(super) fn mask(field: impl Fn() -> String, text: &str) -> Result<Ipv4Addr, Unfit> {
+pub(super) fn mask(field: impl Fn() -> String, text: &str) -> Result<Ipv4Addr, InvalidValue> {
     let mask = match text.trim().trim_start_matches('/').parse::<u32>() {
         Ok(length @ 1..=32) => Some(u32::MAX << (32 - length)),
         _ => ipv4(&field, text).ok().map(u32::from),
     };
     mask.filter(|it| it.leading_ones() == it.count_ones())
         .map(Ipv4Addr::from)
-        .ok_or_else(|| unfit(field(), text, "subnet mask"))
+        .ok_or_else(|| invalid(field(), text, "subnet mask"))
 }
 
-pub(super) fn port(field: impl Fn() -> String, text: &str) -> Result<u16, Unfit> {
+pub(super) fn port(field: impl Fn() -> String, text: &str) -> Result<u16, InvalidValue> {
     text.trim()
         .parse()
         .ok()
         .filter(|port| *port > 0)
-        .ok_or_else(|| unfit(field(), text, "port"))
+        .ok_or_else(|| invalid(field(), text, "port"))
 }
 
 /// Whether the text consists of letters, digits and the `extra` characters.
@@ -103,7 +105,7 @@ fn in_brackets(text: &str) -> Option<&str> {
 }
 
 /// A MAC address with colons or hyphens; returned with colons.
-pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
+pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let bytes: Vec<_> = text.trim().split([':', '-']).collect();
     match bytes.len() == 6
         && bytes
@@ -111,12 +113,12 @@ pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
             .all(|it| (1..=2).contains(&it.len()) && it.bytes().all(|b| b.is_ascii_hexdigit()))
     {
         true => Ok(bytes.join(":")),
-        false => Err(unfit(field(), text, "MAC address")),
+        false => Err(invalid(field(), text, "MAC address")),
     }
 }
 
 /// An HTTP or HTTPS URL, without a trailing slash.
-pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
+pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let (scheme, rest) = text
         .trim()
         .trim_end_matches('/')
@@ -134,7 +136,7 @@ pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
         && consists_of(path, "/._~%-")
     {
         true => Ok(format!("{scheme}://{rest}")),
-        false => Err(unfit(
+        false => Err(invalid(
             field(),
             text,
             "server URL, such as http://10.0.0.9:4180",
@@ -142,21 +144,21 @@ pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
     }
 }
 
-/// One word of several.
-pub fn word<'a>(
+/// One of a fixed set of keywords.
+pub fn one_of<'a>(
     field: impl Fn() -> String,
     text: &'a str,
-    words: &[&str],
+    allowed: &[&str],
     expected: &'static str,
-) -> Result<&'a str, Unfit> {
-    match words.contains(&text) {
+) -> Result<&'a str, InvalidValue> {
+    match allowed.contains(&text) {
         true => Ok(text),
-        false => Err(unfit(field(), text, expected)),
+        false => Err(invalid(field(), text, expected)),
     }
 }
 
 /// A value of dnsmasq's `server` option: `[/zone/…/]address[#port][@source]`. After zones, the address may be empty or `#`.
-pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
+pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let text = text.trim();
     let is_server = |text: &str| {
         let (server, source) = text.split_once('@').unwrap_or((text, "any"));
@@ -178,47 +180,47 @@ pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, Unfit
     // dnsmasq reads the rest of a line above 1,024 bytes as another option.
     match is_valid && text.len() <= 1000 {
         true => Ok(text.to_owned()),
-        false => Err(unfit(field(), text, "name server address")),
+        false => Err(invalid(field(), text, "name server address")),
     }
 }
 
-/// A name in a database or of an account.
-pub fn plain(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
+/// A database or account name.
+pub fn plain(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let in_alphabet =
         |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'@' | b'+');
     let text = text.trim();
     match (1..=128).contains(&text.len()) && text.bytes().all(in_alphabet) {
         true => Ok(text.to_owned()),
-        false => Err(unfit(field(), text, "name")),
+        false => Err(invalid(field(), text, "name")),
     }
 }
 
-/// What a refusal shows in the place of a secret.
-const HIDDEN: &str = "(not shown)";
+/// Replaces a secret in error messages.
+const REDACTED: &str = "(not shown)";
 
-/// A password that ends a line.
-pub fn printable(field: impl Fn() -> String, secret: &str) -> Result<String, Unfit> {
+/// A password that is written as the last value on a line.
+pub fn printable(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidValue> {
     let is_one_line = !secret.chars().any(char::is_control) && secret.trim() == secret;
     match is_one_line && (1..=1024).contains(&secret.len()) {
         true => Ok(secret.to_owned()),
-        false => Err(unfit(field(), HIDDEN, "single-line password")),
+        false => Err(invalid(field(), REDACTED, "single-line password")),
     }
 }
 
 /// A private key as PEM (RFC 7468).
-pub fn pem(field: impl Fn() -> String, secret: &str) -> Result<String, Unfit> {
+pub fn pem(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidValue> {
     let in_alphabet = |byte: u8| {
         byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'=' | b'-' | b' ' | b'\n')
     };
     let text = secret.trim_start().replace("\r\n", "\n");
     match text.starts_with("-----BEGIN ") && text.bytes().all(in_alphabet) {
         true => Ok(text.trim_end().to_owned() + "\n"),
-        false => Err(unfit(field(), HIDDEN, "private key in PEM")),
+        false => Err(invalid(field(), REDACTED, "private key in PEM")),
     }
 }
 
 /// Postfix's `relayhost`: a comma-separated list of `host` or `[host]`, each with an optional port number or service name.
-pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
+pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let is_relay = |text: &&str| {
         let (host, port) = split_port(text);
         let is_ipv6 = |it: &str| {
@@ -243,7 +245,7 @@ pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
         .collect();
     match !relays.is_empty() && relays.iter().all(is_relay) {
         true => Ok(relays.join(", ")),
-        false => Err(unfit(
+        false => Err(invalid(
             field(),
             text,
             "relay, such as [relay.example.net]:587",
@@ -252,10 +254,10 @@ pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
 }
 
 /// A SASL user name, which ends at the first colon.
-pub(super) fn login(field: impl Fn() -> String, text: &str) -> Result<String, Unfit> {
+pub(super) fn login(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     match text.trim().contains(|c: char| c.is_control() || c == ':') {
         false => Ok(text.trim().to_owned()),
-        true => Err(unfit(field(), text, "user name")),
+        true => Err(invalid(field(), text, "user name")),
     }
 }
 
@@ -269,7 +271,7 @@ mod tests {
 
     // rule SVC-7
     #[test]
-    fn svc_7_no_value_can_change_what_stands_around_it() {
+    fn svc_7_values_cannot_inject_configuration() {
         let field = || "f".to_owned();
         for text in HOSTILE {
             assert!(name(field, text).is_err(), "{text:?}");
@@ -287,21 +289,21 @@ mod tests {
             assert!(pem(field, text).is_err(), "{text:?}");
         }
         for secret in ["", "a\nb", " a", "a\0"] {
-            let refused = printable(field, secret).unwrap_err().to_string();
+            let error = printable(field, secret).unwrap_err().to_string();
             assert_eq!(
-                refused,
+                error,
                 "f is \"(not shown)\", which is not a valid single-line password"
             );
         }
-        let refused = name(|| "nginx.externalDomains[0].name".to_owned(), "a;b").unwrap_err();
+        let error = name(|| "nginx.externalDomains[0].name".to_owned(), "a;b").unwrap_err();
         assert_eq!(
-            refused.to_string(),
+            error.to_string(),
             "nginx.externalDomains[0].name is \"a;b\", which is not a valid host name"
         );
     }
 
     #[test]
-    fn values_have_one_spelling() {
+    fn values_are_canonicalized() {
         let field = || "f".to_owned();
         assert_eq!(
             name(field, "Web_1.Example.COM").unwrap(),

@@ -1,56 +1,56 @@
-//! Where a volume's directory may be made (VOL-1, VOL-4, VOL-5).
+//! Decides where a volume's directory may be created (VOL-1, VOL-4, VOL-5).
 //!
-//! Volumes lie on storage that is mounted into the agent's own file system. Where it is not, a directory would be made that nobody
-//! but the agent ever sees, and a container's data would seem to be lost; so the mount is looked for first. The rest of the path is
-//! handed on as names, none of which leads up, and the host follows no link.
+//! Volumes are on storage that is mounted into the agent's file system. If the mount were missing,
+//! the directory would be visible only to the agent and the container's data would appear lost, so
+//! the mount is checked first. The rest of the path is passed on as components, none of which is
+//! `..`, and the host does not follow symlinks.
 
 use protocol::checkin::snapshot::Volume;
 
 /// A directory below a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Directory {
-    /// Where the storage is mounted.
+    /// The mount point.
     pub mount: String,
-    /// The names from there on; at least one.
+    /// The path components below the mount point; at least one.
     pub names: Vec<String>,
-    /// The last one's permission bits.
+    /// The permission bits of the last component.
     pub mode: u32,
-    /// Its owner and group, where the Manager says both.
+    /// The UID and GID, if the Manager specifies both.
     pub owner: Option<(u32, u32)>,
     /// The Manager has not changed the volume, so an existing directory keeps the owner and mode that its container gave it.
     pub is_in_use: bool,
 }
 
-/// Why no directory may be made there. The Manager shows this to whoever wanted the volume.
+/// The reason why a volume's path is rejected. The Manager shows it to the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoPlace {
-    /// It begins elsewhere than at the root, or leads up somewhere.
+pub enum VolumePathError {
+    /// The path is relative or has an invalid component.
     #[error(
         "{0:?} is not a valid volume path: it must be absolute, without `.`, `..` and control characters"
     )]
     Path(String),
-    /// Only the agent's own file system is there.
+    /// The path is on the agent's root file system.
     #[error(
         "nothing is mounted at or above {0}: mount the storage of the volumes into the agent's host"
     )]
     NotMounted(String),
-    /// What is mounted there keeps nothing.
+    /// The mounted file system is not persistent.
     #[error("{path} is on {mount}, whose type {kind} is not persistent storage")]
     KeepsNothing {
-        /// The volume's path.
         path: String,
-        /// What holds it.
+        /// The mount point.
         mount: String,
-        /// Its type.
+        /// The file system type.
         kind: String,
     },
-    /// It is the storage itself.
+    /// The path is the mount point itself.
     #[error("{0} is the mount point itself; a volume must be a directory inside it")]
     Mount(String),
 }
 
-/// File systems that keep nothing for anybody.
-const KEEP_NOTHING: [&str; 14] = [
+/// File system types that do not persist data.
+const VOLATILE_FILE_SYSTEMS: [&str; 14] = [
     "autofs",
     "binfmt_misc",
     "bpf",
@@ -67,31 +67,29 @@ const KEEP_NOTHING: [&str; 14] = [
     "tmpfs",
 ];
 
-/// Finds the place of a volume in what is mounted, which is the text of `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
-///
-/// # Errors
-/// When it has none.
-pub fn place(mounts: &str, volume: &Volume) -> Result<Directory, NoPlace> {
+/// Resolves a volume's path against `mounts`, the content of `/proc/self/mountinfo` (see
+/// proc_pid_mountinfo(5)).
+pub fn resolve_directory(mounts: &str, volume: &Volume) -> Result<Directory, VolumePathError> {
     let path = volume.host_path.as_str();
     let names: Option<Vec<&str>> = path.strip_prefix('/').map(|rest| {
         let names = rest.split('/').filter(|name| !name.is_empty());
         names.collect()
     });
-    // A path stands in messages, and in the log a line of its own would be somebody else's.
+    // Paths appear in log messages, where a line break could forge a log entry.
     let is_name = |name: &&str| !matches!(*name, "." | "..") && !name.contains(char::is_control);
     let names = names
         .filter(|names| names.iter().all(is_name))
-        .ok_or_else(|| NoPlace::Path(path.chars().take(200).collect()))?;
+        .ok_or_else(|| VolumePathError::Path(path.chars().take(200).collect()))?;
 
-    // What was mounted last at a place hides what was there.
-    let mounted = mounts.lines().filter_map(Mount::read);
-    let holds = mounted.filter(|mount| names.starts_with(&mount.names()));
-    let deepest = holds.max_by_key(|mount| mount.names().len());
+    // A later mount at the same point hides an earlier one.
+    let mounted = mounts.lines().filter_map(Mount::parse);
+    let containing = mounted.filter(|mount| names.starts_with(&mount.names()));
+    let deepest = containing.max_by_key(|mount| mount.names().len());
     let mount = deepest
         .filter(|mount| !mount.names().is_empty())
-        .ok_or_else(|| NoPlace::NotMounted(path.to_owned()))?;
-    if KEEP_NOTHING.contains(&mount.kind.as_str()) {
-        return Err(NoPlace::KeepsNothing {
+        .ok_or_else(|| VolumePathError::NotMounted(path.to_owned()))?;
+    if VOLATILE_FILE_SYSTEMS.contains(&mount.kind.as_str()) {
+        return Err(VolumePathError::KeepsNothing {
             path: path.to_owned(),
             mount: mount.point,
             kind: mount.kind,
@@ -99,7 +97,7 @@ pub fn place(mounts: &str, volume: &Volume) -> Result<Directory, NoPlace> {
     }
     let below = &names[mount.names().len()..];
     if below.is_empty() {
-        return Err(NoPlace::Mount(path.to_owned()));
+        return Err(VolumePathError::Mount(path.to_owned()));
     }
     Ok(Directory {
         names: below.iter().map(|name| (*name).to_owned()).collect(),
@@ -116,11 +114,11 @@ struct Mount {
 }
 
 impl Mount {
-    /// One line: `36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw`.
-    fn read(line: &str) -> Option<Self> {
+    /// Parses a line such as `36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw`.
+    fn parse(line: &str) -> Option<Self> {
         let (mount, source) = line.split_once(" - ")?;
         Some(Self {
-            point: unescaped(mount.split(' ').nth(4)?),
+            point: unescape(mount.split(' ').nth(4)?),
             kind: source.split(' ').next()?.to_owned(),
         })
     }
@@ -131,17 +129,17 @@ impl Mount {
     }
 }
 
-/// A space, a tab, a line break and a backslash are three octal digits there.
-fn unescaped(text: &str) -> String {
+/// Decodes the three-digit octal escapes that mountinfo uses for space, tab, newline and backslash.
+fn unescape(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
-    while let Some((first, behind)) = rest.split_first() {
+    while let Some((first, tail)) = rest.split_first() {
         let code = (*first == b'\\')
-            .then(|| std::str::from_utf8(behind.get(..3)?).ok())
+            .then(|| std::str::from_utf8(tail.get(..3)?).ok())
             .flatten()
             .and_then(|digits| u8::from_str_radix(digits, 8).ok());
         bytes.push(code.unwrap_or(*first));
-        rest = if code.is_some() { &behind[3..] } else { behind };
+        rest = if code.is_some() { &tail[3..] } else { tail };
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -170,16 +168,16 @@ mod tests {
         }
     }
 
-    fn told(path: &str) -> String {
-        match place(MOUNTS, &volume(path)) {
-            Ok(place) => format!("{}: {}", place.mount, place.names.join("/")),
-            Err(why) => why.to_string(),
+    fn describe(path: &str) -> String {
+        match resolve_directory(MOUNTS, &volume(path)) {
+            Ok(directory) => format!("{}: {}", directory.mount, directory.names.join("/")),
+            Err(error) => error.to_string(),
         }
     }
 
     // rule VOL-1, rule VOL-4, rule VOL-5
     #[test]
-    fn a_volume_lies_below_what_is_mounted_and_nowhere_else() {
+    fn volume_must_be_below_a_persistent_mount() {
         let rows = [
             (
                 "/mnt/pve/ceph fs/site-1/data",
@@ -213,23 +211,26 @@ mod tests {
                 "\"mnt/a\" is not a valid volume path: it must be absolute, without `.`, `..` and control characters",
             ),
         ];
-        for (path, says) in rows {
-            assert_eq!(told(path), says);
+        for (path, expected) in rows {
+            assert_eq!(describe(path), expected);
         }
     }
 
     // rule VOL-2
     #[test]
-    fn vol_2_who_may_only_read_gets_a_directory_that_nobody_writes_to() {
+    fn vol_2_read_only_volume_gets_read_only_directory() {
         let path = "/mnt/pve/ceph fs/a";
-        let made = place(MOUNTS, &volume(path)).unwrap();
-        assert_eq!((made.mode, made.owner), (0o755, Some((100_000, 100_000))));
+        let directory = resolve_directory(MOUNTS, &volume(path)).unwrap();
+        assert_eq!(
+            (directory.mode, directory.owner),
+            (0o755, Some((100_000, 100_000)))
+        );
         let read_only = Volume {
             mode: "ro".to_owned(),
             gid: None,
             ..volume(path)
         };
-        let made = place(MOUNTS, &read_only).unwrap();
-        assert_eq!((made.mode, made.owner), (0o555, None));
+        let directory = resolve_directory(MOUNTS, &read_only).unwrap();
+        assert_eq!((directory.mode, directory.owner), (0o555, None));
     }
 }

@@ -1,19 +1,19 @@
-//! Add-ons: from what a document switches on or off to what is in the cluster (ADD-1 to ADD-17).
+//! Reconciles the add-ons that a document enables or disables with the cluster (ADD-1 to ADD-17).
 //!
-//! | Module | What it says |
+//! | Module | Responsibility |
 //! |---|---|
-//! | [`object`] | what an add-on may consist of; there is no way to name anything else |
-//! | [`render`](mod@render) | from a template to objects |
-//! | [`seen`] | what a look at the cluster shows, and what is kept on disk of what was applied |
-//! | `table` | the decision table: facts come to a state, a message and one thing to do |
-//! | `order` | what is required comes first; cycles |
-//! | `plan` | a round: a look, then each add-on in its order by the table |
+//! | [`object`] | The allowlist of objects; no other object can be represented |
+//! | [`render`](mod@render) | Rendering a template into objects |
+//! | [`observed`] | The observed cluster state, and the persisted record of applied objects |
+//! | `table` | The decision table, which maps facts to a state, a message and one action |
+//! | `order` | Dependency order and cycle detection |
+//! | `plan` | One round: observe the cluster, then evaluate the table for each add-on in order |
 
 pub mod object;
+pub mod observed;
 mod order;
 mod plan;
 pub mod render;
-pub mod seen;
 mod table;
 
-pub(super) use plan::Addons;
+pub(super) use plan::AddonReconciler;

@@ -1,11 +1,11 @@
-//! The agent: routes inputs to lanes and says whose turn it is. It owns order; the lanes own rules.
-//! What concerns them all is here as well: that nothing goes out once an identity is revoked (FAIL-6), that a record which
-//! cannot be written is written again (FAIL-7), and what a report says of problems.
+//! The top-level state machine. It routes inputs to the sub-state machines and schedules their
+//! actions. It also handles shared concerns: sending nothing after a revocation (FAIL-6), retrying
+//! failed writes (FAIL-7), and reporting problems.
 //!
-//! Each kind of effect is a slot that one lane at a time may hold: a write, a look at the node, a call, an opening of
-//! secrets, a task of the host. Whoever drains the actions asks [`Agent::poll_action`], and that asks the lanes, in the
-//! order that SYNC-2 gives, for what they would put into a slot that is free. So nothing is queued that could grow old, and
-//! what an input has changed is all that counts.
+//! Each kind of effect has one slot: a write, an observation, a request, a decryption check and a
+//! host task. [`Agent::poll_action`] polls the sub-state machines in the order of SYNC-2 to fill a
+//! free slot. Actions are never queued, so they cannot become stale and always reflect the latest
+//! input.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -20,112 +20,115 @@ use protocol::pbx::operation::Step;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
 
-use super::converge::Converge;
-use super::deliver::Deliver;
-use super::document::Document;
-use super::durable::{Days, Durable, IdleReason, TakenDocument};
-use super::enroll::{Enroll, Start};
+use super::converge::Converger;
+use super::deliver::EventSender;
+use super::document::DocumentIntake;
+use super::durable::{AcceptedDocument, Days, Durable, IdleReason};
+use super::enroll::{EnrollStatus, Enroller};
 use super::events;
 use super::facts::{BootFacts, Observation};
-use super::lead::{Lead, Leadership};
+use super::leadership::{LeaderElection, Leadership};
 use super::lease::{LeaseCall, LeaseReply};
-use super::operate::Operate;
-use super::pace::{Pace, Tries, Verdict, code_or_status};
+use super::operate::OperationRunner;
+use super::pacing::{Disposition, Pacer, RequestHistory, code_or_status};
 use super::shared::{Conditions, Shared};
-use super::sync::{Contents, Sync};
-use super::task::{DocumentStep, Done, Task};
-use super::update::{self, Updating};
+use super::sync::{ReportContents, SyncScheduler};
+use super::task::{DocumentStep, Task, TaskOutput};
+use super::update::{self, Updater};
 use crate::backoff::Backoff;
 use crate::journal::{Journal, Recorded, Resume, Work};
+use crate::log_event::LogEvent;
 use crate::machine::{
     Action, Call, Deadline, Evidence, Input, KeyHandle, Machine, StoreFailure, TaskFailure, Ticket,
     Unopenable, Unreachable, Wake, WakeReason,
 };
-use crate::note::Note;
-use crate::seed::{Chance, Purpose, Seed};
+use crate::seed::{Purpose, Seed, SeededRng};
 use crate::time::{Monotonic, Now};
 
 /// The agent of the portal protocol.
 #[derive(Debug)]
 pub struct Agent {
     shared: Shared,
-    pace: Pace,
-    lead: Lead,
-    update: Updating,
-    /// Until the enrollment is through, it has all slots to itself.
-    enroll: Option<Box<Enroll>>,
-    sync: Sync,
-    document: Document,
-    converge: Converge,
-    operate: Operate,
-    deliver: Deliver,
+    pacer: Pacer,
+    election: LeaderElection,
+    update: Updater,
+    /// Present until the enrollment is complete, during which it has exclusive use of all slots.
+    enroll: Option<Box<Enroller>>,
+    sync: SyncScheduler,
+    document: DocumentIntake,
+    converge: Converger,
+    operate: OperationRunner,
+    deliver: EventSender,
     slots: Slots,
     store_retry: StoreRetry,
     next_ticket: u32,
-    /// A sync has got its answer, and no other lane has called since.
+    /// A sync has succeeded, and no other request has been sent since.
     has_synced: bool,
 }
 
-/// What is under way, a slot each.
+/// The actions in flight, one per slot.
 #[derive(Debug, Default)]
 struct Slots {
-    look: Option<Ticket>,
-    call: Option<Box<CallOut>>,
-    open: Option<(Ticket, Opening)>,
-    host: Option<Box<AtWork>>,
-    /// When the last call ended: what was due meanwhile could not go out.
-    called_until: Monotonic,
+    observe: Option<Ticket>,
+    call: Option<Box<PendingCall>>,
+    open: Option<(Ticket, SecretSource)>,
+    host: Option<Box<RunningTask>>,
+    /// When the last request ended. Requests that became due earlier had to wait until then.
+    last_call_ended_at: Monotonic,
 }
 
-/// The call that is out.
+/// The request in flight.
 #[derive(Debug)]
-struct CallOut {
+struct PendingCall {
     ticket: Ticket,
     request: Request,
-    /// The keys that it was signed with.
+    /// The keys that signed it.
     key: Option<KeyHandle>,
 }
 
-/// Whose secrets are being opened.
+/// The source of the secrets in a decryption check.
 #[derive(Debug)]
-enum Opening {
+enum SecretSource {
     Enrollment,
     Document(RawJson),
 }
 
-/// The host's task that is under way.
+/// The host task in flight.
 #[derive(Debug)]
-struct AtWork {
+struct RunningTask {
     ticket: Ticket,
-    whose: Whose,
+    owner: TaskOwner,
     work: Work,
     deadline: Deadline,
     is_overdue: bool,
 }
 
-impl AtWork {
+impl RunningTask {
     /// Whether k3s is being restarted for a document (SYNC-5).
     fn restarts_k3s(&self) -> bool {
-        matches!(&self.whose, Whose::Document(_, DocumentStep::RestartK3s))
+        matches!(
+            &self.owner,
+            TaskOwner::Document(_, DocumentStep::RestartK3s)
+        )
     }
 }
 
-/// Whose task the host is at.
+/// The sub-state machine that issued a host task.
 #[derive(Debug)]
-enum Whose {
+enum TaskOwner {
     Enrollment,
-    Document(Arc<TakenDocument>, DocumentStep),
+    Document(Arc<AcceptedDocument>, DocumentStep),
     Update,
     Operation,
 }
 
-/// A record that could not be written (FAIL-7).
+/// The retry state after a failed write (FAIL-7).
 #[derive(Debug)]
 struct StoreRetry {
-    row: Backoff,
+    backoff: Backoff,
     at: Option<Monotonic>,
     message: Option<String>,
-    jitter: Chance,
+    jitter: SeededRng,
 }
 
 impl Machine for Agent {
@@ -136,7 +139,7 @@ impl Machine for Agent {
     type Reply = Reply;
     type Task = Task;
     type Work = Work;
-    type Done = Done;
+    type Done = TaskOutput;
     type LeaseCall = LeaseCall;
     type LeaseReply = LeaseReply;
 
@@ -144,66 +147,66 @@ impl Machine for Agent {
         let mut shared = Shared {
             facts,
             journal: Journal::boot(durable),
-            notes: VecDeque::new(),
+            log_events: VecDeque::new(),
             conditions: None,
             k3s_restarted_at: None,
             now,
-            before: now.monotonic,
+            previous_input_at: now.monotonic,
             clock_offset_ms: 0,
-            heard_at: None,
+            last_response_at: None,
             update_comes_first: false,
-            update_fails: None,
+            update_error: None,
             leadership: Leadership::Unknown,
-            portal_said: None,
+            last_portal_time: None,
         };
         if mutant!("forgets-what-it-was-doing") {
             shared.journal.change().operation = None;
         }
-        shared.note(Note::Booted {
+        shared.log(LogEvent::Booted {
             enrolled: shared.journal.identity.is_some(),
             operation: shared
                 .journal
                 .operation
                 .as_deref()
                 .map(|running| running.offer.id.clone()),
-            // One that was revoked asks once more.
+            // A revoked agent is not idle yet, because it checks once more.
             idle: (shared.journal.idle.clone())
-                .filter(|why| !matches!(why, IdleReason::Revoked { .. })),
+                .filter(|reason| !matches!(reason, IdleReason::Revoked { .. })),
         });
-        let asks_again = matches!(shared.journal.idle, Some(IdleReason::Revoked { .. }));
-        let start = if shared.journal.idle.is_some() && !asks_again {
-            Start::Idle
+        let rechecks_revocation = matches!(shared.journal.idle, Some(IdleReason::Revoked { .. }));
+        let start = if shared.journal.idle.is_some() && !rechecks_revocation {
+            EnrollStatus::Idle
         } else {
-            Enroll::boot(seed, &mut shared)
+            Enroller::boot(seed, &mut shared)
         };
-        let update = Updating::boot(seed, &mut shared);
-        // rule SYNC-10: right after an update of the agent the first sync comes at once.
-        let first_sync_waits = matches!(start, Start::Through)
+        let update = Updater::boot(seed, &mut shared);
+        // rule SYNC-10: after a self-update, the first sync is sent immediately.
+        let first_sync_waits = matches!(start, EnrollStatus::Complete)
             && !update::is_on_trial(&shared)
             && !mutant!("syncs-at-once-after-a-start");
-        let mut pace = Pace::boot(seed, &shared, first_sync_waits);
+        let mut pacer = Pacer::boot(seed, &shared, first_sync_waits);
         let enroll = match start {
-            Start::Through => None,
-            Start::UnderWay(enroll) => Some(Box::new(enroll)),
-            Start::Idle => {
-                pace.shut();
+            EnrollStatus::Complete => None,
+            EnrollStatus::InProgress(enroll) => Some(Box::new(enroll)),
+            EnrollStatus::Idle => {
+                pacer.close();
                 None
             }
         };
-        let operate = Operate::boot(&mut shared);
+        let operate = OperationRunner::boot(&mut shared);
         Self {
-            pace,
-            lead: Lead::boot(seed, &shared),
+            pacer,
+            election: LeaderElection::boot(seed, &shared),
             update,
             enroll,
-            sync: Sync::boot(seed, &shared),
-            document: Document::boot(&shared),
-            converge: Converge::boot(seed, &shared),
+            sync: SyncScheduler::boot(seed, &shared),
+            document: DocumentIntake::boot(&shared),
+            converge: Converger::boot(seed, &shared),
             operate,
-            deliver: Deliver::default(),
+            deliver: EventSender::default(),
             slots: Slots::default(),
             store_retry: StoreRetry {
-                row: Backoff::default(),
+                backoff: Backoff::default(),
                 at: None,
                 message: None,
                 jitter: seed.child(Purpose::StoreRetryJitter),
@@ -215,125 +218,125 @@ impl Machine for Agent {
     }
 
     fn handle(&mut self, input: Input<Self>, now: Now) {
-        self.shared.before = self.shared.now.monotonic;
+        self.shared.previous_input_at = self.shared.now.monotonic;
         self.shared.now = now;
-        self.look_who_leads();
+        self.update_leadership();
         match input {
             Input::Tick => {}
-            Input::Observed(ticket, seen) => self.observed(ticket, seen),
-            Input::Reply(ticket, reply) => self.replied(ticket, reply),
-            Input::Stored(ticket, result) => self.stored(ticket, result),
-            Input::Opened(ticket, result) => self.opened(ticket, result),
+            Input::Observed(ticket, observation) => self.handle_observation(ticket, observation),
+            Input::Reply(ticket, reply) => self.handle_reply(ticket, reply),
+            Input::Stored(ticket, result) => self.handle_store_result(ticket, result),
+            Input::Opened(ticket, result) => self.handle_open_result(ticket, result),
             Input::Progress(ticket, lines) => {
                 if self
                     .slots
                     .host
                     .as_ref()
-                    .is_some_and(|at_work| at_work.ticket == ticket)
+                    .is_some_and(|running_task| running_task.ticket == ticket)
                 {
-                    self.operate.progress(lines);
+                    self.operate.append_log(lines);
                 }
             }
-            Input::Performed(ticket, result) => self.performed(ticket, result),
-            Input::Probed(ticket, evidence) => self.probed(ticket, evidence),
-            Input::Leased(ticket, reply) => self.lead.replied(&self.shared, ticket, reply),
+            Input::Performed(ticket, result) => self.handle_task_result(ticket, result),
+            Input::Probed(ticket, evidence) => self.handle_probe_result(ticket, evidence),
+            Input::Leased(ticket, reply) => self.election.handle_reply(&self.shared, ticket, reply),
         }
-        self.look_who_leads();
-        self.tell_if_overdue();
+        self.update_leadership();
+        self.log_overdue_task();
         if let Some(enroll) = self.enroll.as_deref_mut() {
-            enroll.look_at_clock(&self.shared);
+            enroll.expire_retry(&self.shared);
         }
-        if self.is_at_work() {
+        if self.is_operational() {
             self.plan_update();
         }
-        if !self.pace.is_shut() {
+        if !self.pacer.is_closed() {
             self.converge.plan(&mut self.shared, &mut self.document);
-            self.give_up_manifest();
+            self.fail_on_rejected_manifest();
         }
     }
 
     fn poll_action(&mut self) -> Option<Action<Self>> {
-        if let Some(note) = self.shared.next_note() {
-            return Some(Action::Note(note));
+        if let Some(event) = self.shared.next_log_event() {
+            return Some(Action::Note(event));
         }
         if let Some(action) = self.write() {
             return Some(action);
         }
-        if let Some(action) = self.go_on() {
+        if let Some(action) = self.next_action() {
             return Some(action);
         }
-        self.shared.next_note().map(Action::Note)
+        self.shared.next_log_event().map(Action::Note)
     }
 
     fn poll_wake(&self) -> Option<Wake> {
-        if self.update.has_ended() {
+        if self.update.has_exited() {
             return None;
         }
-        let at_work = self
+        let running_task = self
             .slots
             .host
             .as_deref()
-            .filter(|at_work| !at_work.is_overdue);
-        let deadline = at_work.map(|at_work| Wake {
-            at: at_work.deadline.0,
+            .filter(|running_task| !running_task.is_overdue);
+        let deadline = running_task.map(|running_task| Wake {
+            at: running_task.deadline.0,
             why: WakeReason::TaskDeadline,
         });
         Wake::first_of([
             deadline,
             self.store_retry.wake(),
-            self.lead.wake().filter(|_| self.is_at_work()),
-            self.wake_to_work(),
-            self.wake_to_call(),
+            self.election.wake().filter(|_| self.is_operational()),
+            self.next_task_wake(),
+            self.next_call_wake(),
         ])
     }
 }
 
-/// Whose turn it is.
+/// Scheduling.
 impl Agent {
-    /// The first effect that a free slot is wanted for.
-    fn go_on(&mut self) -> Option<Action<Self>> {
-        if self.pace.is_shut() {
-            // rule FAIL-6: nothing is sent, and the node is left as it is.
+    /// Returns the highest-priority action whose slot is free.
+    fn next_action(&mut self) -> Option<Action<Self>> {
+        if self.pacer.is_closed() {
+            // rule FAIL-6: nothing is sent, and the node is left unchanged.
             return None;
         }
         if self.enroll.is_some() {
-            return self.go_on_enrolling();
+            return self.next_enroll_action();
         }
-        if self.pace.only_asks_again() {
+        if self.pacer.is_rechecking_revocation() {
             return self.begin_sync();
         }
-        if self.update.has_ended() {
+        if self.update.has_exited() {
             return None;
         }
-        if self.update.ends(&self.shared) {
+        if self.update.should_exit(&self.shared) {
             return Some(Action::Exit);
         }
-        if let Some(action) = self.ask_lease() {
+        if let Some(action) = self.start_lease_call() {
             return Some(action);
         }
-        if let Some(action) = self.work_on_update() {
+        if let Some(action) = self.start_update_task() {
             return Some(action);
         }
         if !update::is_past_arming(&self.shared) {
-            if let Some(action) = self.open_document() {
+            if let Some(action) = self.start_decryption_check() {
                 return Some(action);
             }
-            if let Some(action) = self.work_on_document() {
+            if let Some(action) = self.start_document_task() {
                 return Some(action);
             }
-            if let Some(action) = self.work_on_operation() {
+            if let Some(action) = self.start_operation_task() {
                 return Some(action);
             }
         }
         self.begin_call()
     }
 
-    /// A sync when it is due, and the other lanes between two syncs. They have their turn after every sync that got its
-    /// answer, even if the next one is due by then: a portal that takes longer than the interval for each would otherwise
-    /// never hear how an operation ended.
+    /// Starts a sync when it is due, and other requests between syncs. Other requests get a turn
+    /// after every successful sync, even if the next is already due. Otherwise a portal that is
+    /// slower than the sync interval would never receive an operation's result.
     fn begin_call(&mut self) -> Option<Action<Self>> {
         let others_first = self.has_synced || self.update.wants_manifest().is_some();
-        if others_first && let Some(call) = self.call_for_others() {
+        if others_first && let Some(call) = self.begin_other_call() {
             return Some(call);
         }
         if let Some(sync) = self.begin_sync() {
@@ -342,10 +345,10 @@ impl Agent {
         if others_first {
             return None;
         }
-        self.call_for_others()
+        self.begin_other_call()
     }
 
-    /// The record, whenever it has changed and none is being written.
+    /// Persists the state if it has changed and no write is in flight.
     fn write(&mut self) -> Option<Action<Self>> {
         let now = self.shared.now.monotonic;
         if self.store_retry.at.is_some_and(|at| at > now) {
@@ -358,51 +361,51 @@ impl Agent {
         Some(Action::Store(ticket, durable))
     }
 
-    fn go_on_enrolling(&mut self) -> Option<Action<Self>> {
+    fn next_enroll_action(&mut self) -> Option<Action<Self>> {
         let enroll = self.enroll.as_deref()?;
         if self.slots.open.is_none()
-            && let Some(values) = enroll.to_open(&self.shared)
+            && let Some(values) = enroll.secrets_to_check(&self.shared)
         {
             let ticket = self.ticket();
-            self.slots.open = Some((ticket, Opening::Enrollment));
+            self.slots.open = Some((ticket, SecretSource::Enrollment));
             return Some(Action::Open(ticket, values));
         }
         if self.slots.host.is_none()
             && let Some(task) = enroll.task(&self.shared)
         {
-            return Some(self.perform(Whose::Enrollment, task, Resume::Run));
+            return Some(self.perform(TaskOwner::Enrollment, task, Resume::Run));
         }
         if !self.may_call() {
             return None;
         }
-        if enroll.wants_look(&self.shared) {
-            return Some(self.look());
+        if enroll.wants_observation(&self.shared) {
+            return Some(self.observe());
         }
         if enroll.wants_call(&self.shared) {
             if !enroll.is_ready_to_call(&mut self.shared) {
                 return self.write();
             }
             let request = enroll.request(&self.shared)?;
-            return Some(self.call(request, self.wanted_since()));
+            return Some(self.call(request, self.due_since()));
         }
         None
     }
 
-    /// Whether this agent does what an enrolled one does.
-    fn is_at_work(&self) -> bool {
-        !self.pace.is_shut()
-            && !self.pace.only_asks_again()
+    /// Whether the agent is enrolled and operating normally.
+    fn is_operational(&self) -> bool {
+        !self.pacer.is_closed()
+            && !self.pacer.is_rechecking_revocation()
             && self.enroll.is_none()
-            && !self.update.has_ended()
+            && !self.update.has_exited()
     }
 
-    fn look_who_leads(&mut self) {
+    fn update_leadership(&mut self) {
         let shared = &mut self.shared;
-        let is = self.lead.leadership(shared);
-        let was = mem::replace(&mut shared.leadership, is);
-        let leads = is == Leadership::Leads;
-        if leads != (was == Leadership::Leads) {
-            shared.note(Note::Leadership { leads });
+        let current = self.election.leadership(shared);
+        let previous = mem::replace(&mut shared.leadership, current);
+        let leads = current == Leadership::Leader;
+        if leads != (previous == Leadership::Leader) {
+            shared.log(LogEvent::Leadership { leads });
         }
     }
 
@@ -410,75 +413,78 @@ impl Agent {
         let shared = &mut self.shared;
         self.update.plan(shared);
         shared.update_comes_first = self.update.comes_first(shared);
-        shared.update_fails = self.update.failed_part(shared).map(String::into_boxed_str);
+        shared.update_error = self
+            .update
+            .error_message(shared)
+            .map(String::into_boxed_str);
     }
 
-    /// Before the rest of the document (SYNC-2).
-    fn work_on_update(&mut self) -> Option<Action<Self>> {
+    /// The self-update runs before the rest of the document (SYNC-2).
+    fn start_update_task(&mut self) -> Option<Action<Self>> {
         if self.slots.host.is_some() {
             return None;
         }
         let task = self.update.task(&self.shared)?;
-        Some(self.perform(Whose::Update, task, Resume::Run))
+        Some(self.perform(TaskOwner::Update, task, Resume::Run))
     }
 
-    fn ask_lease(&mut self) -> Option<Action<Self>> {
-        let (call, deadline) = self.lead.call(&self.shared, Ticket(self.next_ticket))?;
+    fn start_lease_call(&mut self) -> Option<Action<Self>> {
+        let (call, deadline) = self.election.call(&self.shared, Ticket(self.next_ticket))?;
         Some(Action::Lease(self.ticket(), call, deadline))
     }
 
-    fn open_document(&mut self) -> Option<Action<Self>> {
+    fn start_decryption_check(&mut self) -> Option<Action<Self>> {
         if self.slots.open.is_some() {
             return None;
         }
-        let (raw, values) = self.document.to_open()?;
+        let (raw, values) = self.document.secrets_to_check()?;
         let ticket = self.ticket();
-        self.slots.open = Some((ticket, Opening::Document(raw)));
+        self.slots.open = Some((ticket, SecretSource::Document(raw)));
         Some(Action::Open(ticket, values))
     }
 
-    fn work_on_document(&mut self) -> Option<Action<Self>> {
+    fn start_document_task(&mut self) -> Option<Action<Self>> {
         if self.slots.host.is_some() {
             return None;
         }
-        let (taken, step, task) = self.converge.task(&self.shared)?;
-        let must_end = if step.changes_cluster() {
-            self.lead.must_end(&self.shared)
+        let (accepted, step, task) = self.converge.task(&self.shared)?;
+        let lease_deadline = if step.changes_cluster() {
+            self.election.lease_deadline(&self.shared)
         } else {
             None
         };
         let mut deadline = self.deadline(&task);
-        deadline = must_end.map_or(deadline, |must_end| deadline.min(must_end));
-        let whose = Whose::Document(taken, step);
-        Some(self.perform_by(deadline, whose, task, Resume::Run))
+        deadline = lease_deadline.map_or(deadline, |lease_deadline| deadline.min(lease_deadline));
+        let owner = TaskOwner::Document(accepted, step);
+        Some(self.perform_by(deadline, owner, task, Resume::Run))
     }
 
-    /// After the document's work (SYNC-2), and not while secrets are being opened: a step of a rotation may forget the
-    /// keys that they are sealed to.
-    fn work_on_operation(&mut self) -> Option<Action<Self>> {
+    /// Operations run after the document's tasks (SYNC-2), and never during a decryption check: a
+    /// key rotation step could delete the keys that the secrets are sealed to.
+    fn start_operation_task(&mut self) -> Option<Action<Self>> {
         if self.slots.host.is_some() || self.slots.open.is_some() {
             return None;
         }
-        let (task, how) = self.operate.task(&self.shared)?;
-        Some(self.perform(Whose::Operation, task, how))
+        let (task, resume) = self.operate.task(&self.shared)?;
+        Some(self.perform(TaskOwner::Operation, task, resume))
     }
 
-    /// The next sync, if it is due: with a look at the node first, or the same report once more.
+    /// Starts the next sync if it is due, by observing the node or by resending the same report.
     fn begin_sync(&mut self) -> Option<Action<Self>> {
         let due = self.sync.wake().at;
         if !self.may_call() || due > self.shared.now.monotonic {
             return None;
         }
-        let free = self.pace.opened().max(self.slots.called_until);
-        let intended = free.max(due);
-        match self.sync.ready(intended) {
+        let free_at = self.pacer.opened_at().max(self.slots.last_call_ended_at);
+        let intended = free_at.max(due);
+        match self.sync.pending_report(intended) {
             Some(report) => Some(self.call(Request::Sync(report), intended)),
-            None => Some(self.look()),
+            None => Some(self.observe()),
         }
     }
 
-    /// The calls of the other lanes, between two syncs.
-    fn call_for_others(&mut self) -> Option<Action<Self>> {
+    /// Starts a request other than a sync.
+    fn begin_other_call(&mut self) -> Option<Action<Self>> {
         if !self.may_call() {
             return None;
         }
@@ -489,53 +495,58 @@ impl Agent {
             .or_else(|| self.operate.request(&self.shared))
             .inspect(|request| {
                 if let Request::Manifest(release) = request {
-                    self.document.asks_for(release);
+                    self.document.track_manifest_request(release);
                 }
             })
             .or_else(|| self.deliver.request(&self.shared))?;
         self.has_synced = false;
-        Some(self.call(request, self.wanted_since()))
+        Some(self.call(request, self.due_since()))
     }
 
-    /// Since when a call was due that goes out now: since the gate opened, if that was after the last input; else this input
-    /// is what made it due.
-    fn wanted_since(&self) -> Monotonic {
-        let opened = Some(self.pace.opened()).filter(|opened| *opened > self.shared.before);
-        opened.unwrap_or(self.shared.now.monotonic)
+    /// When a request that is sent now became due: when the gate opened, if that was after the
+    /// previous input, and otherwise at the current input.
+    fn due_since(&self) -> Monotonic {
+        let opened_at = Some(self.pacer.opened_at())
+            .filter(|opened_at| *opened_at > self.shared.previous_input_at);
+        opened_at.unwrap_or(self.shared.now.monotonic)
     }
 
-    /// Whether any call may go out now. A look at the node is the beginning of one.
+    /// Whether a request may be sent now. An observation counts as the start of a request.
     fn may_call(&self) -> bool {
         self.slots.call.is_none()
-            && self.slots.look.is_none()
-            && self.pace.opens(self.shared.now.monotonic).is_none()
+            && self.slots.observe.is_none()
+            && self.pacer.opens_at(self.shared.now.monotonic).is_none()
     }
 
-    /// When the next call goes out, if none is out.
-    fn wake_to_call(&self) -> Option<Wake> {
-        if self.pace.is_shut() || self.slots.call.is_some() || self.slots.look.is_some() {
+    /// The time of the next request, if none is in flight.
+    fn next_call_wake(&self) -> Option<Wake> {
+        if self.pacer.is_closed() || self.slots.call.is_some() || self.slots.observe.is_some() {
             return None;
         }
-        let gate = self.pace.opens(self.shared.now.monotonic);
+        let gate = self.pacer.opens_at(self.shared.now.monotonic);
         if let Some(enroll) = self.enroll.as_deref() {
-            return gate
-                .filter(|_| enroll.wants_look(&self.shared) || enroll.wants_call(&self.shared));
+            return gate.filter(|_| {
+                enroll.wants_observation(&self.shared) || enroll.wants_call(&self.shared)
+            });
         }
         let sync = self.sync.wake();
-        let others_want = !self.pace.only_asks_again()
+        let others_pending = !self.pacer.is_rechecking_revocation()
             && (self.update.wants_manifest().is_some()
                 || self.document.wants_manifest().is_some()
                 || self.operate.request(&self.shared).is_some()
                 || self.deliver.wants_call(&self.shared));
         match gate {
-            Some(gate) if others_want || gate.at > sync.at => Some(gate),
+            Some(gate) if others_pending || gate.at > sync.at => Some(gate),
             _ => Some(sync),
         }
     }
 
-    /// When the host is to be asked again without any other cause.
-    fn wake_to_work(&self) -> Option<Wake> {
-        if self.pace.is_shut() || self.pace.only_asks_again() || self.slots.host.is_some() {
+    /// The time of the next scheduled host task.
+    fn next_task_wake(&self) -> Option<Wake> {
+        if self.pacer.is_closed()
+            || self.pacer.is_rechecking_revocation()
+            || self.slots.host.is_some()
+        {
             return None;
         }
         match self.enroll.as_deref() {
@@ -557,25 +568,25 @@ impl Agent {
         ticket
     }
 
-    fn look(&mut self) -> Action<Self> {
+    fn observe(&mut self) -> Action<Self> {
         let ticket = self.ticket();
-        self.slots.look = Some(ticket);
+        self.slots.observe = Some(ticket);
         Action::Observe(ticket)
     }
 
     fn call(&mut self, request: Request, intended: Monotonic) -> Action<Self> {
         let stamp = match request.endpoint().authentication() {
             Authentication::Signature => {
-                let mut tries = self.take_tries_of(&request);
-                let stamp = self.pace.stamp(&self.shared, &mut tries);
-                self.keep_tries_of(&request, tries);
+                let mut history = self.take_history(&request);
+                let stamp = self.pacer.stamp(&self.shared, &mut history);
+                self.restore_history(&request, history);
                 stamp
             }
             _ => None,
         };
         let ticket = self.ticket();
         let key = stamp.as_ref().map(|stamp| stamp.key);
-        self.slots.call = Some(Box::new(CallOut {
+        self.slots.call = Some(Box::new(PendingCall {
             ticket,
             request: request.clone(),
             key,
@@ -594,27 +605,27 @@ impl Agent {
         task.deadline(&self.shared.facts.limits, self.shared.now.monotonic)
     }
 
-    fn perform(&mut self, whose: Whose, task: Recorded<Task>, how: Resume) -> Action<Self> {
-        self.perform_by(self.deadline(&task), whose, task, how)
+    fn perform(&mut self, owner: TaskOwner, task: Recorded<Task>, resume: Resume) -> Action<Self> {
+        self.perform_by(self.deadline(&task), owner, task, resume)
     }
 
     fn perform_by(
         &mut self,
         deadline: Deadline,
-        whose: Whose,
+        owner: TaskOwner,
         task: Recorded<Task>,
-        how: Resume,
+        resume: Resume,
     ) -> Action<Self> {
         let ticket = self.ticket();
         let work = task.record().work.clone();
-        self.slots.host = Some(Box::new(AtWork {
+        self.slots.host = Some(Box::new(RunningTask {
             ticket,
-            whose,
+            owner,
             work,
             deadline,
             is_overdue: false,
         }));
-        match how {
+        match resume {
             Resume::Run => Action::Perform(ticket, task, deadline),
             Resume::Probe => Action::Probe(ticket, task),
         }
@@ -623,49 +634,49 @@ impl Agent {
 
 /// Inputs.
 impl Agent {
-    fn observed(&mut self, ticket: Ticket, mut seen: Observation) {
+    fn handle_observation(&mut self, ticket: Ticket, mut observation: Observation) {
         if self
             .slots
-            .look
-            .take_if(|looking| *looking == ticket)
+            .observe
+            .take_if(|pending| *pending == ticket)
             .is_none()
         {
             return;
         }
-        self.shared.conditions = Some(Conditions::of(&seen, &self.shared.journal));
-        if seen.api_is_up() {
+        self.shared.conditions = Some(Conditions::of(&observation, &self.shared.journal));
+        if observation.api_is_up() {
             self.shared.k3s_restarted_at = None;
-            self.lead.api_is_up(&self.shared);
+            self.election.handle_api_up(&self.shared);
         }
         if let Some(enroll) = self.enroll.as_deref_mut() {
-            enroll.looked(seen.boot.image_sha256);
+            enroll.set_booted_image(observation.boot.image_sha256);
             return;
         }
-        self.converge.cycle_begins(&self.shared);
+        self.converge.begin_cycle(&self.shared);
         let identity = self.shared.journal.identity.as_ref();
-        let contents = Contents {
+        let contents = ReportContents {
             leader: self.shared.may_change_cluster(),
             rolled_back_from: update::rolled_back_from(&self.shared),
             document: self.document.report(&self.shared),
             addons: self.converge.addon_reports(),
             operation: self.shared.journal.operation_report(),
-            problems: self.problems(mem::take(&mut seen.problems)),
+            problems: self.problems(mem::take(&mut observation.problems)),
             keys_created_at: identity.map_or(Timestamp::MIN, |identity| identity.active.created_at),
         };
-        self.sync.looked(&self.shared, seen, contents);
+        self.sync.build_report(&self.shared, observation, contents);
     }
 
-    /// An operation does not ask for a manifest that the portal has refused for good (ANS-2).
-    fn give_up_manifest(&mut self) {
+    /// Fails an operation that needs a manifest which the portal has permanently rejected (ANS-2).
+    fn fail_on_rejected_manifest(&mut self) {
         if let Some(release) = self.operate.wants_manifest(&self.shared)
-            && let Some(code) = self.document.given_up(&release)
+            && let Some(code) = self.document.abandoned_code(&release)
         {
             let operate = &mut self.operate;
-            operate.manifest_refused(&mut self.shared, &release, code);
+            operate.handle_manifest_rejection(&mut self.shared, &release, code);
         }
     }
 
-    /// What is wrong with the node, with what the agent knows of it (FAIL-7, OPS-9).
+    /// Adds the agent's own problems to the node's (FAIL-7, OPS-9).
     fn problems(&self, mut problems: Vec<String>) -> Vec<String> {
         if let Some(message) = &self.store_retry.message {
             problems.push(format!("state_unwritable: {message}"));
@@ -673,300 +684,340 @@ impl Agent {
         if let Some(operation) = self.operate.changed() {
             problems.push(format!("operation_changed: {operation}"));
         }
-        if let Some(at_work) = self
+        if let Some(running_task) = self
             .slots
             .host
             .as_deref()
-            .filter(|at_work| at_work.is_overdue)
+            .filter(|running_task| running_task.is_overdue)
         {
-            problems.push(format!("task_overdue: {}", at_work.work));
+            problems.push(format!("task_overdue: {}", running_task.work));
         }
         problems
     }
 
-    /// An answer: the pace judges it, its lane takes it.
-    fn replied(&mut self, ticket: Ticket, reply: Result<Reply, Unreachable>) {
-        let Some(out) = self.slots.call.take_if(|out| out.ticket == ticket) else {
+    /// Classifies a response with the pacer, and passes the result to the sub-state machine that
+    /// sent the request.
+    fn handle_reply(&mut self, ticket: Ticket, reply: Result<Reply, Unreachable>) {
+        let Some(pending) = self.slots.call.take_if(|pending| pending.ticket == ticket) else {
             return;
         };
-        self.slots.called_until = self.shared.now.monotonic;
-        let is_portals = match &reply {
+        self.slots.last_call_ended_at = self.shared.now.monotonic;
+        let is_from_portal = match &reply {
             Ok(Reply::Done(_)) => true,
-            Ok(Reply::Refused(refusal)) => refusal.code.is_some(),
+            Ok(Reply::Refused(error_response)) => error_response.code.is_some(),
             Ok(Reply::Broken { .. }) | Err(_) => false,
         };
-        if is_portals {
-            self.shared.heard_at = Some(self.shared.now.monotonic);
+        if is_from_portal {
+            self.shared.last_response_at = Some(self.shared.now.monotonic);
         }
-        let mut tries = self.take_tries_of(&out.request);
-        let verdict = self
-            .pace
-            .judge(&mut self.shared, out.request.endpoint(), &mut tries, reply);
-        self.keep_tries_of(&out.request, tries);
-        if let (Verdict::Done(_), Some(key)) = (&verdict, out.key) {
-            let by_sync = matches!(out.request, Request::Sync(_));
+        let mut history = self.take_history(&pending.request);
+        let disposition = self.pacer.classify(
+            &mut self.shared,
+            pending.request.endpoint(),
+            &mut history,
+            reply,
+        );
+        self.restore_history(&pending.request, history);
+        if let (Disposition::Success(_), Some(key)) = (&disposition, pending.key) {
+            let by_sync = matches!(pending.request, Request::Sync(_));
             self.operate.key_accepted(&mut self.shared, key, by_sync);
         }
-        match out.request {
-            Request::Enroll(_) => self.enroll_replied(verdict),
-            Request::Sync(_) => self.sync_replied(verdict),
-            Request::Manifest(release) => self.manifest_replied(&release, verdict),
-            Request::RotateKey(_) => self.register_replied(verdict),
-            Request::Events { .. } => self.events_replied(verdict),
+        match pending.request {
+            Request::Enroll(_) => self.handle_enroll_reply(disposition),
+            Request::Sync(_) => self.handle_sync_reply(disposition),
+            Request::Manifest(release) => self.handle_manifest_reply(&release, disposition),
+            Request::RotateKey(_) => self.handle_rotate_key_reply(disposition),
+            Request::Events { .. } => self.handle_events_reply(disposition),
         }
     }
 
-    fn enroll_replied(&mut self, verdict: Verdict) {
+    fn handle_enroll_reply(&mut self, disposition: Disposition) {
         let Some(enroll) = self.enroll.as_deref_mut() else {
             return;
         };
-        let given_up = match verdict {
-            Verdict::Done(ResponseBody::Enroll(answer)) => {
-                enroll.answered(&mut self.shared, answer);
+        let is_abandoned = match disposition {
+            Disposition::Success(ResponseBody::Enroll(response)) => {
+                enroll.handle_response(&mut self.shared, response);
                 false
             }
-            Verdict::Refused(refused) => enroll.request_refused(&mut self.shared, refused),
-            Verdict::Later(refusal) => enroll.failed(&mut self.shared, refusal.as_ref()),
-            Verdict::Done(_) | Verdict::Again | Verdict::Revoked => false,
+            Disposition::BadRequest(bad_request) => {
+                enroll.handle_bad_request(&mut self.shared, bad_request)
+            }
+            Disposition::RetryLater(error_response) => {
+                enroll.handle_failure(&mut self.shared, error_response.as_ref())
+            }
+            Disposition::Success(_) | Disposition::Resend | Disposition::Revoked => false,
         };
-        if given_up {
-            self.pace.shut();
+        if is_abandoned {
+            self.pacer.close();
         }
     }
 
-    fn sync_replied(&mut self, verdict: Verdict) {
+    fn handle_sync_reply(&mut self, disposition: Disposition) {
         let shared = &mut self.shared;
-        match verdict {
-            Verdict::Done(ResponseBody::Sync(answer)) => {
+        match disposition {
+            Disposition::Success(ResponseBody::Sync(response)) => {
                 self.has_synced = true;
-                shared.portal_said = Some((answer.portal_time, shared.now.monotonic));
-                self.sync.succeeded(shared);
+                shared.last_portal_time = Some((response.portal_time, shared.now.monotonic));
+                self.sync.handle_success(shared);
                 self.document
-                    .offered(shared, &mut self.converge, answer.desired.as_ref());
-                self.update.good_sync(shared);
-                let at_work = self.slots.host.as_deref();
-                let restarts_k3s = at_work.is_some_and(AtWork::restarts_k3s);
-                // It comes again with the next sync, and must not run into either of them.
+                    .handle_offer(shared, &mut self.converge, response.desired.as_ref());
+                self.update.handle_sync_success(shared);
+                let running_task = self.slots.host.as_deref();
+                let restarts_k3s = running_task.is_some_and(RunningTask::restarts_k3s);
+                // An operation must not overlap a self-update or a k3s restart. The portal offers
+                // it again with the next sync.
                 if !update::is_past_arming(shared) && !restarts_k3s {
-                    self.operate.offered(shared, answer.operation.as_ref());
+                    self.operate
+                        .handle_offer(shared, response.operation.as_ref());
                 }
-                self.look_at_calendar(answer.portal_time);
+                self.count_running_days(response.portal_time);
             }
-            Verdict::Again => self.sync.again(shared),
-            Verdict::Refused(refused) => self.sync.refused(shared, refused),
-            Verdict::Later(refusal) => {
-                self.sync.failed(shared);
-                if let Some(refusal) = refusal.filter(|refusal| refusal.status == 426) {
-                    let release = refusal.release.as_ref();
+            Disposition::Resend => self.sync.resend(shared),
+            Disposition::BadRequest(bad_request) => {
+                self.sync.handle_bad_request(shared, bad_request)
+            }
+            Disposition::RetryLater(error_response) => {
+                self.sync.handle_failure(shared);
+                if let Some(error_response) =
+                    error_response.filter(|error_response| error_response.status == 426)
+                {
+                    let release = error_response.release.as_ref();
                     if let Some(release) = release {
-                        self.document.release_named(release);
+                        self.document.handle_named_release(release);
                     }
-                    let release = release.filter(|it| self.document.given_up(it).is_none());
-                    self.update.too_old(shared, release);
+                    let release = release.filter(|it| self.document.abandoned_code(it).is_none());
+                    self.update.handle_too_old(shared, release);
                 }
             }
-            Verdict::Done(_) | Verdict::Revoked => self.sync.failed(shared),
+            Disposition::Success(_) | Disposition::Revoked => self.sync.handle_failure(shared),
         }
     }
 
-    fn manifest_replied(&mut self, release: &ReleaseVersion, verdict: Verdict) {
+    fn handle_manifest_reply(&mut self, release: &ReleaseVersion, disposition: Disposition) {
         let shared = &mut self.shared;
-        match verdict {
-            Verdict::Done(ResponseBody::Manifest(signed)) => {
-                self.update.manifest_came(shared, release, &signed);
-                self.operate.manifest_came(shared, release, &signed);
-                self.document.manifest_came(shared, release, signed);
+        match disposition {
+            Disposition::Success(ResponseBody::Manifest(signed)) => {
+                self.update.handle_manifest(shared, release, &signed);
+                self.operate.handle_manifest(shared, release, &signed);
+                self.document.handle_manifest(shared, release, signed);
             }
-            Verdict::Refused(refused) => {
-                let code = refused.is_final().then(|| refused.code.clone());
-                self.update.manifest_missing(shared, release, code);
-                self.document.manifest_refused(shared, release, refused);
+            Disposition::BadRequest(bad_request) => {
+                let code = bad_request.is_final().then(|| bad_request.code.clone());
+                self.update.handle_manifest_failure(shared, release, code);
+                self.document
+                    .handle_manifest_bad_request(shared, release, bad_request);
             }
-            Verdict::Later(refusal) => {
-                let not_there = refusal.as_ref().filter(|refusal| refusal.status == 404);
-                let said = not_there.map(code_or_status);
-                self.update.manifest_missing(shared, release, said);
-                if let Some(code) = refusal.as_ref().and_then(|refusal| refusal.code)
+            Disposition::RetryLater(error_response) => {
+                let not_found = error_response
+                    .as_ref()
+                    .filter(|error_response| error_response.status == 404);
+                let code_text = not_found.map(code_or_status);
+                self.update
+                    .handle_manifest_failure(shared, release, code_text);
+                if let Some(code) = error_response
+                    .as_ref()
+                    .and_then(|error_response| error_response.code)
                     && code == ProblemCode::NotFound
                 {
                     let operate = &mut self.operate;
-                    operate.manifest_refused(shared, release, code.as_str());
+                    operate.handle_manifest_rejection(shared, release, code.as_str());
                 }
                 self.document
-                    .manifest_missing(shared, release, refusal.as_ref());
+                    .handle_manifest_failure(shared, release, error_response.as_ref());
             }
-            Verdict::Done(_) | Verdict::Again | Verdict::Revoked => {}
+            Disposition::Success(_) | Disposition::Resend | Disposition::Revoked => {}
         }
     }
 
-    fn register_replied(&mut self, verdict: Verdict) {
+    fn handle_rotate_key_reply(&mut self, disposition: Disposition) {
         let shared = &mut self.shared;
-        match verdict {
-            Verdict::Done(ResponseBody::RotateKey(answer)) => {
-                self.operate.registered(shared, answer.active_key_id);
+        match disposition {
+            Disposition::Success(ResponseBody::RotateKey(response)) => {
+                self.operate
+                    .handle_registration(shared, response.active_key_id);
             }
-            Verdict::Refused(refused) => self.operate.registration_refused(shared, refused),
-            Verdict::Done(_) | Verdict::Again | Verdict::Later(_) | Verdict::Revoked => {}
+            Disposition::BadRequest(bad_request) => self
+                .operate
+                .handle_registration_bad_request(shared, bad_request),
+            Disposition::Success(_)
+            | Disposition::Resend
+            | Disposition::RetryLater(_)
+            | Disposition::Revoked => {}
         }
     }
 
-    fn events_replied(&mut self, verdict: Verdict) {
+    fn handle_events_reply(&mut self, disposition: Disposition) {
         let shared = &mut self.shared;
-        match verdict {
-            Verdict::Done(ResponseBody::Events(answer)) => {
-                if !self.deliver.accepted(shared, answer) {
-                    // rule ANS-10: such an answer must not make a tight loop.
-                    let why = "the response acknowledges none of the events";
-                    self.pace.back_off_after_all(shared, Endpoint::Events, why);
+        match disposition {
+            Disposition::Success(ResponseBody::Events(response)) => {
+                if !self.deliver.handle_ack(shared, response) {
+                    // rule ANS-10: such a response must not cause a tight loop.
+                    let reason = "the response acknowledges none of the events";
+                    self.pacer
+                        .back_off_after_unusable_response(shared, Endpoint::Events, reason);
                 }
             }
-            Verdict::Refused(refused) => self.deliver.refused(shared, refused),
-            Verdict::Later(refusal) => self.deliver.failed(shared, refusal.as_ref()),
-            Verdict::Done(_) | Verdict::Again | Verdict::Revoked => {}
+            Disposition::BadRequest(bad_request) => {
+                self.deliver.handle_bad_request(shared, bad_request)
+            }
+            Disposition::RetryLater(error_response) => {
+                self.deliver.handle_failure(shared, error_response.as_ref())
+            }
+            Disposition::Success(_) | Disposition::Resend | Disposition::Revoked => {}
         }
     }
 
-    /// How the request of a call has fared so far; its lane keeps it.
-    fn tries_of(&mut self, request: &Request) -> Option<&mut Tries> {
+    /// The attempt history of a request, which the sending sub-state machine stores.
+    fn history_of(&mut self, request: &Request) -> Option<&mut RequestHistory> {
         match request {
-            Request::Enroll(_) => self.enroll.as_deref_mut().map(|enroll| &mut enroll.tries),
-            Request::Sync(_) => Some(&mut self.sync.tries),
-            Request::Manifest(_) => Some(&mut self.document.tries),
-            Request::RotateKey(_) => Some(self.operate.tries()),
-            Request::Events { .. } => Some(&mut self.deliver.tries),
+            Request::Enroll(_) => self.enroll.as_deref_mut().map(|enroll| &mut enroll.history),
+            Request::Sync(_) => Some(&mut self.sync.history),
+            Request::Manifest(_) => Some(&mut self.document.history),
+            Request::RotateKey(_) => Some(self.operate.history()),
+            Request::Events { .. } => Some(&mut self.deliver.history),
         }
     }
 
-    fn take_tries_of(&mut self, request: &Request) -> Tries {
-        self.tries_of(request).map(mem::take).unwrap_or_default()
+    fn take_history(&mut self, request: &Request) -> RequestHistory {
+        self.history_of(request).map(mem::take).unwrap_or_default()
     }
 
-    fn keep_tries_of(&mut self, request: &Request, tries: Tries) {
-        if let Some(kept) = self.tries_of(request) {
-            *kept = tries;
+    fn restore_history(&mut self, request: &Request, history: RequestHistory) {
+        if let Some(slot) = self.history_of(request) {
+            *slot = history;
         }
     }
 
-    fn stored(&mut self, ticket: Ticket, result: Result<(), StoreFailure>) {
+    fn handle_store_result(&mut self, ticket: Ticket, result: Result<(), StoreFailure>) {
         match self.shared.journal.written(ticket, result) {
             None => {}
-            Some(Ok(())) if self.store_retry.succeed() => self.shared.note(Note::StoreRecovered),
+            Some(Ok(())) if self.store_retry.succeed() => self.shared.log(LogEvent::StoreRecovered),
             Some(Ok(())) => {}
             Some(Err(failure)) => {
-                let note = self.store_retry.fail(&self.shared, failure);
-                self.shared.note(note);
+                let event = self.store_retry.fail(&self.shared, failure);
+                self.shared.log(event);
             }
         }
     }
 
-    fn opened(&mut self, ticket: Ticket, result: Result<(), Unopenable>) {
-        let Some((_, opening)) = self.slots.open.take_if(|(opening, _)| *opening == ticket) else {
+    fn handle_open_result(&mut self, ticket: Ticket, result: Result<(), Unopenable>) {
+        let Some((_, source)) = self.slots.open.take_if(|(source, _)| *source == ticket) else {
             return;
         };
         let shared = &mut self.shared;
-        match (opening, self.enroll.as_deref_mut()) {
-            (Opening::Enrollment, Some(enroll)) => {
+        match (source, self.enroll.as_deref_mut()) {
+            (SecretSource::Enrollment, Some(enroll)) => {
                 if result.is_err() {
-                    // An answer that cannot be used is a broken one (ANS-9).
-                    let why = "a secret in the response cannot be decrypted";
-                    self.pace.back_off_after_all(shared, Endpoint::Enroll, why);
+                    // An unusable response counts as a malformed one (ANS-9).
+                    let reason = "a secret in the response cannot be decrypted";
+                    self.pacer
+                        .back_off_after_unusable_response(shared, Endpoint::Enroll, reason);
                 }
-                enroll.opened(shared, result);
+                enroll.handle_open_result(shared, result);
             }
-            (Opening::Enrollment, None) => {}
-            (Opening::Document(raw), _) => {
+            (SecretSource::Enrollment, None) => {}
+            (SecretSource::Document(raw), _) => {
                 let converge = &mut self.converge;
-                let before = shared.journal.document.clone();
-                self.document.opened(shared, converge, &raw, result);
-                let taken = shared.journal.document.clone();
-                let is_new = |taken: &Arc<TakenDocument>| {
-                    !before.is_some_and(|before| Arc::ptr_eq(&before, taken))
+                let previous = shared.journal.document.clone();
+                self.document
+                    .handle_open_result(shared, converge, &raw, result);
+                let accepted = shared.journal.document.clone();
+                let is_new = |accepted: &Arc<AcceptedDocument>| {
+                    !previous.is_some_and(|previous| Arc::ptr_eq(&previous, accepted))
                 };
-                if let Some(taken) = taken.filter(is_new) {
+                if let Some(accepted) = accepted.filter(is_new) {
                     self.update
-                        .document_taken(shared, &taken.release, &taken.manifest);
+                        .handle_document(shared, &accepted.release, &accepted.manifest);
                 }
             }
         }
     }
 
-    fn performed(&mut self, ticket: Ticket, result: Result<Done, TaskFailure>) {
-        let Some(at_work) = self.slots.host.take_if(|at_work| at_work.ticket == ticket) else {
+    fn handle_task_result(&mut self, ticket: Ticket, result: Result<TaskOutput, TaskFailure>) {
+        let Some(running_task) = self
+            .slots
+            .host
+            .take_if(|running_task| running_task.ticket == ticket)
+        else {
             return;
         };
         let shared = &mut self.shared;
-        if at_work.work.moves_k3s() {
-            self.lead.see_anew(shared.now.monotonic);
+        if running_task.work.interrupts_k3s() {
+            self.election.restart_expiry_wait(shared.now.monotonic);
         }
-        match at_work.whose {
-            Whose::Enrollment => {
+        match running_task.owner {
+            TaskOwner::Enrollment => {
                 if let Some(enroll) = self.enroll.as_deref_mut() {
-                    enroll.performed(shared, result);
+                    enroll.handle_result(shared, result);
                 }
                 if shared.journal.enrollment.is_none() {
-                    // rule SYNC-10: right after an enrollment the sync comes at once.
+                    // rule SYNC-10: after an enrollment, the first sync is sent immediately.
                     self.enroll = None;
                     self.sync.due_now(shared);
                 }
             }
-            Whose::Document(taken, step) => {
+            TaskOwner::Document(accepted, step) => {
                 let document = &mut self.document;
                 self.converge
-                    .performed(shared, document, &taken, step, result);
+                    .handle_result(shared, document, &accepted, step, result);
             }
-            Whose::Operation => {
+            TaskOwner::Operation => {
                 if let Work::Operation {
                     step: Step::WaitApi,
                     ..
-                } = at_work.work
+                } = running_task.work
                 {
-                    self.converge.cluster_came_up(shared);
+                    self.converge.handle_api_recovery(shared);
                 }
-                self.operate.performed(shared, result);
+                self.operate.handle_result(shared, result);
             }
-            Whose::Update => self.update.performed(shared, result),
+            TaskOwner::Update => self.update.handle_result(shared, result),
         }
     }
 
-    fn probed(&mut self, ticket: Ticket, evidence: Evidence<Done>) {
+    fn handle_probe_result(&mut self, ticket: Ticket, evidence: Evidence<TaskOutput>) {
         if self
             .slots
             .host
-            .take_if(|at_work| at_work.ticket == ticket)
+            .take_if(|running_task| running_task.ticket == ticket)
             .is_some()
         {
-            self.operate.probed(&mut self.shared, evidence);
+            self.operate.handle_probe_result(&mut self.shared, evidence);
         }
     }
 
-    /// A task that has not ended by its deadline is told of and waited for: it is never cancelled.
-    fn tell_if_overdue(&mut self) {
+    /// Logs a task that is past its deadline. The task is never cancelled.
+    fn log_overdue_task(&mut self) {
         let now = self.shared.now.monotonic;
         let overdue = self
             .slots
             .host
             .as_deref_mut()
-            .filter(|at_work| !at_work.is_overdue && at_work.deadline.0 <= now);
-        if let Some(at_work) = overdue {
-            at_work.is_overdue = true;
-            let work = at_work.work.clone();
-            self.shared.note(Note::TaskOverdue { work });
+            .filter(|running_task| !running_task.is_overdue && running_task.deadline.0 <= now);
+        if let Some(running_task) = overdue {
+            running_task.is_overdue = true;
+            let work = running_task.work.clone();
+            self.shared.log(LogEvent::TaskOverdue { work });
         }
     }
 
-    /// Counts the days on which this agent has run, by what the portal says of the time, and forgets what ended more than 30
-    /// of them ago (OPS-7). The node's own clock may jump as often as it likes, and the portal's ages nothing by more than a
-    /// day at a time.
-    fn look_at_calendar(&mut self, portal_time: Timestamp) {
+    /// Counts the days on which the agent has run, by the portal's time, and forgets operations
+    /// that ended more than 30 such days ago (OPS-7). The node's clock is not used, and a jump of
+    /// the portal's clock counts as at most one day.
+    fn count_running_days(&mut self, portal_time: Timestamp) {
         let today = portal_time.unix_seconds().div_euclid(86_400);
-        let Days { seen, last } = self.shared.journal.days;
+        let Days {
+            seen: days_seen,
+            last,
+        } = self.shared.journal.days;
         if today == last {
             return;
         }
         let durable = self.shared.journal.change();
         durable.days.last = today;
         if today > last {
-            durable.days.seen = seen.saturating_add(1);
+            durable.days.seen = days_seen.saturating_add(1);
             events::forget_old(durable);
         }
     }
@@ -974,45 +1025,45 @@ impl Agent {
 
 impl StoreRetry {
     fn wake(&self) -> Option<Wake> {
-        let failures = self.row.failures();
+        let failures = self.backoff.failures();
         self.at.map(|at| Wake {
             at,
             why: WakeReason::StoreRetry { failures },
         })
     }
 
-    fn fail(&mut self, shared: &Shared, failure: StoreFailure) -> Note {
-        let wait_ms = self.row.fail(&shared.facts.limits, &mut self.jitter);
+    fn fail(&mut self, shared: &Shared, failure: StoreFailure) -> LogEvent {
+        let wait_ms = self.backoff.fail(&shared.facts.limits, &mut self.jitter);
         self.at = Some(shared.now.monotonic.plus_ms(wait_ms));
         self.message = Some(failure.message.clone());
-        Note::StoreFailed {
+        LogEvent::StoreFailed {
             message: failure.message,
-            failures: self.row.failures(),
+            failures: self.backoff.failures(),
             wait_ms,
         }
     }
 
-    /// Whether this ends a row of failures.
+    /// Resets the backoff and returns whether the previous write had failed.
     fn succeed(&mut self) -> bool {
-        self.row.succeed();
+        self.backoff.succeed();
         self.at = None;
         self.message.take().is_some()
     }
 }
 
-/// What others may know of an agent.
+/// Accessors.
 impl Agent {
-    /// What it keeps, as it is known to be on disk.
+    /// The state that is known to be on disk.
     pub fn on_disk(&self) -> &Durable {
         self.shared.journal.on_disk()
     }
 
-    /// Whether it sends nothing any more in this life of the program.
+    /// Whether the agent has stopped sending requests for the rest of this process.
     pub fn is_idle(&self) -> bool {
-        self.pace.is_shut()
+        self.pacer.is_closed()
     }
 
-    /// The portal's time minus the node's raw clock, in milliseconds, as it was learnt (ANS-5).
+    /// The portal's time minus the node's uncorrected clock, in milliseconds (ANS-5).
     pub fn clock_offset_ms(&self) -> i64 {
         self.shared.clock_offset_ms
     }
@@ -1074,7 +1125,7 @@ mod tests {
         Agent::boot(Arc::new(durable), facts, Seed(1), NOW)
     }
 
-    fn seen() -> Observation {
+    fn observation() -> Observation {
         Observation {
             boot: BootReport {
                 image_sha256: protocol::hash::Sha256Hex::of(b"image"),
@@ -1090,7 +1141,7 @@ mod tests {
         }
     }
 
-    /// The next sync, when it is due: the report that goes out.
+    /// Advances to the next sync and returns its report.
     fn sync(agent: &mut Agent) -> (Ticket, Arc<SyncReport>, Now) {
         while agent.poll_action().is_some() {}
         let wake = agent.poll_wake().expect("a sync is due");
@@ -1101,7 +1152,9 @@ mod tests {
         agent.handle(Input::Tick, now);
         loop {
             match agent.poll_action().expect("a sync is due") {
-                Action::Observe(ticket) => agent.handle(Input::Observed(ticket, seen()), now),
+                Action::Observe(ticket) => {
+                    agent.handle(Input::Observed(ticket, observation()), now)
+                }
                 Action::Call(
                     ticket,
                     Call {
@@ -1114,54 +1167,54 @@ mod tests {
         }
     }
 
-    fn answer(agent: &mut Agent, ticket: Ticket, now: Now) {
-        let answer = SyncResponse {
+    fn respond(agent: &mut Agent, ticket: Ticket, now: Now) {
+        let response = SyncResponse {
             portal_time: now.wall.corrected(0),
             desired: None,
             operation: None,
         };
-        let reply = Reply::Done(ResponseBody::Sync(Arc::new(answer)));
+        let reply = Reply::Done(ResponseBody::Sync(Arc::new(response)));
         agent.handle(Input::Reply(ticket, Ok(reply)), now);
         while agent.poll_action().is_some() {}
     }
 
     #[test]
-    fn between_two_syncs_nothing_of_the_report_is_kept() {
+    fn report_is_freed_between_syncs() {
         let mut agent = agent();
         for cycle in 1..=3 {
             let (ticket, report, now) = sync(&mut agent);
             assert_eq!(report.sequence, cycle);
-            answer(&mut agent, ticket, now);
+            respond(&mut agent, ticket, now);
             assert_eq!(Arc::strong_count(&report), 1);
         }
-        assert_eq!(agent.shared.notes.capacity(), 0);
+        assert_eq!(agent.shared.log_events.capacity(), 0);
     }
 
-    /// An allocation that is counted by `Arc`.
-    const COUNTERS: usize = 2 * size_of::<usize>();
+    /// The size of an `Arc`'s reference counts.
+    const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
 
     fn text(text: &str) -> usize {
-        COUNTERS + text.len().next_multiple_of(size_of::<usize>())
+        ARC_HEADER_BYTES + text.len().next_multiple_of(size_of::<usize>())
     }
 
     #[test]
-    fn an_agent_costs_at_most_2_kib_beside_the_document_and_the_manifest() {
+    fn agent_uses_at_most_2_kib_excluding_document_and_manifest() {
         let mut agent = agent();
         let (_, report, _) = sync(&mut agent);
         assert!(
             agent.shared.journal.is_settled(),
-            "one record, in memory and on disk"
+            "the in-memory and on-disk states share one allocation"
         );
         let config = &agent.shared.facts.config;
         let identity = agent.shared.journal.identity.as_ref().unwrap();
         let bytes = size_of::<Agent>()
-            + COUNTERS
+            + ARC_HEADER_BYTES
             + size_of::<Durable>()
-            + COUNTERS
-            + size_of::<TakenDocument>()
-            + COUNTERS
+            + ARC_HEADER_BYTES
+            + size_of::<AcceptedDocument>()
+            + ARC_HEADER_BYTES
             + size_of::<SyncReport>()
-            + size_of::<CallOut>()
+            + size_of::<PendingCall>()
             + "1234567".len().next_multiple_of(size_of::<usize>())
             + text(identity.agent_id.as_str())
             + text(config.cluster_id.as_str())

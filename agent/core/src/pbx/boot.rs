@@ -1,6 +1,7 @@
-//! What an upgrade knows of a node: the image it goes to, the slots it boots from, how it is before and after (OP-5, OP-6).
+//! The data that an upgrade works with: the target image, the boot entries, and the node's state
+//! before and after (OP-5, OP-6).
 //!
-//! Only facts; what follows from them is `steps::upgrade`'s.
+//! The decisions are in `steps::upgrade`.
 
 use std::fmt;
 
@@ -14,21 +15,20 @@ pub const UNKNOWN_ENTRY: &str = "unknown";
 /// An image of a release whose manifest was verified.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Image {
-    /// The boot entry that it becomes.
+    /// The boot entry that the image is installed as.
     pub entry: EntryName,
-    /// Where it is.
     pub url: String,
     /// The hash of the download.
     pub sha256: Sha256Hex,
-    /// Its size in bytes.
+    /// The size of the download in bytes.
     pub size: u64,
-    /// The hash that a node that booted it reports (ENR-3).
+    /// The hash that a node reports after booting the image (ENR-3).
     pub image_sha256: Sha256Hex,
-    /// The k3s in it.
+    /// The k3s version in the image.
     pub k3s_version: String,
 }
 
-/// The kernel's ID of one boot: another one after each.
+/// The kernel's boot ID, which changes with each boot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct BootId(pub String);
@@ -39,31 +39,32 @@ impl fmt::Display for BootId {
     }
 }
 
-/// Which boot this is, and of what.
+/// The current boot and its entry.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Booted {
-    /// This boot.
     pub boot_id: BootId,
     /// The entry that was selected.
     pub entry: EntryName,
 }
 
-/// How a node is before an upgrade.
+/// The node's state before an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NodeFacts {
-    /// What runs.
+    /// The current boot.
     pub booted: Booted,
-    /// What boots next: another entry than the one that runs while an earlier upgrade was neither kept nor gone back from.
+    /// The entry that boots next. It differs from the running entry while an earlier upgrade is
+    /// neither committed nor rolled back.
     pub default_entry: EntryName,
-    /// The k3s that runs.
+    /// The running k3s version.
     pub k3s_version: String,
-    /// Whether an EFI variable that is written is read back.
+    /// Whether a written EFI variable can be read back.
     pub variables_persist: bool,
-    /// Whether the boot loader knows an entry for one boot only.
+    /// Whether the boot loader supports one-shot entries.
     pub knows_one_shot: bool,
-    /// What is free on the boot partition, in bytes, once all but the entry that runs and the one before are gone.
+    /// The free bytes on the boot partition once all entries except the running and the previous
+    /// one are removed.
     pub boot_bytes_free: u64,
-    /// Jobs of Helm that are under way: a reboot would leave their releases pending.
+    /// Helm jobs in progress. A reboot would leave their releases pending.
     pub helm_jobs: Vec<String>,
     /// Whether the node is Ready.
     pub node_ready: bool,
@@ -74,26 +75,26 @@ pub struct NodeFacts {
 /// A Deployment in `kube-system`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Rollout {
-    /// Its name.
     pub name: String,
-    /// Its last generation is observed, and all replicas of it are updated and available.
+    /// The latest generation has been observed, and all of its replicas are updated and available.
     pub available: bool,
-    /// The containers of its pods were started in this boot: right after a fast one, the status is from before.
+    /// The pods' containers were started in this boot. Right after a fast reboot, the status is
+    /// still from the previous one.
     pub of_this_boot: bool,
 }
 
-/// How a node is after a boot.
+/// The node's health after a reboot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Health {
-    /// What runs.
+    /// The current boot.
     pub booted: Booted,
-    /// Whether the API says that it is ready.
+    /// Whether the Kubernetes API reports that it is ready.
     pub api_ready: bool,
     /// Whether the Node is Ready.
     pub node_ready: bool,
-    /// The boot that the Node says it is of.
+    /// The boot ID in the Node's status.
     pub node_boot_id: Option<BootId>,
-    /// The version that its kubelet says it has.
+    /// The version that the kubelet reports.
     pub kubelet_version: Option<String>,
     /// Whether etcd is healthy.
     pub etcd_healthy: bool,

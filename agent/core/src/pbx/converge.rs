@@ -1,9 +1,9 @@
-//! The converge lane: putting the taken document into force (SYNC-2, SYNC-3, SYNC-5, SYNC-6).
+//! Applies the accepted document to the node and the cluster (SYNC-2, SYNC-3, SYNC-5, SYNC-6).
 //!
-//! A plan ([`next_step`]) that is made again from what the node shows, so a crash, a new document or a failed task are all
-//! the same case. Whether a document counts at all is the affair of [`document`](super::document), what is done about the
-//! add-ons behind the Secrets that of [`addon`](super::addon), and about the agent's own update, which comes before all, that of
-//! [`update`](super::update).
+//! The plan ([`next_step`]) is recomputed from the node's observed state, so a crash, a new
+//! document and a failed task are handled alike. [`document`](super::document) decides whether a
+//! document is accepted, [`addon`](super::addon) reconciles add-ons after the Secrets, and
+//! [`update`](super::update) performs the self-update, which comes first.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,73 +12,73 @@ use protocol::mutant;
 use protocol::pbx::sync::{AddonReport, DesiredState, DocumentResult, IngressMode};
 use protocol::time::Timestamp;
 
-use super::addon::Addons;
-use super::document::Document;
-use super::durable::TakenDocument;
-use super::lead::Leadership;
+use super::addon::AddonReconciler;
+use super::document::DocumentIntake;
+use super::durable::AcceptedDocument;
+use super::leadership::Leadership;
 use super::shared::{Conditions, Shared};
-use super::task::{DocumentStep, Done, DropIns, Secrets, Task};
+use super::task::{DocumentStep, DropIns, Secrets, Task, TaskOutput};
 use super::window::Window;
 use super::{cron, k3s};
 use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
+use crate::log_event::LogEvent;
 use crate::machine::{TaskFailure, Wake, WakeReason};
-use crate::note::Note;
-use crate::seed::{Chance, Purpose, Seed};
+use crate::seed::{Purpose, Seed, SeededRng};
 use crate::time::Monotonic;
 
-/// How far the taken document is in force; what must outlive a crash is
+/// The sub-state machine that applies the accepted document. Its persisted state is
 /// [`Durable::in_force`](super::durable::Durable::in_force).
 #[derive(Debug)]
-pub(super) struct Converge {
-    /// Why nothing may be done for the taken document, if its manifest, which was believed when it was taken, is not believed
-    /// by this program: the keys built into it are others (SYNC-4, UPD-4).
-    disbelief: Option<Box<str>>,
-    /// None while nothing is to be done for the taken document.
-    force: Option<Force>,
-    /// The taken document as it was read, from its first task until it is in force: what was read is as large as the rest of
-    /// an agent.
+pub(super) struct Converger {
+    /// Set if the stored manifest does not verify with this binary's release keys, for example
+    /// after a self-update. Blocks convergence (SYNC-4, UPD-4).
+    manifest_error: Option<Box<str>>,
+    /// `None` while there is nothing to apply.
+    progress: Option<ApplyProgress>,
+    /// The parsed document, cached only from the first task until the document is applied, because
+    /// it is as large as the rest of the agent.
     desired: Option<Arc<DesiredState>>,
-    /// None before there were any, and while another leads, who knows how they are (SYNC-6).
-    addons: Option<Box<Addons>>,
-    /// Whether the cluster was asked for add-ons since this agent leads: its record says nothing of those that another agent
-    /// has applied, or that it had in a record that was lost (ADD-5).
-    knows_cluster: bool,
-    /// Whether the report says how the document in force stands.
-    has_told: bool,
-    /// A drop-in that waits for the window.
-    waiting: Option<Box<Waiting>>,
-    /// When the cluster's configuration is to be applied again (SYNC-3).
+    /// `None` until there are add-ons, and while another agent is the leader and tracks their state
+    /// (SYNC-6).
+    addons: Option<Box<AddonReconciler>>,
+    /// Whether the cluster was scanned for add-ons since this agent became the leader. The local
+    /// records lack add-ons that another agent applied, or whose records were lost (ADD-5).
+    has_scanned_cluster: bool,
+    /// Whether the report contains the current status of the applied document.
+    status_reported: bool,
+    pending_restart: Option<Box<PendingRestart>>,
+    /// When the cluster's configuration is next reapplied (SYNC-3).
     reapply_at: Monotonic,
     retry: Backoff,
     retry_at: Option<Monotonic>,
-    retry_jitter: Chance,
+    retry_jitter: SeededRng,
 }
 
-/// How far a taken document is in force.
+/// The progress of applying a document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Force {
-    /// The last step that is done.
-    done: Option<DocumentStep>,
+struct ApplyProgress {
+    /// The last completed step.
+    last_step: Option<DocumentStep>,
 }
 
-/// A drop-in that waits for k3s's restart inside the maintenance window (SYNC-5).
+/// A k3s restart that a drop-in needs, waiting for the maintenance window (SYNC-5).
 #[derive(Debug)]
-struct Waiting {
+struct PendingRestart {
     window: Window,
-    /// A time in which the window is known to be closed, up to its next opening: fleets wait for days, and calendars are
-    /// dear.
+    /// A cached period in which the window is closed, up to its next opening. Whole fleets wait for
+    /// days, and calendar arithmetic is expensive.
     closed: Range<Timestamp>,
     /// The restart had to wait for another server. It is tried again in the next cycle.
     is_deferred: bool,
 }
 
-impl Waiting {
+impl PendingRestart {
     fn is_open(&self, time: Timestamp) -> bool {
         !self.closed.contains(&time) && self.window.is_open(time)
     }
 
-    fn look(&mut self, time: Timestamp) {
+    fn update_closed_period(&mut self, time: Timestamp) {
         if !self.closed.contains(&time) && !self.window.is_open(time) {
             let opens = self.window.opens_after(time);
             self.closed = time..opens.unwrap_or(Timestamp::MAX);
@@ -86,69 +86,69 @@ impl Waiting {
     }
 }
 
-/// What is next in putting a document into force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
-    Do(DocumentStep),
-    /// Nothing before the Kubernetes API is up (FAIL-2).
+enum NextStep {
+    Run(DocumentStep),
+    /// Wait until the Kubernetes API is up (FAIL-2).
     WaitForApi,
-    /// Nothing before it is known who leads.
+    /// Wait until the leader is known.
     WaitForLease,
-    /// Nothing before the agent's own update.
+    /// Wait for the self-update.
     WaitForUpdate,
     Finished,
 }
 
-/// The plan (SYNC-2, SYNC-6): behind the agent's own update the host's configuration, with the restart that it needs if that
-/// may be now; then the cluster's, which is the leader's alone.
+/// Selects the next step (SYNC-2, SYNC-6). The order is the self-update, the host's configuration,
+/// the k3s restart if it is allowed now, and then the cluster's configuration, which only the
+/// leader applies.
 fn next_step(
-    force: Option<Force>,
+    progress: Option<ApplyProgress>,
     may_restart: bool,
     conditions: Conditions,
     leadership: Leadership,
     update_comes_first: bool,
-) -> Next {
-    let Some(Force { done }) = force else {
+) -> NextStep {
+    let Some(ApplyProgress { last_step }) = progress else {
         return if may_restart {
-            Next::Do(DocumentStep::RestartK3s)
+            NextStep::Run(DocumentStep::RestartK3s)
         } else {
-            Next::Finished
+            NextStep::Finished
         };
     };
-    match done {
-        None if update_comes_first => Next::WaitForUpdate,
-        None => Next::Do(DocumentStep::WriteDropIns),
-        Some(DocumentStep::WriteDropIns) => Next::Do(DocumentStep::LetGoOfManifests),
-        Some(_) if may_restart => Next::Do(DocumentStep::RestartK3s),
-        Some(DocumentStep::Addons) => Next::Finished,
-        Some(_) if !conditions.api_is_up => Next::WaitForApi,
-        Some(done) => match (leadership, done) {
-            (Leadership::Unknown, _) => Next::WaitForLease,
-            (Leadership::Follows, _) => Next::Finished,
-            (Leadership::Leads, DocumentStep::WriteSecrets) => Next::Do(DocumentStep::Addons),
-            (Leadership::Leads, _) => Next::Do(DocumentStep::WriteSecrets),
+    match last_step {
+        None if update_comes_first => NextStep::WaitForUpdate,
+        None => NextStep::Run(DocumentStep::WriteDropIns),
+        Some(DocumentStep::WriteDropIns) => NextStep::Run(DocumentStep::LetGoOfManifests),
+        Some(_) if may_restart => NextStep::Run(DocumentStep::RestartK3s),
+        Some(DocumentStep::Addons) => NextStep::Finished,
+        Some(_) if !conditions.api_is_up => NextStep::WaitForApi,
+        Some(last_step) => match (leadership, last_step) {
+            (Leadership::Unknown, _) => NextStep::WaitForLease,
+            (Leadership::Follower, _) => NextStep::Finished,
+            (Leadership::Leader, DocumentStep::WriteSecrets) => NextStep::Run(DocumentStep::Addons),
+            (Leadership::Leader, _) => NextStep::Run(DocumentStep::WriteSecrets),
         },
     }
 }
 
-impl Converge {
+impl Converger {
     pub(super) fn boot(seed: Seed, shared: &Shared) -> Self {
-        let taken = shared.journal.document.as_deref();
+        let accepted = shared.journal.document.as_deref();
         let keys = &shared.facts.release_keys;
-        let believed = taken.map(|taken| keys.verify(&taken.manifest, &taken.release));
-        let disbelief = believed.and_then(Result::err);
+        let verified = accepted.map(|accepted| keys.verify(&accepted.manifest, &accepted.release));
+        let manifest_error = verified.and_then(Result::err);
         Self {
-            disbelief: disbelief.map(|why| why.to_string().into()),
-            force: if shared.journal.in_force {
+            manifest_error: manifest_error.map(|error| error.to_string().into()),
+            progress: if shared.journal.in_force {
                 None
             } else {
-                Some(Force { done: None })
+                Some(ApplyProgress { last_step: None })
             },
             desired: None,
             addons: None,
-            knows_cluster: false,
-            has_told: false,
-            waiting: None,
+            has_scanned_cluster: false,
+            status_reported: false,
+            pending_restart: None,
             reapply_at: shared.now.monotonic,
             retry: Backoff::default(),
             retry_at: None,
@@ -156,60 +156,62 @@ impl Converge {
         }
     }
 
-    /// Another document was taken: all of it is to be done.
+    /// Starts over, because a new document was accepted.
     pub(super) fn begin(&mut self) {
-        self.disbelief = None;
+        self.manifest_error = None;
         self.retry_at = None;
-        self.force = Some(Force { done: None });
+        self.progress = Some(ApplyProgress { last_step: None });
         self.desired = None;
-        self.waiting = None;
+        self.pending_restart = None;
         if let Some(addons) = &mut self.addons {
-            addons.begin();
+            addons.reset();
         }
     }
 
-    /// A cycle begins: the node was looked at. Who does not lead knows nothing of the add-ons and will write everything as
-    /// soon as it does, be it after a restart of k3s or a restore; and while an add-on waits for something, the cluster's
-    /// configuration is applied at every cycle (ADD-12).
-    pub(super) fn cycle_begins(&mut self, shared: &Shared) {
-        if let Some(waiting) = &mut self.waiting {
-            waiting.is_deferred = false;
+    /// Starts a cycle after the node was observed. An agent that cannot change the cluster, for
+    /// example during a k3s restart or a restore, discards its add-on state and reapplies
+    /// everything as soon as it can. While an add-on is pending, the cluster's configuration is
+    /// applied in every cycle (ADD-12).
+    pub(super) fn begin_cycle(&mut self, shared: &Shared) {
+        if let Some(pending_restart) = &mut self.pending_restart {
+            pending_restart.is_deferred = false;
         }
         let may_change = shared.may_change_cluster();
         if !may_change {
             self.addons = None;
-            self.knows_cluster = false;
+            self.has_scanned_cluster = false;
         }
-        let wants_it = (self.addons.as_deref()).is_some_and(Addons::wants_every_cycle);
-        if !may_change || wants_it {
+        let addons_pending =
+            (self.addons.as_deref()).is_some_and(AddonReconciler::wants_every_cycle);
+        if !may_change || addons_pending {
             self.reapply_at = shared.now.monotonic;
         }
     }
 
-    /// What a report says of the add-ons.
+    /// The add-on states for a report.
     pub(super) fn addon_reports(&self) -> Arc<[AddonReport]> {
-        (self.addons.as_deref()).map_or_else(Arc::default, Addons::reports)
+        (self.addons.as_deref()).map_or_else(Arc::default, AddonReconciler::reports)
     }
 
-    /// Whether the taken document may be put into force by this program.
-    pub(super) fn believes(&self) -> bool {
-        self.disbelief.is_none()
+    /// Whether this binary trusts the document's manifest and may therefore apply it.
+    pub(super) fn is_manifest_trusted(&self) -> bool {
+        self.manifest_error.is_none()
     }
 
-    /// Whether nothing is to be done for the taken document.
-    pub(super) fn is_through(&self) -> bool {
-        self.force.is_none()
+    /// Whether there is nothing left to apply.
+    pub(super) fn is_finished(&self) -> bool {
+        self.progress.is_none()
     }
 
-    /// The report has spoken of another document: it is to say again how the one in force stands.
-    pub(super) fn tell_anew(&mut self) {
-        self.has_told = false;
+    /// Reports the applied document's status again, after a report about a different document.
+    pub(super) fn invalidate_status(&mut self) {
+        self.status_reported = false;
     }
 
-    /// When the host is to be touched again without any other cause.
+    /// The time of the next retry, restart or reapply.
     pub(super) fn wake(&self, shared: &Shared) -> Option<Wake> {
-        let conditions = shared.conditions.filter(|_| self.believes())?;
-        let waits_for_retry = matches!(self.next_step(shared, conditions), Next::Do(_));
+        let conditions = shared.conditions.filter(|_| self.is_manifest_trusted())?;
+        let waits_for_retry = matches!(self.next_step(shared, conditions), NextStep::Run(_));
         let retry = self.retry_at.filter(|_| waits_for_retry).map(|at| {
             let failures = self.retry.failures();
             Wake {
@@ -217,7 +219,7 @@ impl Converge {
                 why: WakeReason::TaskRetry { failures },
             }
         });
-        let reapplies = self.force.is_none()
+        let reapplies = self.progress.is_none()
             && shared.journal.document.is_some()
             && shared.may_change_cluster();
         let reapply = reapplies.then_some(Wake {
@@ -227,11 +229,12 @@ impl Converge {
         Wake::first_of([retry, self.wake_at_window(shared), reapply])
     }
 
-    /// When the window opens that a restart of k3s waits for; it is looked at again then, by what the portal's time is known
-    /// to be by then.
+    /// When the window opens for a pending k3s restart. The window is checked again then, with the
+    /// latest portal time.
     fn wake_at_window(&self, shared: &Shared) -> Option<Wake> {
-        let (waiting, time) = (self.waiting.as_deref()?, shared.portal_time()?);
-        let opens = Some(waiting.closed.end).filter(|_| waiting.closed.contains(&time))?;
+        let (pending_restart, time) = (self.pending_restart.as_deref()?, shared.portal_time()?);
+        let opens =
+            Some(pending_restart.closed.end).filter(|_| pending_restart.closed.contains(&time))?;
         let wait_ms = opens.unix_ms().saturating_sub(time.unix_ms());
         Some(Wake {
             at: shared.now.monotonic.plus_ms(wait_ms.max(0).unsigned_abs()),
@@ -239,10 +242,10 @@ impl Converge {
         })
     }
 
-    fn next_step(&self, shared: &Shared, conditions: Conditions) -> Next {
+    fn next_step(&self, shared: &Shared, conditions: Conditions) -> NextStep {
         let may_restart = self.may_restart(shared);
         next_step(
-            self.force,
+            self.progress,
             may_restart,
             conditions,
             shared.leadership,
@@ -250,114 +253,152 @@ impl Converge {
         )
     }
 
-    /// Whether k3s may be restarted now: inside the window by the portal's time, which must be known, and while no operation
-    /// runs (SYNC-5).
+    /// Whether k3s may be restarted now: the portal's time must be known and inside the window, and
+    /// no operation may be running (SYNC-5).
     fn may_restart(&self, shared: &Shared) -> bool {
-        let (Some(waiting), Some(time)) = (self.waiting.as_deref(), shared.portal_time()) else {
+        let (Some(pending_restart), Some(time)) =
+            (self.pending_restart.as_deref(), shared.portal_time())
+        else {
             return false;
         };
         let is_idle = shared.journal.operation.is_none();
         is_idle
-            && !waiting.is_deferred
-            && (waiting.is_open(time) || mutant!("restarts-k3s-at-any-time"))
+            && !pending_restart.is_deferred
+            && (pending_restart.is_open(time) || mutant!("restarts-k3s-at-any-time"))
     }
 
-    /// Looks what is to be done, from what the node shows: every 10 minutes the cluster's configuration is applied again
-    /// even without a change (SYNC-3), and what waited for the API goes on once it is up.
-    pub(super) fn plan(&mut self, shared: &mut Shared, document: &mut Document) {
+    /// Updates the plan from the observed state. The cluster's configuration is reapplied every 10
+    /// minutes even without a change (SYNC-3), and steps that waited for the API continue once it
+    /// is up.
+    pub(super) fn plan(&mut self, shared: &mut Shared, document: &mut DocumentIntake) {
         self.retry_at = self.retry_at.filter(|at| *at > shared.now.monotonic);
-        if self.force.is_none()
-            && !self.has_told
-            && self.believes()
-            && let Some(taken) = shared.journal.document.clone()
+        if self.progress.is_none()
+            && !self.status_reported
+            && self.is_manifest_trusted()
+            && let Some(accepted) = shared.journal.document.clone()
         {
-            self.tell(shared, document, &taken);
+            self.report_status(shared, document, &accepted);
         }
         let Some(conditions) = shared.conditions else {
             return;
         };
-        if let Some(why) = &self.disbelief
-            && let Some(taken) = shared.journal.document.clone()
+        if let Some(error) = &self.manifest_error
+            && let Some(accepted) = shared.journal.document.clone()
         {
-            let why = Some(why.to_string());
-            document.stand_in_force(shared, &taken, DocumentResult::ManifestRejected, why);
+            let message = Some(error.to_string());
+            document.set_accepted_status(
+                shared,
+                &accepted,
+                DocumentResult::ManifestRejected,
+                message,
+            );
             return;
         }
         let is_due = self.reapply_at <= shared.now.monotonic && shared.may_change_cluster();
-        if self.force.is_none() && is_due && shared.journal.document.is_some() {
-            self.force = Some(Force {
-                done: Some(DocumentStep::LetGoOfManifests),
+        if self.progress.is_none() && is_due && shared.journal.document.is_some() {
+            self.progress = Some(ApplyProgress {
+                last_step: Some(DocumentStep::LetGoOfManifests),
             });
         }
-        let Some(taken) = &shared.journal.document else {
+        let Some(accepted) = &shared.journal.document else {
             return;
         };
-        self.look_for_window(shared, conditions, taken);
-        while let Next::Do(step) = self.next_step(shared, conditions)
-            && self.has_nothing_for(step, shared, taken)
+        self.track_pending_restart(shared, conditions, accepted);
+        while let NextStep::Run(step) = self.next_step(shared, conditions)
+            && self.can_skip(step, shared, accepted)
         {
-            self.force = Some(Force { done: Some(step) });
+            self.progress = Some(ApplyProgress {
+                last_step: Some(step),
+            });
         }
-        let Some(force) = self.force else { return };
-        let taken = Arc::clone(taken);
+        let Some(progress) = self.progress else {
+            return;
+        };
+        let accepted = Arc::clone(accepted);
         match self.next_step(shared, conditions) {
-            Next::Do(_) => {}
-            Next::WaitForApi => {
-                let why = "the Kubernetes API is down; Secrets and add-ons wait for it".to_owned();
-                document.stand_in_force(shared, &taken, DocumentResult::Pending, Some(why));
+            NextStep::Run(_) => {}
+            NextStep::WaitForApi => {
+                let message =
+                    "the Kubernetes API is down; Secrets and add-ons wait for it".to_owned();
+                document.set_accepted_status(
+                    shared,
+                    &accepted,
+                    DocumentResult::Pending,
+                    Some(message),
+                );
             }
-            Next::WaitForLease => {
-                let why = "Secrets and add-ons are waiting for leader election".to_owned();
-                document.stand_in_force(shared, &taken, DocumentResult::Pending, Some(why));
+            NextStep::WaitForLease => {
+                let message = "Secrets and add-ons are waiting for leader election".to_owned();
+                document.set_accepted_status(
+                    shared,
+                    &accepted,
+                    DocumentResult::Pending,
+                    Some(message),
+                );
             }
-            Next::WaitForUpdate => {
-                let why = "waiting for the agent's update".to_owned();
-                document.stand_in_force(shared, &taken, DocumentResult::Pending, Some(why));
+            NextStep::WaitForUpdate => {
+                let message = "waiting for the agent's update".to_owned();
+                document.set_accepted_status(
+                    shared,
+                    &accepted,
+                    DocumentResult::Pending,
+                    Some(message),
+                );
             }
-            Next::Finished => self.finish(shared, document, &taken, force),
+            NextStep::Finished => self.finish(shared, document, &accepted, progress),
         }
     }
 
-    /// While a drop-in waits for a restart, its window is kept as it was read. One that means nothing never opens.
-    fn look_for_window(&mut self, shared: &Shared, conditions: Conditions, taken: &TakenDocument) {
+    /// Caches the parsed window while a restart is pending. An invalid window never opens.
+    fn track_pending_restart(
+        &mut self,
+        shared: &Shared,
+        conditions: Conditions,
+        accepted: &AcceptedDocument,
+    ) {
         if !conditions.restart_pending {
-            self.waiting = None;
+            self.pending_restart = None;
             return;
         }
-        if self.waiting.is_none()
-            && let Some(desired) = self.read(taken)
+        if self.pending_restart.is_none()
+            && let Some(desired) = self.desired_state(accepted)
         {
             let window = Window::read(&desired.maintenance_window);
-            self.waiting = Some(Box::new(Waiting {
+            self.pending_restart = Some(Box::new(PendingRestart {
                 window: window.unwrap_or_else(|_| Window::never()),
                 closed: Timestamp::MIN..Timestamp::MIN,
                 is_deferred: false,
             }));
-            if self.force.is_none() {
+            if self.progress.is_none() {
                 self.desired = None;
             }
         }
-        if let (Some(waiting), Some(time)) = (self.waiting.as_deref_mut(), shared.portal_time()) {
-            waiting.look(time);
+        if let (Some(pending_restart), Some(time)) =
+            (self.pending_restart.as_deref_mut(), shared.portal_time())
+        {
+            pending_restart.update_closed_period(time);
         }
     }
 
-    /// Whether a step has nothing to do: there are no add-ons, neither in the document nor among what was applied once.
-    fn has_nothing_for(
+    /// Whether a step can be skipped because neither the document nor the records contain any
+    /// add-on.
+    fn can_skip(
         &mut self,
         step: DocumentStep,
         shared: &Shared,
-        taken: &TakenDocument,
+        accepted: &AcceptedDocument,
     ) -> bool {
-        let knows_cluster = self.knows_cluster;
-        let mut has_none = || (self.read(taken)).is_some_and(|desired| desired.addons.is_empty());
+        let has_scanned_cluster = self.has_scanned_cluster;
+        let mut has_none =
+            || (self.desired_state(accepted)).is_some_and(|desired| desired.addons.is_empty());
         match step {
             DocumentStep::WriteDropIns | DocumentStep::RestartK3s | DocumentStep::WriteSecrets => {
                 false
             }
             DocumentStep::LetGoOfManifests => has_none(),
             DocumentStep::Addons => {
-                let has_none = knows_cluster && shared.journal.addons.is_empty() && has_none();
+                let has_none =
+                    has_scanned_cluster && shared.journal.addons.is_empty() && has_none();
                 if has_none {
                     self.addons = None;
                 }
@@ -366,129 +407,138 @@ impl Converge {
         }
     }
 
-    /// The cluster's data may be others than before, and its configuration with them: after a restore, or whatever else an
-    /// operation has waited for the API for.
-    pub(super) fn cluster_came_up(&mut self, shared: &Shared) {
+    /// Schedules a full reapply after an operation has waited for the API. The cluster's data may
+    /// have changed, for example in a restore.
+    pub(super) fn handle_api_recovery(&mut self, shared: &Shared) {
         if let Some(addons) = &mut self.addons {
-            addons.look_anew();
+            addons.invalidate();
         }
-        self.knows_cluster = false;
+        self.has_scanned_cluster = false;
         self.reapply_at = shared.now.monotonic;
     }
 
-    fn read(&mut self, taken: &TakenDocument) -> Option<&DesiredState> {
-        read(&mut self.desired, taken)
+    fn desired_state(&mut self, accepted: &AcceptedDocument) -> Option<&DesiredState> {
+        parse_cached(&mut self.desired, accepted)
     }
 
-    /// The host's task that is next, if the document is on disk and nothing is waited for.
+    /// The next host task, if the document is on disk and no wait is in progress.
     pub(super) fn task(
         &mut self,
         shared: &Shared,
-    ) -> Option<(Arc<TakenDocument>, DocumentStep, Recorded<Task>)> {
-        if self.retry_at.is_some() || !self.believes() {
+    ) -> Option<(Arc<AcceptedDocument>, DocumentStep, Recorded<Task>)> {
+        if self.retry_at.is_some() || !self.is_manifest_trusted() {
             return None;
         }
-        let Next::Do(step) = self.next_step(shared, shared.conditions?) else {
+        let NextStep::Run(step) = self.next_step(shared, shared.conditions?) else {
             return None;
         };
-        let taken = shared.journal.on_disk().document.clone()?;
+        let accepted = shared.journal.on_disk().document.clone()?;
         if !shared
             .journal
             .document
             .as_ref()
-            .is_some_and(|wanted| Arc::ptr_eq(wanted, &taken))
+            .is_some_and(|latest| Arc::ptr_eq(latest, &accepted))
         {
             return None;
         }
         let task = match step {
             DocumentStep::WriteDropIns => {
-                Task::WriteDropIns(DropIns::from(&self.read(&taken)?.host))
+                Task::WriteDropIns(DropIns::from(&self.desired_state(&accepted)?.host))
             }
             DocumentStep::LetGoOfManifests => {
-                let addons = self.read(&taken)?.addons.iter();
+                let addons = self.desired_state(&accepted)?.addons.iter();
                 Task::LetGoOfManifests(addons.map(|addon| addon.name.clone()).collect())
             }
             DocumentStep::RestartK3s => Task::RestartK3s,
             DocumentStep::WriteSecrets => {
-                let secrets = self.read(&taken)?.secrets.clone();
+                let secrets = self.desired_state(&accepted)?.secrets.clone();
                 Task::WriteSecrets(Secrets::Document(Box::new(secrets)))
             }
-            // What will be applied is on disk by name before it is.
+            // Object names must be on disk before the objects are applied.
             DocumentStep::Addons if !shared.journal.is_settled() => return None,
             DocumentStep::Addons => self.addons.get_or_insert_default().task(shared),
         };
         let work = Work::Document {
-            generation: taken.generation,
+            generation: accepted.generation,
             step,
         };
         let record = StepRecord {
             work,
             attempt: self.retry.failures() + 1,
         };
-        Some((taken, step, shared.journal.recorded(record, task)?))
+        Some((accepted, step, shared.journal.recorded(record, task)?))
     }
 
-    /// A task has ended: the next step, or the same one after a wait.
-    pub(super) fn performed(
+    /// Handles a task's result by advancing to the next step or scheduling a retry.
+    pub(super) fn handle_result(
         &mut self,
         shared: &mut Shared,
-        document: &mut Document,
-        taken: &Arc<TakenDocument>,
+        document: &mut DocumentIntake,
+        accepted: &Arc<AcceptedDocument>,
         step: DocumentStep,
-        result: Result<Done, TaskFailure>,
+        result: Result<TaskOutput, TaskFailure>,
     ) {
         if !shared
             .journal
             .document
             .as_ref()
-            .is_some_and(|wanted| Arc::ptr_eq(wanted, taken))
+            .is_some_and(|latest| Arc::ptr_eq(latest, accepted))
         {
             return;
         }
         if let Err(failure) = &result {
-            let (generation, message) = (taken.generation, failure.message.clone());
+            let (generation, message) = (accepted.generation, failure.message.clone());
             let work = Work::Document { generation, step };
-            shared.note(Note::TaskFailed { work, message });
+            shared.log(LogEvent::TaskFailed { work, message });
         }
-        if let (Ok(Done::DropIns { restart_pending }), Some(seen)) =
+        if let (Ok(TaskOutput::DropIns { restart_pending }), Some(conditions)) =
             (&result, &mut shared.conditions)
         {
-            seen.restart_pending = *restart_pending;
+            conditions.restart_pending = *restart_pending;
         }
-        if result == Ok(Done::RestartDeferred) {
-            if let Some(waiting) = &mut self.waiting {
-                waiting.is_deferred = true;
+        if result == Ok(TaskOutput::RestartDeferred) {
+            if let Some(pending_restart) = &mut self.pending_restart {
+                pending_restart.is_deferred = true;
             }
             return;
         }
-        let is_over = match step {
+        let is_complete = match step {
             DocumentStep::WriteDropIns
             | DocumentStep::LetGoOfManifests
             | DocumentStep::RestartK3s
             | DocumentStep::WriteSecrets => result.map(|_| true),
-            DocumentStep::Addons => match (&mut self.addons, read(&mut self.desired, taken)) {
-                (Some(addons), Some(desired)) => addons.performed(shared, taken, desired, result),
-                // Another led meanwhile, or might have: what this round has found out is gone with it.
-                (None, _) => Ok(false),
-                (_, None) => Ok(true),
-            },
+            DocumentStep::Addons => {
+                match (&mut self.addons, parse_cached(&mut self.desired, accepted)) {
+                    (Some(addons), Some(desired)) => {
+                        addons.handle_result(shared, accepted, desired, result)
+                    }
+                    // Another agent may have been the leader meanwhile, so the round's results were
+                    // discarded.
+                    (None, _) => Ok(false),
+                    (_, None) => Ok(true),
+                }
+            }
         };
-        match is_over {
-            Ok(is_over) => {
+        match is_complete {
+            Ok(is_complete) => {
                 self.retry.succeed();
                 self.retry_at = None;
-                self.knows_cluster |= is_over && step == DocumentStep::Addons;
+                self.has_scanned_cluster |= is_complete && step == DocumentStep::Addons;
                 match step {
                     DocumentStep::RestartK3s => {
-                        restarted(shared);
-                        self.has_told = false;
+                        record_restart(shared);
+                        self.status_reported = false;
                     }
                     DocumentStep::WriteDropIns
                     | DocumentStep::LetGoOfManifests
                     | DocumentStep::WriteSecrets
                     | DocumentStep::Addons => {
-                        let over = self.force.filter(|_| is_over);
-                        self.force = over.map(|_| Force { done: Some(step) }).or(self.force);
+                        let completed = self.progress.filter(|_| is_complete);
+                        self.progress = completed
+                            .map(|_| ApplyProgress {
+                                last_step: Some(step),
+                            })
+                            .or(self.progress);
                     }
                 }
                 self.plan(shared, document);
@@ -498,23 +548,23 @@ impl Converge {
                     .retry
                     .fail(&shared.facts.limits, &mut self.retry_jitter);
                 self.retry_at = Some(shared.now.monotonic.plus_ms(wait_ms));
-                let why = Some(failure.message);
-                document.stand_in_force(shared, taken, DocumentResult::Failed, why);
+                let message = Some(failure.message);
+                document.set_accepted_status(shared, accepted, DocumentResult::Failed, message);
             }
         }
     }
 
-    /// All that can be done is done.
+    /// Marks the document as applied, as far as this agent can apply it.
     fn finish(
         &mut self,
         shared: &mut Shared,
-        document: &mut Document,
-        taken: &TakenDocument,
-        was: Force,
+        document: &mut DocumentIntake,
+        accepted: &AcceptedDocument,
+        last_progress: ApplyProgress,
     ) {
-        self.force = None;
-        // Who did not write them writes them as soon as it leads.
-        let wait_ms = match was.done {
+        self.progress = None;
+        // An agent that skipped the cluster steps runs them as soon as it becomes the leader.
+        let wait_ms = match last_progress.last_step {
             Some(DocumentStep::Addons) => shared.facts.limits.reapply_interval_ms,
             None
             | Some(
@@ -528,16 +578,22 @@ impl Converge {
         if !shared.journal.in_force {
             let durable = shared.journal.change();
             durable.in_force = true;
-            durable.applied_generation = taken.generation;
+            durable.applied_generation = accepted.generation;
         }
-        self.tell(shared, document, taken);
+        self.report_status(shared, document, accepted);
     }
 
-    /// Has the report say how the document in force stands: as a whole, or which of its parts fail alone.
-    fn tell(&mut self, shared: &mut Shared, document: &mut Document, taken: &TakenDocument) {
-        self.has_told = true;
-        let failed = self.read(taken).and_then(failed_parts);
-        let update = shared.update_fails.as_deref().map(str::to_owned);
+    /// Sets the reported status of the applied document: success, or the list of parts that failed
+    /// independently.
+    fn report_status(
+        &mut self,
+        shared: &mut Shared,
+        document: &mut DocumentIntake,
+        accepted: &AcceptedDocument,
+    ) {
+        self.status_reported = true;
+        let failed = self.desired_state(accepted).and_then(failed_parts);
+        let update = shared.update_error.as_deref().map(str::to_owned);
         let failed = match (update, failed) {
             (Some(update), Some(others)) => Some(format!("{update}; {others}")),
             (update, others) => update.or(others),
@@ -547,34 +603,36 @@ impl Converge {
             None => DocumentResult::Applied,
             Some(_) => DocumentResult::Failed,
         };
-        document.stand_in_force(shared, taken, result, failed);
+        document.set_accepted_status(shared, accepted, result, failed);
     }
 }
 
-/// The taken document, read once as long as it is needed. Its text was held to all that KEY-2 asks for before it was taken.
-fn read<'a>(
+/// Parses the accepted document and caches the result. It was validated against KEY-2 before it was
+/// accepted.
+fn parse_cached<'a>(
     desired: &'a mut Option<Arc<DesiredState>>,
-    taken: &TakenDocument,
+    accepted: &AcceptedDocument,
 ) -> Option<&'a DesiredState> {
     if desired.is_none() {
-        *desired = taken.desired().map(Arc::new);
+        *desired = accepted.desired().map(Arc::new);
     }
     desired.as_deref()
 }
 
-/// The parts of a document that fail alone, all others being in force (FILE-16, WIRE-5).
+/// Describes the invalid parts of a document, which fail without blocking the rest (FILE-16,
+/// WIRE-5).
 fn failed_parts(desired: &DesiredState) -> Option<String> {
     let mode = &desired.host.ingress_mode;
     let mode = (!is_known(mode))
         .then(|| format!("host.ingress_mode {mode} is unknown; its drop-in stays as it is"));
     let window = Window::read(&desired.maintenance_window).err();
-    let window = window.map(|refused| format!("{refused}; k3s is not restarted"));
+    let window = window.map(|error| format!("{error}; k3s is not restarted"));
     let schedule = cron::validate(&desired.host.snapshot_schedule).err();
-    let schedule = schedule.map(|why| {
-        format!("host.snapshot_schedule is invalid: {why}; the previous schedule stays")
+    let schedule = schedule.map(|error| {
+        format!("host.snapshot_schedule is invalid: {error}; the previous schedule stays")
     });
     let endpoint = k3s::s3_endpoint(&desired.secrets.s3.endpoint).err();
-    let endpoint = endpoint.map(|why| format!("secrets.s3.endpoint is invalid: {why}"));
+    let endpoint = endpoint.map(|error| format!("secrets.s3.endpoint is invalid: {error}"));
     let failed: Vec<String> = [mode, window, schedule, endpoint]
         .into_iter()
         .flatten()
@@ -582,14 +640,14 @@ fn failed_parts(desired: &DesiredState) -> Option<String> {
     (!failed.is_empty()).then(|| failed.join("; "))
 }
 
-/// k3s has read its drop-ins. Whether its API is up again, the next look at the node says.
-fn restarted(shared: &mut Shared) {
-    if let Some(seen) = &mut shared.conditions {
-        seen.restart_pending = false;
-        seen.api_is_up = false;
+/// Records that k3s has read its drop-ins. The next observation shows whether its API is up again.
+fn record_restart(shared: &mut Shared) {
+    if let Some(conditions) = &mut shared.conditions {
+        conditions.restart_pending = false;
+        conditions.api_is_up = false;
     }
     shared.k3s_restarted_at = Some(shared.now.monotonic);
-    shared.note(Note::K3sRestarted);
+    shared.log(LogEvent::K3sRestarted);
 }
 
 fn is_known(mode: &IngressMode) -> bool {

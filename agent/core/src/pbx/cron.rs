@@ -23,7 +23,8 @@ pub(super) fn validate(mut schedule: &str) -> Result<(), String> {
         .or(schedule.strip_prefix("CRON_TZ="))
     {
         let (zone, rest) = rest.split_once(' ').unwrap_or((rest, ""));
-        if !jiff::tz::TimeZone::get(zone).is_ok_and(|found| found.iana_name() == Some(zone)) {
+        if !jiff::tz::TimeZone::get(zone).is_ok_and(|time_zone| time_zone.iana_name() == Some(zone))
+        {
             return Err("unknown time zone; use a name such as Europe/Berlin".to_owned());
         }
         schedule = rest.trim();
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_the_dialect_of_k3s_and_no_other() {
+    fn accepts_only_the_k3s_cron_dialect() {
         for valid in [
             "0 */6 * * *",
             " 5,35 1-5/2 ? JAN-jun sun ",

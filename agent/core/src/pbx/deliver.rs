@@ -1,8 +1,9 @@
-//! The delivery lane: events reach the portal at least once and in order (OPS-8).
+//! Delivers operation events to the portal, in order and at least once (OPS-8).
 //!
-//! Only what is on disk is sent. The portal's number says what it has stored; what it never takes is given up, so that it
-//! stands in nobody's way: an event that is refused three times by itself (ANS-2), the events of an operation that it does
-//! not know (404), and what comes after a gap that cannot be closed.
+//! Only persisted events are sent, and the portal acknowledges them by sequence number.
+//! Undeliverable events are dropped so that they cannot block others: an event that is rejected
+//! three times when sent alone (ANS-2), the events of an operation that the portal does not know
+//! (404), and events after a gap that cannot be filled.
 
 use std::sync::Arc;
 
@@ -15,31 +16,31 @@ use protocol::problem::ProblemCode;
 
 use super::durable::{Undeliverable, UndeliverableEvents};
 use super::events;
-use super::pace::{RequestRefused, Tries};
+use super::pacing::{BadRequest, RequestHistory};
 use super::shared::Shared;
-use crate::note::Note;
+use crate::log_event::LogEvent;
 
-/// What is being sent.
+/// The sub-state machine that sends events.
 #[derive(Debug, Default)]
-pub(super) struct Deliver {
-    /// The call that is out, or that is to go out again as it is.
+pub(super) struct EventSender {
+    /// The batch that is in flight or must be resent unchanged.
     batch: Option<Box<Batch>>,
-    /// How the call that went out last has fared, whether it is still to go out or not: the same events may be asked for
-    /// again.
-    pub(super) tries: Tries,
-    tried: Option<Box<Span>>,
-    /// One event a call, until the one is found that the portal does not take.
+    /// The attempt history of the last batch. It outlives the batch, because the same events may be
+    /// sent again.
+    pub(super) history: RequestHistory,
+    history_span: Option<Box<Span>>,
+    /// Send one event per request, to isolate the one that the portal rejects.
     one_by_one: bool,
 }
 
-/// The events of one call.
+/// The events of one request.
 #[derive(Debug)]
 struct Batch {
     span: Span,
     body: Arc<OperationEvents>,
 }
 
-/// Which events they are; what a number holds never changes.
+/// Identifies a batch. The content of a sequence number never changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Span {
     operation: OperationId,
@@ -47,25 +48,25 @@ struct Span {
     last: u64,
 }
 
-/// Room for events in a body, in bytes: what they are wrapped in needs a little.
-const ROOM_BYTES: usize = BODY_BYTES_MAX - 1024;
+/// The space for events in a request body, leaving 1 KiB for the envelope.
+const EVENTS_BYTES_MAX: usize = BODY_BYTES_MAX - 1024;
 
-impl Deliver {
-    /// Whether there is something to send, and on disk.
+impl EventSender {
+    /// Whether there are persisted events to send.
     pub(super) fn wants_call(&self, shared: &Shared) -> bool {
         self.batch.is_some()
             || !shared.journal.on_disk().outbox.is_empty() && !shared.journal.outbox.is_empty()
     }
 
-    /// The next call: the one that is to go out again, or the first events of the first operation.
+    /// The next request: the batch to resend, or the first events of the oldest operation.
     pub(super) fn request(&mut self, shared: &Shared) -> Option<Request> {
         if self.batch.is_none() {
             self.batch = self.next_batch(shared).map(Box::new);
         }
         let Batch { span, body } = self.batch.as_deref()?;
-        if self.tried.as_deref() != Some(span) {
-            self.tried = Some(Box::new(span.clone()));
-            self.tries = Tries::default();
+        if self.history_span.as_deref() != Some(span) {
+            self.history_span = Some(Box::new(span.clone()));
+            self.history = RequestHistory::default();
         }
         Some(Request::Events {
             operation: span.operation.clone(),
@@ -74,13 +75,13 @@ impl Deliver {
     }
 
     fn next_batch(&self, shared: &Shared) -> Option<Batch> {
-        let wanted = shared.journal.outbox.first()?;
+        let latest = shared.journal.outbox.first()?;
         let on_disk = shared
             .journal
             .on_disk()
             .outbox
             .iter()
-            .find(|outbox| outbox.operation == wanted.operation)?;
+            .find(|outbox| outbox.operation == latest.operation)?;
         let durable_last = on_disk.events.last()?.sequence;
         let count_max = if self.one_by_one {
             1
@@ -88,7 +89,7 @@ impl Deliver {
             EVENTS_PER_CALL_MAX
         };
         let events: Vec<OperationEvent> = fitting(
-            wanted
+            latest
                 .events
                 .iter()
                 .take_while(|event| event.sequence <= durable_last)
@@ -98,10 +99,10 @@ impl Deliver {
         .collect();
         let (first, last) = (events.first()?.sequence, events.last()?.sequence);
         let body = OperationEvents::new(events)
-            .expect("events are numbered, cut and counted when they are written down");
+            .expect("events are numbered and size-limited when they are recorded");
         Some(Batch {
             span: Span {
-                operation: wanted.operation.clone(),
+                operation: latest.operation.clone(),
                 first,
                 last,
             },
@@ -109,42 +110,47 @@ impl Deliver {
         })
     }
 
-    /// The portal has the events up to a number; what it has is not kept. `false` if that brought nothing forward: the same
-    /// call is to go out again, later.
-    pub(super) fn accepted(&mut self, shared: &mut Shared, answer: EventsResponse) -> bool {
+    /// Drops the events that the portal has acknowledged. Returns `false` if there was no progress,
+    /// in which case the batch is resent later.
+    pub(super) fn handle_ack(&mut self, shared: &mut Shared, response: EventsResponse) -> bool {
         let Some(batch) = self.batch.take() else {
             return true;
         };
-        let accepted = answer.accepted_sequence.min(batch.span.last);
+        let accepted = response.accepted_sequence.min(batch.span.last);
         if accepted >= batch.span.first {
             drop_events(shared, &batch.span.operation, |event| {
                 event.sequence <= accepted
             });
-            if answer.accepted_sequence > accepted {
-                events::end_behind(shared, &batch.span.operation, answer.accepted_sequence);
+            if response.accepted_sequence > accepted {
+                events::requeue_lost_outcome(
+                    shared,
+                    &batch.span.operation,
+                    response.accepted_sequence,
+                );
             }
             return true;
         }
-        let follows_a_gap = batch.span.first > answer.accepted_sequence.saturating_add(1);
+        let follows_a_gap = batch.span.first > response.accepted_sequence.saturating_add(1);
         if !follows_a_gap {
             self.batch = Some(batch);
             return false;
         }
-        // What is missing before them is gone from here, too. The portal may have kept them all the same.
+        // The missing events are gone locally too, so the gap cannot be filled. The portal may have
+        // stored this batch anyway.
         let count = drop_events(shared, &batch.span.operation, |event| {
             event.sequence <= batch.span.last
         });
-        shared.note(Note::EventsDropped {
+        shared.log(LogEvent::EventsDropped {
             operation: batch.span.operation,
             count,
         });
         true
     }
 
-    /// The call was refused with 400. Three times: the events are tried one by one, and one that is refused three times by
-    /// itself is given up (ANS-2).
-    pub(super) fn refused(&mut self, shared: &mut Shared, refused: RequestRefused) {
-        if !refused.is_final() {
+    /// Handles a 400 response. After the third, the events are sent one by one, and an event that
+    /// is rejected three times alone is dropped (ANS-2).
+    pub(super) fn handle_bad_request(&mut self, shared: &mut Shared, bad_request: BadRequest) {
+        if !bad_request.is_final() {
             return;
         }
         let Some(batch) = self.batch.take() else {
@@ -156,23 +162,30 @@ impl Deliver {
         }
         let (operation, sequence) = (batch.span.operation, batch.span.first);
         drop_events(shared, &operation, |event| event.sequence == sequence);
-        give_up(
+        record_undeliverable(
             shared,
             &operation,
             sequence,
             1,
-            Undeliverable::Refused { code: refused.code },
+            Undeliverable::Refused {
+                code: bad_request.code,
+            },
         );
-        shared.note(Note::EventUndeliverable {
+        shared.log(LogEvent::EventUndeliverable {
             operation,
             sequence,
         });
     }
 
-    /// Any other failure. An operation that the portal has not handed to this agent: recorded, and its events dropped.
-    pub(super) fn failed(&mut self, shared: &mut Shared, refusal: Option<&ErrorResponse>) {
-        let is_unknown = refusal.is_some_and(|refusal| {
-            (refusal.status, refusal.code) == (404, Some(ProblemCode::NotFound))
+    /// Handles any other failure. If the portal does not know the operation, its events are dropped
+    /// and recorded as undeliverable.
+    pub(super) fn handle_failure(
+        &mut self,
+        shared: &mut Shared,
+        error_response: Option<&ErrorResponse>,
+    ) {
+        let is_unknown = error_response.is_some_and(|error_response| {
+            (error_response.status, error_response.code) == (404, Some(ProblemCode::NotFound))
         });
         if !is_unknown && !mutant!("drops-events-in-an-outage") {
             return;
@@ -181,42 +194,43 @@ impl Deliver {
             return;
         };
         let count = drop_events(shared, &batch.span.operation, |_| true);
-        give_up(
+        record_undeliverable(
             shared,
             &batch.span.operation,
             batch.span.first,
             count,
             Undeliverable::UnknownOperation,
         );
-        shared.note(Note::EventsDropped {
+        shared.log(LogEvent::EventsDropped {
             operation: batch.span.operation,
             count,
         });
     }
 }
 
-/// The first of these events that fit into one call together; one alone always does.
+/// The longest prefix of `events` that fits into one request; always at least one event.
 fn fitting<'a>(
     events: impl Iterator<Item = &'a OperationEvent>,
 ) -> impl Iterator<Item = &'a OperationEvent> {
     let (mut log_bytes, mut bytes) = (0, 0);
-    events.enumerate().map_while(move |(at, event)| {
+    events.enumerate().map_while(move |(index, event)| {
         log_bytes += event
             .log_tail
             .iter()
             .flatten()
             .map(String::len)
             .sum::<usize>();
-        bytes += serde_json::to_vec(event).map_or(ROOM_BYTES, |json| json.len() + 1);
-        (at == 0 || (log_bytes <= LOG_CALL_BYTES_MAX && bytes <= ROOM_BYTES)).then_some(event)
+        bytes += serde_json::to_vec(event).map_or(EVENTS_BYTES_MAX, |json| json.len() + 1);
+        (index == 0 || (log_bytes <= LOG_CALL_BYTES_MAX && bytes <= EVENTS_BYTES_MAX))
+            .then_some(event)
     })
 }
 
-/// Drops events of an operation from the outbox; how many.
+/// Removes an operation's matching events from the outbox and returns their number.
 fn drop_events(
     shared: &mut Shared,
     operation: &OperationId,
-    which: impl Fn(&OperationEvent) -> bool,
+    should_drop: impl Fn(&OperationEvent) -> bool,
 ) -> u64 {
     let outbox = &mut shared.journal.change().outbox;
     let mut dropped = 0;
@@ -224,31 +238,31 @@ fn drop_events(
         .iter_mut()
         .filter(|entry| entry.operation == *operation)
     {
-        let before = entry.events.len();
-        entry.events.retain(|event| !which(event));
-        dropped += before - entry.events.len();
+        let count_before = entry.events.len();
+        entry.events.retain(|event| !should_drop(event));
+        dropped += count_before - entry.events.len();
     }
     outbox.retain(|entry| !entry.events.is_empty());
     u64::try_from(dropped).unwrap_or(u64::MAX)
 }
 
-/// Entries of undeliverable events that are kept for `status`.
-const UNDELIVERABLE_KEPT_MAX: usize = 100;
+/// The maximum number of undeliverable entries that are stored for `status`.
+const UNDELIVERABLE_ENTRIES_MAX: usize = 100;
 
-fn give_up(
+fn record_undeliverable(
     shared: &mut Shared,
     operation: &OperationId,
     first_sequence: u64,
     count: u64,
     cause: Undeliverable,
 ) {
-    let kept = &mut shared.journal.change().undeliverable;
-    kept.push(UndeliverableEvents {
+    let entries = &mut shared.journal.change().undeliverable;
+    entries.push(UndeliverableEvents {
         operation: operation.clone(),
         first_sequence,
         count,
         cause,
     });
-    let surplus = kept.len().saturating_sub(UNDELIVERABLE_KEPT_MAX);
-    kept.drain(..surplus);
+    let surplus = entries.len().saturating_sub(UNDELIVERABLE_ENTRIES_MAX);
+    entries.drain(..surplus);
 }

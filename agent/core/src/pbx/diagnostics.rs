@@ -1,9 +1,9 @@
-//! The bundle of `diag.collect`: a gzipped tar of at most 128 KiB (OP-11).
+//! Builds the bundle of `diag.collect`, a gzipped tar of at most 128 KiB (OP-11).
 //!
-//! What may be in it is a closed list, so that nothing is in it by mistake: [`Section`] has no file of secrets and no
-//! environment, and a host has nothing else to put in. Logs are text that others wrote, so lines that look as if they held
-//! a secret are left out, too. Where all of it does not fit, the oldest lines of the longest logs go first, and the result
-//! says so.
+//! [`Section`] is an allowlist of the content, so a host cannot add secret files or the environment
+//! by mistake. Logs come from other programs, so lines that may contain a secret are redacted too.
+//! If the bundle is too large, the oldest lines of the longest sections are dropped first, and the
+//! result is marked as truncated.
 
 use std::io::Write as _;
 
@@ -15,12 +15,12 @@ use protocol::pbx::operation::{Bundle, DiagCollectResult};
 
 use crate::machine::LogLine;
 
-/// What a bundle may hold.
+/// A permitted part of a bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Section {
     /// The versions of agent, k3s, kernel and image.
     Versions,
-    /// The states of the units of k3s and of the agent.
+    /// The states of the k3s and agent units.
     Units,
     /// The last lines of k3s's log.
     K3sLog,
@@ -29,10 +29,9 @@ pub enum Section {
 }
 
 impl Section {
-    /// All there are.
     pub const ALL: [Self; 4] = [Self::Versions, Self::Units, Self::K3sLog, Self::AgentLog];
 
-    /// Its file in the bundle.
+    /// The section's file name in the bundle.
     pub fn file(self) -> &'static str {
         match self {
             Self::Versions => "versions.txt",
@@ -43,14 +42,14 @@ impl Section {
     }
 }
 
-/// Lines of one section that are taken at most, the last ones.
+/// The maximum number of lines per section. The last lines are kept.
 pub const SECTION_LINES_MAX: usize = 2_000;
 
-/// What stands where a line was left out.
-const LEFT_OUT: &str = "[a line that may hold a secret was left out]";
+/// The replacement for a redacted line.
+const REDACTED: &str = "[a line that may hold a secret was left out]";
 
-/// Words that a line with a secret in it has, whatever program wrote it, in lower case.
-const SECRET_WORDS: [&str; 9] = [
+/// Lower-case keywords that indicate a secret in a line from any program.
+const SECRET_KEYWORDS: [&str; 9] = [
     "token",
     "secret",
     "password",
@@ -62,7 +61,7 @@ const SECRET_WORDS: [&str; 9] = [
     "access_key",
 ];
 
-/// A bundle of what the host has collected.
+/// Builds a bundle from the lines that the host collected.
 pub fn bundle(collected: impl IntoIterator<Item = (Section, Vec<LogLine>)>) -> DiagCollectResult {
     let mut sections: Vec<(Section, Vec<String>)> = collected
         .into_iter()
@@ -81,26 +80,28 @@ pub fn bundle(collected: impl IntoIterator<Item = (Section, Vec<LogLine>)>) -> D
         truncated = true;
         let longest = sections.iter_mut().max_by_key(|(_, lines)| lines.len());
         let Some((_, lines)) = longest else {
-            unreachable!("no sections at all are smaller than {DIAGNOSTICS_BYTES_MAX} bytes");
+            unreachable!("an empty bundle is smaller than {DIAGNOSTICS_BYTES_MAX} bytes");
         };
         lines.drain(..lines.len().div_ceil(4));
     }
 }
 
-/// A line, or in its place a word about it, if it looks as if it held a secret.
+/// Returns the line, or a placeholder if it may contain a secret.
 pub fn without_secret(line: LogLine) -> String {
     let lower = line.as_str().to_lowercase();
-    // k3s's own tokens begin like that: K10, a hash, two colons.
+    // k3s tokens begin with `K10`, a hash and two colons.
     let is_k3s_token = line.as_str().contains("K10") && line.as_str().contains("::");
-    let has_word = SECRET_WORDS.iter().any(|word| lower.contains(word));
-    if (is_k3s_token || has_word) && !mutant!("collects-secrets") {
-        LEFT_OUT.to_owned()
+    let has_keyword = SECRET_KEYWORDS
+        .iter()
+        .any(|keyword| lower.contains(keyword));
+    if (is_k3s_token || has_keyword) && !mutant!("collects-secrets") {
+        REDACTED.to_owned()
     } else {
         line.into_string()
     }
 }
 
-/// A tar as POSIX has it (ustar): plain files, readable by their owner, from no particular moment.
+/// Builds a POSIX ustar archive of regular files with mode 0600 and a zero timestamp.
 fn tar(sections: &[(Section, Vec<String>)]) -> Vec<u8> {
     const BLOCK: usize = 512;
     let mut tar = Vec::new();
@@ -108,8 +109,9 @@ fn tar(sections: &[(Section, Vec<String>)]) -> Vec<u8> {
         let mut content = lines.join("\n");
         content.push('\n');
         let mut header = [0_u8; BLOCK];
-        let mut put =
-            |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
+        let mut put = |offset: usize, text: &str| {
+            header[offset..offset + text.len()].copy_from_slice(text.as_bytes())
+        };
         put(0, section.file());
         put(100, "0000600\0");
         put(108, "0000000\0");
@@ -132,8 +134,8 @@ fn tar(sections: &[(Section, Vec<String>)]) -> Vec<u8> {
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    let written = encoder.write_all(bytes).and_then(|()| encoder.finish());
-    written.expect("writing into memory does not fail")
+    let compressed = encoder.write_all(bytes).and_then(|()| encoder.finish());
+    compressed.expect("writing into memory does not fail")
 }
 
 #[cfg(test)]
@@ -142,19 +144,19 @@ mod tests {
 
     use super::*;
 
-    fn opened(result: &DiagCollectResult) -> String {
+    fn decompress(result: &DiagCollectResult) -> String {
         let mut text = Vec::new();
         let mut decoder = flate2::read::GzDecoder::new(result.bundle.as_bytes());
         decoder.read_to_end(&mut text).unwrap();
         String::from_utf8(text).unwrap()
     }
 
-    // rule OP-11: the closed list, and no line that looks like a secret.
+    // rule OP-11: only allowlisted sections, and no line that looks like a secret.
     #[test]
-    fn op_11_a_bundle_holds_its_sections_and_no_secrets() {
-        let kept = "level=info msg=\"Starting k3s v1.34.1+k3s1\"";
+    fn op_11_bundle_has_all_sections_and_no_secrets() {
+        let harmless = "level=info msg=\"Starting k3s v1.34.1+k3s1\"";
         let lines = [
-            kept,
+            harmless,
             "K10c0ffee::server:canary-1",
             "K3S_TOKEN=canary-2",
             "Authorization: Basic canary-3",
@@ -163,23 +165,23 @@ mod tests {
         ];
         let lines: Vec<LogLine> = lines.into_iter().map(LogLine::from).collect();
         let result = bundle(Section::ALL.map(|section| (section, lines.clone())));
-        let text = opened(&result);
+        let text = decompress(&result);
         assert!(!text.contains("canary"), "{text}");
         for section in Section::ALL {
             assert!(text.contains(section.file()));
         }
-        assert_eq!(text.matches(kept).count(), 4);
-        assert_eq!(text.matches(LEFT_OUT).count(), 20);
+        assert_eq!(text.matches(harmless).count(), 4);
+        assert_eq!(text.matches(REDACTED).count(), 20);
         assert!(!result.truncated);
     }
 
     #[test]
-    fn op_11_a_bundle_that_is_too_large_loses_the_oldest_lines() {
-        // Nothing that gzip could make small.
-        let noise = |at: u64| {
-            let draw = |n: u64| crate::seed::Seed(at * 64 + n).stream().draw();
+    fn op_11_oversized_bundle_drops_oldest_lines() {
+        // Random data, which gzip cannot compress away.
+        let noise = |index: u64| {
+            let draw = |n: u64| crate::seed::Seed(index * 64 + n).stream().draw();
             let line: String = (0..60).map(|n| format!("{:016x}", draw(n))).collect();
-            LogLine::new(format!("{at} {line}"))
+            LogLine::new(format!("{index} {line}"))
         };
         let lines: Vec<LogLine> = (0..600).map(noise).collect();
         let result = bundle([
@@ -192,24 +194,24 @@ mod tests {
             (64 * 1024..=DIAGNOSTICS_BYTES_MAX).contains(&size),
             "{size}"
         );
-        let text = opened(&result);
+        let text = decompress(&result);
         assert!(text.contains("\n599 ") && !text.contains("\n0 "));
         assert!(text.contains("k3s v1.34.1+k3s1"));
     }
 
-    // What `tar tv` would say of it: names, sizes, and a checksum that fits.
+    // Checks the header fields that `tar tv` reads: name, size and checksum.
     #[test]
-    fn a_bundle_is_a_tar() {
+    fn bundle_is_a_valid_tar() {
         let bytes = tar(&[(Section::Units, vec!["k3s.service active".to_owned()])]);
         assert_eq!(&bytes[..9], b"units.txt");
         assert_eq!(&bytes[124..136], b"00000000023\0");
         assert_eq!(&bytes[257..265], b"ustar\x0000");
         let mut header = bytes[..512].to_vec();
-        let written = std::str::from_utf8(&header[148..154]).unwrap();
-        let written = u32::from_str_radix(written, 8).unwrap();
+        let checksum = std::str::from_utf8(&header[148..154]).unwrap();
+        let checksum = u32::from_str_radix(checksum, 8).unwrap();
         header[148..156].fill(b' ');
         assert_eq!(
-            written,
+            checksum,
             header.iter().map(|byte| u32::from(*byte)).sum::<u32>()
         );
         assert_eq!((bytes.len() % 512, bytes.len()), (0, 4 * 512));

@@ -1,8 +1,8 @@
-//! The document lane: taking the desired state (SYNC-4, SYNC-7, SEAL-2, SEAL-3, UPD-6).
+//! Accepts or rejects desired-state documents (SYNC-4, SYNC-7, SEAL-2, SEAL-3, UPD-6).
 //!
-//! A document is taken whole or not at all, in this order: it is read, its release's manifest is fetched and verified, all
-//! of its secrets are found to open, it is on disk. Only then the host is touched, which is the affair of
-//! [`converge`](super::converge).
+//! A document is accepted atomically. It is parsed, its release's manifest is fetched and verified,
+//! all of its secrets are checked for decryption, and it is persisted. Only then does
+//! [`converge`](super::converge) change the host.
 
 use std::sync::Arc;
 
@@ -14,108 +14,110 @@ use protocol::pbx::sync::{DesiredState, DocumentReport, DocumentResult};
 use protocol::seal::Sealed;
 use protocol::verified::{ManifestRejected, SignedManifest};
 
-use super::converge::Converge;
-use super::durable::TakenDocument;
+use super::converge::Converger;
+use super::durable::AcceptedDocument;
 use super::manifest;
-use super::pace::{RequestRefused, Tries, code_or_status};
+use super::pacing::{BadRequest, RequestHistory, code_or_status};
 
 use super::shared::{Shared, sealed_values};
+use crate::log_event::LogEvent;
 use crate::machine::{FieldPath, Unopenable};
-use crate::note::Note;
 
-/// Where the document stands; what must outlive a crash is [`TakenDocument`].
+/// The sub-state machine that accepts documents. Its persisted state is [`AcceptedDocument`].
 #[derive(Debug)]
-pub(super) struct Document {
-    standing: Standing,
-    /// The document that is being taken.
-    taking: Option<Box<Taking>>,
-    /// The document that was refused last.
-    refused: Option<Refused>,
-    /// The release whose manifest the portal does not give out (ANS-2).
-    given_up: Option<Box<(ReleaseVersion, String)>>,
-    /// How the request for the manifest of a release has fared, and of which: several documents may name it.
-    pub(super) tries: Tries,
-    tried: Option<ReleaseVersion>,
+pub(super) struct DocumentIntake {
+    status: DocumentStatus,
+    /// The document that is being validated.
+    candidate: Option<Box<Candidate>>,
+    /// The last rejected document.
+    rejected: Option<RejectedDocument>,
+    /// The release whose manifest request the portal has permanently rejected, and the error code
+    /// (ANS-2).
+    abandoned: Option<Box<(ReleaseVersion, String)>>,
+    /// The attempt history of the manifest request, and its release. Several documents may name the
+    /// same release.
+    pub(super) history: RequestHistory,
+    history_release: Option<ReleaseVersion>,
 }
 
-/// What a report says.
+/// The document status for reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Standing {
-    seen: Generation,
+struct DocumentStatus {
+    seen_generation: Generation,
     result: DocumentResult,
     message: Option<String>,
 }
 
-/// A document that is being taken.
+/// A document that is being validated.
 #[derive(Debug)]
-struct Taking {
+struct Candidate {
     raw: RawJson,
     desired: DesiredState,
-    manifest: ManifestOf,
+    manifest: ManifestState,
 }
 
-/// The manifest of a document that is being taken.
+/// The state of a candidate's manifest.
 #[derive(Debug)]
-enum ManifestOf {
-    /// To be asked for; once an answer of the portal, so that a portal without it is not asked all the time.
-    Wanted,
-    /// Was asked for in vain.
+enum ManifestState {
+    /// The manifest must be requested. That happens once per sync response, so that a portal
+    /// without it is not polled continuously.
+    Needed,
+    /// The last request failed.
     Missing,
-    /// Believed.
     Verified {
         signed: Arc<SignedManifest>,
         floor: u64,
     },
 }
 
-/// A document that was refused.
 #[derive(Debug)]
-struct Refused {
+struct RejectedDocument {
     raw: RawJson,
-    /// It was refused for what it says, and will be again.
-    for_good: bool,
+    /// The content is invalid, so validating it again is pointless.
+    is_permanent: bool,
 }
 
-/// The sealed values of a document, by their paths.
-pub(super) type SecretsOf = (RawJson, Vec<(FieldPath, Sealed)>);
+/// A document's text and its sealed values, by path.
+pub(super) type DocumentSecrets = (RawJson, Vec<(FieldPath, Sealed)>);
 
-impl Document {
+impl DocumentIntake {
     pub(super) fn boot(shared: &Shared) -> Self {
-        let in_force = shared.journal.in_force;
+        let is_applied = shared.journal.in_force;
         Self {
-            standing: Standing {
-                seen: shared
+            status: DocumentStatus {
+                seen_generation: shared
                     .journal
                     .document
                     .as_ref()
-                    .map_or(Generation(0), |taken| taken.generation),
-                result: if in_force {
+                    .map_or(Generation(0), |accepted| accepted.generation),
+                result: if is_applied {
                     DocumentResult::Applied
                 } else {
                     DocumentResult::Pending
                 },
                 message: None,
             },
-            taking: None,
-            refused: None,
-            given_up: None,
-            tries: Tries::default(),
-            tried: None,
+            candidate: None,
+            rejected: None,
+            abandoned: None,
+            history: RequestHistory::default(),
+            history_release: None,
         }
     }
 
-    /// What the next report says: a document is in force only once the disk says so, too.
+    /// The status for the next report. A document is reported as applied only once that is
+    /// persisted.
     pub(super) fn report(&self, shared: &Shared) -> DocumentReport {
-        let Standing {
-            seen,
+        let DocumentStatus {
+            seen_generation,
             result,
             message,
-        } = self.standing.clone();
+        } = self.status.clone();
         let on_disk = shared.journal.on_disk();
         let not_yet_on_disk = result == DocumentResult::Applied && !on_disk.in_force;
         DocumentReport {
             applied_generation: on_disk.applied_generation,
-            seen_generation: seen,
+            seen_generation,
             result: if not_yet_on_disk {
                 DocumentResult::Pending
             } else {
@@ -125,363 +127,390 @@ impl Document {
         }
     }
 
-    fn stand(
+    fn set_status(
         &mut self,
         shared: &mut Shared,
-        seen: Option<Generation>,
+        seen_generation: Option<Generation>,
         result: DocumentResult,
         message: Option<String>,
     ) {
-        let standing = Standing {
-            seen: seen.unwrap_or(self.standing.seen),
+        let status = DocumentStatus {
+            seen_generation: seen_generation.unwrap_or(self.status.seen_generation),
             result,
             message,
         };
-        if standing != self.standing {
-            shared.note(Note::Document {
-                generation: seen,
+        if status != self.status {
+            shared.log(LogEvent::Document {
+                generation: seen_generation,
                 result,
-                message: standing.message.clone(),
+                message: status.message.clone(),
             });
-            self.standing = standing;
+            self.status = status;
         }
     }
 
-    /// What became of the taken document, unless a later one is what the portal wants to hear of.
-    pub(super) fn stand_in_force(
+    /// Sets the status of the accepted document, unless the status of a later document takes
+    /// precedence.
+    pub(super) fn set_accepted_status(
         &mut self,
         shared: &mut Shared,
-        taken: &TakenDocument,
+        accepted: &AcceptedDocument,
         result: DocumentResult,
         message: Option<String>,
     ) {
-        if self.taking.is_none() && self.refused.is_none() {
-            self.stand(shared, Some(taken.generation), result, message);
+        if self.candidate.is_none() && self.rejected.is_none() {
+            self.set_status(shared, Some(accepted.generation), result, message);
         }
     }
 }
 
-/// Taking a document.
-impl Document {
-    /// The document in a sync's answer. One that is in force or refused for good costs a comparison.
-    pub(super) fn offered(
+/// Accepting a document.
+impl DocumentIntake {
+    /// Handles the document in a sync response. An already accepted or permanently rejected
+    /// document costs only a comparison.
+    pub(super) fn handle_offer(
         &mut self,
         shared: &mut Shared,
-        converge: &mut Converge,
-        offered: Option<&RawJson>,
+        converge: &mut Converger,
+        offer: Option<&RawJson>,
     ) {
-        let Some(raw) = offered else { return };
-        let taken = shared.journal.document.clone();
-        // One whose manifest is believed no more is taken anew: the portal may have it signed by another key by now.
-        let at_hand = taken.as_deref().filter(|_| converge.believes());
-        if let Some(taken) = at_hand.filter(|taken| taken.raw == *raw) {
-            self.offered_again(shared, converge, taken);
+        let Some(raw) = offer else { return };
+        let accepted = shared.journal.document.clone();
+        // A document whose manifest is no longer trusted is validated again, because the portal may
+        // have re-signed the manifest with another key.
+        let trusted = accepted
+            .as_deref()
+            .filter(|_| converge.is_manifest_trusted());
+        if let Some(accepted) = trusted.filter(|accepted| accepted.raw == *raw) {
+            self.handle_repeated_offer(shared, converge, accepted);
             return;
         }
-        if let Some(taking) = self
-            .taking
+        if let Some(candidate) = self
+            .candidate
             .as_deref_mut()
-            .filter(|taking| taking.raw == *raw)
+            .filter(|candidate| candidate.raw == *raw)
         {
-            if matches!(taking.manifest, ManifestOf::Missing) {
-                taking.manifest = ManifestOf::Wanted;
+            if matches!(candidate.manifest, ManifestState::Missing) {
+                candidate.manifest = ManifestState::Needed;
             }
             return;
         }
-        let again = self.refused.as_ref().filter(|refused| refused.raw == *raw);
-        if again.is_some_and(|refused| refused.for_good) {
+        let earlier_rejection = self
+            .rejected
+            .as_ref()
+            .filter(|rejected| rejected.raw == *raw);
+        if earlier_rejection.is_some_and(|rejected| rejected.is_permanent) {
             return;
         }
-        let is_new = again.is_none();
-        self.taking = None;
+        let is_new = earlier_rejection.is_none();
+        self.candidate = None;
         let desired = match DesiredState::read(raw) {
             Ok(desired) => desired,
             // rules SEAL-2, FAIL-5: nothing changes.
-            Err(refusal) => {
-                self.stand(
+            Err(error) => {
+                self.set_status(
                     shared,
-                    refusal.generation(),
-                    refusal.result(),
-                    Some(refusal.to_string()),
+                    error.generation(),
+                    error.result(),
+                    Some(error.to_string()),
                 );
-                self.refuse(raw, true);
+                self.reject(raw, true);
                 return;
             }
         };
-        // A portal may write the same document in another order, or with other escapes, each time.
-        let says_the_same =
-            |taken: &&TakenDocument| taken.desired().is_some_and(|known| known == desired);
-        if let Some(taken) = at_hand.filter(says_the_same) {
-            self.offered_again(shared, converge, taken);
+        // A portal may serialize the same document with a different field order or different
+        // escapes each time.
+        let is_equivalent = |accepted: &&AcceptedDocument| {
+            accepted.desired().is_some_and(|parsed| parsed == desired)
+        };
+        if let Some(accepted) = trusted.filter(is_equivalent) {
+            self.handle_repeated_offer(shared, converge, accepted);
             return;
         }
-        let is_stale = |taken: &&TakenDocument| {
-            desired.generation < taken.generation && !mutant!("takes-an-older-document")
+        let is_stale = |accepted: &&AcceptedDocument| {
+            desired.generation < accepted.generation && !mutant!("takes-an-older-document")
         };
-        if let Some(taken) = taken.as_deref().filter(is_stale) {
+        if let Some(accepted) = accepted.as_deref().filter(is_stale) {
             // rule SYNC-7
-            let message = format!("generation {} was already accepted", taken.generation);
-            self.stand(
+            let message = format!("generation {} was already accepted", accepted.generation);
+            self.set_status(
                 shared,
                 Some(desired.generation),
                 DocumentResult::StaleDocument,
                 Some(message),
             );
-            self.refuse(raw, true);
+            self.reject(raw, true);
             return;
         }
         if is_new {
-            self.stand(
+            self.set_status(
                 shared,
                 Some(desired.generation),
                 DocumentResult::Pending,
                 None,
             );
         }
-        self.take(shared, at_hand, raw, desired);
+        self.start_validation(shared, trusted, raw, desired);
     }
 
-    /// The document that was taken came again: whatever came in between is over.
-    fn offered_again(
+    /// The portal offered the accepted document again, which supersedes any document offered since.
+    fn handle_repeated_offer(
         &mut self,
         shared: &mut Shared,
-        converge: &mut Converge,
-        taken: &TakenDocument,
+        converge: &mut Converger,
+        accepted: &AcceptedDocument,
     ) {
-        self.taking = None;
-        if self.refused.take().is_none() {
+        self.candidate = None;
+        if self.rejected.take().is_none() {
             return;
         }
-        if converge.is_through() {
-            converge.tell_anew();
+        if converge.is_finished() {
+            converge.invalidate_status();
         } else {
             let result = DocumentResult::Pending;
-            self.stand(shared, Some(taken.generation), result, None);
+            self.set_status(shared, Some(accepted.generation), result, None);
         }
     }
 
-    fn refuse(&mut self, raw: &RawJson, for_good: bool) {
-        self.refused = Some(Refused {
+    fn reject(&mut self, raw: &RawJson, is_permanent: bool) {
+        self.rejected = Some(RejectedDocument {
             raw: raw.clone(),
-            for_good,
+            is_permanent,
         });
     }
 
-    /// Begins with the manifest: the one at hand if it is of this release, else the portal is asked (SYNC-4).
-    fn take(
+    /// Starts validation with the manifest, reusing the stored one if it is for the same release
+    /// (SYNC-4).
+    fn start_validation(
         &mut self,
         shared: &mut Shared,
-        taken: Option<&TakenDocument>,
+        accepted: Option<&AcceptedDocument>,
         raw: &RawJson,
         desired: DesiredState,
     ) {
-        if let Some((release, code)) = self.given_up.as_deref() {
+        if let Some((release, code)) = self.abandoned.as_deref() {
             if *release == desired.release {
                 let message = format!("the manifest of release {release} was refused: {code}");
-                self.stand(
+                self.set_status(
                     shared,
                     Some(desired.generation),
                     DocumentResult::ManifestRejected,
                     Some(message),
                 );
-                self.refuse(raw, false);
+                self.reject(raw, false);
                 return;
             }
-            self.given_up = None;
+            self.abandoned = None;
         }
         if shared.facts.release_keys.is_empty() {
             // rule UPD-4
-            let why = ManifestRejected::NoReleaseKeys.to_string();
-            self.stand(
+            let message = ManifestRejected::NoReleaseKeys.to_string();
+            self.set_status(
                 shared,
                 Some(desired.generation),
                 DocumentResult::ManifestRejected,
-                Some(why),
+                Some(message),
             );
-            self.refuse(raw, true);
+            self.reject(raw, true);
             return;
         }
-        let at_hand = taken
-            .filter(|taken| taken.release == desired.release)
-            .map(|taken| Arc::clone(&taken.manifest));
+        let stored_manifest = accepted
+            .filter(|accepted| accepted.release == desired.release)
+            .map(|accepted| Arc::clone(&accepted.manifest));
         let release = desired.release.clone();
-        self.asks_for(&release);
-        self.taking = Some(Box::new(Taking {
+        self.track_manifest_request(&release);
+        self.candidate = Some(Box::new(Candidate {
             raw: raw.clone(),
             desired,
-            manifest: ManifestOf::Wanted,
+            manifest: ManifestState::Needed,
         }));
-        if let Some(signed) = at_hand {
-            self.manifest_came(shared, &release, signed);
+        if let Some(signed) = stored_manifest {
+            self.handle_manifest(shared, &release, signed);
         }
     }
 
-    /// The manifest of a release is about to be asked for, by whichever lane: refusals of the same request count together
-    /// (ANS-2).
-    pub(super) fn asks_for(&mut self, release: &ReleaseVersion) {
-        if self.tried.as_ref() != Some(release) {
-            self.tried = Some(release.clone());
-            self.tries = Tries::default();
+    /// Must be called before any sub-state machine requests a manifest, so that rejections of the
+    /// same request are counted together (ANS-2).
+    pub(super) fn track_manifest_request(&mut self, release: &ReleaseVersion) {
+        if self.history_release.as_ref() != Some(release) {
+            self.history_release = Some(release.clone());
+            self.history = RequestHistory::default();
         }
     }
 
-    /// A 426 has named a release: the manifest of another one that was given up may be asked for again (ANS-2).
-    pub(super) fn release_named(&mut self, release: &ReleaseVersion) {
-        self.given_up.take_if(|given_up| given_up.0 != *release);
+    /// Handles a release named by a 426 response. A different release that was abandoned may then
+    /// be requested again (ANS-2).
+    pub(super) fn handle_named_release(&mut self, release: &ReleaseVersion) {
+        self.abandoned.take_if(|abandoned| abandoned.0 != *release);
     }
 
-    /// Why the manifest of a release is not asked for any more, if it is not (ANS-2).
-    pub(super) fn given_up(&self, release: &ReleaseVersion) -> Option<&str> {
-        let (given_up, code) = self.given_up.as_deref()?;
-        (given_up == release).then_some(code)
+    /// The error code, if requests for this release's manifest were abandoned (ANS-2).
+    pub(super) fn abandoned_code(&self, release: &ReleaseVersion) -> Option<&str> {
+        let (abandoned, code) = self.abandoned.as_deref()?;
+        (abandoned == release).then_some(code)
     }
 
-    /// The release whose manifest the portal is to be asked for.
+    /// The release whose manifest must be requested.
     pub(super) fn wants_manifest(&self) -> Option<&ReleaseVersion> {
-        let taking = self.taking.as_deref()?;
-        matches!(taking.manifest, ManifestOf::Wanted).then_some(&taking.desired.release)
+        let candidate = self.candidate.as_deref()?;
+        matches!(candidate.manifest, ManifestState::Needed).then_some(&candidate.desired.release)
     }
 
-    /// A manifest: believed, or the document is refused and nothing changes (SYNC-4, FAIL-4).
-    pub(super) fn manifest_came(
+    /// Verifies a manifest. If that fails, the document is rejected and nothing changes (SYNC-4,
+    /// FAIL-4).
+    pub(super) fn handle_manifest(
         &mut self,
         shared: &mut Shared,
         release: &ReleaseVersion,
         signed: Arc<SignedManifest>,
     ) {
-        let Some(taking) = self
-            .taking
+        let Some(candidate) = self
+            .candidate
             .as_deref_mut()
-            .filter(|taking| taking.desired.release == *release)
+            .filter(|candidate| candidate.desired.release == *release)
         else {
             return;
         };
-        match floor_of(shared, &taking.desired, &signed) {
-            Ok(floor) => taking.manifest = ManifestOf::Verified { signed, floor },
-            Err(why) => self.refuse_taking(shared, DocumentResult::ManifestRejected, why),
-        }
-    }
-
-    /// The portal did not give out the manifest; it is asked again after its next answer to a sync.
-    pub(super) fn manifest_missing(
-        &mut self,
-        shared: &mut Shared,
-        release: &ReleaseVersion,
-        said: Option<&ErrorResponse>,
-    ) {
-        let Some(taking) = self
-            .taking
-            .as_deref_mut()
-            .filter(|taking| taking.desired.release == *release)
-        else {
-            return;
-        };
-        taking.manifest = ManifestOf::Missing;
-        let generation = taking.desired.generation;
-        if self.refused.is_none() {
-            let said = said.map_or_else(|| "an unreadable response".to_owned(), code_or_status);
-            let why = format!("the request for the manifest of release {release} returned {said}");
-            self.stand(shared, Some(generation), DocumentResult::Pending, Some(why));
-        }
-    }
-
-    /// The portal refused to give out the manifest with 400: three of these, and it is not asked for again until a document
-    /// names another release (ANS-2).
-    pub(super) fn manifest_refused(
-        &mut self,
-        shared: &mut Shared,
-        release: &ReleaseVersion,
-        refused: RequestRefused,
-    ) {
-        if refused.is_final() {
-            let message = format!(
-                "the manifest of release {release} was refused: {}",
-                refused.code
-            );
-            self.given_up = Some(Box::new((release.clone(), refused.code)));
-            if self
-                .taking
-                .as_deref()
-                .is_some_and(|taking| taking.desired.release == *release)
-            {
-                self.refuse_taking(shared, DocumentResult::ManifestRejected, message);
+        match verified_floor(shared, &candidate.desired, &signed) {
+            Ok(floor) => candidate.manifest = ManifestState::Verified { signed, floor },
+            Err(message) => {
+                self.reject_candidate(shared, DocumentResult::ManifestRejected, message)
             }
         }
     }
 
-    /// The document that is being taken is refused, and looked at again when the portal offers it again: what was wrong
-    /// may be mended elsewhere.
-    fn refuse_taking(&mut self, shared: &mut Shared, result: DocumentResult, why: String) {
-        if let Some(taking) = self.taking.take() {
-            self.stand(shared, Some(taking.desired.generation), result, Some(why));
-            self.refuse(&taking.raw, false);
+    /// Handles a failed manifest request. It is retried after the next sync response.
+    pub(super) fn handle_manifest_failure(
+        &mut self,
+        shared: &mut Shared,
+        release: &ReleaseVersion,
+        error_response: Option<&ErrorResponse>,
+    ) {
+        let Some(candidate) = self
+            .candidate
+            .as_deref_mut()
+            .filter(|candidate| candidate.desired.release == *release)
+        else {
+            return;
+        };
+        candidate.manifest = ManifestState::Missing;
+        let generation = candidate.desired.generation;
+        if self.rejected.is_none() {
+            let outcome =
+                error_response.map_or_else(|| "an unreadable response".to_owned(), code_or_status);
+            let message =
+                format!("the request for the manifest of release {release} returned {outcome}");
+            self.set_status(
+                shared,
+                Some(generation),
+                DocumentResult::Pending,
+                Some(message),
+            );
         }
     }
 
-    /// The secrets that must be found to open before anything is done (SEAL-3).
-    pub(super) fn to_open(&self) -> Option<SecretsOf> {
-        let taking = self.taking.as_deref()?;
-        let is_believed = matches!(taking.manifest, ManifestOf::Verified { .. });
-        is_believed.then(|| {
+    /// Handles a 400 response to a manifest request. After the third, the manifest is not requested
+    /// again until a document names another release (ANS-2).
+    pub(super) fn handle_manifest_bad_request(
+        &mut self,
+        shared: &mut Shared,
+        release: &ReleaseVersion,
+        bad_request: BadRequest,
+    ) {
+        if bad_request.is_final() {
+            let message = format!(
+                "the manifest of release {release} was refused: {}",
+                bad_request.code
+            );
+            self.abandoned = Some(Box::new((release.clone(), bad_request.code)));
+            if self
+                .candidate
+                .as_deref()
+                .is_some_and(|candidate| candidate.desired.release == *release)
+            {
+                self.reject_candidate(shared, DocumentResult::ManifestRejected, message);
+            }
+        }
+    }
+
+    /// Rejects the candidate for now. It is validated again when the portal next offers it, because
+    /// the cause may be fixed elsewhere.
+    fn reject_candidate(&mut self, shared: &mut Shared, result: DocumentResult, message: String) {
+        if let Some(candidate) = self.candidate.take() {
+            self.set_status(
+                shared,
+                Some(candidate.desired.generation),
+                result,
+                Some(message),
+            );
+            self.reject(&candidate.raw, false);
+        }
+    }
+
+    /// The secrets that must pass a decryption check before anything changes (SEAL-3).
+    pub(super) fn secrets_to_check(&self) -> Option<DocumentSecrets> {
+        let candidate = self.candidate.as_deref()?;
+        let is_verified = matches!(candidate.manifest, ManifestState::Verified { .. });
+        is_verified.then(|| {
             (
-                taking.raw.clone(),
-                sealed_values(taking.desired.sealed_values()),
+                candidate.raw.clone(),
+                sealed_values(candidate.desired.sealed_values()),
             )
         })
     }
 
-    /// Whether the secrets of `raw` opened. If so, the document counts: it is written down, and put into force once it is
-    /// on disk.
-    pub(super) fn opened(
+    /// Handles the decryption check of `raw`. On success the document is accepted, and it is
+    /// applied once it is on disk.
+    pub(super) fn handle_open_result(
         &mut self,
         shared: &mut Shared,
-        converge: &mut Converge,
+        converge: &mut Converger,
         raw: &RawJson,
         result: Result<(), Unopenable>,
     ) {
         if !self
-            .taking
+            .candidate
             .as_deref()
-            .is_some_and(|taking| taking.raw.is_same_as(raw))
+            .is_some_and(|candidate| candidate.raw.is_same_as(raw))
         {
             return;
         }
         if let Err(unopenable) = result {
-            self.refuse_taking(
+            self.reject_candidate(
                 shared,
                 DocumentResult::UnopenableSecret,
                 unopenable.to_string(),
             );
             return;
         }
-        let Some(taking) = self.taking.take() else {
+        let Some(candidate) = self.candidate.take() else {
             return;
         };
-        let Taking {
+        let Candidate {
             raw,
             desired,
-            manifest: ManifestOf::Verified { signed, floor },
-        } = *taking
+            manifest: ManifestState::Verified { signed, floor },
+        } = *candidate
         else {
             return;
         };
         if desired.agent_version != shared.facts.agent_version {
-            shared.note(Note::AgentVersionWanted {
+            shared.log(LogEvent::AgentVersionWanted {
                 wanted: desired.agent_version,
             });
         }
         let durable = shared.journal.change();
         durable.floor = durable.floor.max(floor);
         durable.in_force = false;
-        durable.document = Some(Arc::new(TakenDocument {
+        durable.document = Some(Arc::new(AcceptedDocument {
             generation: desired.generation,
             release: desired.release,
             raw,
             manifest: signed,
         }));
-        self.refused = None;
+        self.rejected = None;
         converge.begin();
-        self.stand(
+        self.set_status(
             shared,
             Some(desired.generation),
             DocumentResult::Pending,
@@ -490,13 +519,13 @@ impl Document {
     }
 }
 
-/// The floor of the manifest that goes with a document, or why it does not (SYNC-4, UPD-6).
-fn floor_of(
+/// Verifies that a manifest matches a document, and returns its rollback floor (SYNC-4, UPD-6).
+fn verified_floor(
     shared: &Shared,
     desired: &DesiredState,
     signed: &SignedManifest,
 ) -> Result<u64, String> {
-    let manifest = manifest::believe(shared, &desired.release, signed)?;
+    let manifest = manifest::verify(shared, &desired.release, signed)?;
     if manifest.agent.version != desired.agent_version {
         return Err(format!(
             "it contains agent {}, but the document requires {}",

@@ -1,10 +1,11 @@
-//! What an agent keeps on disk, with a schema number.
+//! The agent's persisted state and its schema version.
 //!
-//! A world may spread it over files as the node's layout wants it (FILE-5, FILE-6); it is one value here, so that one write
-//! changes what belongs together. `bootstrap.json` and the private keys are the host's: tasks write and read them.
+//! A store may split the state across files (FILE-5, FILE-6). It is a single value here so that one
+//! write changes related data together. `bootstrap.json` and the private keys belong to the host,
+//! and only tasks access them.
 //!
-//! Members that this program does not know are ignored, so that an older program can read what a newer one has written
-//! with the same schema; a newer schema is refused.
+//! Unknown fields are ignored, so that an older binary can read state that a newer one wrote with
+//! the same schema. A newer schema is rejected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 use serde::{Deserialize, Serialize};
 
-use super::addon::seen::KeptAddon;
+use super::addon::observed::AddonRecord;
 use super::events;
 use crate::journal::{Ledger, StepRecord, Work};
 use crate::limits::REVOCATIONS_MAX;
@@ -36,48 +37,48 @@ use crate::pbx::task::{AccountName, SubjectHash, Uid};
 pub use crate::reason::{BanReason, IdleReason};
 pub use crate::work::{EnrollStep, UpdateStep};
 
-/// The schema that this program writes, and the newest that it reads.
+/// The schema version that this binary writes, and the newest that it reads.
 pub const SCHEMA: u32 = 1;
 
-/// An agent's durable record.
+/// The agent's persisted state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Durable {
-    /// The schema of what follows.
     pub schema: u32,
-    /// Who the agent is; none until the answer to the enrollment is kept.
+    /// `None` until the enrollment response is stored.
     #[serde(default)]
     pub identity: Option<Identity>,
-    /// The enrollment, until it is through.
+    /// The enrollment in progress.
     #[serde(default)]
     pub enrollment: Option<Box<Enrollment>>,
-    /// Why the agent sends nothing any more.
+    /// The reason why the agent has stopped sending requests.
     #[serde(default)]
     pub idle: Option<IdleReason>,
-    /// The document that was taken last.
+    /// The last accepted document.
     #[serde(default)]
-    pub document: Option<Arc<TakenDocument>>,
-    /// Whether that document is in force: all that can be done for it was done once.
+    pub document: Option<Arc<AcceptedDocument>>,
+    /// Whether that document has been applied once, as far as this agent can apply it.
     #[serde(default)]
     pub in_force: bool,
-    /// The generation that was in force last; 0 before the first.
+    /// The last applied generation; 0 before the first.
     #[serde(default)]
     pub applied_generation: Generation,
-    /// What was applied of add-ons, on disk by name before it was, and kept when it is gone: a restore brings it back (ADD-5).
+    /// The names of add-on objects, persisted before they are applied. They are retained after
+    /// deletion, because a restore brings the objects back (ADD-5).
     #[serde(default)]
-    pub addons: Arc<Vec<KeptAddon>>,
-    /// The highest floor of a manifest that was believed (UPD-6).
+    pub addons: Arc<Vec<AddonRecord>>,
+    /// The highest rollback floor of any verified manifest (UPD-6).
     #[serde(default)]
     pub floor: u64,
-    /// The agent's own update, until it is committed or given up.
+    /// The self-update in progress.
     #[serde(default)]
     pub update: Option<Box<Update>>,
-    /// Versions that are left alone (UPD-3), the oldest first.
+    /// Banned versions, oldest first (UPD-3).
     #[serde(default)]
     pub bans: Vec<Ban>,
-    /// The release that a 426 has named last, and that came to nothing (ANS-6).
+    /// The last release that a 426 response named and that could not be used (ANS-6).
     #[serde(default)]
-    pub tried: Option<Box<Tried>>,
-    /// The operation that runs.
+    pub tried: Option<Box<RejectedRelease>>,
+    /// The running operation.
     #[serde(default)]
     pub operation: Option<Box<RunningOperation>>,
     /// Operations that have ended, oldest first (OPS-7).
@@ -86,23 +87,23 @@ pub struct Durable {
     /// Events that the portal has not acknowledged, oldest operation first (OPS-8).
     #[serde(default)]
     pub outbox: Vec<Outbox>,
-    /// Events that the portal will never take; shown in `status` (ANS-2, OPS-8).
+    /// Events that the portal will never accept; shown in `status` (ANS-2, OPS-8).
     #[serde(default)]
     pub undeliverable: Vec<UndeliverableEvents>,
     /// The days on which this agent has run.
     #[serde(default)]
     pub days: Days,
-    /// Access that was revoked and must stay so, whatever a restore brings back (R60).
+    /// Access revocations, which must survive a restore (R60).
     #[serde(default)]
     pub revocations: Option<Box<Revocations>>,
-    /// The record before this one could not be read (FILE-13): the operation that the portal hands out first may have been
-    /// under way.
+    /// The previous state was unreadable (FILE-13), so the first operation that the portal offers
+    /// may already have been started.
     #[serde(default)]
     pub is_after_loss: bool,
 }
 
 impl Default for Durable {
-    /// A node that was never started.
+    /// The state of a node that was never started.
     fn default() -> Self {
         Self {
             schema: SCHEMA,
@@ -128,30 +129,28 @@ impl Default for Durable {
     }
 }
 
-/// Why a durable record is not read.
+/// The persisted state cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-pub enum DurableRefused {
-    /// A newer program has written it; this one would lose what it does not know.
+pub enum LoadStateError {
+    /// A newer binary wrote the state, and this one would lose the fields that it does not know.
     #[error(
         "the state has schema {found}, but this version reads up to {SCHEMA}; use the version that wrote it"
     )]
-    NewerSchema {
-        /// Its schema.
-        found: u32,
-    },
-    /// It is no record.
+    NewerSchema { found: u32 },
+    /// The JSON is invalid.
     #[error("cannot read the state: {0}")]
     Unreadable(#[from] serde_json::Error),
 }
 
 impl Durable {
-    /// What a node begins with whose record cannot be read (FILE-13), by what is kept apart from it: who the agent is, and how
-    /// far its enrollment has come. The portal gives the rest again; what is left of an operation that was under way nobody
-    /// knows, and before the enrollment is through there is none. Without either the agent sends nothing any more.
+    /// Builds the state of a node whose state file is unreadable (FILE-13), from the separately
+    /// stored identity and enrollment progress. The portal resends the rest. The progress of a
+    /// running operation is lost; none can exist before the enrollment is complete. With neither an
+    /// identity nor an enrollment, the agent stays idle.
     pub fn after_loss(identity: Option<Identity>, enrollment: Option<Box<Enrollment>>) -> Self {
-        let is_nobody = identity.is_none() && enrollment.is_none();
+        let has_no_identity = identity.is_none() && enrollment.is_none();
         Self {
-            idle: is_nobody.then_some(IdleReason::IdentityLost),
+            idle: has_no_identity.then_some(IdleReason::IdentityLost),
             is_after_loss: enrollment.is_none(),
             identity,
             enrollment,
@@ -159,20 +158,21 @@ impl Durable {
         }
     }
 
-    /// Reads a record from its JSON; the caller has the file.
-    pub fn read(json: &[u8]) -> Result<Self, DurableRefused> {
+    /// Parses the state from JSON.
+    pub fn read(json: &[u8]) -> Result<Self, LoadStateError> {
         #[derive(Deserialize)]
         struct SchemaOnly {
             schema: u32,
         }
         let SchemaOnly { schema } = serde_json::from_slice(json)?;
         if schema > SCHEMA {
-            return Err(DurableRefused::NewerSchema { found: schema });
+            return Err(LoadStateError::NewerSchema { found: schema });
         }
         Ok(serde_json::from_slice(json)?)
     }
 
-    /// What is said of operations: the one that runs, or the one whose end the portal has not heard of.
+    /// Reports the running operation, or else the oldest one whose result the portal has not
+    /// acknowledged.
     pub fn operation_report(&self) -> Option<OperationReport> {
         if let Some(running) = self.operation.as_deref() {
             return Some(OperationReport {
@@ -182,9 +182,9 @@ impl Durable {
                 state: OperationState::Running,
             });
         }
-        let unheard = self.outbox.first()?;
+        let unacknowledged = self.outbox.first()?;
         let mut finished = self.finished.iter().rev();
-        let finished = finished.find(|finished| finished.id == unheard.operation)?;
+        let finished = finished.find(|finished| finished.id == unacknowledged.operation)?;
         Some(OperationReport {
             id: finished.id.clone(),
             kind: finished.kind.clone(),
@@ -193,9 +193,9 @@ impl Durable {
         })
     }
 
-    /// The record as JSON.
+    /// Serializes the state.
     pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a durable record has string keys and raw JSON only")
+        serde_json::to_vec(self).expect("the state has only string keys and raw JSON")
     }
 }
 
@@ -223,14 +223,15 @@ impl Ledger for Durable {
     }
 }
 
-/// Who an agent is.
+/// An agent's ID and keys.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Identity {
-    /// The ID that the portal gave.
+    /// The ID that the portal assigned.
     pub agent_id: AgentId,
-    /// The keys that requests are signed with.
+    /// The keys that sign requests.
     pub active: KeyPairs,
-    /// The other ones on disk, during a rotation: the new ones before they are confirmed, the old ones after (OP-9).
+    /// The second set of keys during a rotation: the new keys before they are confirmed, and the
+    /// old ones afterwards (OP-9).
     #[serde(default)]
     pub other: Option<Box<KeyPairs>>,
 }
@@ -238,247 +239,244 @@ pub struct Identity {
 /// A signing and a sealing key pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyPairs {
-    /// Their name.
     pub handle: KeyHandle,
-    /// When they were made, by the portal's clock as well as it was known.
+    /// When the keys were generated, by the best estimate of the portal's clock.
     pub created_at: Timestamp,
 }
 
-/// An enrollment under way (ENR-1 to ENR-6).
+/// An enrollment in progress (ENR-1 to ENR-6).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Enrollment {
-    /// The step that has begun.
+    /// The current step.
     pub step: EnrollStep,
-    /// Which try of it, from 1.
+    /// The step's attempt number, from 1.
     pub attempt: u32,
-    /// The keys, once they are made.
+    /// The keys, once they are generated.
     #[serde(default)]
     pub keys: Option<KeyPairs>,
-    /// The server's number, once it is known.
+    /// The provider's server ID, once it is known.
     #[serde(default)]
     pub server_id: Option<ServerId>,
-    /// How often the request was refused for good: the token by one of ENR-7's codes, or the request itself by 400
-    /// (ANS-2). The last try counts while it is out, and once more when it is repeated after a crash.
+    /// How often the portal has rejected the token with one of ENR-7's codes, or the request with
+    /// 400 (ANS-2). The last attempt is counted while it is in flight, and once more if it is
+    /// repeated after a crash.
     #[serde(default)]
     pub refusals: u32,
 }
 
-/// The document that was taken last: believed whole, perhaps not in force yet.
+/// The last accepted document. It is fully validated, but may not be applied yet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct TakenDocument {
-    /// Its generation.
+pub struct AcceptedDocument {
     pub generation: Generation,
-    /// The release that it goes with.
+    /// The release that the document names.
     pub release: ReleaseVersion,
-    /// Its raw text, byte for byte as it came.
+    /// The text, byte for byte as received.
     pub raw: RawJson,
     /// The release's manifest, verified before this was written (SYNC-4).
     pub manifest: Arc<SignedManifest>,
 }
 
-impl TakenDocument {
+impl AcceptedDocument {
     /// Parses the document, which was validated before it was accepted.
     pub(super) fn desired(&self) -> Option<DesiredState> {
         serde_json::from_str(self.raw.get()).ok()
     }
 }
 
-/// The agent's own update under way (UPD-1).
+/// A self-update in progress (UPD-1).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Update {
-    /// The release that the program is of.
+    /// The release that contains the binary.
     pub release: ReleaseVersion,
-    /// The program that is to run.
+    /// The binary to install.
     pub program: Program,
-    /// The portal has asked for it with a 426, whatever the document says (ANS-6).
+    /// A 426 response triggered the update, regardless of the document (ANS-6).
     #[serde(default)]
     pub too_old: bool,
     /// The version that ran before.
     pub from: AgentVersion,
-    /// The step that has begun.
+    /// The current step.
     pub step: UpdateStep,
-    /// Which try of it, from 1.
+    /// The step's attempt number, from 1.
     pub attempt: u32,
-    /// How often the program was started in the middle of it.
+    /// The number of process restarts during the update.
     #[serde(default)]
     pub resumes: u32,
 }
 
-/// A version that is left alone for a while (UPD-3).
+/// A version that is temporarily not installed again (UPD-3).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ban {
-    /// The version.
     pub version: AgentVersion,
-    /// Why.
     pub reason: BanReason,
-    /// Until when, by the portal's time; none until that was heard.
+    /// The end of the ban by the portal's time; `None` until that time is known.
     #[serde(default)]
     pub until: Option<Timestamp>,
 }
 
-/// A release that a 426 has named, and that came to nothing (ANS-6).
+/// A release that a 426 response named and that could not be used (ANS-6).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Tried {
-    /// The release.
+pub struct RejectedRelease {
     pub release: ReleaseVersion,
-    /// Until when it is not asked for again, by the portal's time; none until that was heard.
+    /// When it may be requested again, by the portal's time; `None` until that time is known.
     #[serde(default)]
     pub until: Option<Timestamp>,
 }
 
-/// The operation that runs.
+/// The persisted state of the running operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RunningOperation {
-    /// What was asked for; it counts, whatever is asked under the same ID later (OPS-9).
+    /// The original offer, which takes precedence over later offers with the same ID (OPS-9).
     pub offer: OperationOffer,
-    /// The step that has begun.
+    /// The current step.
     pub step: Step,
-    /// Which try of it, from 1.
+    /// The step's attempt number, from 1.
     pub attempt: u32,
-    /// How often the program was started in the middle of it.
+    /// The number of process restarts during the operation.
     #[serde(default)]
     pub resumes: u32,
-    /// The number of the next event.
+    /// The sequence number of the next event.
     pub next_sequence: u64,
-    /// What its steps have found out.
     pub data: StepData,
 }
 
-/// What the steps of an operation have found out, filled in step by step.
+/// The intermediate results of an operation, filled in step by step.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StepData {
-    /// Of `snapshot.save`.
+    /// For `snapshot.save`.
     SnapshotSave {
-        /// After `save`: the name that the snapshot has in truth.
+        /// After `save`: the snapshot's actual name.
         saved: Option<SnapshotName>,
-        /// After `confirm_s3`: all of the result.
+        /// After `confirm_s3`: the complete result.
         confirmed: Option<SnapshotSaveResult>,
     },
-    /// Of `cluster.restore`.
+    /// For `cluster.restore`.
     ClusterRestore {
-        /// In `forget_stale_nodes`, once it was looked: revoked access that the snapshot has brought back.
+        /// In `forget_stale_nodes`, once the accounts are listed: revoked accounts that the
+        /// snapshot brought back.
         #[serde(default)]
-        revoked: Option<Again>,
+        revoked: Option<RestoredAccounts>,
         /// After `forget_stale_nodes`: the nodes that did not come back.
         forgotten_nodes: Option<Vec<NodeName>>,
     },
-    /// Of `cluster.upgrade`.
+    /// For `cluster.upgrade`.
     ClusterUpgrade(Box<Upgrade>),
-    /// Of `access.issue`.
+    /// For `access.issue`.
     AccessIssue {
-        /// When it was asked for, by the portal's clock.
+        /// When access was requested, by the portal's clock.
         asked_at: Timestamp,
         /// After `token`: the token, sealed to the agent's own key.
         token: Option<Sealed>,
-        /// After `token`: when it ends, by the portal's clock.
+        /// After `token`: its expiry, by the portal's clock.
         expires_at: Option<Timestamp>,
-        /// After `seal`: the kubeconfig, sealed to whoever asked.
+        /// After `seal`: the kubeconfig, sealed to the requester.
         kubeconfig: Option<Sealed<Kubeconfig>>,
     },
-    /// Of `access.revoke`.
+    /// For `access.revoke`.
     AccessRevoke {
-        /// In `delete_sa`, once it was looked: what is to be deleted. A crash inside the deleting changes nothing of it.
+        /// In `delete_sa`, once the accounts are listed: the accounts to delete. A crash during the
+        /// deletion does not change the list.
         accounts: Option<Vec<AccountName>>,
     },
-    /// Of `s3.verify`.
+    /// For `s3.verify`.
     S3Verify {
         /// After `list_bucket`.
         objects_seen: Option<u64>,
     },
-    /// Of `diag.collect`.
+    /// For `diag.collect`.
     DiagCollect {
         /// After `collect`.
         collected: Option<DiagCollectResult>,
     },
-    /// Of `server.rejoin`, whose steps find out nothing.
+    /// For `server.rejoin`, which has no intermediate results.
     ServerRejoin,
-    /// Of `node.drain`.
+    /// For `node.drain`.
     NodeDrain {
-        /// After `cordon`: what ran there, so that what a crash interrupts is told whole.
+        /// After `cordon`: the node's pods, so that the result is complete even after a crash.
         pods: Option<Vec<String>>,
-        /// After `evict`: what would not go.
+        /// After `evict`: the pods that could not be evicted.
         left: Option<Vec<String>>,
     },
-    /// Of `node.forget`.
+    /// For `node.forget`.
     NodeForget {
         /// After `confirm_gone`.
-        gone: Option<Gone>,
+        gone: Option<GoneNode>,
     },
-    /// Of `agent.rotate_key`.
+    /// For `agent.rotate_key`.
     AgentRotateKey {
         /// After `generate`: the new keys.
         new: Option<NewKeys>,
-        /// After a request that was signed with them got a 200.
+        /// Set once a request signed with the new keys has succeeded.
         #[serde(default)]
         confirmed: bool,
     },
 }
 
-/// What the steps of an upgrade have found out.
+/// The intermediate results of an upgrade.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Upgrade {
     /// In `preflight`, once the release's manifest was verified.
     pub image: Option<Image>,
-    /// In `preflight`: looks at which the node was not ready.
+    /// In `preflight`: the number of checks at which the node was not ready.
     #[serde(default)]
     pub looks: u32,
-    /// After `preflight`: what the node came from.
-    pub from: Option<CameFrom>,
-    /// In `pre_snapshot`: the name that the snapshot has in truth.
+    /// After `preflight`: the node's state before the upgrade.
+    pub from: Option<PreUpgradeState>,
+    /// In `pre_snapshot`: the snapshot's actual name.
     pub saved: Option<SnapshotName>,
-    /// In `health_gate`: looks in a row at which all was well.
+    /// In `health_gate`: the number of consecutive passed checks.
     #[serde(default)]
     pub passes: u32,
-    /// What was not well at the last look.
+    /// The reason why the last health check failed.
     #[serde(default)]
     pub unwell: Option<String>,
 }
 
-/// What a node came from when it was upgraded.
+/// The node's state before an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct CameFrom {
-    /// What ran.
+pub struct PreUpgradeState {
     pub booted: Booted,
-    /// The k3s that ran.
+    /// The previous k3s version.
     pub k3s_version: String,
-    /// The Deployments in `kube-system`, which must all be there again.
+    /// The Deployments in `kube-system`, all of which must become available again.
     pub deployments: Vec<String>,
 }
 
-/// Revoked access that a restore has brought back (R60).
+/// Revoked accounts that a restore brought back (R60).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Again {
-    /// It is to be deleted.
+pub enum RestoredAccounts {
+    /// The accounts must still be deleted.
     Found(Vec<AccountName>),
-    /// It was.
+    /// The accounts have been deleted.
     Deleted(Vec<AccountName>),
 }
 
-/// What `confirm_gone` of `node.forget` has seen.
+/// The result of the `confirm_gone` step of `node.forget`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Gone {
-    /// The Node that was silent; none where there is no such Node.
+pub struct GoneNode {
+    /// The UID of the unresponsive Node; `None` if the Node does not exist.
     pub uid: Option<Uid>,
 }
 
-/// Access that was revoked, by the portal's clock: an account that was asked for before is revoked.
+/// Access revocations, by the portal's clock. An account is revoked if it was requested at or
+/// before the revocation.
 ///
-/// Bounded: of more than [`REVOCATIONS_MAX`] people the oldest revocation is widened to everyone who was given access
-/// before it. So forgetting takes access away and never gives it back.
+/// Beyond [`REVOCATIONS_MAX`] subjects, the oldest revocation is widened to all subjects. Evicting
+/// an entry can therefore remove access, but never restore it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Revocations {
-    /// Everyone's, up to then.
+    /// The time up to which all access is revoked.
     #[serde(default)]
     everyone: Option<Timestamp>,
-    /// One person's, up to then.
+    /// The time up to which each subject's access is revoked.
     #[serde(default)]
     subjects: BTreeMap<SubjectHash, Timestamp>,
 }
 
 impl Revocations {
-    /// One person's access, up to now.
+    /// Revokes one subject's access up to `now`.
     pub fn revoke(&mut self, subject: SubjectHash, now: Timestamp) {
         self.subjects.insert(subject, now);
         if self.subjects.len() > REVOCATIONS_MAX
@@ -490,84 +488,77 @@ impl Revocations {
         }
     }
 
-    /// Everyone's access, up to now.
+    /// Revokes all access up to `now`.
     pub fn revoke_everyone(&mut self, now: Timestamp) {
         self.everyone = self.everyone.max(Some(now));
         self.subjects.retain(|_, at| *at > now);
     }
 
-    /// Whether access that was asked for then is revoked.
+    /// Whether access that was requested at `asked_at` is revoked.
     pub fn include(&self, subject: &SubjectHash, asked_at: Timestamp) -> bool {
         let until = self.subjects.get(subject).copied().max(self.everyone);
         until.is_some_and(|until| asked_at <= until)
     }
 }
 
-/// New keys, before they are confirmed.
+/// The new keys of a rotation, before they are confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NewKeys {
-    /// Their name.
     pub handle: KeyHandle,
-    /// The proof that the portal wants.
+    /// The new key's signature, which the portal requires as proof of possession.
     pub proof: Signature,
 }
 
-/// An operation that has ended, or that was never begun.
+/// An operation that has ended, or was rejected before it started.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FinishedOperation {
-    /// Its ID.
     pub id: OperationId,
-    /// Its kind.
     pub kind: OperationKind,
-    /// The hash of what was asked for (OPS-9).
+    /// The hash of the offer (OPS-9).
     pub content: Sha256Hex,
-    /// Its final event, which answers it if it is asked for again (OPS-7).
+    /// The final event, which is resent if the operation is offered again (OPS-7).
     pub end: OperationEvent,
-    /// [`Days::seen`] when it ended.
+    /// The value of [`Days::seen`] when the operation ended.
     pub day: u32,
 }
 
 /// Events of one operation that the portal has not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Outbox {
-    /// The operation.
     pub operation: OperationId,
     /// The events, in order.
     pub events: Vec<OperationEvent>,
 }
 
-/// Events that the portal will never take.
+/// A range of events that the portal will never accept.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct UndeliverableEvents {
-    /// The operation.
     pub operation: OperationId,
-    /// The first of them.
     pub first_sequence: u64,
-    /// How many.
     pub count: u64,
-    /// Why.
     pub cause: Undeliverable,
 }
 
-/// Why events will never be taken.
+/// The reason why events are undeliverable.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Undeliverable {
-    /// This very event was refused with 400 as often as a request may be (ANS-2).
+    /// The event was rejected with 400 on every allowed attempt (ANS-2).
     Refused {
-        /// The portal's code, or its status where there was none.
+        /// The problem code, or the HTTP status if there was none.
         code: String,
     },
-    /// The portal has not handed this operation to this agent: 404 (OPS-8).
+    /// The portal responded with 404 because it did not assign the operation to this agent (OPS-8).
     UnknownOperation,
 }
 
-/// How many days an agent has run on, so that a clock that jumps a year ages nothing by more than a day.
+/// Counts the days on which the agent has run, so that a clock jump of any size counts as at most
+/// one day.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Days {
-    /// Days seen so far.
+    /// The number of days counted so far.
     pub seen: u32,
-    /// The last of them, in days since 1970.
+    /// The last counted day, in days since 1970.
     pub last: i64,
 }
 
@@ -575,9 +566,9 @@ pub struct Days {
 mod tests {
     use super::*;
 
-    // R60: what is forgotten takes access away, and gives none back.
+    // R60: evicting a revocation may remove access, but never restores it.
     #[test]
-    fn of_too_many_revocations_the_oldest_is_widened_to_everyone() {
+    fn oldest_revocation_is_widened_to_everyone_at_the_limit() {
         let at = |seconds: i64| Timestamp::from_unix_ms(seconds * 1000);
         let mut revocations = Revocations::default();
         for number in 0..=REVOCATIONS_MAX {

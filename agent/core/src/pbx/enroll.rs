@@ -1,18 +1,19 @@
-//! The enrollment lane: from a token to an identity and a node that runs (ENR-1 to ENR-11).
+//! Enrollment: exchanges a token for an identity and sets up the node (ENR-1 to ENR-11).
 //!
-//! A journal of fixed steps, each recorded before it begins and each repeatable, so that a crash between any two of them
-//! ends enrolled, once, with the keys that were kept first:
+//! Each step is persisted before it starts and can be repeated. After a crash at any point, the
+//! agent is enrolled exactly once, with the keys that were stored first.
 //!
-//! | Step | What is done |
+//! | Step | Action |
 //! |---|---|
-//! | make_keys | the host makes the keys and keeps them |
-//! | read_server_id | the host asks the provider's metadata |
-//! | ask | the node is looked at, the portal asked, and whether its answer opens |
-//! | store_answer | the host writes `bootstrap.json`; only then the identity counts |
-//! | drop_token | the host deletes the token |
-//! | write_k3s, start_k3s, wait_api, write_secrets | the host brings k3s up |
+//! | make_keys | The host generates and stores the keys |
+//! | read_server_id | The host queries the provider's metadata service |
+//! | ask | The agent observes the node, sends the request and checks that the response's secrets decrypt |
+//! | store_answer | The host writes `bootstrap.json`; the identity is valid only after that |
+//! | drop_token | The host deletes the token |
+//! | write_k3s, start_k3s, wait_api, write_secrets | The host brings k3s up |
 //!
-//! What a refusal's status means for the pace is decided there; here only what its code means for the token.
+//! The pacer decides when to retry after an error status. This module only decides whether the
+//! error code invalidates the token.
 
 use std::sync::Arc;
 
@@ -25,94 +26,92 @@ use protocol::problem::ProblemCode;
 use protocol::seal::Sealed;
 
 use super::durable::{EnrollStep, Enrollment, Identity, IdleReason, KeyPairs};
-use super::pace::{RequestRefused, Tries};
+use super::pacing::{BadRequest, RequestHistory};
 use super::shared::Shared;
-use super::task::{Done, KeySlot, Secrets, Task};
+use super::task::{KeySlot, Secrets, Task, TaskOutput};
 use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
 use crate::limits::TOKEN_REFUSALS_MAX;
+use crate::log_event::LogEvent;
 use crate::machine::{FieldPath, TaskFailure, Unopenable, Wake, WakeReason};
-use crate::note::Note;
-use crate::seed::{Chance, Purpose, Seed};
+use crate::seed::{Purpose, Seed, SeededRng};
 use crate::time::Monotonic;
 
-/// An enrollment under way; what must outlive a crash is [`Enrollment`].
+/// The sub-state machine of an enrollment in progress. Its persisted state is [`Enrollment`].
 #[derive(Debug)]
-pub(super) struct Enroll {
-    /// Refusals that have been answered; the record may be ahead.
-    refused: u32,
-    /// The answer to the last try went with a crash, and may have been a good one.
+pub(super) struct Enroller {
+    /// The number of rejections actually received. The persisted count may be higher.
+    rejections: u32,
+    /// A crash lost the response to the last attempt, which may have been a success.
     is_last_repeated: bool,
-    /// The image that was booted, looked at for each try.
+    /// The hash of the booted image, observed again for each attempt.
     image: Option<Sha256Hex>,
-    /// The portal's answer, and whether its secrets were found to open.
-    answer: Option<Arc<EnrollResponse>>,
-    pub(super) tries: Tries,
+    /// The portal's response, until it is stored.
+    response: Option<Arc<EnrollResponse>>,
+    pub(super) history: RequestHistory,
     retry: Backoff,
     retry_at: Option<Monotonic>,
-    retry_jitter: Chance,
+    retry_jitter: SeededRng,
 }
 
-/// What a start finds.
-pub(super) enum Start {
-    /// The enrollment is through.
-    Through,
-    /// It is to be begun or gone on with.
-    UnderWay(Enroll),
-    /// It will come to nothing in this life of the program.
+/// The enrollment status at startup.
+pub(super) enum EnrollStatus {
+    Complete,
+    InProgress(Enroller),
+    /// The agent cannot enroll in this process.
     Idle,
 }
 
-impl Enroll {
-    pub(super) fn boot(seed: Seed, shared: &mut Shared) -> Start {
-        let found = shared.journal.enrollment.as_deref().cloned();
-        if found.is_none() && shared.journal.identity.is_some() {
-            return Start::Through;
+impl Enroller {
+    pub(super) fn boot(seed: Seed, shared: &mut Shared) -> EnrollStatus {
+        let stored = shared.journal.enrollment.as_deref().cloned();
+        if stored.is_none() && shared.journal.identity.is_some() {
+            return EnrollStatus::Complete;
         }
-        let found = found.unwrap_or(Enrollment {
+        let stored = stored.unwrap_or(Enrollment {
             step: EnrollStep::MakeKeys,
             attempt: 0,
             keys: None,
             server_id: None,
             refusals: 0,
         });
-        let still_to_ask = found.step <= EnrollStep::StoreAnswer;
-        if still_to_ask && found.refusals > TOKEN_REFUSALS_MAX {
+        let needs_request = stored.step <= EnrollStep::StoreAnswer;
+        if needs_request && stored.refusals > TOKEN_REFUSALS_MAX {
             give_up(shared, IdleReason::TokenRefused { code: None });
-            return Start::Idle;
+            return EnrollStatus::Idle;
         }
-        if still_to_ask && shared.facts.config.token.is_none() {
-            shared.note(Note::NoToken);
-            return Start::Idle;
+        if needs_request && shared.facts.config.token.is_none() {
+            shared.log(LogEvent::NoToken);
+            return EnrollStatus::Idle;
         }
-        let refused = found.refusals.min(TOKEN_REFUSALS_MAX - 1);
-        let is_last_repeated = found.refusals == TOKEN_REFUSALS_MAX;
-        let resumed = match found.step {
-            // The answer is gone with the crash; asked again it is the same (ENR-10).
+        let rejections = stored.refusals.min(TOKEN_REFUSALS_MAX - 1);
+        let is_last_repeated = stored.refusals == TOKEN_REFUSALS_MAX;
+        let resumed = match stored.step {
+            // The crash lost the response. Repeating the request returns the same one (ENR-10).
             EnrollStep::StoreAnswer => Enrollment {
                 step: EnrollStep::Ask,
                 attempt: 1,
-                ..found
+                ..stored
             },
             _ => Enrollment {
-                attempt: found.attempt + 1,
-                ..found
+                attempt: stored.attempt + 1,
+                ..stored
             },
         };
         shared.journal.change().enrollment = Some(Box::new(resumed));
-        Start::UnderWay(Self {
-            refused,
+        EnrollStatus::InProgress(Self {
+            rejections,
             is_last_repeated,
             image: None,
-            answer: None,
-            tries: Tries::default(),
+            response: None,
+            history: RequestHistory::default(),
             retry: Backoff::default(),
             retry_at: None,
             retry_jitter: seed.child(Purpose::TaskRetryJitter),
         })
     }
 
-    /// When a task that has failed is to be tried again.
+    /// When a failed task is retried.
     pub(super) fn wake(&self) -> Option<Wake> {
         let failures = self.retry.failures();
         self.retry_at.map(|at| Wake {
@@ -121,52 +120,53 @@ impl Enroll {
         })
     }
 
-    /// The time has moved on.
-    pub(super) fn look_at_clock(&mut self, shared: &Shared) {
+    /// Clears the retry timer once it has expired.
+    pub(super) fn expire_retry(&mut self, shared: &Shared) {
         self.retry_at = self.retry_at.filter(|at| *at > shared.now.monotonic);
     }
 
-    /// Whether the node is to be looked at, for the image that was booted in truth (ENR-3).
-    pub(super) fn wants_look(&self, shared: &Shared) -> bool {
-        self.is_asking(shared) && self.image.is_none()
+    /// Whether the node must be observed, to learn which image was actually booted (ENR-3).
+    pub(super) fn wants_observation(&self, shared: &Shared) -> bool {
+        self.is_requesting(shared) && self.image.is_none()
     }
 
-    /// Whether the portal is to be asked.
+    /// Whether the enrollment request must be sent.
     pub(super) fn wants_call(&self, shared: &Shared) -> bool {
-        self.is_asking(shared) && self.image.is_some()
+        self.is_requesting(shared) && self.image.is_some()
     }
 
-    /// Whether the record is such that the portal may be asked now. The last try counts before it is out, and so does its
-    /// repetition: crashes make it one more, and no more than that (ENR-7, ENR-11).
+    /// Updates the rejection count and returns whether it is on disk, so that the request may be
+    /// sent. The last attempt and its repetition are counted before they are sent, so crashes allow
+    /// at most one extra attempt (ENR-7, ENR-11).
     pub(super) fn is_ready_to_call(&self, shared: &mut Shared) -> bool {
-        let is_last = self.refused + 1 == TOKEN_REFUSALS_MAX;
+        let is_last = self.rejections + 1 == TOKEN_REFUSALS_MAX;
         let counted = match is_last {
             true => TOKEN_REFUSALS_MAX + u32::from(self.is_last_repeated),
-            false => self.refused,
+            false => self.rejections,
         };
-        self.count(shared, counted);
+        self.set_rejection_count(shared, counted);
         shared.journal.is_settled()
     }
 
-    fn count(&self, shared: &mut Shared, refusals: u32) {
+    fn set_rejection_count(&self, shared: &mut Shared, rejections: u32) {
         if shared
             .journal
             .enrollment
             .as_deref()
-            .is_some_and(|enrollment| enrollment.refusals != refusals)
+            .is_some_and(|enrollment| enrollment.refusals != rejections)
         {
-            change(shared, |enrollment| enrollment.refusals = refusals);
+            change(shared, |enrollment| enrollment.refusals = rejections);
         }
     }
 
-    /// Whether the step is to ask, and the portal's answer is not in hand.
-    fn is_asking(&self, shared: &Shared) -> bool {
+    /// Whether the current step is the request and no response has arrived yet.
+    fn is_requesting(&self, shared: &Shared) -> bool {
         let on_disk = shared.journal.on_disk().enrollment.as_deref();
-        self.answer.is_none()
+        self.response.is_none()
             && on_disk.is_some_and(|enrollment| enrollment.step == EnrollStep::Ask)
     }
 
-    /// The request, made of what is kept, so that it is the same after a crash (ENR-3).
+    /// Builds the request from persisted state, so that it is the same after a crash (ENR-3).
     pub(super) fn request(&self, shared: &Shared) -> Option<Request> {
         let enrollment = shared.journal.on_disk().enrollment.as_deref()?;
         let (keys, facts) = (enrollment.keys?, &shared.facts);
@@ -184,47 +184,65 @@ impl Enroll {
         })))
     }
 
-    pub(super) fn looked(&mut self, image: Sha256Hex) {
+    pub(super) fn set_booted_image(&mut self, image: Sha256Hex) {
         self.image = Some(image);
     }
 
-    /// The portal has answered, so this try was no refusal. Before anything is done with it, do its secrets open?
-    pub(super) fn answered(&mut self, shared: &mut Shared, answer: Arc<EnrollResponse>) {
-        self.count(shared, self.refused);
-        self.answer = Some(answer);
+    /// Handles a successful response, which does not count as a rejection. Its secrets are checked
+    /// before it is used.
+    pub(super) fn handle_response(&mut self, shared: &mut Shared, response: Arc<EnrollResponse>) {
+        self.set_rejection_count(shared, self.rejections);
+        self.response = Some(response);
     }
 
-    /// The secrets that are to be tried.
-    pub(super) fn to_open(&self, shared: &Shared) -> Option<Vec<(FieldPath, Sealed)>> {
+    /// The secrets that need a decryption check.
+    pub(super) fn secrets_to_check(&self, shared: &Shared) -> Option<Vec<(FieldPath, Sealed)>> {
         let step = shared.journal.enrollment.as_deref()?.step;
-        let answer = self.answer.as_ref().filter(|_| step == EnrollStep::Ask)?;
-        Some(super::shared::sealed_values(answer.sealed_values()))
+        let response = self.response.as_ref().filter(|_| step == EnrollStep::Ask)?;
+        Some(super::shared::sealed_values(response.sealed_values()))
     }
 
-    /// Whether they opened; if not, the answer counts for nothing, and the caller waits as for a broken one.
-    pub(super) fn opened(&mut self, shared: &mut Shared, result: Result<(), Unopenable>) {
+    /// Handles the decryption check. On failure the response is discarded, and the caller backs off
+    /// as for a malformed one.
+    pub(super) fn handle_open_result(
+        &mut self,
+        shared: &mut Shared,
+        result: Result<(), Unopenable>,
+    ) {
         match result {
-            Ok(()) => begin(shared, EnrollStep::StoreAnswer),
+            Ok(()) => begin_step(shared, EnrollStep::StoreAnswer),
             Err(unopenable) => {
-                shared.note(Note::BootstrapUnopenable {
+                shared.log(LogEvent::BootstrapUnopenable {
                     field: unopenable.field,
                 });
-                self.ask_anew();
+                self.reset_attempt();
             }
         }
     }
 
-    /// The request was refused with 400: three of these idle, as three refusals of the token do (ANS-2).
-    pub(super) fn request_refused(&mut self, shared: &mut Shared, refused: RequestRefused) -> bool {
-        let code = refused.code;
-        self.refused(shared, IdleReason::EnrollmentRefused { code })
+    /// Handles a 400 response. Three of them make the agent idle, like three token rejections
+    /// (ANS-2).
+    pub(super) fn handle_bad_request(
+        &mut self,
+        shared: &mut Shared,
+        bad_request: BadRequest,
+    ) -> bool {
+        let code = bad_request.code;
+        self.record_rejection(shared, IdleReason::EnrollmentRefused { code })
     }
 
-    /// Any other failure: what its code means for the token. Whether the enrollment is given up.
-    pub(super) fn failed(&mut self, shared: &mut Shared, refusal: Option<&ErrorResponse>) -> bool {
-        self.ask_anew();
-        let code = refusal.and_then(|refusal| refusal.code);
-        match (refusal.map(|refusal| refusal.status), code) {
+    /// Handles any other failure, and returns whether the enrollment is abandoned.
+    pub(super) fn handle_failure(
+        &mut self,
+        shared: &mut Shared,
+        error_response: Option<&ErrorResponse>,
+    ) -> bool {
+        self.reset_attempt();
+        let code = error_response.and_then(|error_response| error_response.code);
+        match (
+            error_response.map(|error_response| error_response.status),
+            code,
+        ) {
             // rule ENR-7
             (
                 Some(401),
@@ -234,7 +252,7 @@ impl Enroll {
                     | ProblemCode::TokenExpired
                     | ProblemCode::ServerMismatch,
                 ),
-            ) => self.refused(shared, IdleReason::TokenRefused { code }),
+            ) => self.record_rejection(shared, IdleReason::TokenRefused { code }),
             // rule ENR-8
             (Some(409), Some(ProblemCode::ImageMismatch))
                 if !mutant!("insists-on-a-wrong-image") =>
@@ -242,32 +260,34 @@ impl Enroll {
                 give_up(shared, IdleReason::ImageMismatch);
                 true
             }
-            // rule ENR-9, and everything else: asked again when the pace allows it, and nothing counted.
+            // rule ENR-9, and all other errors: retry when the pacer allows it, without counting a
+            // rejection.
             _ => {
-                self.count(shared, self.refused);
+                self.set_rejection_count(shared, self.rejections);
                 false
             }
         }
     }
 
-    /// One more refusal, counted durably; the third idles (ENR-7).
-    fn refused(&mut self, shared: &mut Shared, last: IdleReason) -> bool {
-        self.refused += 1;
-        self.count(shared, self.refused);
-        let enough = self.refused >= TOKEN_REFUSALS_MAX && !mutant!("insists-on-a-refused-token");
-        if enough {
-            give_up(shared, last);
+    /// Counts and persists a rejection. The third makes the agent idle (ENR-7).
+    fn record_rejection(&mut self, shared: &mut Shared, reason: IdleReason) -> bool {
+        self.rejections += 1;
+        self.set_rejection_count(shared, self.rejections);
+        let is_exhausted =
+            self.rejections >= TOKEN_REFUSALS_MAX && !mutant!("insists-on-a-refused-token");
+        if is_exhausted {
+            give_up(shared, reason);
         }
-        enough
+        is_exhausted
     }
 
-    /// The next try looks at the node again.
-    fn ask_anew(&mut self) {
-        self.answer = None;
+    /// Resets the attempt, so that the next one observes the node again.
+    fn reset_attempt(&mut self) {
+        self.response = None;
         self.image = None;
     }
 
-    /// The host's task of the step that is recorded, if it has one and is not waited for.
+    /// The current step's host task, if it has one and no retry delay is running.
     pub(super) fn task(&self, shared: &Shared) -> Option<Recorded<Task>> {
         if self.retry_at.is_some() {
             return None;
@@ -277,7 +297,7 @@ impl Enroll {
             EnrollStep::MakeKeys => Task::MakeKeys(KeySlot::First),
             EnrollStep::ReadServerId => Task::ReadServerId,
             EnrollStep::Ask => return None,
-            EnrollStep::StoreAnswer => Task::StoreBootstrap(Arc::clone(self.answer.as_ref()?)),
+            EnrollStep::StoreAnswer => Task::StoreBootstrap(Arc::clone(self.response.as_ref()?)),
             EnrollStep::DropToken => Task::DropToken,
             EnrollStep::WriteK3s => Task::WriteK3sConfig,
             EnrollStep::StartK3s => Task::StartK3s,
@@ -293,8 +313,12 @@ impl Enroll {
         shared.journal.recorded(record, task)
     }
 
-    /// A task has ended: the next step, or the same one after a wait.
-    pub(super) fn performed(&mut self, shared: &mut Shared, result: Result<Done, TaskFailure>) {
+    /// Handles a task's result by advancing to the next step or scheduling a retry.
+    pub(super) fn handle_result(
+        &mut self,
+        shared: &mut Shared,
+        result: Result<TaskOutput, TaskFailure>,
+    ) {
         let Some(step) = shared
             .journal
             .enrollment
@@ -303,10 +327,10 @@ impl Enroll {
         else {
             return;
         };
-        let went = result
+        let outcome = result
             .map_err(|failure| failure.message)
-            .and_then(|done| self.step_done(shared, step, done));
-        match went {
+            .and_then(|output| self.complete_step(shared, step, output));
+        match outcome {
             Ok(()) => {
                 self.retry.succeed();
                 self.retry_at = None;
@@ -316,7 +340,7 @@ impl Enroll {
                     .retry
                     .fail(&shared.facts.limits, &mut self.retry_jitter);
                 self.retry_at = Some(shared.now.monotonic.plus_ms(wait_ms));
-                shared.note(Note::TaskFailed {
+                shared.log(LogEvent::TaskFailed {
                     work: Work::Enrollment { step },
                     message,
                 });
@@ -324,28 +348,28 @@ impl Enroll {
         }
     }
 
-    fn step_done(
+    fn complete_step(
         &mut self,
         shared: &mut Shared,
         step: EnrollStep,
-        done: Done,
+        output: TaskOutput,
     ) -> Result<(), String> {
-        match (step, done) {
-            (EnrollStep::MakeKeys, Done::Keys { handle, .. }) => {
+        match (step, output) {
+            (EnrollStep::MakeKeys, TaskOutput::Keys { handle, .. }) => {
                 let keys = KeyPairs {
                     handle,
                     created_at: shared.time(),
                 };
                 change(shared, |enrollment| enrollment.keys = Some(keys));
-                begin(shared, EnrollStep::ReadServerId);
+                begin_step(shared, EnrollStep::ReadServerId);
             }
-            (EnrollStep::ReadServerId, Done::ServerId(server_id)) => {
+            (EnrollStep::ReadServerId, TaskOutput::ServerId(server_id)) => {
                 change(shared, |enrollment| enrollment.server_id = Some(server_id));
-                begin(shared, EnrollStep::Ask);
+                begin_step(shared, EnrollStep::Ask);
             }
-            (EnrollStep::StoreAnswer, Done::Plain) => {
-                let answer = self
-                    .answer
+            (EnrollStep::StoreAnswer, TaskOutput::Plain) => {
+                let response = self
+                    .response
                     .take()
                     .ok_or("the enrollment response was lost")?;
                 let keys = shared
@@ -354,31 +378,33 @@ impl Enroll {
                     .as_deref()
                     .and_then(|enrollment| enrollment.keys);
                 shared.journal.change().identity = Some(Identity {
-                    agent_id: answer.agent_id.clone(),
+                    agent_id: response.agent_id.clone(),
                     active: keys.ok_or("the keys are missing")?,
                     other: None,
                 });
-                begin(shared, EnrollStep::DropToken);
+                begin_step(shared, EnrollStep::DropToken);
             }
-            (EnrollStep::DropToken, Done::Plain) => begin(shared, EnrollStep::WriteK3s),
-            (EnrollStep::WriteK3s, Done::Plain) => begin(shared, EnrollStep::StartK3s),
-            (EnrollStep::StartK3s, Done::Plain) => begin(shared, EnrollStep::WaitApi),
-            (EnrollStep::WaitApi, Done::Plain) => begin(shared, EnrollStep::WriteSecrets),
-            (EnrollStep::WriteSecrets, Done::Plain) => {
+            (EnrollStep::DropToken, TaskOutput::Plain) => begin_step(shared, EnrollStep::WriteK3s),
+            (EnrollStep::WriteK3s, TaskOutput::Plain) => begin_step(shared, EnrollStep::StartK3s),
+            (EnrollStep::StartK3s, TaskOutput::Plain) => begin_step(shared, EnrollStep::WaitApi),
+            (EnrollStep::WaitApi, TaskOutput::Plain) => {
+                begin_step(shared, EnrollStep::WriteSecrets)
+            }
+            (EnrollStep::WriteSecrets, TaskOutput::Plain) => {
                 shared.journal.change().enrollment = None;
                 if let Some(identity) = &shared.journal.identity {
                     let agent = identity.agent_id.clone();
-                    shared.note(Note::Enrolled { agent });
+                    shared.log(LogEvent::Enrolled { agent });
                 }
             }
-            (_, done) => return Err(format!("unexpected task result: {}", done.name())),
+            (_, output) => return Err(format!("unexpected task result: {}", output.name())),
         }
         Ok(())
     }
 }
 
-/// Records that a step begins.
-fn begin(shared: &mut Shared, step: EnrollStep) {
+/// Records the start of a step.
+fn begin_step(shared: &mut Shared, step: EnrollStep) {
     change(shared, |enrollment| {
         enrollment.step = step;
         enrollment.attempt = 1;
@@ -393,5 +419,5 @@ fn change(shared: &mut Shared, change: impl FnOnce(&mut Enrollment)) {
 
 fn give_up(shared: &mut Shared, reason: IdleReason) {
     shared.journal.change().idle = Some(reason.clone());
-    shared.note(Note::EnrollmentGivenUp { reason });
+    shared.log(LogEvent::EnrollmentGivenUp { reason });
 }

@@ -1,12 +1,10 @@
-//! What an operation leaves behind: its events, numbered and on disk before they are sent (OPS-8), and its end, remembered
-//! for 30 days (OPS-7).
+//! Records an operation's events, which are numbered and persisted before they are sent (OPS-8),
+//! and its outcome, which is retained for 30 days (OPS-7). [`deliver`](super::deliver) sends them.
 //!
-//! Only writing down stands here; when an event is sent, and what the portal's answer means, is
-//! [`deliver`](super::deliver)'s.
-//!
-//! Retention counts days on which the agent ran, so that clock jumps cannot make it forget and repeat a restore. Results are
-//! limited to 1 MiB because the state is rewritten at every step. After lost state, numbering continues above the portal's,
-//! which keeps the first event of each number.
+//! Retention counts days on which the agent ran, so that clock jumps cannot make it forget and
+//! repeat a restore. Results are limited to 1 MiB because the state is rewritten at every step.
+//! After lost state, numbering continues above the portal's, which keeps the first event of each
+//! number.
 
 use std::sync::Arc;
 
@@ -24,22 +22,21 @@ use protocol::time::Timestamp;
 use super::durable::{Durable, FinishedOperation, Outbox, Undeliverable};
 use super::shared::Shared;
 use crate::limits::{FINISHED_DAYS_MAX, FINISHED_MAX, FINISHED_RESULT_BYTES_MAX};
+use crate::log_event::LogEvent;
 use crate::machine::LogLine;
-use crate::note::Note;
 
-/// Bytes of an event's message; a longer one is cut.
+/// The length at which an event's message is truncated.
 const MESSAGE_BYTES_MAX: usize = 4 * 1024;
 
-/// How an operation ends.
 #[derive(Debug, PartialEq)]
-pub(super) struct End {
+pub(super) struct OperationOutcome {
     state: EventState,
     message: Option<String>,
     reason: Option<Reason>,
     result: Option<Box<OperationResult>>,
 }
 
-impl End {
+impl OperationOutcome {
     pub(super) fn succeeded(result: Option<OperationResult>, message: Option<String>) -> Self {
         Self {
             state: EventState::Succeeded,
@@ -53,12 +50,12 @@ impl End {
         Self::without_result(EventState::Failed, message, reason)
     }
 
-    /// Not begun: the agent does not perform the kind (OPS-5).
+    /// The operation was not started because the agent does not support its kind (OPS-5).
     pub(super) fn unsupported(message: String) -> Self {
         Self::without_result(EventState::Unsupported, message, None)
     }
 
-    /// Not begun: the agent will not, as things are (OPS-6, OPS-10).
+    /// The operation was not started because a precondition failed (OPS-6, OPS-10).
     pub(super) fn refused(message: String, reason: Reason) -> Self {
         Self::without_result(EventState::Refused, message, Some(reason))
     }
@@ -73,17 +70,17 @@ impl End {
     }
 }
 
-/// A step of the running operation begins.
+/// Records that a step of the running operation has started.
 pub(super) fn step_started(durable: &mut Durable, at: Timestamp, step: Step) {
-    write_down(durable, event(at, Some(step), EventState::Started));
+    record_event(durable, event(at, Some(step), EventState::Started));
 }
 
-/// A step of the running operation has ended well.
+/// Records that a step of the running operation has succeeded.
 pub(super) fn step_succeeded(durable: &mut Durable, at: Timestamp, step: Step) {
-    write_down(durable, event(at, Some(step), EventState::Succeeded));
+    record_event(durable, event(at, Some(step), EventState::Succeeded));
 }
 
-/// A step of the running operation has failed: with the last lines of its log (OPS-3).
+/// Records that a step of the running operation has failed, with the tail of its log (OPS-3).
 pub(super) fn step_failed(
     durable: &mut Durable,
     at: Timestamp,
@@ -92,10 +89,10 @@ pub(super) fn step_failed(
     reason: Option<Reason>,
     log: Vec<LogLine>,
 ) {
-    write_down(
+    record_event(
         durable,
         OperationEvent {
-            message: Some(cut(message)),
+            message: Some(truncate(message)),
             log_tail: Some(log_tail(log)),
             reason,
             ..event(at, Some(step), EventState::Failed)
@@ -116,17 +113,17 @@ fn event(at: Timestamp, step: Option<Step>, state: EventState) -> OperationEvent
     }
 }
 
-/// Writes an event of the running operation down, with its next number.
-fn write_down(durable: &mut Durable, mut event: OperationEvent) {
+/// Records an event of the running operation under its next sequence number.
+fn record_event(durable: &mut Durable, mut event: OperationEvent) {
     if let Some(running) = durable.operation.as_deref_mut() {
         event.sequence = running.next_sequence;
         running.next_sequence += 1;
         let operation = running.offer.id.clone();
-        put_into_outbox(durable, &operation, event);
+        enqueue(durable, &operation, event);
     }
 }
 
-fn put_into_outbox(durable: &mut Durable, operation: &OperationId, event: OperationEvent) {
+fn enqueue(durable: &mut Durable, operation: &OperationId, event: OperationEvent) {
     if mutant!("keeps-results-to-itself") && event.is_final() {
         return;
     }
@@ -143,70 +140,84 @@ fn put_into_outbox(durable: &mut Durable, operation: &OperationId, event: Operat
     }
 }
 
-/// The running operation has ended.
-pub(super) fn end_running(shared: &mut Shared, end: End) {
+/// Ends the running operation.
+pub(super) fn end_running(shared: &mut Shared, outcome: OperationOutcome) {
     let running = shared.journal.change().operation.take();
     if let Some(running) = running {
-        write_end(shared, &running.offer, running.next_sequence, end);
+        record_outcome(shared, &running.offer, running.next_sequence, outcome);
     }
 }
 
-/// An operation that is not begun ends with its only event.
-pub(super) fn end_unbegun(shared: &mut Shared, offer: &OperationOffer, end: End) {
-    write_end(shared, offer, 1, end);
+/// Records the only event of an operation that is not started.
+pub(super) fn end_unstarted(
+    shared: &mut Shared,
+    offer: &OperationOffer,
+    outcome: OperationOutcome,
+) {
+    record_outcome(shared, offer, 1, outcome);
 }
 
-/// The portal has events of an operation that this record knows nothing of (FILE-13): those of the record that was lost. The
-/// end follows them, since the portal keeps what it has under a number. Once: nobody is led on by a number that grows.
-/// Whether there is such an end.
-pub(super) fn end_behind(shared: &mut Shared, operation: &OperationId, stored: u64) -> bool {
+/// Requeues a `state_lost` result after sequence number `stored`, because the portal has events
+/// from before the state was lost (FILE-13) and keeps the first event of each number. This happens
+/// only once, so a growing acknowledgement cannot cause a loop. Returns whether there was such a
+/// result.
+pub(super) fn requeue_lost_outcome(
+    shared: &mut Shared,
+    operation: &OperationId,
+    stored: u64,
+) -> bool {
     let finished = &shared.journal.finished;
-    let Some(at) = finished.iter().position(|finished| {
+    let Some(index) = finished.iter().position(|finished| {
         let end = &finished.end;
         finished.id == *operation && end.reason == Some(Reason::StateLost) && end.sequence == 1
     }) else {
         return false;
     };
     let durable = shared.journal.change();
-    let end = &mut Arc::make_mut(&mut durable.finished)[at].end;
+    let end = &mut Arc::make_mut(&mut durable.finished)[index].end;
     end.sequence = stored.saturating_add(1);
     let end = end.clone();
-    put_into_outbox(durable, operation, end);
+    enqueue(durable, operation, end);
     true
 }
 
-/// The final event, and what is remembered for 30 days (OPS-7).
-fn write_end(shared: &mut Shared, offer: &OperationOffer, sequence: u64, mut end: End) {
+/// Queues the final event and retains the outcome for 30 days (OPS-7).
+fn record_outcome(
+    shared: &mut Shared,
+    offer: &OperationOffer,
+    sequence: u64,
+    mut outcome: OperationOutcome,
+) {
     let ignored = offer.ignored_params().unwrap_or_default();
     if !ignored.is_empty() {
         let names: Vec<String> = ignored
             .iter()
             .map(|name| escape_controls(&format!("{name:.64}")))
             .collect();
-        // It comes first, because a long message is cut.
-        let note = format!("ignored parameters: {}", listed(&names, ", "));
-        end.message = Some(match end.message {
-            Some(message) => format!("{note}; {message}"),
-            None => note,
+        // This goes first, because a long message is truncated.
+        let prefix = format!("ignored parameters: {}", join_truncated(&names, ", "));
+        outcome.message = Some(match outcome.message {
+            Some(message) => format!("{prefix}; {message}"),
+            None => prefix,
         });
     }
-    let last = OperationEvent {
+    let final_event = OperationEvent {
         sequence,
-        message: end.message.as_deref().map(cut),
-        reason: end.reason.clone(),
-        result: end.result.as_deref().map(OperationResult::to_raw),
-        ..event(shared.time(), None, end.state)
+        message: outcome.message.as_deref().map(truncate),
+        reason: outcome.reason.clone(),
+        result: outcome.result.as_deref().map(OperationResult::to_raw),
+        ..event(shared.time(), None, outcome.state)
     };
     let durable = shared.journal.change();
-    put_into_outbox(durable, &offer.id, last.clone());
+    enqueue(durable, &offer.id, final_event.clone());
     if mutant!("reports-an-end-twice") {
         let sequence = sequence + 1;
-        put_into_outbox(
+        enqueue(
             durable,
             &offer.id,
             OperationEvent {
                 sequence,
-                ..last.clone()
+                ..final_event.clone()
             },
         );
     }
@@ -215,31 +226,32 @@ fn write_end(shared: &mut Shared, offer: &OperationOffer, sequence: u64, mut end
     finished.push(FinishedOperation {
         id: offer.id.clone(),
         kind: offer.kind.clone(),
-        content: content_of(offer),
-        end: last,
+        content: offer_hash(offer),
+        end: final_event,
         day,
     });
     let surplus = finished.len().saturating_sub(FINISHED_MAX);
     finished.drain(..surplus);
     forget_large_results(finished);
     finished.shrink_to_fit();
-    shared.note(Note::OperationEnded {
+    shared.log(LogEvent::OperationEnded {
         operation: offer.id.clone(),
         kind: offer.kind.clone(),
-        state: state_of(end.state),
-        reason: end.reason,
-        message: end.message,
+        state: state_of(outcome.state),
+        reason: outcome.reason,
+        message: outcome.message,
     });
 }
 
-/// Results are kept up to a number of bytes, the last ones: a bundle of diagnostics is large, and 30 days are long. What
-/// an operation came to stays known; the portal has had the rest, or it lies in the outbox.
+/// Drops the results that exceed the total size limit, preferring to keep the newest. Diagnostic
+/// bundles are too large to keep for 30 days. The outcome remains, and the result was either
+/// delivered or is still in the outbox.
 fn forget_large_results(finished: &mut [FinishedOperation]) {
-    let mut room = FINISHED_RESULT_BYTES_MAX;
+    let mut budget = FINISHED_RESULT_BYTES_MAX;
     for FinishedOperation { end, .. } in finished.iter_mut().rev() {
         let bytes = end.result.as_ref().map_or(0, |result| result.get().len());
-        match room.checked_sub(bytes) {
-            Some(left) => room = left,
+        match budget.checked_sub(bytes) {
+            Some(remaining) => budget = remaining,
             None => {
                 end.result = None;
                 end.message = Some(format!(
@@ -250,30 +262,30 @@ fn forget_large_results(finished: &mut [FinishedOperation]) {
     }
 }
 
-/// An operation that has ended is asked for again: answered with what was recorded, unless the answer is on its way, or is
-/// one that the portal never takes (OPS-7, ANS-2).
-pub(super) fn answer_again(shared: &mut Shared, finished: FinishedOperation) {
+/// Resends the final event of a finished operation that is offered again, unless the event is
+/// already queued or the portal has permanently rejected it (OPS-7, ANS-2).
+pub(super) fn resend_outcome(shared: &mut Shared, finished: FinishedOperation) {
     let sequence = finished.end.sequence;
-    let is_on_its_way = |outbox: &Outbox| outbox.operation == finished.id;
-    let is_never_taken = shared.journal.undeliverable.iter().any(|given_up| {
-        given_up.operation == finished.id
-            && matches!(given_up.cause, Undeliverable::Refused { .. })
-            && (given_up.first_sequence..given_up.first_sequence + given_up.count)
-                .contains(&sequence)
+    let is_queued = |outbox: &Outbox| outbox.operation == finished.id;
+    let is_undeliverable = shared.journal.undeliverable.iter().any(|entry| {
+        entry.operation == finished.id
+            && matches!(entry.cause, Undeliverable::Refused { .. })
+            && (entry.first_sequence..entry.first_sequence + entry.count).contains(&sequence)
     });
-    if !shared.journal.outbox.iter().any(is_on_its_way) && !is_never_taken {
-        shared.note(Note::OperationAnsweredAgain {
+    if !shared.journal.outbox.iter().any(is_queued) && !is_undeliverable {
+        shared.log(LogEvent::OperationAnsweredAgain {
             operation: finished.id.clone(),
         });
-        // An end that was taken and is asked for again has met the only event of the record that was lost.
-        if !end_behind(shared, &finished.id, sequence) {
-            put_into_outbox(shared.journal.change(), &finished.id, finished.end);
+        // If the portal acknowledged the result but offers the operation again, the result collided
+        // with the only event from before the state was lost.
+        if !requeue_lost_outcome(shared, &finished.id, sequence) {
+            enqueue(shared.journal.change(), &finished.id, finished.end);
         }
     }
 }
 
-/// Forgets what ended more than 30 days ago, counted in days on which this agent ran, so that a clock that jumps drops
-/// nothing (OPS-7, OPS-8).
+/// Forgets operations that ended more than 30 days ago. Only days on which the agent ran count, so
+/// a clock jump drops nothing (OPS-7, OPS-8).
 pub(super) fn forget_old(durable: &mut Durable) {
     let today = durable.days.seen;
     let is_old =
@@ -291,17 +303,17 @@ pub(super) fn forget_old(durable: &mut Durable) {
             .retain(|outbox| !old.contains(&outbox.operation));
         durable
             .undeliverable
-            .retain(|given_up| !old.contains(&given_up.operation));
+            .retain(|entry| !old.contains(&entry.operation));
     }
 }
 
-/// The hash of what an operation asks for, so that the same ID with other content is seen for 30 days (OPS-9).
-pub(super) fn content_of(offer: &OperationOffer) -> Sha256Hex {
-    let content = serde_json::to_vec(offer).expect("an offer came as JSON and goes as JSON");
+/// The hash of an offer, used for 30 days to detect the same ID with different content (OPS-9).
+pub(super) fn offer_hash(offer: &OperationOffer) -> Sha256Hex {
+    let content = serde_json::to_vec(offer).expect("an offer always serializes to JSON");
     Sha256Hex::of(&content)
 }
 
-/// How an operation stands after an event of the whole of it.
+/// The operation's state after an operation-level event.
 pub(super) fn state_of(state: EventState) -> OperationState {
     match state {
         EventState::Started => OperationState::Running,
@@ -313,7 +325,7 @@ pub(super) fn state_of(state: EventState) -> OperationState {
 }
 
 /// Joins as many items as leave room for a second list in a message, and counts the others.
-pub(super) fn listed(items: &[String], separator: &str) -> String {
+pub(super) fn join_truncated(items: &[String], separator: &str) -> String {
     let mut bytes = 0;
     let fitting = items.iter().take_while(|item| {
         bytes += item.len() + separator.len();
@@ -327,37 +339,37 @@ pub(super) fn listed(items: &[String], separator: &str) -> String {
     }
 }
 
-fn cut(message: &str) -> String {
+fn truncate(message: &str) -> String {
     message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned()
 }
 
 /// The last lines of a log that fit into one call: at most 200, and at most 128 KiB as JSON writes them (OPS-3, OPS-8).
 fn log_tail(log: Vec<LogLine>) -> Vec<String> {
-    let mut room = LOG_CALL_BYTES_MAX;
-    let mut kept: Vec<String> = log
+    let mut budget = LOG_CALL_BYTES_MAX;
+    let mut tail: Vec<String> = log
         .into_iter()
         .rev()
         .take(LOG_TAIL_LINES_MAX)
         .map(LogLine::into_string)
         .take_while(|line| {
-            let written = json_length(line);
-            let fits = written <= room;
-            room = room.saturating_sub(written);
+            let length = json_length(line);
+            let fits = length <= budget;
+            budget = budget.saturating_sub(length);
             fits
         })
         .collect();
-    kept.reverse();
-    kept
+    tail.reverse();
+    tail
 }
 
-/// Bytes of a text as JSON writes it, quotes and comma included.
+/// The length of a string in a JSON array, including its quotes and comma.
 fn json_length(text: &str) -> usize {
-    let written = |byte: u8| match byte {
+    let escaped_length = |byte: u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
         0..=0x1f => 6,
         _ => 1,
     };
-    text.bytes().map(written).sum::<usize>() + 3
+    text.bytes().map(escaped_length).sum::<usize>() + 3
 }
 
 #[cfg(test)]
@@ -366,8 +378,12 @@ mod tests {
 
     // rules OPS-3, OPS-8
     #[test]
-    fn ops_3_the_log_is_its_last_lines_and_fits_into_a_call() {
-        let numbered = |count: usize| (0..count).map(|at| LogLine::new(at.to_string())).collect();
+    fn ops_3_log_tail_keeps_last_lines_within_request_limit() {
+        let numbered = |count: usize| {
+            (0..count)
+                .map(|index| LogLine::new(index.to_string()))
+                .collect()
+        };
         let tail = log_tail(numbered(1_000));
         assert_eq!(
             (tail.len(), tail[0].as_str(), tail[199].as_str()),
@@ -377,11 +393,11 @@ mod tests {
         let long = |text: &str| (0..200).map(|_| LogLine::new(text.repeat(2_000))).collect();
         for text in ["x", "\u{1}", "\"", "é"] {
             let tail = log_tail(long(text));
-            let written = serde_json::to_vec(&tail).unwrap().len();
-            assert!(written <= LOG_CALL_BYTES_MAX, "{text:?}: {written}");
+            let length = serde_json::to_vec(&tail).unwrap().len();
+            assert!(length <= LOG_CALL_BYTES_MAX, "{text:?}: {length}");
             assert!(
-                written > LOG_CALL_BYTES_MAX - 7 * 1024,
-                "{text:?}: {written} leaves room"
+                length > LOG_CALL_BYTES_MAX - 7 * 1024,
+                "{text:?}: {length} bytes leave too much space unused"
             );
         }
     }

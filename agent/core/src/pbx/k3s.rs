@@ -1,5 +1,5 @@
-//! What k3s reads and an agent writes: its drop-ins as text (FILE-16), and the Secrets that it looks for, key by key
-//! (FILE-17). Pure: a host writes the files and fills in what it opens.
+//! Renders k3s's configuration drop-ins (FILE-16) and the Secrets that k3s reads (FILE-17). The
+//! host writes them and decrypts the sealed values.
 
 use protocol::hash::Sha256Hex;
 use protocol::id::ClusterId;
@@ -11,12 +11,11 @@ use super::addon::object::MANAGED_LABEL;
 use super::cron;
 use super::task::DropIns;
 
-/// A drop-in: a file of k3s's configuration folder, as a whole.
+/// A complete file in k3s's configuration directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropIn {
-    /// The file's name.
     pub name: &'static str,
-    /// Its content, YAML.
+    /// The YAML content.
     pub content: String,
 }
 
@@ -32,10 +31,10 @@ impl From<&HostConfig> for DropIns {
 }
 
 impl DropIns {
-    /// The drop-ins that are to be there with this content. One that is not among them stays as it is: that of an ingress
-    /// mode that is unknown (WIRE-5), or of an invalid schedule.
+    /// The drop-ins to write. A drop-in for an unknown ingress mode (WIRE-5) or an invalid schedule
+    /// is omitted, which leaves the existing file unchanged.
     pub fn files(&self) -> Vec<DropIn> {
-        // A text in JSON's quotes is one in YAML, whatever is in it.
+        // A JSON string is always a valid YAML string.
         let schedule = serde_json::Value::from(self.snapshot_schedule.as_str());
         let snapshots = DropIn {
             name: "50-pbx-snapshots.yaml",
@@ -60,48 +59,46 @@ impl DropIns {
     }
 }
 
-/// A Secret of the namespace `kube-system`.
+/// A Secret in the namespace `kube-system`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SecretOf<'a> {
-    /// Its name.
+pub struct SecretSpec<'a> {
     pub name: &'static str,
-    /// Its type.
+    /// The `type` field.
     pub kind: &'static str,
-    /// Its label (ADD-3).
+    /// The label required by ADD-3.
     pub label: (&'static str, &'static str),
-    /// Its keys, each with its value.
     pub keys: Vec<(&'static str, Value<'a>)>,
 }
 
-/// The value of a key.
+/// A value in a Secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Value<'a> {
-    /// As it is.
+    /// Plain text.
     Clear(&'a str),
-    /// What the host finds in this box.
+    /// A sealed box that the host decrypts.
     Sealed(&'a Sealed),
 }
 
 /// The Secrets of a cluster (FILE-17). Neither is ever deleted (ADD-5).
-pub fn secrets<'a>(_cluster: &'a ClusterId, of: &'a BootstrapSecrets) -> [SecretOf<'a>; 2] {
+pub fn secrets<'a>(_cluster: &'a ClusterId, source: &'a BootstrapSecrets) -> [SecretSpec<'a>; 2] {
     use Value::{Clear, Sealed};
-    let s3 = &of.s3;
+    let s3 = &source.s3;
     let (host, insecure) = s3_endpoint(&s3.endpoint).unwrap_or((&s3.endpoint, false));
-    let network = of
+    let network = source
         .hcloud_network
         .as_deref()
         .map(|network| ("network", Clear(network)));
     [
-        SecretOf {
+        SecretSpec {
             name: "hcloud",
             kind: "Opaque",
             label: MANAGED_LABEL,
-            keys: [("token", Sealed(&of.hcloud_token))]
+            keys: [("token", Sealed(&source.hcloud_token))]
                 .into_iter()
                 .chain(network)
                 .collect(),
         },
-        SecretOf {
+        SecretSpec {
             name: "pbx-etcd-s3",
             kind: "etcd.k3s.cattle.io/s3-config-secret",
             label: MANAGED_LABEL,
@@ -125,8 +122,8 @@ pub fn snapshot_interval_seconds_max(schedule: &str) -> Option<u64> {
     cron::interval_seconds_max(schedule)
 }
 
-/// The hash of a token, as k3s writes it beside a snapshot: the first 12 hex digits of SHA-256 of the token's password. A token is
-/// `K10<hash>::<user>:<password>`, or the password alone.
+/// The token hash that k3s stores with a snapshot: the first 12 hex digits of the SHA-256 of the
+/// token's password. A token is `K10<hash>::<user>:<password>`, or only the password.
 pub fn token_hash(token: &str) -> String {
     let long = token.strip_prefix("K10").and_then(|it| it.split_once("::"));
     let password = long.map_or(token, |(_, user)| {
@@ -163,7 +160,7 @@ mod tests {
 
     // rule FILE-16
     #[test]
-    fn the_drop_ins_of_each_ingress_mode() {
+    fn renders_drop_ins_for_each_ingress_mode() {
         let mode = |mode| DropIns {
             snapshot_schedule: "0 */6 * * *".to_owned(),
             snapshot_retention: 14,
@@ -190,7 +187,7 @@ mod tests {
 
     // rule FILE-16
     #[test]
-    fn a_schedule_cannot_leave_its_line() {
+    fn schedule_cannot_inject_yaml() {
         let drop_ins = DropIns {
             snapshot_schedule: "@daily\"\ndisable: [\"coredns".to_owned(),
             snapshot_retention: 1,
@@ -201,22 +198,22 @@ mod tests {
 
     // rule FILE-17
     #[test]
-    fn the_secrets_have_the_keys_that_k3s_looks_for_and_are_sealed_where_they_should_be() {
-        let a_box = |byte| Sealed::from_bytes(vec![byte; 64]);
-        let of = BootstrapSecrets {
-            hcloud_token: a_box(1),
+    fn secrets_have_k3s_keys_and_sealed_credentials() {
+        let sealed = |byte| Sealed::from_bytes(vec![byte; 64]);
+        let source = BootstrapSecrets {
+            hcloud_token: sealed(1),
             hcloud_network: Some("net-1".to_owned()),
             s3: S3Access {
                 endpoint: "https://fsn1.example".to_owned(),
                 region: "fsn1".to_owned(),
                 bucket: "b".to_owned(),
                 folder: "clu_1".to_owned(),
-                access_key: a_box(2),
-                secret_key: a_box(3),
+                access_key: sealed(2),
+                secret_key: sealed(3),
             },
         };
         let cluster: ClusterId = "clu_1".parse().unwrap();
-        let [hcloud, s3] = secrets(&cluster, &of);
+        let [hcloud, s3] = secrets(&cluster, &source);
         assert_eq!((hcloud.name, hcloud.kind), ("hcloud", "Opaque"));
         // rule ADD-3
         let managed = ("pbx.io/managed", "true");
@@ -224,7 +221,7 @@ mod tests {
         assert_eq!(
             hcloud.keys,
             [
-                ("token", Value::Sealed(&of.hcloud_token)),
+                ("token", Value::Sealed(&source.hcloud_token)),
                 ("network", Value::Clear("net-1")),
             ]
         );
@@ -244,15 +241,15 @@ mod tests {
                 "etcd-s3-secret-key",
             ]
         );
-        let boxes = s3
+        let mismatches = s3
             .keys
             .iter()
             .filter(|(key, value)| key.ends_with("-key") != matches!(value, Value::Sealed(_)));
-        assert_eq!(boxes.count(), 0);
+        assert_eq!(mismatches.count(), 0);
     }
 
     #[test]
-    fn a_token_has_one_hash_however_it_is_written() {
+    fn token_hash_ignores_token_format() {
         let hash = token_hash("swordfish");
         assert_eq!(hash, "b9f195c5cc7e");
         for token in ["K10abc::server:swordfish", "K10::swordfish"] {
@@ -261,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn s3_endpoints_lose_their_scheme() {
+    fn s3_endpoint_scheme_is_stripped() {
         assert_eq!(
             s3_endpoint("HTTPS://s3.example/ "),
             Ok(("s3.example", false))

@@ -1,6 +1,6 @@
-//! The Lease `pbx-system/pbx-agent-leader`, as an agent asks for it and sees it (SYNC-6). Nothing is decided here.
+//! Requests and responses for the Lease `pbx-system/pbx-agent-leader` (SYNC-6).
 //!
-//! A coordination.k8s.io/v1 Lease has more members than these; the host fills them in.
+//! The host fills in the other fields of a coordination.k8s.io/v1 Lease.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,100 +8,93 @@ use std::sync::Arc;
 use protocol::id::AgentId;
 use protocol::time::Timestamp;
 
-/// The Lease, as the API has it.
+/// The Lease as returned by the Kubernetes API.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Lease {
-    /// Who holds it, as text: somebody else's program may have written it.
+    /// The holder's identity. It is unparsed text, because another program may have written it.
     pub holder: Box<str>,
-    /// When it was renewed last, by its holder's clock. It tells two renewals apart and measures nothing.
+    /// The time of the last renewal by the holder's clock. It only distinguishes renewals, and is
+    /// never used to measure time.
     pub renewed_at: Timestamp,
-    /// The version of the object.
     pub version: ResourceVersion,
 }
 
-/// A version of an object, to be compared and sent back and not to be understood.
+/// An opaque resource version, which is only compared and sent back.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ResourceVersion(pub Box<str>);
 
-/// Who holds a Lease: an agent, in one life of its program, so that no life takes another's for its own.
+/// Identifies one process of an agent, so that a process never mistakes an earlier one's Lease for
+/// its own.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Holder {
-    /// The agent.
     pub agent: AgentId,
-    /// The life.
+    /// A random ID of the process.
     pub boot: u64,
 }
 
 impl Holder {
-    /// Whether it holds a Lease.
+    /// Whether this process holds the Lease.
     pub fn holds(&self, lease: &Lease) -> bool {
-        self.life_in(lease) == Some(self.boot)
+        self.process_id_in(lease) == Some(self.boot)
     }
 
-    /// Whether a Lease is held by some life of the same agent.
+    /// Whether any process of the same agent holds the Lease.
     pub fn is_of_same_agent(&self, lease: &Lease) -> bool {
-        self.life_in(lease).is_some()
+        self.process_id_in(lease).is_some()
     }
 
-    /// The life of the same agent that holds a Lease.
-    fn life_in(&self, lease: &Lease) -> Option<u64> {
-        let life = lease.holder.strip_prefix(self.agent.as_str())?;
-        u64::from_str_radix(life.strip_prefix('_')?, 16).ok()
+    /// The holder's process ID, if the holder is the same agent.
+    fn process_id_in(&self, lease: &Lease) -> Option<u64> {
+        let suffix = lease.holder.strip_prefix(self.agent.as_str())?;
+        u64::from_str_radix(suffix.strip_prefix('_')?, 16).ok()
     }
 }
 
 impl fmt::Display for Holder {
-    /// `agt_01J9…_00c5f3a1b2d4e697`.
+    /// Formats as `agt_01J9…_00c5f3a1b2d4e697`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { agent, boot } = self;
         write!(formatter, "{agent}_{boot:016x}")
     }
 }
 
-/// What an agent asks about the Lease.
+/// A request for the Lease.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum LeaseCall {
-    /// To read it, and which servers the cluster has.
+    /// Read the Lease and the cluster's list of servers.
     Read,
-    /// To write it, if it is still as it was.
+    /// Write the Lease if it is unchanged.
     Write {
-        /// Its holder from now on.
+        /// The new holder.
         holder: Holder,
-        /// When that is, by the holder's clock.
+        /// The renewal time by the holder's clock.
         renewed_at: Timestamp,
-        /// For how long others are to leave it alone, in milliseconds.
+        /// The Lease duration.
         duration_ms: u64,
-        /// The version that it must still have; none if it must not be there yet.
+        /// The expected resource version; `None` if the Lease must not exist yet.
         over: Option<ResourceVersion>,
     },
 }
 
-/// What the API says.
+/// The response to a [`LeaseCall`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum LeaseReply {
-    /// As it is; none where there is none.
+    /// The current Lease, if it exists.
     Read {
-        /// The Lease.
         lease: Option<Arc<Lease>>,
-        /// The servers of the cluster.
         servers: Servers,
     },
-    /// As it was written.
-    Written {
-        /// The Lease.
-        lease: Arc<Lease>,
-        /// The servers of the cluster.
-        servers: Servers,
-    },
-    /// It was written by somebody else meanwhile, or it is gone; nothing was changed.
+    /// The Lease as it was written.
+    Written { lease: Arc<Lease>, servers: Servers },
+    /// The Lease was modified or deleted meanwhile. Nothing was written.
     Conflict,
 }
 
-/// Which Nodes of the cluster are servers.
+/// Whether the cluster has other server Nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Servers {
-    /// This one, and no other.
+    /// This node is the only server.
     OnlyThis,
-    /// Any others.
+    /// There is at least one other server.
     Several,
 }

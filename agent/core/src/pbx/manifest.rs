@@ -1,7 +1,7 @@
-//! Which manifest is believed, whoever has asked for it: a document, an upgrade, or a portal that finds this agent too old
-//! (UPD-4, UPD-6).
+//! Manifest verification, shared by documents, upgrades and updates after a 426 response (UPD-4,
+//! UPD-6).
 //!
-//! What is then read from it, and whether that fits, is the affair of whoever asked.
+//! Each caller validates the content that it uses.
 
 use protocol::id::ReleaseVersion;
 use protocol::mutant;
@@ -10,12 +10,9 @@ use protocol::verified::{ManifestRejected, SignedManifest, Verified};
 
 use super::shared::Shared;
 
-/// The manifest of a release: a built-in key has signed it, it names that release, and its floor is not below the highest
-/// one seen.
-///
-/// # Errors
-/// Why it is not believed, for people.
-pub(super) fn believe(
+/// Verifies that a built-in key signed the manifest, that it is for `release`, and that its
+/// rollback floor is not below the highest one seen. The error is a message for users.
+pub(super) fn verify(
     shared: &Shared,
     release: &ReleaseVersion,
     signed: &SignedManifest,
@@ -28,10 +25,10 @@ pub(super) fn believe(
         verified => verified,
     };
     let manifest = verified.map_err(|rejected| rejected.to_string())?;
-    let (floor, seen) = (manifest.floor, shared.journal.floor);
-    if floor < seen {
+    let (floor, highest) = (manifest.floor, shared.journal.floor);
+    if floor < highest {
         return Err(format!(
-            "its rollback floor {floor} is below {seen}, the highest seen so far"
+            "its rollback floor {floor} is below {highest}, the highest seen so far"
         ));
     }
     Ok(manifest)

@@ -1,9 +1,9 @@
-//! The operation lane: one operation at a time, step by step (OPS-1 to OPS-6, OPS-9, OPS-10).
+//! Runs operations one at a time, step by step (OPS-1 to OPS-6, OPS-9, OPS-10).
 //!
-//! [`admit`] says which offers are begun, and [`Operate`] carries the steps out: each is on disk before it begins, and what
-//! a start of the program makes of a step that was found begun is the [`journal`](crate::journal)'s table. What a step does
-//! stands in [`steps`], what it leaves behind in
-//! [`events`] (OPS-7, OPS-8).
+//! [`admit`] decides which offers are started, and [`OperationRunner`] runs their steps. Each step
+//! is persisted before it starts, and the [`journal`](crate::journal)'s resume table decides how to
+//! continue it after a restart. The steps are defined in [`steps`], and their events in [`events`]
+//! (OPS-7, OPS-8).
 
 use std::sync::Arc;
 
@@ -17,96 +17,107 @@ use protocol::verified::SignedManifest;
 
 use super::boot::Image;
 use super::durable::{RunningOperation, StepData};
-use super::events::{self, End};
+use super::events::{self, OperationOutcome};
 use super::manifest;
-use super::pace::{RequestRefused, Tries};
-use super::rotate::{self, Accepted};
+use super::pacing::{BadRequest, RequestHistory};
+use super::rotate::{self, KeyAcceptance};
 use super::shared::Shared;
-use super::steps::{self, Doing, Failure, Progress, upgrade};
-use super::task::{Done, Task};
-use crate::journal::{AfterProbe, Recorded, Resume, StepRecord, Work, after_probe, found_started};
+use super::steps::{self, Progress, StepAction, StepFailure, upgrade};
+use super::task::{Task, TaskOutput};
+use crate::journal::{AfterProbe, Recorded, Resume, StepRecord, Work, after_probe, resume_action};
 use crate::limits::RESUMES_MAX;
+use crate::log_event::LogEvent;
 use crate::machine::{Evidence, KeyHandle, LogLine, TaskFailure, Wake, WakeReason};
-use crate::note::Note;
 use crate::time::Monotonic;
 
-/// The operation under way; what must outlive a crash is [`RunningOperation`].
+/// The sub-state machine that runs operations. Its persisted state is [`RunningOperation`].
 #[derive(Debug, Default)]
-pub(super) struct Operate {
-    /// Made when it is needed first, and gone with the operation: most agents have none most of the time.
-    run: Option<Box<Run>>,
-    /// An operation that came again with other content (OPS-9).
+pub(super) struct OperationRunner {
+    /// Allocated on demand and freed with the operation, because most agents have no operation most
+    /// of the time.
+    step_state: Option<Box<StepState>>,
+    /// An operation that was offered again with different content (OPS-9).
     changed: Option<Box<OperationId>>,
 }
 
-/// What is known of the step under way, in this life of the program.
+/// The in-memory state of the current step.
 #[derive(Debug, Default)]
-struct Run {
-    /// The step was found begun, and the node is to be looked at before it may run (OPS-4).
+struct StepState {
+    /// The step was interrupted, so the node must be probed before it may run (OPS-4).
     probe_first: bool,
-    /// The last lines of the log of the task that runs.
+    /// The last log lines of the running task.
     log: Vec<LogLine>,
-    tries: Tries,
-    waits: Waits,
+    history: RequestHistory,
+    wait: Wait,
 }
 
-/// What the step's next task waits for.
+/// The condition that the step's next task waits for.
 #[derive(Debug, Clone, Copy, Default)]
-enum Waits {
+enum Wait {
     #[default]
     Nothing,
-    /// The next look, which is not before then (OP-6).
-    Look(Monotonic),
-    /// The step was found begun at a start: for the API, which may be coming up with the node, until then at most (OPS-2).
+    /// The time of the next poll (OP-6).
+    Poll(Monotonic),
+    /// The step was resumed at startup, and waits until this time at most for the API, which may
+    /// still be starting (OPS-2).
     Api(Monotonic),
 }
 
-/// Whether an offer is begun: with its first step, or how it is answered instead (OPS-5, OPS-6, OPS-10).
-fn admit(offer: &OperationOffer, shared: &Shared) -> Result<(Step, StepData), End> {
-    let params = offer.params().map_err(|refusal| {
-        let why = refusal.to_string();
-        match refusal {
-            ParamsError::Unsupported { .. } => End::unsupported(why),
-            ParamsError::UnsealedSecret { .. } => End::refused(why, Reason::UnsealedSecret),
-            ParamsError::Shape { .. } => End::failed(why, None),
+/// Returns an offer's first step and initial data, or the outcome to report instead of starting it
+/// (OPS-5, OPS-6, OPS-10).
+fn admit(offer: &OperationOffer, shared: &Shared) -> Result<(Step, StepData), OperationOutcome> {
+    let params = offer.params().map_err(|error| {
+        let message = error.to_string();
+        match error {
+            ParamsError::Unsupported { .. } => OperationOutcome::unsupported(message),
+            ParamsError::UnsealedSecret { .. } => {
+                OperationOutcome::refused(message, Reason::UnsealedSecret)
+            }
+            ParamsError::Shape { .. } => OperationOutcome::failed(message, None),
         }
     })?;
     let data = steps::begin(offer, &params, &shared.facts, shared.time())?;
     let first = offer.kind.steps().first();
-    let first = first.expect("a kind whose parameters were read has steps");
-    let api_is_up = shared.conditions.is_some_and(|seen| seen.api_is_up);
-    if !api_is_up && !shared.k3s_comes_up() && !offer.kind.runs_without_api() {
-        let why = "the Kubernetes API is down".to_owned();
-        return Err(End::refused(why, Reason::ApiDown));
+    let first = first.expect("every supported operation kind has steps");
+    let api_is_up = shared
+        .conditions
+        .is_some_and(|conditions| conditions.api_is_up);
+    if !api_is_up && !shared.is_k3s_starting() && !offer.kind.runs_without_api() {
+        let message = "the Kubernetes API is down".to_owned();
+        return Err(OperationOutcome::refused(message, Reason::ApiDown));
     }
     Ok((*first, data))
 }
 
-impl Operate {
-    /// The operation in a sync's answer, if there is one.
-    pub(super) fn offered(&mut self, shared: &mut Shared, offered: Option<&OperationOffer>) {
+impl OperationRunner {
+    /// Handles the operation in a sync response, if there is one.
+    pub(super) fn handle_offer(
+        &mut self,
+        shared: &mut Shared,
+        maybe_offer: Option<&OperationOffer>,
+    ) {
         let is_after_loss = shared.journal.is_after_loss;
         if is_after_loss {
             shared.journal.change().is_after_loss = false;
         }
-        let Some(offer) = offered else {
+        let Some(offer) = maybe_offer else {
             self.changed = None;
             return;
         };
         if offer.target != shared.facts.config.node_name {
             // rule OPS-10
             let (operation, target) = (offer.id.clone(), offer.target.clone());
-            shared.note(Note::OperationForAnother { operation, target });
+            shared.log(LogEvent::OperationForAnother { operation, target });
             return;
         }
-        let waits = |running: &&RunningOperation| {
+        let blocks_offer = |running: &&RunningOperation| {
             running.offer.id == offer.id || !mutant!("begins-a-second-operation")
         };
-        if let Some(running) = shared.journal.operation.as_deref().filter(waits) {
-            // rule OPS-9: what was recorded runs to its end, and another one waits.
+        if let Some(running) = shared.journal.operation.as_deref().filter(blocks_offer) {
+            // rule OPS-9: the recorded operation runs to its end, and any other waits.
             if running.offer.id == offer.id {
                 let is_same = running.offer == *offer;
-                self.came_again(shared, offer, is_same);
+                self.handle_repeated_offer(shared, offer, is_same);
             }
             return;
         }
@@ -114,31 +125,44 @@ impl Operate {
         let finished = finished.find(|finished| finished.id == offer.id).cloned();
         if let Some(finished) = finished.filter(|_| !mutant!("runs-again-what-has-ended")) {
             // rule OPS-7
-            self.came_again(shared, offer, finished.content == events::content_of(offer));
-            events::answer_again(shared, finished);
+            self.handle_repeated_offer(
+                shared,
+                offer,
+                finished.content == events::offer_hash(offer),
+            );
+            events::resend_outcome(shared, finished);
             return;
         }
         self.changed = None;
         if is_after_loss {
-            // rule FILE-13: it may have been under way, and how far it was nobody knows.
-            let why = "the node lost its operation state".to_owned();
-            events::end_unbegun(shared, offer, End::failed(why, Some(Reason::StateLost)));
+            // rule FILE-13: the operation may have been started, and its progress is unknown.
+            let message = "the node lost its operation state".to_owned();
+            events::end_unstarted(
+                shared,
+                offer,
+                OperationOutcome::failed(message, Some(Reason::StateLost)),
+            );
             return;
         }
         match admit(offer, shared) {
             Ok((first, data)) => self.begin(shared, offer, first, data),
-            Err(end) => events::end_unbegun(shared, offer, end),
+            Err(outcome) => events::end_unstarted(shared, offer, outcome),
         }
     }
 
-    /// An operation that is known came again. With other content it changes nothing but what is reported (OPS-9).
-    fn came_again(&mut self, shared: &mut Shared, offer: &OperationOffer, is_same: bool) {
+    /// Handles a repeated offer of a known operation. Different content is only reported (OPS-9).
+    fn handle_repeated_offer(
+        &mut self,
+        shared: &mut Shared,
+        offer: &OperationOffer,
+        is_same: bool,
+    ) {
         if is_same {
             self.changed = None;
         } else if self.changed() != Some(&offer.id) {
             self.changed = Some(Box::new(offer.id.clone()));
             let operation = offer.id.clone();
-            shared.note(Note::OperationChanged { operation });
+            shared.log(LogEvent::OperationChanged { operation });
         }
     }
 
@@ -153,68 +177,71 @@ impl Operate {
         }));
         if let Ok(params) = offer.params() {
             let time = shared.time();
-            steps::begun(shared.journal.change(), &params, time);
+            steps::record_acceptance(shared.journal.change(), &params, time);
         }
         let (operation, kind) = (offer.id.clone(), offer.kind.clone());
-        shared.note(Note::OperationAccepted { operation, kind });
-        self.step_begins(shared, first);
+        shared.log(LogEvent::OperationAccepted { operation, kind });
+        self.begin_step(shared, first);
     }
 
-    fn run(&mut self) -> &mut Run {
-        self.run.get_or_insert_default()
+    fn step_state(&mut self) -> &mut StepState {
+        self.step_state.get_or_insert_default()
     }
 
-    fn waits(&self) -> Waits {
-        self.run.as_ref().map_or(Waits::Nothing, |run| run.waits)
+    fn wait(&self) -> Wait {
+        self.step_state
+            .as_ref()
+            .map_or(Wait::Nothing, |step_state| step_state.wait)
     }
 
-    /// How the call of the step has fared so far.
-    pub(super) fn tries(&mut self) -> &mut Tries {
-        &mut self.run().tries
+    /// The attempt history of the step's request.
+    pub(super) fn history(&mut self) -> &mut RequestHistory {
+        &mut self.step_state().history
     }
 
-    /// The operation that came again with other content.
+    /// The operation that was offered again with different content.
     pub(super) fn changed(&self) -> Option<&OperationId> {
         self.changed.as_deref()
     }
 }
 
-/// Carrying the steps out.
-impl Operate {
-    /// A start of the program: an operation that was found running goes on at its step (OPS-2), or fails if that has
-    /// happened too often.
+/// Running the steps.
+impl OperationRunner {
+    /// Resumes a running operation at its current step (OPS-2), or fails it after too many
+    /// restarts.
     pub(super) fn boot(shared: &mut Shared) -> Self {
-        let mut lane = Self::default();
+        let mut runner = Self::default();
         let Some(running) = shared.journal.operation.as_deref() else {
-            return lane;
+            return runner;
         };
-        if let Err(refusal) = running.offer.params() {
-            lane.fail(
+        if let Err(error) = running.offer.params() {
+            runner.fail(
                 shared,
-                refusal.to_string(),
+                error.to_string(),
                 Some(Reason::StateLost),
                 Vec::new(),
             );
-            return lane;
+            return runner;
         }
         if running.resumes >= RESUMES_MAX {
-            let why = format!("the agent restarted {RESUMES_MAX} times during the operation");
-            lane.fail(shared, why, Some(Reason::ResumeLimit), Vec::new());
-            return lane;
+            let message = format!("the agent restarted {RESUMES_MAX} times during the operation");
+            runner.fail(shared, message, Some(Reason::ResumeLimit), Vec::new());
+            return runner;
         }
         let wait_ms = shared.facts.limits.long_task_ms_max;
-        lane.run().waits = Waits::Api(shared.now.monotonic.plus_ms(wait_ms));
-        lane.run().probe_first = found_started(&work_of(running)) == Resume::Probe;
+        runner.step_state().wait = Wait::Api(shared.now.monotonic.plus_ms(wait_ms));
+        runner.step_state().probe_first = resume_action(&work_of(running)) == Resume::Probe;
         if let Some(running) = &mut shared.journal.change().operation {
             running.resumes += 1;
             running.attempt += 1;
         }
-        lane
+        runner
     }
 
-    /// The host's task of the step, and whether it is only to be looked for. Not before all that is known is on disk.
+    /// The step's host task, and whether to run or probe it. Returns `None` until all state is on
+    /// disk.
     pub(super) fn task(&self, shared: &Shared) -> Option<(Recorded<Task>, Resume)> {
-        let Doing::Task(task) = self.doing(shared)? else {
+        let StepAction::Task(task) = self.next_action(shared)? else {
             return None;
         };
         if self.must_wait(shared, &task) {
@@ -225,153 +252,178 @@ impl Operate {
             work: work_of(running),
             attempt: running.attempt,
         };
-        let how = if self.run.as_ref().is_some_and(|run| run.probe_first) {
+        let resume = if self
+            .step_state
+            .as_ref()
+            .is_some_and(|step_state| step_state.probe_first)
+        {
             Resume::Probe
         } else {
             Resume::Run
         };
-        Some((shared.journal.recorded(record, task)?, how))
+        Some((shared.journal.recorded(record, task)?, resume))
     }
 
-    /// Whether the step's task is not to be done yet. After a power cut k3s comes up later than the agent, and after its
-    /// restart later than that ends; if it does not come up in time, the step fails in the host's words.
+    /// Whether the step's task must wait. After a power cut k3s starts later than the agent, and
+    /// after a restart its API is up later than the restart task ends. If the API is not up in
+    /// time, the task runs anyway and fails with the host's error.
     fn must_wait(&self, shared: &Shared, task: &Task) -> bool {
         let now = shared.now.monotonic;
-        let is_up = shared.conditions.is_some_and(|seen| seen.api_is_up);
+        let is_up = shared
+            .conditions
+            .is_some_and(|conditions| conditions.api_is_up);
         // The health gate needs the hash of the booted image, which the first observation brings.
         if *task == Task::CheckHealth && shared.conditions.is_none() {
             return true;
         }
-        let comes_up = match self.waits() {
-            Waits::Look(at) if now < at => return true,
-            Waits::Nothing | Waits::Look(_) => shared.k3s_comes_up(),
-            Waits::Api(until) => now < until,
+        let is_starting = match self.wait() {
+            Wait::Poll(at) if now < at => return true,
+            Wait::Nothing | Wait::Poll(_) => shared.is_k3s_starting(),
+            Wait::Api(until) => now < until,
         };
-        comes_up && task.needs_api() && !is_up
+        is_starting && task.needs_api() && !is_up
     }
 
-    /// When a step looks again.
+    /// The time of the step's next poll.
     pub(super) fn wake(&self, shared: &Shared) -> Option<Wake> {
-        let Waits::Look(at) = self.waits() else {
+        let Wait::Poll(at) = self.wait() else {
             return None;
         };
-        let is_ahead = at > shared.now.monotonic && shared.journal.operation.is_some();
-        is_ahead.then_some(Wake {
+        let is_pending = at > shared.now.monotonic && shared.journal.operation.is_some();
+        is_pending.then_some(Wake {
             at,
             why: WakeReason::LooksAgain,
         })
     }
 
-    /// The call of the portal that the step is.
+    /// The step's request to the portal, if it has one.
     pub(super) fn request(&self, shared: &Shared) -> Option<Request> {
-        match self.doing(shared)? {
-            Doing::Call(request) => Some(request),
-            Doing::Task(_) | Doing::Wait | Doing::Nothing => None,
+        match self.next_action(shared)? {
+            StepAction::Call(request) => Some(request),
+            StepAction::Task(_) | StepAction::Wait | StepAction::Nothing => None,
         }
     }
 
-    fn doing(&self, shared: &Shared) -> Option<Doing> {
+    fn next_action(&self, shared: &Shared) -> Option<StepAction> {
         let running = shared.journal.operation.as_deref()?;
         let is_on_disk = shared.journal.is_settled();
-        is_on_disk.then(|| steps::doing(&shared.journal, running, &shared.facts.limits))
+        is_on_disk.then(|| steps::next_action(&shared.journal, running, &shared.facts.limits))
     }
 
-    /// More lines of the log of the task that runs; the last 200 are kept (OPS-3).
-    pub(super) fn progress(&mut self, lines: Vec<LogLine>) {
-        let log = &mut self.run().log;
+    /// Appends to the running task's log, keeping the last 200 lines (OPS-3).
+    pub(super) fn append_log(&mut self, lines: Vec<LogLine>) {
+        let log = &mut self.step_state().log;
         log.extend(lines);
         let surplus = log.len().saturating_sub(LOG_TAIL_LINES_MAX);
         log.drain(..surplus);
     }
 
-    /// What the node shows of a step that was found begun: the second half of the resume table (OPS-4).
-    pub(super) fn probed(&mut self, shared: &mut Shared, evidence: Evidence<Done>) {
-        self.run().probe_first = false;
+    /// Handles the probe of an interrupted step with the second half of the resume table (OPS-4).
+    pub(super) fn handle_probe_result(
+        &mut self,
+        shared: &mut Shared,
+        evidence: Evidence<TaskOutput>,
+    ) {
+        self.step_state().probe_first = false;
         match after_probe(evidence) {
             AfterProbe::Run => {}
-            AfterProbe::GoOn(done) => self.performed(shared, Ok(done)),
-            AfterProbe::FailForGood(seen) => {
-                let why = format!("this step was interrupted and its outcome is unclear: {seen}");
-                self.fail(shared, why, Some(Reason::Unclear), Vec::new());
+            AfterProbe::GoOn(output) => self.handle_result(shared, Ok(output)),
+            AfterProbe::FailForGood(findings) => {
+                let message =
+                    format!("this step was interrupted and its outcome is unclear: {findings}");
+                self.fail(shared, message, Some(Reason::Unclear), Vec::new());
             }
         }
     }
 
-    /// The step's task has ended: the next step, or the end (FAIL-3).
-    pub(super) fn performed(&mut self, shared: &mut Shared, result: Result<Done, TaskFailure>) {
+    /// Handles a task's result by continuing or ending the operation (FAIL-3).
+    pub(super) fn handle_result(
+        &mut self,
+        shared: &mut Shared,
+        result: Result<TaskOutput, TaskFailure>,
+    ) {
         let time = shared.time();
         match result {
-            Ok(done) => match self.found_out(shared, done, time) {
-                Ok(Progress::Over) => self.step_over(shared),
-                Ok(Progress::More) => {}
-                Ok(Progress::MoreAfter(ms)) => {
-                    self.run().waits = Waits::Look(shared.now.monotonic.plus_ms(ms));
+            Ok(output) => match self.record_output(shared, output, time) {
+                Ok(Progress::Complete) => self.complete_step(shared),
+                Ok(Progress::Continue) => {}
+                Ok(Progress::ContinueAfter(ms)) => {
+                    self.step_state().wait = Wait::Poll(shared.now.monotonic.plus_ms(ms));
                 }
-                Err(Failure { why, reason }) => {
-                    let log = std::mem::take(&mut self.run().log);
-                    self.fail(shared, why, reason, log);
+                Err(StepFailure { message, reason }) => {
+                    let log = std::mem::take(&mut self.step_state().log);
+                    self.fail(shared, message, reason, log);
                 }
             },
             Err(TaskFailure { message, log_tail }) => {
                 if let Some(running) = shared.journal.operation.as_deref() {
                     let (work, message) = (work_of(running), message.clone());
-                    shared.note(Note::TaskFailed { work, message });
+                    shared.log(LogEvent::TaskFailed { work, message });
                 }
-                // The host's own log outlives a crash; what was heard of it here is second best.
-                let heard = std::mem::take(&mut self.run().log);
-                let log = if log_tail.is_empty() { heard } else { log_tail };
+                // Prefer the host's log, which survives a crash, to the lines buffered here.
+                let buffered = std::mem::take(&mut self.step_state().log);
+                let log = if log_tail.is_empty() {
+                    buffered
+                } else {
+                    log_tail
+                };
                 self.fail(shared, message, None, log);
             }
         }
     }
 
-    fn found_out(
+    fn record_output(
         &self,
         shared: &mut Shared,
-        done: Done,
+        output: TaskOutput,
         time: Timestamp,
-    ) -> Result<Progress, Failure> {
-        if matches!(done, Done::Health(_))
-            && shared.conditions.is_some_and(|seen| seen.is_wrong_image)
+    ) -> Result<Progress, StepFailure> {
+        if matches!(output, TaskOutput::Health(_))
+            && shared
+                .conditions
+                .is_some_and(|conditions| conditions.is_wrong_image)
         {
-            let why = "the booted image does not match image_sha256 of the release; the node will return to the previous image";
-            return Err(why.to_owned().into());
+            let message = "the booted image does not match image_sha256 of the release; the node will return to the previous image";
+            return Err(message.to_owned().into());
         }
         let limits = Arc::clone(&shared.facts.limits);
-        steps::done(shared.journal.change(), done, time, &limits)
+        steps::handle_output(shared.journal.change(), output, time, &limits)
     }
 
-    /// A step begins: its event, and nothing before both are on disk. One that has nothing to do is over at once.
-    fn step_begins(&mut self, shared: &mut Shared, step: Step) {
+    /// Starts a step and records its event. No task is issued until both are on disk. A step with
+    /// nothing to do completes immediately.
+    fn begin_step(&mut self, shared: &mut Shared, step: Step) {
         let time = shared.time();
-        self.run = None;
+        self.step_state = None;
         events::step_started(shared.journal.change(), time, step);
         let running = shared.journal.operation.as_deref();
         let limits = &shared.facts.limits;
-        if running.is_some_and(|it| steps::doing(&shared.journal, it, limits) == Doing::Nothing) {
-            self.step_over(shared);
+        if running.is_some_and(|it| {
+            steps::next_action(&shared.journal, it, limits) == StepAction::Nothing
+        }) {
+            self.complete_step(shared);
         }
     }
 
-    /// The step is over: its event, and the next one, or the end.
-    fn step_over(&mut self, shared: &mut Shared) {
+    /// Records the step's success, then starts the next step or ends the operation.
+    fn complete_step(&mut self, shared: &mut Shared) {
         let time = shared.time();
         let durable = shared.journal.change();
         let Some(running) = durable.operation.as_deref() else {
             return;
         };
         let (operation, step) = (running.offer.id.clone(), running.step);
-        let mut behind = running
+        let mut remaining = running
             .offer
             .kind
             .steps()
             .iter()
             .skip_while(|known| **known != step);
-        let next = behind
+        let next = remaining
             .nth(if mutant!("skips-a-step") { 2 } else { 1 })
             .copied();
         events::step_succeeded(durable, time, step);
-        shared.note(Note::StepEnded {
+        shared.log(LogEvent::StepEnded {
             operation,
             step,
             succeeded: true,
@@ -382,7 +434,7 @@ impl Operate {
                     running.step = next;
                     running.attempt = 1;
                 }
-                self.step_begins(shared, next);
+                self.begin_step(shared, next);
             }
             None => self.succeed(shared),
         }
@@ -396,17 +448,17 @@ impl Operate {
         let remark = steps::remark(&running.offer);
         if let StepData::AgentRotateKey { new: Some(new), .. } = &running.data {
             let key = new.handle.signing.key_id();
-            shared.note(Note::KeysRotated { key });
+            shared.log(LogEvent::KeysRotated { key });
         }
-        self.run = None;
-        events::end_running(shared, End::succeeded(result, remark));
+        self.step_state = None;
+        events::end_running(shared, OperationOutcome::succeeded(result, remark));
     }
 
-    /// The step has failed, and with it the operation: its name and the last lines of its log are reported (OPS-3).
+    /// Fails the step and the operation, reporting the step's name and the tail of its log (OPS-3).
     fn fail(
         &mut self,
         shared: &mut Shared,
-        why: String,
+        message: String,
         reason: Option<Reason>,
         log: Vec<LogLine>,
     ) {
@@ -416,14 +468,14 @@ impl Operate {
             return;
         };
         let (operation, step) = (running.offer.id.clone(), running.step);
-        events::step_failed(durable, time, step, &why, reason.clone(), log);
-        shared.note(Note::StepEnded {
+        events::step_failed(durable, time, step, &message, reason.clone(), log);
+        shared.log(LogEvent::StepEnded {
             operation,
             step,
             succeeded: false,
         });
-        self.run = None;
-        events::end_running(shared, End::failed(why, reason));
+        self.step_state = None;
+        events::end_running(shared, OperationOutcome::failed(message, reason));
     }
 }
 
@@ -434,15 +486,16 @@ fn work_of(running: &RunningOperation) -> Work {
     }
 }
 
-/// What the portal's answers bring to an upgrade (OP-5).
-impl Operate {
+/// Portal responses for an upgrade (OP-5).
+impl OperationRunner {
     /// The release whose manifest the step needs.
     pub(super) fn wants_manifest(&self, shared: &Shared) -> Option<ReleaseVersion> {
         upgrade::wants_manifest(shared.journal.operation.as_deref()?)
     }
 
-    /// A manifest: verified before anything is done with it, or the operation fails (SYNC-4, UPD-4, UPD-6).
-    pub(super) fn manifest_came(
+    /// Verifies a manifest before it is used. If that fails, the operation fails (SYNC-4, UPD-4,
+    /// UPD-6).
+    pub(super) fn handle_manifest(
         &mut self,
         shared: &mut Shared,
         release: &ReleaseVersion,
@@ -451,7 +504,7 @@ impl Operate {
         if self.wants_manifest(shared).as_ref() != Some(release) {
             return;
         }
-        match believed_image(shared, release, signed) {
+        match verified_image(shared, release, signed) {
             Ok((image, floor)) => {
                 let durable = shared.journal.change();
                 durable.floor = durable.floor.max(floor);
@@ -460,67 +513,74 @@ impl Operate {
                     data.image = Some(image);
                 }
             }
-            Err(Failure { why, reason }) => self.fail(shared, why, reason, Vec::new()),
+            Err(StepFailure { message, reason }) => self.fail(shared, message, reason, Vec::new()),
         }
     }
 
-    /// The portal has no such manifest, or refuses it for good.
-    pub(super) fn manifest_refused(
+    /// Fails the operation because the portal lacks the manifest or has permanently rejected the
+    /// request.
+    pub(super) fn handle_manifest_rejection(
         &mut self,
         shared: &mut Shared,
         release: &ReleaseVersion,
         code: &str,
     ) {
         if self.wants_manifest(shared).as_ref() == Some(release) {
-            let why = format!("the request for the manifest of release {release} returned {code}");
-            let Failure { why, reason } = upgrade::rejected(why);
-            self.fail(shared, why, reason, Vec::new());
+            let message =
+                format!("the request for the manifest of release {release} returned {code}");
+            let StepFailure { message, reason } = upgrade::rejected(message);
+            self.fail(shared, message, reason, Vec::new());
         }
     }
 }
 
-/// The image that a manifest has for this node, and its floor, if the manifest is to be believed.
-fn believed_image(
+/// Verifies a manifest, and returns its image for this node and its rollback floor.
+fn verified_image(
     shared: &Shared,
     release: &ReleaseVersion,
     signed: &SignedManifest,
-) -> Result<(Image, u64), Failure> {
-    let manifest = manifest::believe(shared, release, signed).map_err(upgrade::rejected)?;
+) -> Result<(Image, u64), StepFailure> {
+    let manifest = manifest::verify(shared, release, signed).map_err(upgrade::rejected)?;
     let image = upgrade::image_of(&manifest, shared.facts.arch)?;
     Ok((image, manifest.floor))
 }
 
-/// What the portal's answers bring to a rotation of the keys (OP-9).
-impl Operate {
-    /// The portal has registered keys.
-    pub(super) fn registered(&mut self, shared: &mut Shared, active_key_id: KeyId) {
+/// Portal responses for a key rotation (OP-9).
+impl OperationRunner {
+    /// Handles a successful key registration.
+    pub(super) fn handle_registration(&mut self, shared: &mut Shared, active_key_id: KeyId) {
         let Some(new) = rotate::registering(&shared.journal) else {
             return;
         };
         if new.handle.signing.key_id() == active_key_id {
-            self.step_over(shared);
+            self.complete_step(shared);
         } else {
-            let why = format!("the portal registered key {active_key_id}, not the new one");
-            self.fail(shared, why, None, Vec::new());
+            let message = format!("the portal registered key {active_key_id}, not the new one");
+            self.fail(shared, message, None, Vec::new());
         }
     }
 
-    /// The registration was refused with 400: three of these fail it, and both key pairs stay (ANS-2).
-    pub(super) fn registration_refused(&mut self, shared: &mut Shared, refused: RequestRefused) {
-        if refused.is_final() && rotate::registering(&shared.journal).is_some() {
-            let why = format!("the portal rejected the new keys: {}", refused.code);
-            self.fail(shared, why, None, Vec::new());
+    /// Handles a 400 response to the registration. The third fails the operation, and both sets of
+    /// keys are kept (ANS-2).
+    pub(super) fn handle_registration_bad_request(
+        &mut self,
+        shared: &mut Shared,
+        bad_request: BadRequest,
+    ) {
+        if bad_request.is_final() && rotate::registering(&shared.journal).is_some() {
+            let message = format!("the portal rejected the new keys: {}", bad_request.code);
+            self.fail(shared, message, None, Vec::new());
         }
     }
 
-    /// A signed request got a 200: the portal knows that key.
+    /// Handles the success of a signed request, which proves that the portal knows the key.
     pub(super) fn key_accepted(&mut self, shared: &mut Shared, accepted: KeyHandle, by_sync: bool) {
         match rotate::key_accepted(&mut shared.journal, accepted, by_sync) {
-            Accepted::Nothing => {}
-            Accepted::Registered => self.step_over(shared),
-            Accepted::OldKeysOnly => {
-                let why = "the portal registered the new keys but accepts only the old ones";
-                self.fail(shared, why.to_owned(), None, Vec::new());
+            KeyAcceptance::Nothing => {}
+            KeyAcceptance::Registered => self.complete_step(shared),
+            KeyAcceptance::OldKeysOnly => {
+                let message = "the portal registered the new keys but accepts only the old ones";
+                self.fail(shared, message.to_owned(), None, Vec::new());
             }
         }
     }

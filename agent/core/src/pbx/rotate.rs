@@ -1,13 +1,15 @@
-//! The rotation of an agent's own keys: generate, register, confirm (OP-9).
+//! Rotation of the agent's keys in three steps (OP-9). The portal always knows at least one of the
+//! stored keys, whichever response is lost.
 //!
-//! At every moment at least one key pair on disk is one that the portal knows, whichever answer is lost:
-//!
-//! - **generate**: the host makes new keys and the proof; they are recorded beside the old ones.
-//! - **register**: the portal is asked, signed with the old keys. Asked again it answers the same, so a lost answer costs
-//!   nothing. If the old keys are refused, the pace tries the new ones: the portal may have switched.
-//! - **confirm**: calls are signed with the new keys. A 200 makes them the active ones; after a *sync* with them, whose
-//!   document is sealed to them, the old ones are taken from the record, and then the host forgets them, unless what it keeps
-//!   is still sealed to them. If the new ones are refused before, the pace tries the old ones; if those are accepted, the rotation has failed, and both pairs stay.
+//! - **generate**: the host generates new keys and the proof, which are persisted alongside the old
+//!   keys.
+//! - **register**: the agent sends the new keys in a request signed with the old ones. The request
+//!   is idempotent, so a lost response is harmless. If the old keys are rejected, the pacer tries
+//!   the new ones, because the portal may have switched.
+//! - **confirm**: requests are signed with the new keys, and a 200 makes them active. After a
+//!   successful *sync*, whose document is sealed to the new keys, the old ones are removed from the
+//!   state and then deleted by the host. If the new keys are rejected before that, the pacer tries
+//!   the old ones. If those are accepted, the rotation fails and both sets are kept.
 //!
 //! The node keeps old keys while stored data, such as the enrollment response, is sealed to them.
 
@@ -21,33 +23,35 @@ use protocol::time::Timestamp;
 
 use super::durable::{Durable, Identity, KeyPairs, NewKeys, StepData};
 
-use super::steps::{Doing, Failure, Progress};
-use super::task::{Done, KeySlot, Task};
+use super::steps::{Progress, StepAction, StepFailure};
+use super::task::{KeySlot, Task, TaskOutput};
 use crate::journal::Journal;
 use crate::machine::KeyHandle;
 
-/// What each step of a rotation does.
-pub(super) fn doing(durable: &Durable, step: Step, data: &StepData) -> Option<Doing> {
+/// The action for each step of a rotation.
+pub(super) fn next_action(durable: &Durable, step: Step, data: &StepData) -> Option<StepAction> {
     let StepData::AgentRotateKey { new, confirmed } = data else {
         return None;
     };
     let identity = durable.identity.as_ref()?;
     Some(match (step, new) {
-        (Step::Generate, _) => Doing::Task(Task::MakeKeys(KeySlot::Next {
+        (Step::Generate, _) => StepAction::Task(Task::MakeKeys(KeySlot::Next {
             old: identity.active.handle.signing,
         })),
         (Step::Register, Some(new)) => {
-            Doing::Call(Request::RotateKey(Arc::new(RotateKeyRequest {
+            StepAction::Call(Request::RotateKey(Arc::new(RotateKeyRequest {
                 signing_key: new.handle.signing,
                 sealing_key: new.handle.sealing,
                 proof: new.proof,
             })))
         }
         (Step::Confirm, Some(new)) if *confirmed => {
-            let taken = durable.document.as_deref();
-            let taken = taken.and_then(|taken| taken.desired());
-            let secrets = taken.iter().flat_map(|taken| taken.sealed_values());
-            Doing::Task(Task::PromoteKeys {
+            let document = durable.document.as_deref();
+            let document = document.and_then(|document| document.desired());
+            let secrets = document
+                .iter()
+                .flat_map(|document| document.sealed_values());
+            StepAction::Task(Task::PromoteKeys {
                 new: new.handle,
                 taken: secrets.map(|(_, sealed)| sealed.clone()).collect(),
             })
@@ -56,21 +60,21 @@ pub(super) fn doing(durable: &Durable, step: Step, data: &StepData) -> Option<Do
     })
 }
 
-/// What a task of a rotation came to.
-pub(super) fn done(
+/// Records the output of a rotation task.
+pub(super) fn handle_output(
     identity: &mut Option<Identity>,
     step: Step,
     new: &mut Option<NewKeys>,
-    done: Done,
+    output: TaskOutput,
     time: Timestamp,
-) -> Result<Progress, Failure> {
+) -> Result<Progress, StepFailure> {
     let identity = identity
         .as_mut()
         .ok_or_else(|| "there is no identity to rotate the keys of".to_owned())?;
-    match (step, done) {
+    match (step, output) {
         (
             Step::Generate,
-            Done::Keys {
+            TaskOutput::Keys {
                 handle,
                 proof: Some(proof),
             },
@@ -80,14 +84,14 @@ pub(super) fn done(
                 created_at: time,
             }));
             *new = Some(NewKeys { handle, proof });
-            Ok(Progress::Over)
+            Ok(Progress::Complete)
         }
-        (Step::Confirm, Done::Plain) => Ok(Progress::Over),
-        (_, done) => Err(format!("unexpected task result: {}", done.name()).into()),
+        (Step::Confirm, TaskOutput::Plain) => Ok(Progress::Complete),
+        (_, output) => Err(format!("unexpected task result: {}", output.name()).into()),
     }
 }
 
-/// What a rotation that is over comes to.
+/// The result of a completed rotation.
 pub(super) fn result(new: &NewKeys) -> OperationResult {
     OperationResult::AgentRotateKey(AgentRotateKeyResult {
         active_key_id: new.handle.signing.key_id(),
@@ -106,7 +110,7 @@ pub(super) fn registering(durable: &Durable) -> Option<NewKeys> {
     }
 }
 
-/// The new keys, while they are registered and nothing signed with them was answered yet.
+/// The new keys, from their registration until a sync signed with them succeeds.
 fn confirming(durable: &Durable) -> Option<KeyHandle> {
     let is_registered = |step| step == Step::Confirm || mutant!("signs-before-it-has-registered");
     let running = durable
@@ -128,44 +132,44 @@ pub(super) fn preferred(durable: &Durable, identity: &Identity) -> KeyHandle {
     new.unwrap_or(identity.active.handle)
 }
 
-/// What it means that the portal knows a key.
+/// The effect of an accepted key on a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Accepted {
-    /// Nothing new, or nothing but a change of the active keys.
+pub(super) enum KeyAcceptance {
+    /// No effect, except possibly a change of the active keys.
     Nothing,
-    /// The new keys are registered, though the answer that said so was lost.
+    /// The new keys are registered, although the response to the registration was lost.
     Registered,
-    /// The new keys are registered no more.
+    /// The new keys are no longer registered.
     OldKeysOnly,
 }
 
-/// A signed request got a 200. Keys that the portal knows become the active ones.
+/// Handles the success of a signed request. The keys that signed it become the active ones.
 pub(super) fn key_accepted(
     journal: &mut Journal<Durable>,
     accepted: KeyHandle,
     by_sync: bool,
-) -> Accepted {
+) -> KeyAcceptance {
     let Some(other) = journal
         .identity
         .as_ref()
         .and_then(|identity| identity.other.as_deref().copied())
     else {
-        return Accepted::Nothing;
+        return KeyAcceptance::Nothing;
     };
     let confirming = confirming(journal);
     if other.handle == accepted {
         if let Some(identity) = &mut journal.change().identity {
-            let before = std::mem::replace(&mut identity.active, other);
-            identity.other = Some(Box::new(before));
+            let previous = std::mem::replace(&mut identity.active, other);
+            identity.other = Some(Box::new(previous));
         }
         if registering(journal).is_some_and(|new| new.handle == accepted) {
-            return Accepted::Registered;
+            return KeyAcceptance::Registered;
         }
         if confirming.is_some_and(|new| new != accepted) {
-            return Accepted::OldKeysOnly;
+            return KeyAcceptance::OldKeysOnly;
         }
     } else if confirming.is_some_and(|new| new == other.handle) {
-        return Accepted::OldKeysOnly;
+        return KeyAcceptance::OldKeysOnly;
     }
     if by_sync && confirming == Some(accepted) {
         let durable = journal.change();
@@ -173,11 +177,11 @@ pub(super) fn key_accepted(
         if let Some(StepData::AgentRotateKey { confirmed, .. }) = operation.map(|it| &mut it.data) {
             *confirmed = true;
         }
-        // The portal has forgotten the old keys, and the host is about to. However its task ends, and whatever ends the
-        // operation before it does, they sign nothing any more.
+        // The portal has dropped the old keys, and the host is about to. They must never sign
+        // again, even if that task fails or the operation ends early.
         if let Some(identity) = &mut durable.identity {
             identity.other = None;
         }
     }
-    Accepted::Nothing
+    KeyAcceptance::Nothing
 }

@@ -1,4 +1,4 @@
-//! What all lanes of an agent share: what it was told, what it keeps, what it has noted, and the time.
+//! The state shared by all sub-state machines: settings, journal, log events and time.
 
 use std::collections::VecDeque;
 
@@ -7,114 +7,119 @@ use protocol::time::Timestamp;
 
 use super::durable::Durable;
 use super::facts::{BootFacts, Observation};
-use super::lead::Leadership;
+use super::leadership::Leadership;
 use super::steps::upgrade;
 use crate::journal::Journal;
+use crate::log_event::LogEvent;
 use crate::machine::FieldPath;
-use crate::note::Note;
 use crate::time::{Monotonic, Now};
 
-/// What all lanes share.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) facts: BootFacts,
     pub(super) journal: Journal<Durable>,
-    /// Notes that were not handed out yet.
-    pub(super) notes: VecDeque<Note>,
-    /// The input's time; every input brings its own.
+    /// Log events that have not been emitted yet.
+    pub(super) log_events: VecDeque<LogEvent>,
+    /// The time of the current input.
     pub(super) now: Now,
-    /// The time of the input before.
-    pub(super) before: Monotonic,
-    /// What a look at the node has shown last, as far as it decides anything; none before the first.
+    /// The time of the previous input.
+    pub(super) previous_input_at: Monotonic,
+    /// The relevant parts of the last observation; `None` before the first.
     pub(super) conditions: Option<Conditions>,
-    /// When this agent has restarted k3s, until the Kubernetes API is seen to be up again.
+    /// When this agent restarted k3s. Cleared once the Kubernetes API is observed to be up.
     pub(super) k3s_restarted_at: Option<Monotonic>,
-    /// The portal's time minus the raw clock; only the pace changes it (ANS-5).
+    /// The portal's time minus the uncorrected clock. Only the pacer changes it (ANS-5).
     pub(super) clock_offset_ms: i64,
-    /// When an answer came that was plainly the portal's.
-    pub(super) heard_at: Option<Monotonic>,
-    /// The agent's own update comes before the rest of the document (SYNC-2).
+    /// When the last response arrived that clearly came from the portal.
+    pub(super) last_response_at: Option<Monotonic>,
+    /// Whether the rest of the document waits for the self-update (SYNC-2).
     pub(super) update_comes_first: bool,
-    /// Why the agent's own update stands in the document's way.
-    pub(super) update_fails: Option<Box<str>>,
-    /// Whether this agent leads, as of this input (SYNC-6).
+    /// The self-update's error, which is reported as a failed part of the document.
+    pub(super) update_error: Option<Box<str>>,
+    /// Whether this agent is the leader, as of the current input (SYNC-6).
     pub(super) leadership: Leadership,
-    /// The portal's time as a sync was answered with last, and when.
-    pub(super) portal_said: Option<(Timestamp, Monotonic)>,
+    /// The portal's time in the last sync response, and when that arrived.
+    pub(super) last_portal_time: Option<(Timestamp, Monotonic)>,
 }
 
-/// What a look at the node has shown, as far as it decides anything.
+/// The parts of an observation that affect decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Conditions {
-    /// Whether the Kubernetes API answers (FAIL-2).
+    /// Whether the Kubernetes API responds (FAIL-2).
     pub(super) api_is_up: bool,
     /// Whether a drop-in was written that k3s has not read yet (SYNC-5).
     pub(super) restart_pending: bool,
-    /// The boot entry of the running upgrade was booted, but its image has another hash than the manifest's (OP-6).
+    /// The running upgrade's entry was booted, but the image's hash differs from the manifest's
+    /// (OP-6).
     pub(super) is_wrong_image: bool,
 }
 
 impl Conditions {
-    pub(super) fn of(seen: &Observation, durable: &Durable) -> Self {
+    pub(super) fn of(observation: &Observation, durable: &Durable) -> Self {
         Self {
-            is_wrong_image: upgrade::is_wrong_image(durable, &seen.boot),
-            api_is_up: seen.api_is_up(),
-            restart_pending: seen.restart_pending,
+            is_wrong_image: upgrade::is_wrong_image(durable, &observation.boot),
+            api_is_up: observation.api_is_up(),
+            restart_pending: observation.restart_pending,
         }
     }
 }
 
 impl Shared {
-    /// Whether this agent may change the cluster's configuration: it leads, and the Kubernetes API is up (SYNC-6).
+    /// Whether this agent may change the cluster's configuration: it is the leader, and the
+    /// Kubernetes API is up (SYNC-6).
     pub(super) fn may_change_cluster(&self) -> bool {
-        let api_is_up = self.conditions.is_some_and(|seen| seen.api_is_up);
-        api_is_up && self.leadership == Leadership::Leads
+        let api_is_up = self
+            .conditions
+            .is_some_and(|conditions| conditions.api_is_up);
+        api_is_up && self.leadership == Leadership::Leader
     }
 
-    /// The time, corrected by what the portal said.
+    /// The wall-clock time, corrected by the offset to the portal.
     pub(super) fn time(&self) -> Timestamp {
         self.now.wall.corrected(self.clock_offset_ms)
     }
 
-    /// Whether the Kubernetes API is down because this agent has restarted k3s. After a while it is down for another reason.
-    pub(super) fn k3s_comes_up(&self) -> bool {
-        let restarted = |at| self.now.monotonic.since(at).as_millis();
-        // Five minutes: an operation that waits for the API keeps a restore from starting.
+    /// Whether the Kubernetes API is down because this agent recently restarted k3s.
+    pub(super) fn is_k3s_starting(&self) -> bool {
+        let elapsed_ms = |at| self.now.monotonic.since(at).as_millis();
+        // Limited to five minutes, because an operation that waits for the API blocks a restore.
         let grace_ms = self.facts.limits.long_task_ms_max / 6;
         self.k3s_restarted_at
-            .is_some_and(|at| restarted(at) < u128::from(grace_ms))
+            .is_some_and(|at| elapsed_ms(at) < u128::from(grace_ms))
     }
 
-    /// Whether the portal was heard a moment ago.
-    pub(super) fn has_heard_portal(&self) -> bool {
-        let heard = |at| self.now.monotonic.since(at).as_millis();
-        self.heard_at
-            .is_some_and(|at| heard(at) <= u128::from(self.facts.limits.heard_ms_max))
+    /// Whether the portal has responded recently.
+    pub(super) fn has_recent_response(&self) -> bool {
+        let elapsed_ms = |at| self.now.monotonic.since(at).as_millis();
+        self.last_response_at
+            .is_some_and(|at| elapsed_ms(at) <= u128::from(self.facts.limits.heard_ms_max))
     }
 
-    /// The portal's time, however the node's clock is set meanwhile; none while that is unsure (SYNC-5).
+    /// The portal's time, advanced by the monotonic clock so that wall-clock changes do not affect
+    /// it. `None` if it is unknown or stale (SYNC-5).
     pub(super) fn portal_time(&self) -> Option<Timestamp> {
-        let (said, at) = self.portal_said?;
+        let (time, at) = self.last_portal_time?;
         let since_ms = u64::try_from(self.now.monotonic.since(at).as_millis()).ok()?;
         (since_ms <= self.facts.limits.portal_time_ms_max)
-            .then(|| Timestamp::from_unix_ms(said.unix_ms().saturating_add_unsigned(since_ms)))
+            .then(|| Timestamp::from_unix_ms(time.unix_ms().saturating_add_unsigned(since_ms)))
     }
 
-    pub(super) fn note(&mut self, note: Note) {
-        self.notes.push_back(note);
+    pub(super) fn log(&mut self, event: LogEvent) {
+        self.log_events.push_back(event);
     }
 
-    /// The next note. A queue that was used is given back: most agents have nothing to note most of the time.
-    pub(super) fn next_note(&mut self) -> Option<Note> {
-        let note = self.notes.pop_front();
-        if note.is_none() && self.notes.capacity() > 0 {
-            self.notes = VecDeque::new();
+    /// Pops the next log event. An empty queue is freed, because most agents log nothing most of
+    /// the time.
+    pub(super) fn next_log_event(&mut self) -> Option<LogEvent> {
+        let event = self.log_events.pop_front();
+        if event.is_none() && self.log_events.capacity() > 0 {
+            self.log_events = VecDeque::new();
         }
-        note
+        event
     }
 }
 
-/// Sealed values with their paths, as an [`Action::Open`](crate::machine::Action::Open) takes them.
+/// Converts sealed values and their paths for an [`Action::Open`](crate::machine::Action::Open).
 pub(super) fn sealed_values(values: Vec<(String, &Sealed)>) -> Vec<(FieldPath, Sealed)> {
     values
         .into_iter()

@@ -1,8 +1,9 @@
-//! The sync lane: when a report is due, and what it says (SYNC-1, SYNC-9).
+//! Schedules syncs and builds their reports (SYNC-1, SYNC-9).
 //!
-//! A cycle looks at the node, reports, and takes the answer; it never overlaps another. The next one is due an interval
-//! after the last one *was due*, not after it ended, so that work does not stretch the period. What becomes of the
-//! document and the operation in the answer is other lanes' affair, and how long a start waits for its first report (SYNC-10) the pace's.
+//! A cycle observes the node, sends a report and handles the response. Cycles never overlap. The
+//! next is due one interval after the previous one *was due*, not after it ended, so that work does
+//! not lengthen the period. Other sub-state machines handle the document and the operation in the
+//! response, and the pacer delays the first report (SYNC-10).
 
 use std::sync::Arc;
 
@@ -15,31 +16,31 @@ use protocol::pbx::sync::{
 use protocol::time::Timestamp;
 
 use super::facts::Observation;
-use super::pace::{RequestRefused, Tries};
+use super::pacing::{BadRequest, RequestHistory};
 use super::shared::Shared;
 use crate::machine::{Wake, WakeReason};
-use crate::seed::{Chance, Purpose, Seed};
+use crate::seed::{Purpose, Seed, SeededRng};
 use crate::time::Monotonic;
 
-/// When a report is due, and the one at hand.
+/// The sub-state machine that sends reports.
 #[derive(Debug)]
-pub(super) struct Sync {
+pub(super) struct SyncScheduler {
     due: Monotonic,
-    /// When the cycle under way was due.
+    /// When the current cycle was due.
     intended: Monotonic,
-    jitter: Chance,
-    /// Reports made since this start of the program.
+    jitter: SeededRng,
+    /// The number of reports built by this process.
     sequence: u64,
-    /// The report that is to go out, for the first time or again as it is. None between two cycles.
+    /// The report to send or to resend unchanged. `None` between cycles.
     report: Option<Arc<SyncReport>>,
-    pub(super) tries: Tries,
-    /// What the portal refused again and again, for the next report (ANS-2).
+    pub(super) history: RequestHistory,
+    /// The error of repeatedly rejected reports, to include in the next one (ANS-2).
     last_error: Option<Box<LastError>>,
 }
 
-/// What the other lanes put into a report.
+/// The parts of a report that other sub-state machines provide.
 #[derive(Debug)]
-pub(super) struct Contents {
+pub(super) struct ReportContents {
     pub(super) leader: bool,
     pub(super) rolled_back_from: Option<AgentVersion>,
     pub(super) document: DocumentReport,
@@ -49,8 +50,8 @@ pub(super) struct Contents {
     pub(super) keys_created_at: Timestamp,
 }
 
-impl Sync {
-    /// A start: the first sync is due at once; that it waits is the pace's affair (SYNC-10).
+impl SyncScheduler {
+    /// The first sync is due immediately. The pacer adds the startup delay (SYNC-10).
     pub(super) fn boot(seed: Seed, shared: &Shared) -> Self {
         Self {
             due: shared.now.monotonic,
@@ -58,7 +59,7 @@ impl Sync {
             jitter: seed.child(Purpose::SyncJitter),
             sequence: 0,
             report: None,
-            tries: Tries::default(),
+            history: RequestHistory::default(),
             last_error: None,
         }
     }
@@ -71,20 +72,26 @@ impl Sync {
         }
     }
 
-    /// Makes the next cycle due now: after an enrollment (SYNC-10).
+    /// Makes the next cycle due immediately, after an enrollment (SYNC-10).
     pub(super) fn due_now(&mut self, shared: &Shared) {
         self.due = shared.now.monotonic;
     }
 
-    /// The report that is to go out, in a cycle that was due at `intended`; none before the node was looked at.
-    pub(super) fn ready(&mut self, intended: Monotonic) -> Option<Arc<SyncReport>> {
+    /// Returns the report for the cycle that was due at `intended`; `None` until the node has been
+    /// observed.
+    pub(super) fn pending_report(&mut self, intended: Monotonic) -> Option<Arc<SyncReport>> {
         self.intended = intended;
         self.report.clone()
     }
 
-    /// A new report.
-    pub(super) fn looked(&mut self, shared: &Shared, seen: Observation, contents: Contents) {
-        if mutant!("syncs-only-with-an-api") && seen.k3s.api == ApiState::Down {
+    /// Builds a new report from an observation.
+    pub(super) fn build_report(
+        &mut self,
+        shared: &Shared,
+        observation: Observation,
+        contents: ReportContents,
+    ) {
+        if mutant!("syncs-only-with-an-api") && observation.k3s.api == ApiState::Down {
             self.due = shared
                 .now
                 .monotonic
@@ -92,8 +99,8 @@ impl Sync {
             return;
         }
         self.sequence += 1;
-        self.tries = Tries::default();
-        let Contents {
+        self.history = RequestHistory::default();
+        let ReportContents {
             leader,
             rolled_back_from,
             document,
@@ -109,8 +116,8 @@ impl Sync {
             agent_version: facts.agent_version.clone(),
             arch: facts.arch,
             node_name: facts.config.node_name.clone(),
-            boot: seen.boot,
-            k3s: seen.k3s,
+            boot: observation.boot,
+            k3s: observation.k3s,
             leader,
             document,
             addons,
@@ -119,7 +126,7 @@ impl Sync {
                 running: facts.agent_version.clone(),
                 rolled_back_from,
             },
-            restart_pending: seen.restart_pending,
+            restart_pending: observation.restart_pending,
             clock_offset_ms: shared.clock_offset_ms,
             keys_created_at,
             last_error: self.last_error.as_deref().cloned(),
@@ -127,8 +134,9 @@ impl Sync {
         }));
     }
 
-    /// The cycle ended well. The next is due an interval after this one was, or at once if that is past (SYNC-9).
-    pub(super) fn succeeded(&mut self, shared: &Shared) {
+    /// Ends a successful cycle. The next is due one interval after this one was, or immediately if
+    /// that time has passed (SYNC-9).
+    pub(super) fn handle_success(&mut self, shared: &Shared) {
         self.report = None;
         self.last_error = None;
         let limits = &shared.facts.limits;
@@ -147,27 +155,27 @@ impl Sync {
         self.due = since.plus_ms(interval_ms).max(shared.now.monotonic);
     }
 
-    /// The same report is to go out once more, with the next second (ANS-3).
-    pub(super) fn again(&mut self, shared: &Shared) {
+    /// Schedules the same report to be resent with the next timestamp (ANS-3).
+    pub(super) fn resend(&mut self, shared: &Shared) {
         self.due = shared.now.monotonic;
     }
 
-    /// The report was refused with 400: it goes out again byte for byte, or for the third time is given up for another one
-    /// that says so (ANS-2).
-    pub(super) fn refused(&mut self, shared: &Shared, refused: RequestRefused) {
-        if refused.is_final() {
+    /// Handles a 400 response. The report is resent byte for byte. After the third rejection, it is
+    /// replaced by a new report that mentions the error (ANS-2).
+    pub(super) fn handle_bad_request(&mut self, shared: &Shared, bad_request: BadRequest) {
+        if bad_request.is_final() {
             self.report = None;
-            let before = self.last_error.take().map_or(0, |last| last.count);
+            let previous_count = self.last_error.take().map_or(0, |last| last.count);
             self.last_error = Some(Box::new(LastError {
-                code: refused.code,
-                count: before.saturating_add(refused.times),
+                code: bad_request.code,
+                count: previous_count.saturating_add(bad_request.times),
             }));
         }
         self.due = shared.now.monotonic;
     }
 
-    /// Any other failure: a new report once the pace allows it.
-    pub(super) fn failed(&mut self, shared: &Shared) {
+    /// Handles any other failure. A new report is sent once the pacer allows it.
+    pub(super) fn handle_failure(&mut self, shared: &Shared) {
         self.report = None;
         self.due = shared.now.monotonic;
     }

@@ -1,8 +1,8 @@
-//! What an agent asks of its host: each task is one thing that a node can do, with typed parameters.
+//! The tasks that an agent asks its host to perform, with typed parameters.
 //!
-//! A task is repeatable unless [`Work::is_destructive`](crate::journal::Work::is_destructive) says otherwise: performed
-//! twice, it leaves the node as once. Secrets are in it only sealed; the host opens them when it performs it. None of them
-//! runs a command that somebody typed (OPS-5).
+//! Tasks are idempotent unless [`Work::is_destructive`](crate::journal::Work::is_destructive) says
+//! otherwise. They contain secrets only in sealed form, which the host decrypts. No task runs a
+//! user-supplied command (OPS-5).
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,240 +18,238 @@ use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::addon::object::{Object, ObjectId};
-use super::addon::seen::{AddonsSeen, AppliedObject, Look};
+use super::addon::observed::{AddonQuery, AppliedObject, ObservedAddons};
 use super::boot::{Booted, Health, Image, NodeFacts};
 use crate::limits::Limits;
 use crate::machine::{Deadline, KeyHandle};
 use crate::time::Monotonic;
 pub use crate::work::DocumentStep;
 
-/// A task of the host.
+/// A task for the host.
 #[derive(Debug, Clone, PartialEq, Hash)]
 pub enum Task {
-    /// Makes a signing and a sealing key pair and keeps them durably, before it answers with [`Done::Keys`] (ENR-1).
+    /// Generates and durably stores a signing and a sealing key pair. Returns [`TaskOutput::Keys`]
+    /// (ENR-1).
     MakeKeys(KeySlot),
-    /// Asks the provider's metadata service for the server's number: [`Done::ServerId`] (ENR-2).
+    /// Queries the provider's metadata service. Returns [`TaskOutput::ServerId`] (ENR-2).
     ReadServerId,
-    /// Writes `bootstrap.json`: the answer to the enrollment, its secrets sealed (ENR-5, FILE-7).
+    /// Writes the enrollment response to `bootstrap.json`, with its secrets still sealed (ENR-5,
+    /// FILE-7).
     StoreBootstrap(Arc<EnrollResponse>),
-    /// Deletes the token from the configuration; comments and other keys stay (ENR-5).
+    /// Deletes the token from the configuration, preserving comments and other keys (ENR-5).
     DropToken,
     /// Writes k3s's configuration and its first-start manifests from `bootstrap.json` (ENR-6, FILE-9, FILE-11).
     WriteK3sConfig,
-    /// Starts k3s as a server; a k3s that runs stays as it is (ENR-6).
+    /// Starts k3s as a server, unless it is already running (ENR-6).
     StartK3s,
-    /// Stops k3s, if what is to follow can follow; where it cannot, nothing is stopped and the task fails.
-    StopK3s(StopFor),
-    /// Stops k3s and starts it again, so that it reads its drop-ins (SYNC-5).
+    /// Stops k3s if the preconditions of the following step are met. Otherwise fails without
+    /// stopping it.
+    StopK3s(StopReason),
+    /// Restarts k3s so that it reads its drop-ins (SYNC-5).
     RestartK3s,
-    /// Waits until the Kubernetes API answers, or the deadline.
+    /// Waits until the Kubernetes API responds or the deadline passes.
     WaitApi,
     /// Writes the Secrets `kube-system/hcloud` and `kube-system/pbx-etcd-s3` (FILE-17). For a document, also does the leader's
     /// periodic upkeep: updates the bindings of the `edit` role, and paces and retries failing Helm jobs.
     WriteSecrets(Secrets),
-    /// Writes k3s's drop-ins where they differ (FILE-16): [`Done::DropIns`].
+    /// Writes the k3s drop-ins that differ (FILE-16). Returns [`TaskOutput::DropIns`].
     WriteDropIns(DropIns),
-    /// Looks at the add-ons' objects, their releases and their health; changes nothing: [`Done::AddonsSeen`].
-    LookAtAddons(Look),
-    /// Has k3s let go of the first-start manifests of add-ons, where there are any: lays `pbx-<name>.yaml.skip` beside each,
-    /// durably, and ends once k3s has gone through its manifests after the last was laid (FILE-11).
+    /// Reads the add-ons' objects, releases and health without changing them. Returns
+    /// [`TaskOutput::AddonsSeen`].
+    LookAtAddons(AddonQuery),
+    /// Makes k3s stop managing any first-start manifests of these add-ons. Durably writes
+    /// `pbx-<name>.yaml.skip` next to each, then waits until k3s has rescanned its manifests
+    /// (FILE-11).
     LetGoOfManifests(Vec<AddonName>),
-    /// Applies all objects of an add-on, by server-side apply with force, refusing unknown members; all of them for trial
-    /// first, so that what the API server refuses changes nothing: [`Done::AddonApplied`] (ADD-1, ADD-4).
+    /// Applies all objects of an add-on by forced server-side apply with strict field validation. A
+    /// dry run of all objects comes first, so that a rejection changes nothing. Returns
+    /// [`TaskOutput::AddonApplied`] (ADD-1, ADD-4).
     ApplyAddon {
-        /// The add-on.
         addon: AddonName,
-        /// Its objects.
         objects: Vec<Object>,
     },
-    /// Applies a Platform that installs nothing, unless a `SaaSApplication` exists, which is looked for right before:
-    /// [`Done::Applications`] (ADD-15).
+    /// Applies a Platform that installs nothing, unless a check immediately before finds a
+    /// `SaaSApplication`. Returns [`TaskOutput::Applications`] (ADD-15).
     EmptyPlatform(Box<Object>),
-    /// Deletes objects of an add-on, in the background; one that is gone or has another UID is left (ADD-5).
+    /// Deletes an add-on's objects in the background, skipping those that are gone or have a
+    /// different UID (ADD-5).
     DeleteAddon {
-        /// The add-on.
         addon: AddonName,
-        /// The objects.
-        objects: Vec<Doomed>,
+        objects: Vec<DeletionTarget>,
     },
-    /// Has k3s take an etcd snapshot: [`Done::SnapshotSaved`] (OP-1).
+    /// Makes k3s take an etcd snapshot. Returns [`TaskOutput::SnapshotSaved`] (OP-1).
     SaveSnapshot {
-        /// The name that k3s is asked for; it appends node and time.
+        /// The requested name, to which k3s appends the node and the time.
         name: SnapshotName,
     },
-    /// Looks for a snapshot in the bucket: [`Done::SnapshotConfirmed`]. Fails if it is not there (OP-1).
+    /// Fails unless the snapshot is in the bucket. Returns [`TaskOutput::SnapshotConfirmed`]
+    /// (OP-1).
     ConfirmSnapshot {
-        /// The name that the snapshot has in truth.
+        /// The snapshot's actual name.
         name: SnapshotName,
-        /// Access to the bucket.
+        /// The bucket's credentials.
         s3: Bucket,
     },
-    /// Puts a snapshot on the node and resets the cluster to it. Destructive (OP-3).
+    /// Fetches a snapshot to the node and resets the cluster to it. Destructive (OP-3).
     ResetRestore {
-        /// The snapshot.
         snapshot: SnapshotName,
-        /// Where it is.
         source: RestoreSource,
     },
-    /// Deletes the Nodes, other than its own, whose kubelet has not reported since the restored API came up:
-    /// [`Done::NodesForgotten`] (OP-4).
+    /// Deletes the other Nodes whose kubelet has not reported since the restored API came up.
+    /// Returns [`TaskOutput::NodesForgotten`] (OP-4).
     ForgetStaleNodes {
-        /// What they are given to come back, in milliseconds.
+        /// How long they have to come back.
         grace_ms: u64,
     },
-    /// Forgets every key pair but this one (OP-9), and those that what the node keeps is sealed to: the answer to its
-    /// enrollment, and these secrets.
+    /// Deletes all key pairs except `new` and those that the enrollment response or the secrets in
+    /// `taken` are sealed to (OP-9).
     PromoteKeys {
         /// The keys that the portal knows.
         new: KeyHandle,
-        /// Those of the document that was taken last: where later ones were refused, they are sealed to the keys before.
+        /// The secrets of the last accepted document. If later documents were rejected, these are
+        /// sealed to earlier keys.
         taken: Vec<Sealed>,
     },
-    /// Fetches the program of a new agent and keeps it durably beside the running one, if its size and hash are right (UPD-1).
+    /// Downloads a new agent binary, verifies its size and hash, and stores it durably next to the
+    /// running one (UPD-1).
     FetchProgram(Box<Program>),
-    /// Runs the fetched program to hear its version, which must be this one.
+    /// Runs the downloaded binary and checks that it reports this version.
     CheckProgram(AgentVersion),
-    /// Keeps the running program as the previous one, durably (UPD-1).
+    /// Durably backs up the running binary (UPD-1).
     KeepProgram,
-    /// Notes durably that a version is on trial, and starts the timer that puts the previous program back, unless the
-    /// version is committed by then; after a start of the node it counts anew (UPD-1, UPD-5). Started again, it begins
-    /// anew.
+    /// Durably marks a version as on trial, and starts the timer that restores the previous binary
+    /// unless the version is committed. The timer restarts after a reboot, or if this task is
+    /// repeated (UPD-1, UPD-5).
     ArmRollback {
-        /// The version.
         version: AgentVersion,
-        /// When the timer fires.
+        /// The timer's delay.
         after_ms: u64,
     },
-    /// Puts the fetched program of this hash in the running one's place, durably; one that is there already stays (UPD-1).
+    /// Durably replaces the running binary with the downloaded one that has this hash, unless it is
+    /// already installed (UPD-1).
     SwapPrograms(Sha256Hex),
-    /// Notes durably that the version on trial stays, and then stops the timer (UPD-2).
+    /// Durably marks the version on trial as committed, then stops the timer (UPD-2).
     CommitProgram,
-    /// Makes a ServiceAccount that may do what its role says; one of that name stays as it is (OP-7).
+    /// Creates a ServiceAccount with its role's permissions. An existing one is left unchanged
+    /// (OP-7).
     EnsureAccount(Account),
-    /// Asks for a token of a ServiceAccount: [`Done::TokenIssued`] (OP-7).
+    /// Requests a token for a ServiceAccount. Returns [`TaskOutput::TokenIssued`] (OP-7).
     RequestToken {
-        /// The ServiceAccount.
         account: AccountName,
-        /// For how long; the API may grant less or more.
+        /// The requested lifetime. The API may grant a shorter or longer one.
         lifetime_seconds: u64,
-        /// The agent's own key: the token leaves the host sealed to it, and no other way.
+        /// The agent's own key. The token leaves the host only sealed to it.
         seal_to: SealingPublicKey,
     },
-    /// Makes a kubeconfig of a token and seals it to whoever asked: [`Done::KubeconfigSealed`] (OP-7).
+    /// Builds a kubeconfig from a token and seals it to the requester. Returns
+    /// [`TaskOutput::KubeconfigSealed`] (OP-7).
     SealKubeconfig {
-        /// The token.
         token: Sealed,
-        /// The key of whoever asked.
+        /// The requester's key.
         recipient: SealingPublicKey,
     },
-    /// Lists the ServiceAccounts of access, including deleted ones that still have a binding: [`Done::Accounts`] (OP-8).
+    /// Lists the access ServiceAccounts, including deleted ones that still have a binding. Returns
+    /// [`TaskOutput::Accounts`] (OP-8).
     ListAccounts,
-    /// Deletes ServiceAccounts of access, as far as they are there; their tokens end with them (OP-8).
+    /// Deletes these ServiceAccounts if they exist, which invalidates their tokens (OP-8).
     DeleteAccounts(Vec<AccountName>),
-    /// Lists the bucket with keys that are to be tried: [`Done::BucketListed`] (OP-10).
+    /// Lists the bucket to test these credentials. Returns [`TaskOutput::BucketListed`] (OP-10).
     ListBucket(Box<S3Access>),
-    /// Collects what helps to find a fault: [`Done::Collected`] (OP-11). What may be in it is the closed list of
-    /// [`Section`](super::diagnostics::Section).
+    /// Collects a diagnostic bundle, limited to the [`Section`](super::diagnostics::Section)
+    /// allowlist. Returns [`TaskOutput::Collected`] (OP-11).
     CollectDiagnostics,
-    /// Sets this server's datastore aside, and has k3s join another server from its next start on. Destructive (OP-12).
+    /// Moves this server's datastore aside, and configures k3s to join another server at its next
+    /// start. Destructive (OP-12).
     ///
-    /// The joining is configured before the datastore goes: a k3s that a reboot starts in between must not found a cluster
-    /// of its own. What is set aside carries the operation's ID and is kept; it is the evidence.
+    /// The join is configured first, so that a reboot in between cannot make k3s create a new
+    /// cluster. The moved datastore is named after the operation's ID and kept as evidence for a
+    /// probe.
     ClearDatastore(Box<ServerRejoinParams>),
-    /// Looks how the node is before an upgrade: [`Done::Inspected`]. Leaves nothing behind but what a probe of the EFI
-    /// variables leaves (OP-5).
+    /// Reads the node's state before an upgrade. Its only side effect is the test of the EFI
+    /// variables. Returns [`TaskOutput::Inspected`] (OP-5).
     InspectNode,
-    /// Fetches an image into the state directory, whole and of the right hash (OP-5).
+    /// Downloads an image into the state directory and verifies its size and hash (OP-5).
     FetchImage(Box<Image>),
-    /// Makes a fetched image the node's second boot entry, with the first one pinned as the default before; entries beside
-    /// the two are removed (OP-5).
+    /// Pins the running entry as the default, installs a downloaded image as the second boot entry,
+    /// and removes all other entries (OP-5).
     StageSlot {
-        /// The image.
         image: Box<Image>,
-        /// The entry that runs, and stays the default.
+        /// The running entry, which stays the default.
         keep: EntryName,
     },
-    /// Arms the way back, and boots an entry for once. Destructive; it never ends, the node goes down with it (OP-5, OP-6).
+    /// Arms the rollback timer and boots an entry once. Destructive. The task never returns,
+    /// because the node goes down (OP-5, OP-6).
     ///
-    /// What is marked on disk before the entry is set is the boot in which that was done: the evidence.
+    /// The current boot ID is persisted before the entry is set, as evidence for a probe.
     Reboot {
-        /// The entry.
         entry: EntryName,
-        /// When the node's own timer goes back from that entry if nobody has committed it, in milliseconds after its boot.
+        /// The time after the boot at which the node rolls back unless the entry is committed.
         return_after_ms: u64,
     },
-    /// Looks how the node is after a boot: [`Done::Health`] (OP-6).
+    /// Reads the node's health after a reboot. Returns [`TaskOutput::Health`] (OP-6).
     CheckHealth,
-    /// Makes the entry that runs the default and disarms the way back, if it is this one: [`Done::Booted`], with what runs
-    /// in truth (OP-6).
-    Commit {
-        /// The entry.
-        entry: EntryName,
-    },
-    /// Lets nothing new onto a node: [`Done::Cordoned`], with what runs there (OP-12).
+    /// If this entry is running, makes it the default and disarms the rollback timer. Returns
+    /// [`TaskOutput::Booted`] with the entry that is actually running (OP-6).
+    Commit { entry: EntryName },
+    /// Marks a node as unschedulable. Returns [`TaskOutput::Cordoned`] with its pods (OP-12).
     Cordon(NodeName),
-    /// Moves what runs on a node elsewhere, as far as it may be moved: [`Done::Evicted`] (OP-12).
+    /// Evicts the pods of a node that can be evicted. Returns [`TaskOutput::Evicted`] (OP-12).
     Evict(NodeName),
     /// [`Task::Evict`] with options. Each remaining pod is followed by the reason in parentheses.
     ///
-    /// With `uncordon`, which means that nothing is evicted, it is a dry run. That returns [`Done::Cordoned`] with the pods that
-    /// a drain would evict, or [`Done::Evicted`] with the pods that would remain.
+    /// With `uncordon`, which means that nothing is evicted, it is a dry run. That returns
+    /// [`TaskOutput::Cordoned`] with the pods that a drain would evict, or [`TaskOutput::Evicted`]
+    /// with the pods that would remain.
     Drain(NodeName, DrainOptions),
     /// Undoes [`Task::Cordon`]. Fails if the node was cordoned by other means.
     Uncordon(NodeName),
-    /// Watches whether a node is silent: [`Done::Gone`]. Fails if it reports (OP-12, R45).
+    /// Watches a node and fails if it reports. Returns [`TaskOutput::Gone`] (OP-12, R45).
     ConfirmGone {
-        /// The node.
         node: NodeName,
-        /// For how long it must be silent, in milliseconds.
+        /// How long the node must be unresponsive.
         silent_ms: u64,
     },
-    /// Deletes a Node, if it is still the one that was watched (OP-12).
+    /// Deletes a Node if it still has this UID (OP-12).
     DeleteNode {
-        /// The node.
         node: NodeName,
-        /// The Node that was watched.
+        /// The UID of the Node that was watched.
         uid: Uid,
     },
 }
 
-/// What k3s is stopped for, and what must be true before (R37).
+/// The purpose of stopping k3s, which determines the preconditions to check first (R37).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum StopFor {
-    /// A reset to a snapshot: it is there, whole, and of this cluster's token.
+pub enum StopReason {
+    /// A restore. The snapshot must exist, be complete, and match this cluster's token.
     Restore {
-        /// The snapshot.
         snapshot: SnapshotName,
-        /// Where it is.
         source: RestoreSource,
-        /// The hash of the token that it was taken with, if it is known.
+        /// The hash of the token that the snapshot was taken with, if known.
         token_hash: Option<String>,
     },
-    /// Joining another server: the token opens, and that server answers.
+    /// A rejoin. The token must decrypt, and the other server must respond.
     Rejoin(Box<ServerRejoinParams>),
 }
 
-/// A ServiceAccount of access (OP-7).
+/// A ServiceAccount created by `access.issue` (OP-7).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Account {
-    /// Its name.
     pub name: AccountName,
-    /// When access was asked for, by the portal's clock. Written onto the object, so that a revocation can tell accounts
-    /// from before it (R60).
+    /// When access was requested, by the portal's clock. It is stored on the object, so that a
+    /// revocation can identify older accounts (R60).
     pub asked_at: Timestamp,
 }
 
-/// The name of a ServiceAccount of access: `pbx-access-<hash of the subject>-<role>`, so that asking again finds it, and
-/// so that nothing else in the cluster is ever taken for one.
+/// The name of an access ServiceAccount: `pbx-access-<hash of the subject>-<role>`. A repeated
+/// request finds the same account, and no other object can be mistaken for one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AccountName {
-    /// Whose it is.
     pub subject: SubjectHash,
-    /// What it may do.
     pub role: Role,
 }
 
-/// The first 16 hex digits of SHA-256 of a subject: free text that becomes part of a name (FILE-18).
+/// The first 16 hex digits of a subject's SHA-256, which lets free text be part of a name
+/// (FILE-18).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SubjectHash(String);
@@ -262,7 +260,7 @@ impl SubjectHash {
         Self::of(&subject.trim().to_lowercase())
     }
 
-    /// Of a subject.
+    /// Hashes the subject exactly as written.
     pub fn of(subject: &str) -> Self {
         let mut hash = Sha256Hex::of(subject.as_bytes()).to_string();
         hash.truncate(16);
@@ -271,7 +269,7 @@ impl SubjectHash {
 }
 
 impl AccountName {
-    /// Reads a name as it is written; none where it is that of anything else.
+    /// Parses a name; `None` if it is not that of an access account.
     pub fn read(name: &str) -> Option<Self> {
         let (subject, role) = name.strip_prefix("pbx-access-")?.rsplit_once('-')?;
         let is_hash =
@@ -289,13 +287,13 @@ impl fmt::Display for AccountName {
     }
 }
 
-/// The UID of an object of the Kubernetes API: another object of the same name has another one.
+/// The UID of a Kubernetes object. A recreated object with the same name has a different UID.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Uid(pub String);
 
 impl Task {
-    /// Whether it fails by itself where the Kubernetes API does not answer.
+    /// Whether the task fails if the Kubernetes API is down.
     pub(super) fn needs_api(&self) -> bool {
         match self {
             Self::SaveSnapshot { .. }
@@ -348,7 +346,7 @@ impl Task {
         }
     }
 
-    /// When a task that is handed out now must have ended.
+    /// The deadline of the task if it is issued at `now`.
     pub(super) fn deadline(&self, limits: &Limits, now: Monotonic) -> Deadline {
         let ms = match self {
             Self::MakeKeys(_)
@@ -404,33 +402,30 @@ impl Task {
     }
 }
 
-/// The program of an agent, as a verified manifest names it.
+/// An agent binary, as described by a verified manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Program {
-    /// Its version.
     pub version: AgentVersion,
-    /// Where it is.
     pub url: String,
-    /// Its hash.
     pub sha256: Sha256Hex,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub size: u64,
 }
 
-/// Which key pairs are to be made.
+/// Selects which key pairs to generate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum KeySlot {
-    /// The node's first ones. If there are some already, they are answered (ENR-11).
+    /// The node's first keys. Existing ones are returned instead of being replaced (ENR-11).
     First,
-    /// The ones after the present ones, instead of others that are waiting there. With the proof that the portal wants:
-    /// the new key's signature over the old public key and the new one.
+    /// The next keys of a rotation, replacing any pending ones. The output includes the proof for
+    /// the portal: the new key's signature over the old and new public keys.
     Next {
         /// The signing key in use.
         old: SigningPublicKey,
     },
 }
 
-/// Where the cluster's secrets come from; sealed in either place.
+/// The source of the cluster's sealed secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Secrets {
     /// From `bootstrap.json`.
@@ -439,7 +434,7 @@ pub enum Secrets {
     Document(Box<BootstrapSecrets>),
 }
 
-/// Where access to the bucket comes from; the keys are sealed in either place.
+/// The source of the bucket's sealed credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Bucket {
     /// From `bootstrap.json`.
@@ -451,24 +446,23 @@ pub enum Bucket {
 /// k3s's drop-ins (FILE-16).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DropIns {
-    /// When snapshots are taken, as cron says it.
+    /// The snapshot schedule in cron syntax.
     pub snapshot_schedule: String,
-    /// How many are kept.
+    /// The number of snapshots to keep.
     pub snapshot_retention: u32,
-    /// Who serves ingress; none leaves that drop-in as it is.
+    /// `None` leaves the ingress drop-in unchanged.
     pub ingress_mode: Option<IngressMode>,
 }
 
-/// An object that is to be deleted.
+/// An object to delete.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Doomed {
-    /// Which one.
+pub struct DeletionTarget {
     pub id: ObjectId,
-    /// Its UID: an object of the same name that came since is another one.
+    /// The observed UID, so that an object recreated under the same name is not deleted.
     pub uid: Uid,
 }
 
-/// Where a snapshot to restore is (OP-3).
+/// The location of a snapshot to restore (OP-3).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RestoreSource {
     /// k3s's copy on the node.
@@ -477,92 +471,92 @@ pub enum RestoreSource {
     S3(Bucket),
 }
 
-/// What a task came to.
+/// The output of a successful task.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Done {
-    /// It is done, and there is nothing to tell.
+pub enum TaskOutput {
+    /// The task has no output.
     Plain,
-    /// Of [`Task::MakeKeys`].
+    /// From [`Task::MakeKeys`].
     Keys {
-        /// The key pairs.
         handle: KeyHandle,
         /// With [`KeySlot::Next`]: the new key's proof.
         proof: Option<Signature>,
     },
-    /// Of [`Task::ReadServerId`].
+    /// From [`Task::ReadServerId`].
     ServerId(ServerId),
-    /// Of [`Task::SaveSnapshot`].
+    /// From [`Task::SaveSnapshot`].
     SnapshotSaved {
-        /// The name that the snapshot has in truth.
+        /// The snapshot's actual name.
         name: SnapshotName,
     },
-    /// Of [`Task::ConfirmSnapshot`].
+    /// From [`Task::ConfirmSnapshot`].
     SnapshotConfirmed {
-        /// Its size in bytes.
+        /// The size in bytes.
         size: u64,
-        /// Its hash.
         sha256: Sha256Hex,
-        /// Where it is.
         location: String,
     },
-    /// Of [`Task::ForgetStaleNodes`].
+    /// From [`Task::ForgetStaleNodes`].
     NodesForgotten(Vec<NodeName>),
-    /// Of [`Task::WriteDropIns`].
+    /// From [`Task::WriteDropIns`].
     DropIns {
-        /// Whether k3s runs and has not read all of them (SYNC-5).
+        /// Whether k3s is running and has not read all of them (SYNC-5).
         restart_pending: bool,
     },
-    /// Of [`Task::RestartK3s`]: not restarted, because another server is restarting or is not ready.
+    /// From [`Task::RestartK3s`]: k3s was not restarted, because another server is restarting or is
+    /// not ready.
     RestartDeferred,
-    /// Of [`Task::RequestToken`].
+    /// From [`Task::RequestToken`].
     TokenIssued {
         /// The token, sealed to the agent's own key.
         token: Sealed,
-        /// For how long it was granted, in seconds.
+        /// The granted lifetime.
         lifetime_seconds: u64,
     },
-    /// Of [`Task::SealKubeconfig`].
+    /// From [`Task::SealKubeconfig`].
     KubeconfigSealed(Sealed<Kubeconfig>),
-    /// Of [`Task::ListAccounts`].
+    /// From [`Task::ListAccounts`].
     Accounts(Vec<Account>),
-    /// Of [`Task::ListBucket`].
+    /// From [`Task::ListBucket`].
     BucketListed {
-        /// How many objects there are.
+        /// The number of objects.
         objects: u64,
     },
-    /// Of [`Task::CollectDiagnostics`].
+    /// From [`Task::CollectDiagnostics`].
     Collected(DiagCollectResult),
-    /// Of [`Task::InspectNode`].
+    /// From [`Task::InspectNode`].
     Inspected(Box<NodeFacts>),
-    /// Of [`Task::CheckHealth`].
+    /// From [`Task::CheckHealth`].
     Health(Box<Health>),
-    /// Of [`Task::Commit`], and of [`Task::Reboot`] once a probe has found the node booted again.
+    /// From [`Task::Commit`], and from [`Task::Reboot`] once a probe finds that the node has
+    /// rebooted.
     Booted(Booted),
-    /// Of [`Task::Cordon`].
+    /// From [`Task::Cordon`].
     Cordoned {
-        /// What runs on the node and is to be moved, as `namespace/name`.
+        /// The pods to evict, as `namespace/name`.
         pods: Vec<String>,
     },
-    /// Of [`Task::Evict`].
+    /// From [`Task::Evict`].
     Evicted {
-        /// What would not go.
+        /// The pods that could not be evicted.
         left: Vec<String>,
     },
-    /// Of [`Task::ConfirmGone`].
+    /// From [`Task::ConfirmGone`].
     Gone {
-        /// The Node that was silent; none where there is no such Node.
+        /// The UID of the unresponsive Node; `None` if the Node does not exist.
         uid: Option<Uid>,
     },
-    /// Of [`Task::LookAtAddons`].
-    AddonsSeen(Box<AddonsSeen>),
-    /// Of [`Task::ApplyAddon`]: the objects in their order, as the API server has answered.
+    /// From [`Task::LookAtAddons`].
+    AddonsSeen(Box<ObservedAddons>),
+    /// From [`Task::ApplyAddon`]: the API server's response for each object, in order.
     AddonApplied(Vec<AppliedObject>),
-    /// Of [`Task::EmptyPlatform`]: the `SaaSApplication` objects, as `namespace/name`; where there is one, nothing was applied.
+    /// From [`Task::EmptyPlatform`]: the `SaaSApplication` objects, as `namespace/name`. If there
+    /// are any, nothing was applied.
     Applications(Vec<String>),
 }
 
-impl Done {
-    /// Its name, for saying that a task came to the wrong one.
+impl TaskOutput {
+    /// The variant's name, for errors about an unexpected output.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Plain => "plain",

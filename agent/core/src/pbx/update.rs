@@ -1,27 +1,28 @@
-//! The update lane: replacing the agent's own program (UPD-1 to UPD-6, ANS-6).
+//! Self-update: replaces the agent's own binary (UPD-1 to UPD-6, ANS-6).
 //!
-//! A journal of fixed steps, each recorded before it begins and each repeatable:
+//! Each step is persisted before it starts and can be repeated.
 //!
-//! | Step | What is done |
+//! | Step | Action |
 //! |---|---|
-//! | fetch, check | the host fetches the new program, compares its hash, and sees whether it runs |
-//! | keep | the running program becomes the previous one as well |
-//! | arm | the rollback timer is started; from here on it decides, and no operation begins |
-//! | swap | the new program takes the running one's place; then this one ends |
-//! | trial | the new program runs; its first good sync goes on |
-//! | commit | the host notes that the program stays, and stops the timer |
+//! | fetch, check | The host downloads the new binary, verifies its hash, and checks that it runs |
+//! | keep | The running binary is backed up |
+//! | arm | The rollback timer starts; from here on no operation begins |
+//! | swap | The new binary replaces the running one, which then exits |
+//! | trial | The new binary runs until its first successful sync |
+//! | commit | The host marks the new binary as permanent and stops the timer |
 //!
-//! What a start finds is told by which program runs. The one of the update is on trial. The one before it is where the update
-//! was when it fell, before the swap; after it, or where the host says so, the timer has put it back: then that version is
-//! left alone for six hours. Before the swap the timer is armed anew, so that a trial always has all of its time; a swap that
-//! fails again and again is left to the timer that runs.
+//! At startup, the running version shows how to resume. The new version is on trial. The old
+//! version continues an update that was interrupted before the swap. After the swap, or if the host
+//! reports a rollback, the timer has restored the old version, and the new one is banned for six
+//! hours. The timer is rearmed before each swap, so that a trial always gets its full time.
 //!
-//! Which release counts is decided as for a document: a built-in key has signed its manifest, and its floor is not below one
-//! that was seen. When an answer of the portal makes the agent ask for one (426), one try a release and six hours is all.
+//! Releases are verified as for a document: a built-in key must have signed the manifest, and its
+//! floor must not be below the highest one seen. A release named by a 426 response is tried at most
+//! once in six hours.
 //!
-//! An update blocks the rest of the document only until its first failure, so that Secrets do not depend on the artifact
-//! server. After three failed swaps the rollback timer cleans up. A version that received a 426 is banned too; otherwise the
-//! document would reinstall it in a loop.
+//! An update blocks the rest of the document only until its first failure, so that Secrets do not
+//! depend on the artifact server. After three failed swaps the rollback timer cleans up. A version
+//! that received a 426 is banned too; otherwise the document would reinstall it in a loop.
 
 use protocol::id::{AgentVersion, ReleaseVersion};
 use protocol::mutant;
@@ -29,104 +30,108 @@ use protocol::pbx::release::Manifest;
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 
-use super::durable::{Ban, BanReason, SCHEMA, Tried, Update, UpdateStep};
+use super::durable::{Ban, BanReason, RejectedRelease, SCHEMA, Update, UpdateStep};
 use super::manifest;
 use super::shared::Shared;
-use super::task::{Done, Program, Task};
+use super::task::{Program, Task, TaskOutput};
 use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
 use crate::limits::{BANS_MAX, RESUMES_MAX, SWAPS_MAX};
+use crate::log_event::LogEvent;
 use crate::machine::{TaskFailure, Wake, WakeReason};
-use crate::note::Note;
-use crate::seed::{Chance, Purpose, Seed};
+use crate::seed::{Purpose, Seed, SeededRng};
 use crate::time::Monotonic;
 
-/// The agent's own update; what must outlive a crash is [`Update`].
+/// The sub-state machine for self-updates. Its persisted state is [`Update`].
 #[derive(Debug)]
-pub(super) struct Updating {
-    /// The program that the document names, if it is another than the running one; or why there is none to be had.
-    wanted: Option<Box<Result<Wanted, String>>>,
-    /// A release that a 426 has named, whose manifest is to be asked for.
-    asks_for: Option<Box<ReleaseVersion>>,
+pub(super) struct Updater {
+    /// The binary that the document requires if it differs from the running one, or the reason why
+    /// it is unavailable.
+    target: Option<Box<Result<UpdateTarget, String>>>,
+    /// A release named by a 426 response, whose manifest must be requested.
+    pending_manifest: Option<Box<ReleaseVersion>>,
     retry: Option<Box<Retry>>,
-    jitter: Chance,
-    /// This program has ended itself.
-    has_ended: bool,
+    jitter: SeededRng,
+    /// This process has requested its own exit.
+    has_exited: bool,
 }
 
 #[derive(Debug, Clone)]
-struct Wanted {
+struct UpdateTarget {
     release: ReleaseVersion,
     program: Program,
 }
 
-/// A task of the host that has failed.
+/// The retry state after a failed host task.
 #[derive(Debug)]
 struct Retry {
-    row: Backoff,
+    backoff: Backoff,
     at: Option<Monotonic>,
-    /// Swaps that have failed.
+    /// The number of failed swaps.
     swaps: u32,
-    /// No more is tried: the rollback timer ends this program.
+    /// Retries have stopped, and the rollback timer will end this process.
     is_left_to_timer: bool,
     message: String,
 }
 
-impl Updating {
-    /// A start: what it makes of an update that was under way (UPD-2, UPD-3, UPD-5).
+impl Updater {
+    /// Resumes an update that was in progress (UPD-2, UPD-3, UPD-5).
     pub(super) fn boot(seed: Seed, shared: &mut Shared) -> Self {
-        if let Some(found) = shared.journal.update.as_deref().cloned() {
-            resume(shared, found);
+        if let Some(stored) = shared.journal.update.as_deref().cloned() {
+            resume(shared, stored);
         }
         if !is_on_trial(shared) {
-            settle_schema(shared);
+            upgrade_schema(shared);
         }
-        let mut lane = Self {
-            wanted: None,
-            asks_for: None,
+        let mut updater = Self {
+            target: None,
+            pending_manifest: None,
             retry: None,
             jitter: seed.child(Purpose::UpdateRetryJitter),
-            has_ended: false,
+            has_exited: false,
         };
-        if let Some(taken) = shared.journal.document.clone() {
-            lane.document_taken(shared, &taken.release, &taken.manifest);
+        if let Some(document) = shared.journal.document.clone() {
+            updater.handle_document(shared, &document.release, &document.manifest);
         }
-        lane
+        updater
     }
 
-    /// Another document was taken: which program it names. A document goes with its release's manifest, which was believed
-    /// before (SYNC-4, UPD-6).
-    pub(super) fn document_taken(
+    /// Determines the binary that a newly accepted document requires. The document's manifest was
+    /// already verified (SYNC-4, UPD-6).
+    pub(super) fn handle_document(
         &mut self,
         shared: &mut Shared,
         release: &ReleaseVersion,
         signed: &SignedManifest,
     ) {
-        self.wanted = None;
+        self.target = None;
         if let Ok(manifest) = shared.facts.release_keys.verify(signed, release)
             && manifest.agent.version != shared.facts.agent_version
         {
-            let wanted = program_of(shared, &manifest).map(|program| Wanted {
+            let target = binary_of(shared, &manifest).map(|program| UpdateTarget {
                 release: release.clone(),
                 program,
             });
-            self.wanted = Some(Box::new(wanted));
+            self.target = Some(Box::new(target));
         }
-        // An update of an earlier document that nothing depends on yet.
-        let wants = match self.wanted.as_deref() {
-            Some(Ok(wanted)) => Some(&wanted.program),
+        // Cancel an earlier document's update if its timer has not been armed yet.
+        let target_binary = match self.target.as_deref() {
+            Some(Ok(target)) => Some(&target.program),
             _ => None,
         };
-        let is_void = |update: &Update| {
-            !update.too_old && update.step < UpdateStep::Arm && Some(&update.program) != wants
+        let is_obsolete = |update: &Update| {
+            !update.too_old
+                && update.step < UpdateStep::Arm
+                && Some(&update.program) != target_binary
         };
-        if shared.journal.update.as_deref().is_some_and(is_void) {
+        if shared.journal.update.as_deref().is_some_and(is_obsolete) {
             shared.journal.change().update = None;
             self.retry = None;
         }
     }
 
-    /// Begins what is wanted, when nothing stands against it.
+    /// Starts the required update, unless an update or operation is running or the version is
+    /// banned.
     pub(super) fn plan(&mut self, shared: &mut Shared) {
         if let Some(retry) = self.retry.as_deref_mut() {
             retry.at = retry.at.filter(|at| *at > shared.now.monotonic);
@@ -134,86 +139,89 @@ impl Updating {
         if shared.journal.update.is_some() || shared.journal.operation.is_some() {
             return;
         }
-        if let Some(Ok(wanted)) = self.wanted.as_deref()
-            && (ban_of(shared, &wanted.program.version).is_none()
+        if let Some(Ok(target)) = self.target.as_deref()
+            && (ban_of(shared, &target.program.version).is_none()
                 || mutant!("goes-back-to-a-bad-program"))
         {
             begin(
                 shared,
-                wanted.release.clone(),
-                wanted.program.clone(),
+                target.release.clone(),
+                target.program.clone(),
                 false,
             );
         }
     }
 
-    /// Whether the document's other parts wait for the update (SYNC-2): until it has failed once, or cannot begin.
+    /// Whether the rest of the document waits for the update (SYNC-2). It does not wait once the
+    /// update has failed, or if it cannot start.
     pub(super) fn comes_first(&self, shared: &Shared) -> bool {
-        let is_under_way = |update: &Update| update.step < UpdateStep::Trial;
+        let is_in_progress = |update: &Update| update.step < UpdateStep::Trial;
         self.retry.is_none()
             && shared.journal.operation.is_none()
-            && shared.journal.update.as_deref().is_some_and(is_under_way)
+            && shared.journal.update.as_deref().is_some_and(is_in_progress)
     }
 
-    /// Whether this program is to end now: its successor is in its place, and the record says so.
-    pub(super) fn ends(&mut self, shared: &Shared) -> bool {
+    /// Returns `true`, once, when the process must exit: the new binary is installed and that is
+    /// persisted.
+    pub(super) fn should_exit(&mut self, shared: &Shared) -> bool {
         let is_swapped = |update: &Update| {
             update.step == UpdateStep::Trial && update.program.version != shared.facts.agent_version
         };
-        let ends = !self.has_ended
+        let exits = !self.has_exited
             && shared.journal.is_settled()
             && shared.journal.update.as_deref().is_some_and(is_swapped);
-        self.has_ended |= ends;
-        ends
+        self.has_exited |= exits;
+        exits
     }
 
-    pub(super) fn has_ended(&self) -> bool {
-        self.has_ended
+    pub(super) fn has_exited(&self) -> bool {
+        self.has_exited
     }
 
-    /// What the document's report says of the update, if it stands in the document's way (UPD-3).
-    pub(super) fn failed_part(&self, shared: &Shared) -> Option<String> {
-        match self.wanted.as_deref()? {
-            Err(why) => Some(why.clone()),
-            Ok(wanted) => {
-                let version = &wanted.program.version;
+    /// The update's error for the document's report, if the required version cannot be installed
+    /// (UPD-3).
+    pub(super) fn error_message(&self, shared: &Shared) -> Option<String> {
+        match self.target.as_deref()? {
+            Err(error) => Some(error.clone()),
+            Ok(target) => {
+                let version = &target.program.version;
                 let banned = ban_of(shared, version).map(|ban| ban.reason.to_string());
                 let failed = (self.retry.as_deref()).map(|retry| retry.message.clone());
-                let why = banned.or(failed)?;
-                Some(format!("agent_version {version}: {why}"))
+                let error = banned.or(failed)?;
+                Some(format!("agent_version {version}: {error}"))
             }
         }
     }
 
-    /// When a task that has failed is to be tried again.
+    /// When a failed task is retried.
     pub(super) fn wake(&self, shared: &Shared) -> Option<Wake> {
         let retry = self.retry.as_deref()?;
         let at = retry.at.filter(|_| shared.journal.update.is_some())?;
-        let failures = retry.row.failures();
+        let failures = retry.backoff.failures();
         Some(Wake {
             at,
             why: WakeReason::TaskRetry { failures },
         })
     }
 
-    /// The host's task that is next.
+    /// The next host task.
     pub(super) fn task(&self, shared: &Shared) -> Option<Recorded<Task>> {
         let update = shared.journal.update.as_deref()?;
-        let waits = self
+        let is_delayed = self
             .retry
             .as_deref()
             .is_some_and(|retry| retry.at.is_some() || retry.is_left_to_timer);
-        // rule OPS-9: it waits for an operation that runs; once the timer is armed none begins.
-        let operates = shared.journal.operation.is_some() && update.step < UpdateStep::Trial;
-        if waits || operates || !shared.journal.is_settled() {
+        // rule OPS-9: wait for a running operation. None starts once the timer is armed.
+        let operation_runs = shared.journal.operation.is_some() && update.step < UpdateStep::Trial;
+        if is_delayed || operation_runs || !shared.journal.is_settled() {
             return None;
         }
         let limits = &shared.facts.limits;
         let task = match update.step {
             UpdateStep::Fetch => Task::FetchProgram(Box::new(update.program.clone())),
             UpdateStep::Check => Task::CheckProgram(update.program.version.clone()),
-            // Not before the portal was heard, or a trial would begin that cannot end well.
-            UpdateStep::Keep if !shared.has_heard_portal() => return None,
+            // Require a recent response from the portal, or the trial could not succeed.
+            UpdateStep::Keep if !shared.has_recent_response() => return None,
             UpdateStep::Keep => Task::KeepProgram,
             UpdateStep::Arm => Task::ArmRollback {
                 version: update.program.version.clone(),
@@ -226,63 +234,75 @@ impl Updating {
         shared.journal.recorded(record_of(update), task)
     }
 
-    /// A task has ended: the next step, or the same one after a wait.
-    pub(super) fn performed(&mut self, shared: &mut Shared, result: Result<Done, TaskFailure>) {
+    /// Handles a task's result by advancing to the next step or scheduling a retry.
+    pub(super) fn handle_result(
+        &mut self,
+        shared: &mut Shared,
+        result: Result<TaskOutput, TaskFailure>,
+    ) {
         let Some(update) = shared.journal.update.as_deref() else {
             return;
         };
         let (step, work) = (update.step, record_of(update).work);
         match result {
             Ok(_) => {
-                // What is done before each try to arm and to swap does not end a row of them that fail.
+                // These steps are repeated before each retry of arming or swapping, so they must
+                // not reset the backoff.
                 if !matches!(step, UpdateStep::Keep | UpdateStep::Arm) {
                     self.retry = None;
                 }
-                step_over(shared, step);
+                complete_step(shared, step);
             }
             Err(failure) if step == UpdateStep::Check => {
                 let message = failure.message;
-                shared.note(Note::TaskFailed { work, message });
+                shared.log(LogEvent::TaskFailed { work, message });
                 give_up(shared, BanReason::DoesNotRun);
             }
-            Err(failure) => self.failed(shared, step, work, failure.message),
+            Err(failure) => self.handle_task_failure(shared, step, work, failure.message),
         }
     }
 
-    fn failed(&mut self, shared: &mut Shared, step: UpdateStep, work: Work, message: String) {
+    fn handle_task_failure(
+        &mut self,
+        shared: &mut Shared,
+        step: UpdateStep,
+        work: Work,
+        message: String,
+    ) {
         let retry = self.retry.get_or_insert_with(|| {
             Box::new(Retry {
-                row: Backoff::default(),
+                backoff: Backoff::default(),
                 at: None,
                 swaps: 0,
                 is_left_to_timer: false,
                 message: String::new(),
             })
         });
-        let wait_ms = retry.row.fail(&shared.facts.limits, &mut self.jitter);
+        let wait_ms = retry.backoff.fail(&shared.facts.limits, &mut self.jitter);
         retry.at = Some(shared.now.monotonic.plus_ms(wait_ms));
         retry.message.clone_from(&message);
         retry.swaps += u32::from(step == UpdateStep::Swap);
         if step == UpdateStep::Arm && retry.swaps == 0 {
-            // Where no timer can be started nothing else is to wait for one.
-            go_to(shared, UpdateStep::Keep);
+            // The timer could not be started, so go back a step to unblock other work.
+            set_step(shared, UpdateStep::Keep);
         } else if step == UpdateStep::Swap && retry.swaps < SWAPS_MAX {
-            // The timer runs, and the trial is to have all of its time.
-            go_to(shared, UpdateStep::Arm);
+            // Rearm the running timer, so that the trial gets its full time.
+            set_step(shared, UpdateStep::Arm);
         } else if step == UpdateStep::Swap {
-            // It fires, and puts everything in order.
+            // The timer will fire and clean up.
             retry.at = None;
             retry.is_left_to_timer = true;
         }
-        shared.note(Note::TaskFailed { work, message });
+        shared.log(LogEvent::TaskFailed { work, message });
     }
 
-    /// A sync got its 200: a program on trial is committed (UPD-2), and bans are dated by the portal's time.
-    pub(super) fn good_sync(&mut self, shared: &mut Shared) {
+    /// Handles a successful sync: commits a binary on trial (UPD-2), and dates and expires bans by
+    /// the portal's time.
+    pub(super) fn handle_sync_success(&mut self, shared: &mut Shared) {
         let is_trial = |update: &Update| update.step == UpdateStep::Trial;
-        let is_good = shared.journal.update.as_deref().is_some_and(is_trial);
-        if is_on_trial(shared) && is_good && !mutant!("never-keeps-a-new-program") {
-            go_to(shared, UpdateStep::Commit);
+        let is_awaiting_sync = shared.journal.update.as_deref().is_some_and(is_trial);
+        if is_on_trial(shared) && is_awaiting_sync && !mutant!("never-keeps-a-new-program") {
+            set_step(shared, UpdateStep::Commit);
         }
         let Some(time) = shared.portal_time() else {
             return;
@@ -290,118 +310,127 @@ impl Updating {
         let latest_ms = shared.facts.limits.ban_ms;
         let latest = time.unix_ms().saturating_add_unsigned(latest_ms);
         let latest = Timestamp::from_unix_ms(latest);
-        let is_over = |until: Option<Timestamp>| until.is_some_and(|until| until <= time);
-        let is_late = |until: Option<Timestamp>| until.is_none_or(|until| until > latest);
+        let is_expired = |until: Option<Timestamp>| until.is_some_and(|until| until <= time);
+        let needs_clamping = |until: Option<Timestamp>| until.is_none_or(|until| until > latest);
         let bans = shared.journal.bans.iter().map(|ban| ban.until);
-        let tried = shared.journal.tried.as_deref().map(|tried| tried.until);
-        if !(bans.chain(tried)).any(|until| is_over(until) || is_late(until)) {
+        let rejected = shared
+            .journal
+            .tried
+            .as_deref()
+            .map(|rejected| rejected.until);
+        if !(bans.chain(rejected)).any(|until| is_expired(until) || needs_clamping(until)) {
             return;
         }
         let durable = shared.journal.change();
-        durable.bans.retain(|ban| !is_over(ban.until));
-        durable.tried.take_if(|tried| is_over(tried.until));
+        durable.bans.retain(|ban| !is_expired(ban.until));
+        durable.tried.take_if(|rejected| is_expired(rejected.until));
         let bans = durable.bans.iter_mut().map(|ban| &mut ban.until);
-        let tried = durable.tried.as_deref_mut().map(|tried| &mut tried.until);
-        for until in bans.chain(tried) {
-            // A clock that was set must not make six hours longer.
-            if is_late(*until) {
+        let rejected = durable
+            .tried
+            .as_deref_mut()
+            .map(|rejected| &mut rejected.until);
+        for until in bans.chain(rejected) {
+            // A clock change must not extend a ban beyond six hours.
+            if needs_clamping(*until) {
                 *until = Some(latest);
             }
         }
     }
 }
 
-/// What an answer that says the protocol is too old comes to (ANS-6).
-impl Updating {
-    /// A sync was answered with 426. What is under way goes on, a trial above all: it neither ends it nor counts against it.
-    pub(super) fn too_old(&mut self, shared: &mut Shared, release: Option<&ReleaseVersion>) {
-        if shared.journal.update.is_some() || self.asks_for.is_some() {
+/// Handling of 426 responses, which mean that the protocol version is too old (ANS-6).
+impl Updater {
+    /// Handles a 426 response to a sync. An update in progress continues; in particular, a trial
+    /// neither ends nor fails.
+    pub(super) fn handle_too_old(&mut self, shared: &mut Shared, release: Option<&ReleaseVersion>) {
+        if shared.journal.update.is_some() || self.pending_manifest.is_some() {
             return;
         }
         let Some(release) = release else {
             return;
         };
-        let tried = shared.journal.tried.as_deref();
-        let is_refused = |tried: &Tried| tried.release == *release;
-        if tried.is_some_and(is_refused) && !mutant!("asks-again-for-a-refused-release") {
+        let rejected = shared.journal.tried.as_deref();
+        let is_rejected = |rejected: &RejectedRelease| rejected.release == *release;
+        if rejected.is_some_and(is_rejected) && !mutant!("asks-again-for-a-refused-release") {
             return;
         }
         if shared.facts.release_keys.is_empty() {
             // rule UPD-4
-            refuse(shared, release, "no release key is built in".to_owned());
+            reject_release(shared, release, "no release key is built in".to_owned());
             return;
         }
-        self.asks_for = Some(Box::new(release.clone()));
+        self.pending_manifest = Some(Box::new(release.clone()));
     }
 
-    /// The release whose manifest the portal is to be asked for.
+    /// The release whose manifest must be requested.
     pub(super) fn wants_manifest(&self) -> Option<&ReleaseVersion> {
-        self.asks_for.as_deref()
+        self.pending_manifest.as_deref()
     }
 
-    /// Its manifest: the agent in it is taken, whatever the document says, or the release is left alone for six hours.
-    pub(super) fn manifest_came(
+    /// Updates to the agent in this manifest regardless of the document, or blocks the release for
+    /// six hours.
+    pub(super) fn handle_manifest(
         &mut self,
         shared: &mut Shared,
         release: &ReleaseVersion,
         signed: &SignedManifest,
     ) {
-        let asked = |asked: &mut Box<ReleaseVersion>| **asked == *release;
-        let Some(release) = self.asks_for.take_if(asked) else {
+        let is_pending = |is_pending: &mut Box<ReleaseVersion>| **is_pending == *release;
+        let Some(release) = self.pending_manifest.take_if(is_pending) else {
             return;
         };
-        match believed_program(shared, &release, signed) {
+        match verified_binary(shared, &release, signed) {
             Ok((program, floor)) => {
                 let durable = shared.journal.change();
                 durable.floor = durable.floor.max(floor);
                 begin(shared, *release, program, true);
             }
-            Err(why) => refuse(shared, &release, why),
+            Err(error) => reject_release(shared, &release, error),
         }
     }
 
-    /// The portal did not give out the manifest. Where it has said so, the release is left alone; else it is asked again
-    /// after the next 426.
-    pub(super) fn manifest_missing(
+    /// Handles a failed manifest request. With a definite error `code` the release is blocked;
+    /// otherwise it is requested again after the next 426.
+    pub(super) fn handle_manifest_failure(
         &mut self,
         shared: &mut Shared,
         release: &ReleaseVersion,
-        said: Option<String>,
+        code: Option<String>,
     ) {
-        let asked = |asked: &mut Box<ReleaseVersion>| **asked == *release;
-        if let (Some(release), Some(said)) = (self.asks_for.take_if(asked), said) {
-            refuse(shared, &release, format!("the portal returned {said}"));
+        let is_pending = |is_pending: &mut Box<ReleaseVersion>| **is_pending == *release;
+        if let (Some(release), Some(code)) = (self.pending_manifest.take_if(is_pending), code) {
+            reject_release(shared, &release, format!("the portal returned {code}"));
         }
     }
 }
 
-/// Whether the running program is a new one whose update is not committed.
+/// Whether the running binary is a new one whose update is not committed.
 pub(super) fn is_on_trial(shared: &Shared) -> bool {
     let update = shared.journal.update.as_deref();
     update.is_some_and(|update| update.program.version == shared.facts.agent_version)
 }
 
-/// Whether the rollback timer may run, so that nothing else may be begun on this node: it would be cut off in the middle, or
-/// keep the host from stopping the timer.
+/// Whether the rollback timer may be running. No other work may start then, because it could be
+/// interrupted or keep the host from stopping the timer.
 pub(super) fn is_past_arming(shared: &Shared) -> bool {
     let update = shared.journal.update.as_deref();
     update.is_some_and(|update| update.step >= UpdateStep::Arm)
 }
 
-/// The version that was tried last and put back (UPD-3).
+/// The most recently rolled-back version (UPD-3).
 pub(super) fn rolled_back_from(shared: &Shared) -> Option<AgentVersion> {
     let mut bans = shared.journal.bans.iter().rev();
     let last = bans.find(|ban| ban.reason == BanReason::RolledBack)?;
     Some(last.version.clone())
 }
 
-fn resume(shared: &mut Shared, mut found: Update) {
-    let runs_new = shared.facts.agent_version == found.program.version;
-    let host_says = shared.facts.rolled_back_from.as_ref() == Some(&found.program.version);
-    found.attempt += 1;
-    found.resumes += 1;
-    found.step = match (found.step, runs_new) {
-        // Somebody has put that program here, and no timer waits for it.
+fn resume(shared: &mut Shared, mut stored: Update) {
+    let runs_new = shared.facts.agent_version == stored.program.version;
+    let host_rolled_back = shared.facts.rolled_back_from.as_ref() == Some(&stored.program.version);
+    stored.attempt += 1;
+    stored.resumes += 1;
+    stored.step = match (stored.step, runs_new) {
+        // The binary was installed by other means, and no timer is waiting for it.
         (step, true) if step < UpdateStep::Swap => {
             shared.journal.change().update = None;
             return;
@@ -412,24 +441,24 @@ fn resume(shared: &mut Shared, mut found: Update) {
             give_up(shared, BanReason::RolledBack);
             return;
         }
-        // What the host says at an earlier step is of an earlier try.
-        (UpdateStep::Swap, false) if host_says => {
+        // At earlier steps, the host's rollback marker is from a previous attempt.
+        (UpdateStep::Swap, false) if host_rolled_back => {
             give_up(shared, BanReason::RolledBack);
             return;
         }
-        (_, false) if found.resumes > RESUMES_MAX => {
+        (_, false) if stored.resumes > RESUMES_MAX => {
             give_up(shared, BanReason::DoesNotRun);
             return;
         }
         (UpdateStep::Arm | UpdateStep::Swap, false) => UpdateStep::Keep,
         (step, false) => step,
     };
-    shared.journal.change().update = Some(Box::new(found));
+    shared.journal.change().update = Some(Box::new(stored));
 }
 
 fn begin(shared: &mut Shared, release: ReleaseVersion, program: Program, too_old: bool) {
-    let wanted = program.version.clone();
-    shared.note(Note::UpdateBegun { wanted });
+    let version = program.version.clone();
+    shared.log(LogEvent::UpdateBegun { wanted: version });
     shared.journal.change().update = Some(Box::new(Update {
         release,
         program,
@@ -441,51 +470,54 @@ fn begin(shared: &mut Shared, release: ReleaseVersion, program: Program, too_old
     }));
 }
 
-fn step_over(shared: &mut Shared, step: UpdateStep) {
+fn complete_step(shared: &mut Shared, step: UpdateStep) {
     match step {
-        UpdateStep::Fetch => go_to(shared, UpdateStep::Check),
-        UpdateStep::Check => go_to(shared, UpdateStep::Keep),
-        // rule OPS-9: it was accepted meanwhile, and goes first; what was kept is kept once more after it.
+        UpdateStep::Fetch => set_step(shared, UpdateStep::Check),
+        UpdateStep::Check => set_step(shared, UpdateStep::Keep),
+        // rule OPS-9: an operation was accepted meanwhile and runs first. The backup is repeated
+        // afterwards.
         UpdateStep::Keep if shared.journal.operation.is_some() => {}
-        UpdateStep::Keep => go_to(shared, UpdateStep::Arm),
-        UpdateStep::Arm => go_to(shared, UpdateStep::Swap),
-        UpdateStep::Swap => go_to(shared, UpdateStep::Trial),
+        UpdateStep::Keep => set_step(shared, UpdateStep::Arm),
+        UpdateStep::Arm => set_step(shared, UpdateStep::Swap),
+        UpdateStep::Swap => set_step(shared, UpdateStep::Trial),
         UpdateStep::Trial => {}
-        UpdateStep::Commit => committed(shared),
+        UpdateStep::Commit => finish_commit(shared),
     }
 }
 
-fn go_to(shared: &mut Shared, step: UpdateStep) {
+fn set_step(shared: &mut Shared, step: UpdateStep) {
     if let Some(update) = &mut shared.journal.change().update {
         update.step = step;
         update.attempt = 1;
     }
 }
 
-fn committed(shared: &mut Shared) {
+fn finish_commit(shared: &mut Shared) {
     let Some(update) = shared.journal.change().update.take() else {
         return;
     };
-    settle_schema(shared);
+    upgrade_schema(shared);
     if update.too_old {
-        // Or the document that names it would bring back what the portal does not speak with.
+        // Otherwise a document that names the old version would reinstall it, although the portal
+        // rejects its protocol.
         ban(shared, update.from, BanReason::TooOld);
     }
     let version = update.program.version;
-    shared.note(Note::Updated { version });
+    shared.log(LogEvent::Updated { version });
 }
 
-/// From here on the record is this program's. Until its update is committed the one before must be able to read it.
-fn settle_schema(shared: &mut Shared) {
+/// Upgrades the state to this binary's schema. Until the update is committed, the previous binary
+/// must be able to read it.
+fn upgrade_schema(shared: &mut Shared) {
     if shared.journal.schema < SCHEMA {
         shared.journal.change().schema = SCHEMA;
     }
 }
 
-/// The update under way is over, and its version is left alone (UPD-3).
+/// Abandons the update in progress and bans its version (UPD-3).
 fn give_up(shared: &mut Shared, reason: BanReason) {
     if let Some(update) = shared.journal.change().update.take() {
-        shared.note(Note::UpdateFailed {
+        shared.log(LogEvent::UpdateFailed {
             version: update.program.version.clone(),
             reason: reason.clone(),
         });
@@ -510,23 +542,27 @@ fn ban_of<'a>(shared: &'a Shared, version: &AgentVersion) -> Option<&'a Ban> {
     bans.find(|ban| ban.version == *version)
 }
 
-/// A release that a 426 has named is left alone (ANS-6).
-fn refuse(shared: &mut Shared, release: &ReleaseVersion, why: String) {
-    shared.journal.change().tried = Some(Box::new(Tried {
+/// Blocks a release that a 426 response named (ANS-6).
+fn reject_release(shared: &mut Shared, release: &ReleaseVersion, error: String) {
+    shared.journal.change().tried = Some(Box::new(RejectedRelease {
         release: release.clone(),
         until: None,
     }));
     let release = release.clone();
-    shared.note(Note::UpdateRefused { release, why });
+    shared.log(LogEvent::UpdateRefused {
+        release,
+        why: error,
+    });
 }
 
-/// The program in a manifest that a 426 has led to, and its floor; or why it is not taken (ANS-6).
-fn believed_program(
+/// Verifies the manifest of a release named by a 426 response, and returns its binary and rollback
+/// floor (ANS-6).
+fn verified_binary(
     shared: &Shared,
     release: &ReleaseVersion,
     signed: &SignedManifest,
 ) -> Result<(Program, u64), String> {
-    let manifest = manifest::believe(shared, release, signed)?;
+    let manifest = manifest::verify(shared, release, signed)?;
     let version = &manifest.agent.version;
     if *version == shared.facts.agent_version {
         return Err(format!(
@@ -539,11 +575,11 @@ fn believed_program(
             ban.reason
         ));
     }
-    Ok((program_of(shared, &manifest)?, manifest.floor))
+    Ok((binary_of(shared, &manifest)?, manifest.floor))
 }
 
-/// The program for this node in a release (UPD-1).
-fn program_of(shared: &Shared, manifest: &Manifest) -> Result<Program, String> {
+/// Selects this node's binary from a release (UPD-1).
+fn binary_of(shared: &Shared, manifest: &Manifest) -> Result<Program, String> {
     let (arch, version) = (shared.facts.arch, &manifest.agent.version);
     let mut artifacts = manifest.agent.artifacts.iter();
     let artifact = artifacts.find(|artifact| artifact.arch == arch);

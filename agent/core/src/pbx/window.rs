@@ -1,14 +1,11 @@
-//! The maintenance window: whether a moment lies in it, and when the next one begins (SYNC-8).
+//! Maintenance window calculations: whether it is open, and when it next opens (SYNC-8).
 //!
-//! A window opens on its days, at its start by the clock of its zone, and is open for its duration in elapsed time, so that
-//! a change of daylight saving time makes none longer or shorter. A start that such a change skips is that much later, and
-//! of a start that comes twice the first counts, as calendars have it (RFC 5545, 3.3.5). Zones are those of the database
-//! that is built in: no file of the node changes what a window means.
+//! A window opens at its local start time on each of its days, and lasts its duration in elapsed
+//! time, so daylight saving time does not change how much work fits. A start time that a transition
+//! skips is shifted by the gap, and of an ambiguous start time the first is used (RFC 5545, 3.3.5).
+//! Time zones come from the built-in database, so files on the node cannot affect a window.
 //!
-//! What is done in a window is not decided here.
-//!
-//! A window lasts its duration in elapsed time, as in RFC 5545, so daylight saving time does not change how much work fits. An
-//! invalid window only blocks restarts: an unknown time zone must not hold up Secrets.
+//! An invalid window only blocks restarts: an unknown time zone must not hold up Secrets.
 
 use std::sync::LazyLock;
 
@@ -18,13 +15,13 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use protocol::pbx::sync::{MaintenanceWindow, Weekday};
 use protocol::time::Timestamp;
 
-/// Minutes of a day, and of a week: a window may be open all the time.
+/// Minutes per day and per week. A window may be open permanently.
 const DAY_MINUTES: u32 = 24 * 60;
 const WEEK_MINUTES: u32 = 7 * DAY_MINUTES;
 
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
-/// A maintenance window that means something.
+/// A validated maintenance window.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Window {
     /// The days on which it opens, Monday first.
@@ -34,9 +31,9 @@ pub(super) struct Window {
     zone: TimeZone,
 }
 
-/// Why a maintenance window means nothing. Then it never opens, and the document's other parts are put into force.
+/// A maintenance window is invalid. It then never opens, but the rest of the document is applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum WindowRefused {
+pub(super) enum InvalidWindow {
     #[error("maintenance_window.time_zone {0:?} is not in the IANA database of this agent")]
     UnknownZone(String),
     #[error("maintenance_window.days is empty, so it never opens")]
@@ -46,32 +43,32 @@ pub(super) enum WindowRefused {
 }
 
 impl Window {
-    /// Reads a document's.
-    pub(super) fn read(written: &MaintenanceWindow) -> Result<Self, WindowRefused> {
+    /// Validates the window in a document.
+    pub(super) fn read(spec: &MaintenanceWindow) -> Result<Self, InvalidWindow> {
         let zone = ZONES
-            .get(&written.time_zone)
-            .map_err(|_| WindowRefused::UnknownZone(written.time_zone.clone()))?;
-        if written.days.is_empty() {
-            return Err(WindowRefused::NoDays);
+            .get(&spec.time_zone)
+            .map_err(|_| InvalidWindow::UnknownZone(spec.time_zone.clone()))?;
+        if spec.days.is_empty() {
+            return Err(InvalidWindow::NoDays);
         }
-        if !(1..=WEEK_MINUTES).contains(&written.duration_minutes) {
-            return Err(WindowRefused::Duration(written.duration_minutes));
+        if !(1..=WEEK_MINUTES).contains(&spec.duration_minutes) {
+            return Err(InvalidWindow::Duration(spec.duration_minutes));
         }
         let mut days = [false; 7];
-        for day in &written.days {
+        for day in &spec.days {
             days[monday_first(*day)] = true;
         }
-        let (hour, minute) = (written.start.hour(), written.start.minute());
+        let (hour, minute) = (spec.start.hour(), spec.start.minute());
         let (hour, minute) = (hour.cast_signed(), minute.cast_signed());
         Ok(Self {
             days,
             start: civil::time(hour, minute, 0, 0),
-            duration_minutes: written.duration_minutes,
+            duration_minutes: spec.duration_minutes,
             zone,
         })
     }
 
-    /// One that never opens.
+    /// A window that never opens.
     pub(super) fn never() -> Self {
         Self {
             days: [false; 7],
@@ -81,25 +78,24 @@ impl Window {
         }
     }
 
-    /// Whether it is open.
     pub(super) fn is_open(&self, at: Timestamp) -> bool {
         let Some(today) = self.date(at) else {
             return false;
         };
         let duration_ms = i64::from(self.duration_minutes) * 60_000;
-        // The zone's day may be longer than 24 hours, and a start that is skipped comes later than it says.
+        // A local day can be longer than 24 hours, and a skipped start time is shifted later.
         let days_back = i64::from(self.duration_minutes / DAY_MINUTES) + 2;
         self.openings(today, -days_back, 1)
             .any(|opens| opens <= at && at.unix_ms() - opens.unix_ms() < duration_ms)
     }
 
-    /// When it opens next, after this moment; none at the end of time.
+    /// The next opening after `at`; `None` beyond the representable range.
     pub(super) fn opens_after(&self, at: Timestamp) -> Option<Timestamp> {
         let today = self.date(at)?;
         self.openings(today, -2, 9).find(|opens| *opens > at)
     }
 
-    /// The moments at which it opens, of some days around one, in their order.
+    /// The opening times, in order, on the days `from..=to` relative to `day`.
     fn openings(&self, day: Date, from: i64, to: i64) -> impl Iterator<Item = Timestamp> {
         let days = (from..=to).filter_map(move |offset| day.checked_add(offset.days()).ok());
         days.filter(|day| {
@@ -134,12 +130,7 @@ mod tests {
     use super::*;
     use crate::seed::{Purpose, Seed};
 
-    fn written(
-        days: &[Weekday],
-        start: &str,
-        duration_minutes: u32,
-        zone: &str,
-    ) -> MaintenanceWindow {
+    fn spec(days: &[Weekday], start: &str, duration_minutes: u32, zone: &str) -> MaintenanceWindow {
         MaintenanceWindow {
             days: days.to_vec(),
             start: start.parse().unwrap(),
@@ -149,7 +140,7 @@ mod tests {
     }
 
     fn window(days: &[Weekday], start: &str, duration_minutes: u32, zone: &str) -> Window {
-        Window::read(&written(days, start, duration_minutes, zone)).unwrap()
+        Window::read(&spec(days, start, duration_minutes, zone)).unwrap()
     }
 
     fn at(text: &str) -> Timestamp {
@@ -158,7 +149,7 @@ mod tests {
 
     // rule SYNC-8
     #[test]
-    fn sync_8_a_window_is_open_on_its_days_from_its_start_for_its_duration() {
+    fn sync_8_window_is_open_from_start_for_duration() {
         use Weekday::*;
         let berlin = window(&[Sunday], "02:00", 120, "Europe/Berlin");
         let midnight = window(&[Saturday], "23:30", 60, "Europe/Berlin");
@@ -171,12 +162,17 @@ mod tests {
             DAY_MINUTES,
             "UTC",
         );
-        // The window, a moment, and whether it is open then.
+        // The label, the window, a time, and whether the window is open then.
         let rows = [
-            ("one", &berlin, "2026-11-29T00:59:59.999Z", false),
-            ("its first moment", &berlin, "2026-11-29T01:00:00Z", true),
-            ("its last moment", &berlin, "2026-11-29T02:59:59.999Z", true),
-            ("its end", &berlin, "2026-11-29T03:00:00Z", false),
+            (
+                "before the start",
+                &berlin,
+                "2026-11-29T00:59:59.999Z",
+                false,
+            ),
+            ("first instant", &berlin, "2026-11-29T01:00:00Z", true),
+            ("last instant", &berlin, "2026-11-29T02:59:59.999Z", true),
+            ("at the end", &berlin, "2026-11-29T03:00:00Z", false),
             ("another day", &berlin, "2026-11-30T01:30:00Z", false),
             ("over midnight", &midnight, "2026-11-28T23:15:00Z", true),
             (
@@ -186,7 +182,7 @@ mod tests {
                 false,
             ),
             (
-                "the day of a day's end",
+                "early on the start day",
                 &midnight,
                 "2026-11-28T00:15:00Z",
                 false,
@@ -195,16 +191,17 @@ mod tests {
             ("days long, the end", &long, "2026-11-29T14:00:00Z", false),
             ("always", &always, "2026-03-29T23:59:59.999Z", true),
         ];
-        for (case, window, moment, open) in rows {
-            assert_eq!(window.is_open(at(moment)), open, "{case}: {moment}");
+        for (case, window, time, open) in rows {
+            assert_eq!(window.is_open(at(time)), open, "{case}: {time}");
         }
     }
 
-    // rule SYNC-8: what a change of the clocks does to a start, and that it does nothing to a duration.
+    // rule SYNC-8: a daylight saving transition can shift the start, but never changes the
+    // duration.
     #[test]
-    fn sync_8_a_change_of_the_clocks_moves_no_window_by_more_than_it_must() {
+    fn sync_8_dst_shifts_start_but_not_duration() {
         use Weekday::*;
-        // The zone, the start on a Sunday, a moment before, and when it opens then.
+        // The zone, the start time on a Sunday, an earlier time, and the expected opening.
         let rows = [
             // 02:00 to 03:00 is skipped on 2026-03-29 in Berlin: 02:30 by the clock before the change is 03:30 after it.
             (
@@ -219,21 +216,21 @@ mod tests {
                 "2026-03-28T12:00:00Z",
                 "2026-03-29T01:00:00Z",
             ),
-            // 02:00 to 03:00 comes twice on 2026-10-25: the first one counts.
+            // 02:00 to 03:00 occurs twice on 2026-10-25, and the first is used.
             (
                 "Europe/Berlin",
                 "02:30",
                 "2026-10-24T12:00:00Z",
                 "2026-10-25T00:30:00Z",
             ),
-            // By half an hour, in the other half of the year.
+            // A 30-minute transition in the southern hemisphere.
             (
                 "Australia/Lord_Howe",
                 "02:15",
                 "2026-10-03T12:00:00Z",
                 "2026-10-03T15:45:00Z",
             ),
-            // At midnight.
+            // A transition at midnight.
             (
                 "America/Santiago",
                 "00:10",
@@ -258,34 +255,29 @@ mod tests {
     }
 
     #[test]
-    fn sync_8_a_window_that_means_nothing_is_refused() {
+    fn sync_8_rejects_invalid_window() {
         use Weekday::Sunday;
         let rows = [
             (
-                written(&[Sunday], "02:00", 60, "Europe/Atlantis"),
+                spec(&[Sunday], "02:00", 60, "Europe/Atlantis"),
                 "Europe/Atlantis",
             ),
-            (written(&[Sunday], "02:00", 60, ""), "time_zone"),
-            (written(&[Sunday], "02:00", 60, "+02:00"), "time_zone"),
-            (written(&[], "02:00", 60, "UTC"), "days"),
-            (
-                written(&[Sunday], "02:00", 0, "UTC"),
-                "duration_minutes is 0",
-            ),
-            (
-                written(&[Sunday], "02:00", WEEK_MINUTES + 1, "UTC"),
-                "10081",
-            ),
+            (spec(&[Sunday], "02:00", 60, ""), "time_zone"),
+            (spec(&[Sunday], "02:00", 60, "+02:00"), "time_zone"),
+            (spec(&[], "02:00", 60, "UTC"), "days"),
+            (spec(&[Sunday], "02:00", 0, "UTC"), "duration_minutes is 0"),
+            (spec(&[Sunday], "02:00", WEEK_MINUTES + 1, "UTC"), "10081"),
         ];
-        for (written, says) in rows {
-            let refused = Window::read(&written).unwrap_err().to_string();
-            assert!(refused.contains(says), "{refused}");
+        for (spec, expected) in rows {
+            let error = Window::read(&spec).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
-    /// Over a year, minute by minute, from the zone's clock alone: at which minutes a window opens. A start that is skipped
-    /// counts where the clock before the change would have shown it.
-    fn openings_by_the_clock(window: &Window, year: i16) -> Vec<i64> {
+    /// A reference implementation that finds a year's openings by checking the local time of every
+    /// minute. A skipped start time counts at the minute at which the old offset would have shown
+    /// it.
+    fn reference_openings(window: &Window, year: i16) -> Vec<i64> {
         let first = civil::date(year, 1, 1)
             .to_zoned(TimeZone::UTC)
             .unwrap()
@@ -304,9 +296,9 @@ mod tests {
             let at = jiff::Timestamp::from_second(first.as_second() + minute * 60).unwrap();
             i64::from(window.zone.to_offset(at).seconds())
         };
-        let mut found = Vec::new();
+        let mut openings = Vec::new();
         let mut days = std::collections::BTreeSet::new();
-        // The offset before the last change, for as long as the change was by.
+        // The offset before the last forward transition, valid for the length of the gap.
         let mut before: Option<(i64, i64)> = None;
         let mut last = offset(0);
         for minute in 0..minutes {
@@ -322,16 +314,16 @@ mod tests {
             for shown in [Some(clock), old_clock].into_iter().flatten() {
                 let is_skipped_or_real = opens(shown) && days.insert(shown.0);
                 if is_skipped_or_real {
-                    found.push((first.as_second() + minute * 60) * 1000);
+                    openings.push((first.as_second() + minute * 60) * 1000);
                 }
             }
         }
-        found
+        openings
     }
 
     // rule SYNC-8
     #[test]
-    fn sync_8_over_a_year_and_in_every_kind_of_zone_windows_open_by_the_zones_clock() {
+    fn sync_8_openings_match_reference_in_many_zones() {
         const ZONES: [&str; 16] = [
             "UTC",
             "Europe/Berlin",
@@ -360,12 +352,12 @@ mod tests {
             Weekday::Sunday,
         ];
         for seed in 0..64 {
-            let mut chance = Seed(seed).child(Purpose::Tickets);
-            let mut pick = |count: u64| usize::try_from(chance.between(0, count - 1)).unwrap();
+            let mut rng = Seed(seed).child(Purpose::Tickets);
+            let mut pick = |count: u64| usize::try_from(rng.between(0, count - 1)).unwrap();
             let zone = ZONES[pick(16)];
             let mut days: Vec<_> = DAYS.into_iter().filter(|_| pick(3) == 0).collect();
             days.push(DAYS[pick(7)]);
-            // Where the clocks change, and anywhere.
+            // Mostly times near transitions, and sometimes others.
             let start = [
                 [
                     "00:00", "00:30", "01:00", "01:30", "02:00", "02:15", "02:45", "03:00",
@@ -375,17 +367,18 @@ mod tests {
             let duration = [1, 60, 119, 240, DAY_MINUTES, DAY_MINUTES + 61, WEEK_MINUTES][pick(7)];
             let case = format!("seed {seed}: {zone} {days:?} {start} {duration}");
             let window = window(&days, start, duration, zone);
-            let openings = openings_by_the_clock(&window, 2026);
+            let openings = reference_openings(&window, 2026);
             let duration_ms = i64::from(duration) * 60_000;
             let first = openings[0];
             let last = *openings.last().unwrap();
-            // Each opening is told from the one before, in order.
+            // Each opening is found from the previous one.
             for pair in openings.windows(2) {
                 let next = window.opens_after(Timestamp::from_unix_ms(pair[0]));
                 assert_eq!(next, Some(Timestamp::from_unix_ms(pair[1])), "{case}");
             }
-            // Open is what lies within the duration of some opening, at moments near its ends and anywhere.
-            let mut moments: Vec<i64> = (openings.iter())
+            // The window is open exactly within the duration of an opening. Check the boundaries
+            // and random times.
+            let mut times: Vec<i64> = (openings.iter())
                 .flat_map(|opens| {
                     [
                         opens - 1,
@@ -396,20 +389,19 @@ mod tests {
                 })
                 .collect();
             for _ in 0..200 {
-                moments.push(
-                    chance
-                        .between(first.unsigned_abs(), last.unsigned_abs())
+                times.push(
+                    rng.between(first.unsigned_abs(), last.unsigned_abs())
                         .cast_signed(),
                 );
             }
-            for moment in moments
+            for time in times
                 .into_iter()
                 .filter(|it| (first + duration_ms..last).contains(it))
             {
                 let expected =
-                    (openings.iter()).any(|opens| (*opens..opens + duration_ms).contains(&moment));
-                let moment = Timestamp::from_unix_ms(moment);
-                assert_eq!(window.is_open(moment), expected, "{case}: {moment}");
+                    (openings.iter()).any(|opens| (*opens..opens + duration_ms).contains(&time));
+                let time = Timestamp::from_unix_ms(time);
+                assert_eq!(window.is_open(time), expected, "{case}: {time}");
             }
         }
     }

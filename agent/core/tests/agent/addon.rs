@@ -1,11 +1,13 @@
-//! Add-ons, seen from outside: what is applied and deleted, in which order, and what the portal hears (ADD-1 to ADD-17).
+//! Black-box tests of add-ons: the objects that are applied and deleted, their order, and the
+//! reported states (ADD-1 to ADD-17).
 //!
-//! The table itself is tested beside it, row by row; here it meets time, crashes and a cluster.
+//! The planner's decision table has its own unit tests. These tests add time, crashes and a
+//! cluster.
 
 use std::sync::Arc;
 
 use agent_core::pbx::addon::object::{Content, Object};
-use agent_core::pbx::addon::seen::{Fingerprint, Status};
+use agent_core::pbx::addon::observed::{Fingerprint, Status};
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::task::{Task, Uid};
 use protocol::pbx::call::ResponseBody;
@@ -33,7 +35,7 @@ fn names(names: &[&str]) -> Vec<protocol::id::AddonName> {
     names.iter().map(|name| name.parse().unwrap()).collect()
 }
 
-/// An add-on with one chart of its name.
+/// An add-on with one chart of the same name.
 fn addon(name: &str, requires: &[&str], conflicts: &[&str]) -> AddonTemplate {
     AddonTemplate {
         name: name.parse().unwrap(),
@@ -60,26 +62,26 @@ fn release(addons: Vec<AddonTemplate>) -> Manifest {
     }
 }
 
-/// Add-ons as a document has them: `a` is on, `-a` is off.
-fn specs(words: &str) -> Vec<AddonSpec> {
-    let spec = |word: &str| AddonSpec {
-        name: word.trim_start_matches('-').parse().unwrap(),
-        enabled: !word.starts_with('-'),
+/// Parses a list of add-ons for a document: `a` is enabled and `-a` is disabled.
+fn specs(list: &str) -> Vec<AddonSpec> {
+    let spec = |item: &str| AddonSpec {
+        name: item.trim_start_matches('-').parse().unwrap(),
+        enabled: !item.starts_with('-'),
         options: serde_json::Map::new(),
         secret_options: std::collections::BTreeMap::new(),
     };
-    words.split_whitespace().map(spec).collect()
+    list.split_whitespace().map(spec).collect()
 }
 
 impl World {
-    /// Gives a document with these add-ons, of this release.
-    fn switch(&mut self, generation: u64, manifest: &Arc<SignedManifest>, words: &str) {
-        self.give(generation, manifest, |desired| {
-            desired.addons = specs(words);
+    /// Delivers a document with these add-ons and this release manifest.
+    fn set_addons(&mut self, generation: u64, manifest: &Arc<SignedManifest>, list: &str) {
+        self.deliver(generation, manifest, |desired| {
+            desired.addons = specs(list);
         });
     }
 
-    fn give(
+    fn deliver(
         &mut self,
         generation: u64,
         manifest: &Arc<SignedManifest>,
@@ -89,17 +91,18 @@ impl World {
         desired.release = "2026.11.1".parse().unwrap();
         change(&mut desired);
         self.sync();
-        self.answer_sync(Some(&desired.to_raw()), None);
-        if let Some(protocol::endpoint::Endpoint::Manifest) = self.out_endpoint() {
-            self.answer(ResponseBody::Manifest(Arc::clone(manifest)));
+        self.respond_to_sync(Some(&desired.to_raw()), None);
+        if let Some(protocol::endpoint::Endpoint::Manifest) = self.in_flight_endpoint() {
+            self.respond(ResponseBody::Manifest(Arc::clone(manifest)));
         }
         self.settle();
     }
 
-    /// What the next report says of the add-ons, `a applied` or `a failed: why`; the sync is answered.
+    /// Completes a sync and returns the reported add-on states, as `a applied` or
+    /// `a failed: reason`.
     fn states(&mut self) -> Vec<String> {
         let report = self.sync();
-        let said = report
+        let states = report
             .report()
             .addons
             .iter()
@@ -107,14 +110,14 @@ impl World {
                 Some(message) => format!("{} {}: {message}", addon.name, addon.state),
                 None => format!("{} {}", addon.name, addon.state),
             });
-        let said = said.collect();
-        self.answer_sync(None, None);
-        said
+        let states = states.collect();
+        self.respond_to_sync(None, None);
+        states
     }
 
-    /// What was asked of the host since the last time: tasks about add-ons with what they are about.
-    fn work(&mut self) -> Vec<String> {
-        let work = self.node.performed.drain(..).filter_map(|task| {
+    /// Describes the add-on tasks that were performed since the last call.
+    fn addon_tasks(&mut self) -> Vec<String> {
+        let tasks = self.node.performed.drain(..).filter_map(|task| {
             Some(match &*task {
                 Task::LookAtAddons(_) => "look".to_owned(),
                 Task::ApplyAddon { addon, objects } => format!("apply {addon} {}", ids(objects)),
@@ -127,10 +130,10 @@ impl World {
                 _ => return None,
             })
         });
-        work.collect()
+        tasks.collect()
     }
 
-    /// The tasks that were performed, as they are.
+    /// The objects of all `ApplyAddon` tasks.
     fn applied(&self) -> Vec<Object> {
         let objects = self.node.performed.iter().filter_map(|task| match &**task {
             Task::ApplyAddon { objects, .. } => Some(objects.clone()),
@@ -139,12 +142,12 @@ impl World {
         objects.flatten().collect()
     }
 
-    /// Lets ten minutes pass, with syncs that bring nothing new.
-    fn ten_minutes(&mut self) {
+    /// Advances ten minutes, with syncs that bring no changes.
+    fn run_ten_minutes(&mut self) {
         let end = self.now.monotonic.plus_ms(600_000);
         while self.now.monotonic < end {
             self.sync();
-            self.answer_sync(None, None);
+            self.respond_to_sync(None, None);
         }
     }
 }
@@ -158,175 +161,207 @@ fn signed_release(addons: Vec<AddonTemplate>) -> Arc<SignedManifest> {
     signed(&release(addons))
 }
 
-// rules SYNC-2, ADD-1, ADD-16: behind the Secrets, and what is required first.
+// rules SYNC-2, ADD-1, ADD-16: Secrets come first, then add-ons in dependency order.
 #[test]
-fn add_16_add_ons_are_applied_behind_the_secrets_in_the_order_of_what_they_require() {
+fn add_16_applies_add_ons_after_secrets_in_dependency_order() {
     let mut world = World::enrolled();
     let release = signed_release(vec![addon("a", &["b"], &[]), addon("b", &[], &[])]);
-    world.switch(1, &release, "a b");
-    assert_eq!(world.work(), ["secrets", "look", "apply b b", "apply a a"]);
+    world.set_addons(1, &release, "a b");
+    assert_eq!(
+        world.addon_tasks(),
+        ["secrets", "look", "apply b b", "apply a a"]
+    );
     assert!(world.disk.in_force);
     let report = world.sync().report().clone();
     assert_eq!(report.document.result, DocumentResult::Applied);
     assert_eq!(world.states(), ["a applied", "b applied"]);
 }
 
-// rule FILE-11: on every server, whether it leads or not, and before anything is applied.
+// rule FILE-11: this happens on every server, leader or not, before anything is applied.
 #[test]
-fn file_11_k3s_lets_go_of_first_start_manifests_before_an_add_on_is_applied() {
+fn file_11_skips_first_start_manifests_before_applying_add_ons() {
     let release = signed_release(vec![addon("a", &[], &[]), addon("b", &[], &[])]);
     for leader in [true, false] {
         let mut world = if leader {
             World::enrolled()
         } else {
-            crate::lead::looking()
+            crate::leadership::with_real_polling()
         };
         if !leader {
             world.node.another_leads();
         }
-        world.node.holds = Some("LetGoOfManifests");
-        world.switch(1, &release, "a -b");
-        let (_, task, _) = world.node.held.as_ref().unwrap();
+        world.node.block_on = Some("LetGoOfManifests");
+        world.set_addons(1, &release, "a -b");
+        let (_, task, _) = world.node.blocked.as_ref().unwrap();
         let Task::LetGoOfManifests(addons) = &**task else {
             panic!("{task:?}");
         };
         assert_eq!(*addons, names(&["a", "b"]));
-        assert_eq!(world.work(), [""; 0], "nothing before");
-        world.release_well();
+        assert_eq!(
+            world.addon_tasks(),
+            [""; 0],
+            "no add-on task runs before it"
+        );
+        world.unblock_ok();
         assert!(world.disk.in_force);
-        assert_eq!(world.work().is_empty(), !leader);
+        assert_eq!(world.addon_tasks().is_empty(), !leader);
     }
 }
 
-// rule SYNC-3: every ten minutes; what is as it should be is looked at and left, what a hand has changed is applied again.
+// rule SYNC-3: every ten minutes, the agent inspects all objects and reapplies only those that were
+// changed manually.
 #[test]
-fn sync_3_a_change_by_hand_is_overwritten_and_nothing_else_is_written() {
+fn sync_3_reapplies_only_manually_changed_objects() {
     let mut world = World::enrolled();
     let release = signed_release(vec![addon("a", &[], &[]), addon("b", &[], &[])]);
-    world.switch(1, &release, "a b");
-    world.ten_minutes();
-    world.work();
+    world.set_addons(1, &release, "a b");
+    world.run_ten_minutes();
+    world.addon_tasks();
     let stores = world.stores;
-    world.ten_minutes();
-    assert_eq!(world.work(), ["secrets", "look"]);
+    world.run_ten_minutes();
+    assert_eq!(world.addon_tasks(), ["secrets", "look"]);
     assert_eq!(world.stores, stores);
 
-    type Hand = fn(&mut World);
-    let hands: [(&str, Hand); 4] = [
+    type ManualChange = fn(&mut World);
+    let changes: [(&str, ManualChange); 4] = [
         ("changed", |world| {
             world.node.addons.find("HelmChart/b").unwrap().fingerprint = Fingerprint(7);
         }),
         ("deleted", |world| {
-            let objects = &mut world.node.addons.seen.objects;
+            let objects = &mut world.node.addons.observed.objects;
             objects.retain(|object| object.id.name() != "b");
         }),
-        ("made anew", |world| {
+        ("recreated", |world| {
             let uid = Uid("other".into());
             world.node.addons.find("HelmChart/b").unwrap().uid = uid;
         }),
-        ("taken from its add-on", |world| {
+        ("relabelled", |world| {
             world.node.addons.find("HelmChart/b").unwrap().addon = "c".to_owned();
         }),
     ];
-    for (hand, change) in hands {
+    for (case, change) in changes {
         change(&mut world);
-        world.ten_minutes();
-        assert_eq!(world.work(), ["secrets", "look", "apply b b"], "{hand}");
-        assert_eq!(world.states(), ["a applied", "b applied"], "{hand}");
+        world.run_ten_minutes();
+        assert_eq!(
+            world.addon_tasks(),
+            ["secrets", "look", "apply b b"],
+            "{case}"
+        );
+        assert_eq!(world.states(), ["a applied", "b applied"], "{case}");
     }
 }
 
-// rule ADD-5: with its labels and of a name that was applied, by its UID; removed only once nothing is there, seen twice.
+// rule ADD-5: only labelled objects whose names were applied are deleted, by UID. An add-on counts
+// as removed once two inspections find nothing.
 #[test]
-fn add_5_what_is_switched_off_is_deleted_and_nothing_else() {
+fn add_5_deletes_only_objects_of_disabled_add_on() {
     let mut world = World::enrolled();
     let release = signed_release(vec![addon("a", &[], &[]), addon("b", &[], &[])]);
-    world.switch(1, &release, "a b");
-    world.work();
-    // Somebody's own object with the add-on's labels, and one of its name with another's.
+    world.set_addons(1, &release, "a b");
+    world.addon_tasks();
+    // A user's object that has the add-on's labels.
     let mut foreign = world.node.addons.find("HelmChart/a").unwrap().clone();
     foreign.id = "HelmChart/mine".parse().unwrap();
     foreign.uid = Uid("mine".into());
     foreign.is_applied = false;
-    world.node.addons.seen.objects.push(foreign);
-    world.node.addons.charts_wait = true;
-    world.switch(2, &release, "-a b");
+    world.node.addons.observed.objects.push(foreign);
+    world.node.addons.charts_are_slow = true;
+    world.set_addons(2, &release, "-a b");
     assert_eq!(
-        world.work(),
+        world.addon_tasks(),
         ["secrets", "look", "delete a HelmChart kube-system/a"]
     );
-    let waits = "a pending: waiting for its objects and releases to be removed";
-    assert_eq!(world.states(), [waits, "b applied"]);
+    let pending = "a pending: waiting for its objects and releases to be removed";
+    assert_eq!(world.states(), [pending, "b applied"]);
     assert_eq!(
         world.states(),
-        [waits, "b applied"],
-        "the object is on its way"
+        [pending, "b applied"],
+        "the object is still being deleted"
     );
-    assert!(!world.work().iter().any(|task| task.starts_with("delete")));
+    assert!(
+        !world
+            .addon_tasks()
+            .iter()
+            .any(|task| task.starts_with("delete"))
+    );
 
-    // The object is gone, and its release is not.
-    let objects = &mut world.node.addons.seen.objects;
+    // The object is gone, but its release remains.
+    let objects = &mut world.node.addons.observed.objects;
     objects.retain(|object| object.id.name() != "a");
     world.states();
-    assert_eq!(world.states(), [waits, "b applied"]);
-    world.node.addons.seen.releases.retain(|it| it.name != "a");
-    world.work();
+    assert_eq!(world.states(), [pending, "b applied"]);
+    world
+        .node
+        .addons
+        .observed
+        .releases
+        .retain(|it| it.name != "a");
+    world.addon_tasks();
     world.states();
-    assert_eq!(world.work(), ["secrets", "look", "look"], "a second look");
+    assert_eq!(
+        world.addon_tasks(),
+        ["secrets", "look", "look"],
+        "a second inspection confirms the removal"
+    );
     assert_eq!(world.states(), ["a removed", "b applied"]);
     assert!(world.node.addons.find("HelmChart/mine").is_some());
     assert_eq!(world.states(), ["a removed", "b applied"]);
-    assert_eq!(world.work(), [""; 0], "and that is that");
+    assert_eq!(world.addon_tasks(), [""; 0], "no work remains");
 
-    // A restore brings it back: it is known by name, and goes again.
-    world.node.addons.charts_wait = false;
-    let mut back = world.node.addons.find("HelmChart/b").unwrap().clone();
-    back.id = "HelmChart/a".parse().unwrap();
-    back.addon = "a".to_owned();
-    world.node.addons.seen.objects.push(back);
-    world.ten_minutes();
-    let work = world.work();
+    // A restore brings the object back. The agent knows its name and deletes it again.
+    world.node.addons.charts_are_slow = false;
+    let mut restored = world.node.addons.find("HelmChart/b").unwrap().clone();
+    restored.id = "HelmChart/a".parse().unwrap();
+    restored.addon = "a".to_owned();
+    world.node.addons.observed.objects.push(restored);
+    world.run_ten_minutes();
+    let tasks = world.addon_tasks();
     assert!(
-        work.contains(&"delete a HelmChart kube-system/a".to_owned()),
-        "{work:?}"
+        tasks.contains(&"delete a HelmChart kube-system/a".to_owned()),
+        "{tasks:?}"
     );
     assert_eq!(world.states(), ["a removed", "b applied"]);
 }
 
-// rules ADD-5, SYNC-6: the same where the document has no add-ons at all. The cluster is asked once, and not again if there is nothing.
+// rules ADD-5, SYNC-6: this also applies if the document has no add-ons. The cluster is inspected
+// once, and not again if it has none.
 #[test]
-fn add_5_what_another_leader_has_applied_is_deleted_though_no_add_on_is_left() {
+fn add_5_deletes_previous_leaders_objects_without_any_add_ons() {
     let mut other = World::enrolled();
-    other.switch(1, &signed_release(vec![addon("a", &[], &[])]), "a");
+    other.set_addons(1, &signed_release(vec![addon("a", &[], &[])]), "a");
     let mut world = World::enrolled();
     world.node.addons = other.node.addons;
-    world.switch(2, &signed_release(vec![]), "");
+    world.set_addons(2, &signed_release(vec![]), "");
     let delete = "delete a HelmChart kube-system/a";
-    assert_eq!(world.work(), ["secrets", "look", delete]);
+    assert_eq!(world.addon_tasks(), ["secrets", "look", delete]);
 
     let mut world = World::enrolled();
-    world.switch(1, &signed_release(vec![]), "");
-    assert_eq!(world.work(), ["secrets", "look"]);
-    world.ten_minutes();
-    assert_eq!(world.work(), ["secrets"], "there was nothing");
+    world.set_addons(1, &signed_release(vec![]), "");
+    assert_eq!(world.addon_tasks(), ["secrets", "look"]);
+    world.run_ten_minutes();
+    assert_eq!(
+        world.addon_tasks(),
+        ["secrets"],
+        "the cluster had no add-ons"
+    );
 }
 
-// rules ADD-5, SYNC-6: what another server's agent has applied while that led goes, too, even if the document does not have it
-// any more, nor the release. What has the labels and was applied by nobody of ours stays.
+// rules ADD-5, SYNC-6: objects that a previous leader applied are deleted, even if neither the
+// document nor the release has the add-on. Labelled objects that no agent applied are left alone.
 #[test]
-fn add_5_what_another_leader_has_applied_is_deleted_as_well() {
+fn add_5_deletes_previous_leaders_objects() {
     let mut other = World::enrolled();
     let release = signed_release(vec![addon("a", &[], &[])]);
-    other.switch(1, &release, "a");
+    other.set_addons(1, &release, "a");
     let mut world = World::enrolled();
     world.node.addons = other.node.addons;
-    let mut mine = world.node.addons.find("HelmChart/a").unwrap().clone();
-    mine.id = "HelmChart/mine".parse().unwrap();
-    mine.is_applied = false;
-    world.node.addons.seen.objects.push(mine);
-    world.switch(2, &signed_release(vec![addon("b", &[], &[])]), "-b");
+    let mut user_object = world.node.addons.find("HelmChart/a").unwrap().clone();
+    user_object.id = "HelmChart/mine".parse().unwrap();
+    user_object.is_applied = false;
+    world.node.addons.observed.objects.push(user_object);
+    world.set_addons(2, &signed_release(vec![addon("b", &[], &[])]), "-b");
     assert_eq!(
-        world.work(),
+        world.addon_tasks(),
         [
             "secrets",
             "look",
@@ -339,74 +374,81 @@ fn add_5_what_another_leader_has_applied_is_deleted_as_well() {
     assert!(world.node.addons.find("HelmChart/mine").is_some());
 }
 
-// rule ADD-5: an add-on that the document does not have is off; it is reported until it is gone.
+// rule ADD-5: an add-on that is missing from the document is disabled, and is reported until it is
+// removed.
 #[test]
-fn add_5_what_the_document_does_not_have_is_deleted() {
+fn add_5_deletes_add_on_missing_from_document() {
     let mut world = World::enrolled();
     let release = signed_release(vec![addon("a", &[], &[])]);
-    world.switch(1, &release, "a");
-    world.node.addons.charts_wait = true;
-    world.switch(2, &signed_release(vec![]), "");
-    let waits = "a pending: waiting for its objects and releases to be removed";
-    assert_eq!(world.states(), [waits]);
+    world.set_addons(1, &release, "a");
+    world.node.addons.charts_are_slow = true;
+    world.set_addons(2, &signed_release(vec![]), "");
+    let pending = "a pending: waiting for its objects and releases to be removed";
+    assert_eq!(world.states(), [pending]);
     world.node.addons.clear();
     world.states();
     assert_eq!(world.states(), [""; 0]);
 }
 
-// rule ADD-6: a template that fails keeps what is there, and holds up no other.
+// rule ADD-6: a failing template leaves the existing objects in place and does not block other
+// add-ons.
 #[test]
-fn add_6_a_failed_render_uninstalls_nothing() {
+fn add_6_failed_render_uninstalls_nothing() {
     let mut world = World::enrolled();
-    let good = vec![addon("a", &[], &[]), addon("b", &[], &[])];
-    world.switch(1, &signed_release(good.clone()), "a b");
-    world.work();
-    let mut bad = good;
-    bad[0].template = "{{ options.missing }}".to_owned();
-    bad[1].template = chart("b").replace("chart: b", "chart: b, version: '2'");
-    let mut second = release(bad);
+    let valid = vec![addon("a", &[], &[]), addon("b", &[], &[])];
+    world.set_addons(1, &signed_release(valid.clone()), "a b");
+    world.addon_tasks();
+    let mut invalid = valid;
+    invalid[0].template = "{{ options.missing }}".to_owned();
+    invalid[1].template = chart("b").replace("chart: b", "chart: b, version: '2'");
+    let mut second = release(invalid);
     second.version = "2026.12.1".parse().unwrap();
-    world.give(2, &signed(&second), |desired| {
+    world.deliver(2, &signed(&second), |desired| {
         desired.release = "2026.12.1".parse().unwrap();
         desired.addons = specs("a b");
     });
-    assert_eq!(world.work(), ["secrets", "look", "apply b b"]);
+    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply b b"]);
     let states = world.states();
     assert!(
         states[0].starts_with("a failed: template error: undefined value"),
         "{states:?}"
     );
     assert_eq!(states[1], "b applied");
-    assert!(world.disk.in_force, "the document is, all the same");
+    assert!(world.disk.in_force, "the document still counts as applied");
     assert!(world.node.addons.find("HelmChart/a").is_some());
 }
 
-// rule ADD-6: an apply that fails keeps what is there, holds up no other, and is tried again at the next cycle.
+// rule ADD-6: a failed apply leaves the existing objects in place, does not block other add-ons,
+// and is retried in the next cycle.
 #[test]
-fn add_6_a_failed_apply_is_tried_again_and_holds_up_no_other() {
+fn add_6_failed_apply_is_retried_without_blocking_others() {
     let mut world = World::enrolled();
     world.node.failures = vec![("ApplyAddon", failure("422: spec.chrt: field not declared"))];
     let release = signed_release(vec![addon("a", &[], &[]), addon("b", &[], &[])]);
-    world.switch(1, &release, "a b");
-    assert_eq!(world.work(), ["secrets", "look", "apply a a", "apply b b"]);
+    world.set_addons(1, &release, "a b");
+    assert_eq!(
+        world.addon_tasks(),
+        ["secrets", "look", "apply a a", "apply b b"]
+    );
     assert!(world.disk.in_force);
     let failed = "a failed: 422: spec.chrt: field not declared";
     assert_eq!(world.states(), [failed, "b applied"]);
-    assert_eq!(world.work(), ["secrets", "look", "apply a a"]);
+    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply a a"]);
     assert_eq!(world.states(), ["a applied", "b applied"]);
 }
 
-// rule ADD-12: at every cycle until it passes; read only after the change was observed.
+// rule ADD-12: the agent reconciles in every cycle until the check passes, and evaluates it only
+// after the change was observed.
 #[test]
-fn add_12_the_cluster_is_configured_at_every_cycle_until_the_health_check_passes() {
+fn add_12_reconciles_every_cycle_until_health_check_passes() {
     let mut world = World::enrolled();
-    world.node.addons.charts_wait = true;
+    world.node.addons.charts_are_slow = true;
     let release = signed_release(vec![
         with_health(addon("a", &[], &[])),
         addon("b", &["a"], &[]),
     ]);
-    world.switch(1, &release, "a b");
-    assert_eq!(world.work(), ["secrets", "look", "apply a a"]);
+    world.set_addons(1, &release, "a b");
+    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply a a"]);
     let states = world.states();
     assert_eq!(
         states,
@@ -415,16 +457,16 @@ fn add_12_the_cluster_is_configured_at_every_cycle_until_the_health_check_passes
             "b pending: waiting for add-on a"
         ]
     );
-    assert_eq!(world.work(), ["secrets", "look"]);
+    assert_eq!(world.addon_tasks(), ["secrets", "look"]);
     world.node.addons.find("HelmChart/a").unwrap().fingerprint = Fingerprint(7);
     world.states();
     assert_eq!(
-        world.work(),
+        world.addon_tasks(),
         ["secrets", "look", "apply a a"],
-        "a hand is overwritten at once"
+        "a manual change is overwritten immediately"
     );
 
-    // Deployed, and its Deployment is not available yet.
+    // The chart is deployed, but its Deployment is not available yet.
     let deployed = |world: &mut World| {
         world.node.addons.find("HelmChart/a").unwrap().status = Status::Chart {
             is_deployed: true,
@@ -437,27 +479,27 @@ fn add_12_the_cluster_is_configured_at_every_cycle_until_the_health_check_passes
         namespace: "a".to_owned(),
         name: "a".to_owned(),
     };
-    world.node.addons.seen.unavailable = vec![down];
+    world.node.addons.observed.unavailable = vec![down];
     world.states();
     assert_eq!(world.states()[0], "a pending: health check not passing yet");
-    world.work();
-    world.node.addons.seen.unavailable.clear();
+    world.addon_tasks();
+    world.node.addons.observed.unavailable.clear();
     world.states();
-    assert_eq!(world.work(), ["secrets", "look", "apply b b"]);
+    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply b b"]);
     assert_eq!(world.states(), ["a applied", "b applied"]);
-    world.work();
+    world.addon_tasks();
     world.states();
-    assert_eq!(world.work(), [""; 0], "no more");
+    assert_eq!(world.addon_tasks(), [""; 0], "no work remains");
 }
 
-// rules ADD-9, ADD-10: one after the other.
+// rules ADD-9, ADD-10: conflicting add-ons are never installed at the same time.
 #[test]
-fn add_10_a_conflicting_add_on_is_waited_for_until_it_is_gone() {
+fn add_10_waits_for_removal_of_conflicting_add_on() {
     let mut world = World::enrolled();
-    // Only one of the two says so.
+    // Only one of the two declares the conflict.
     let release = signed_release(vec![addon("x", &[], &["c"]), addon("c", &[], &[])]);
-    world.switch(1, &release, "c");
-    world.switch(2, &release, "x c");
+    world.set_addons(1, &release, "c");
+    world.set_addons(2, &release, "x c");
     assert_eq!(
         world.states(),
         [
@@ -465,11 +507,11 @@ fn add_10_a_conflicting_add_on_is_waited_for_until_it_is_gone() {
             "c applied"
         ]
     );
-    world.node.addons.charts_wait = true;
-    world.switch(3, &release, "x -c");
+    world.node.addons.charts_are_slow = true;
+    world.set_addons(3, &release, "x -c");
     let states = world.states();
     assert_eq!(states[0], "x pending: waiting for add-on c to be removed");
-    world.node.addons.charts_wait = false;
+    world.node.addons.charts_are_slow = false;
     world.node.addons.clear();
     world.states();
     assert_eq!(world.states(), ["x applied", "c removed"]);
@@ -485,192 +527,216 @@ fn platform() -> AddonTemplate {
 
 // rules ADD-15, ADD-17
 #[test]
-fn add_15_the_platform_is_switched_off_in_two_steps() {
+fn add_15_disables_platform_in_two_steps() {
     let release = signed_release(vec![platform()]);
     let mut world = World::enrolled();
-    world.switch(1, &release, "platform");
+    world.set_addons(1, &release, "platform");
     assert_eq!(world.states(), ["platform applied"]);
-    world.work();
+    world.addon_tasks();
 
     let applications = |world: &mut World, names: &[&str]| {
         let names = names.iter().map(|name| (*name).to_owned());
-        world.node.addons.seen.applications = names.collect();
+        world.node.addons.observed.applications = names.collect();
     };
     applications(&mut world, &["shop/web", "shop/api"]);
-    world.switch(2, &release, "-platform");
-    assert_eq!(world.work(), ["secrets", "look"], "nothing changes");
-    let exist = "platform failed: SaaSApplications exist: shop/web, shop/api; delete them first";
-    assert_eq!(world.states(), [exist]);
+    world.set_addons(2, &release, "-platform");
+    assert_eq!(world.addon_tasks(), ["secrets", "look"], "nothing changes");
+    let blocked = "platform failed: SaaSApplications exist: shop/web, shop/api; delete them first";
+    assert_eq!(world.states(), [blocked]);
 
-    // One that comes between the look and the apply is seen by the fresh read.
+    // An application that appears between the inspection and the apply is caught by a fresh read.
     applications(&mut world, &[]);
-    world.node.holds = Some("EmptyPlatform");
+    world.node.block_on = Some("EmptyPlatform");
     world.states();
     applications(&mut world, &["shop/late"]);
-    world.release_well();
-    let exist = "platform failed: SaaSApplications exist: shop/late; delete them first";
-    assert_eq!(world.states(), [exist]);
+    world.unblock_ok();
+    let blocked = "platform failed: SaaSApplications exist: shop/late; delete them first";
+    assert_eq!(world.states(), [blocked]);
 
     applications(&mut world, &[]);
-    world.work();
+    world.addon_tasks();
     world.states();
-    assert_eq!(world.work(), ["secrets", "look", "empty Platform clu-1"]);
-    let clears = "platform pending: waiting for Flux to remove the platform's components";
-    assert_eq!(world.states(), [clears]);
-    assert!(!world.work().iter().any(|task| task.starts_with("delete")));
+    assert_eq!(
+        world.addon_tasks(),
+        ["secrets", "look", "empty Platform clu-1"]
+    );
+    let clearing = "platform pending: waiting for Flux to remove the platform's components";
+    assert_eq!(world.states(), [clearing]);
+    assert!(
+        !world
+            .addon_tasks()
+            .iter()
+            .any(|task| task.starts_with("delete"))
+    );
 
-    let status = |is_cleared, refuses: Option<&str>| Status::Platform {
+    let status = |is_cleared, blocker: Option<&str>| Status::Platform {
         is_empty: true,
         is_cleared,
-        refuses: refuses.map(str::to_owned),
+        refuses: blocker.map(str::to_owned),
     };
-    let refuses = Some("database orders needs a part of it");
-    world.node.addons.find("Platform/clu-1").unwrap().status = status(false, refuses);
+    let blocker = Some("database orders needs a part of it");
+    world.node.addons.find("Platform/clu-1").unwrap().status = status(false, blocker);
     world.states();
     assert_eq!(
         world.states(),
         ["platform failed: database orders needs a part of it"]
     );
-    assert!(!world.work().iter().any(|task| task.starts_with("delete")));
+    assert!(
+        !world
+            .addon_tasks()
+            .iter()
+            .any(|task| task.starts_with("delete"))
+    );
 
     world.node.addons.find("Platform/clu-1").unwrap().status = status(true, None);
     world.states();
     let deleted = "delete platform HelmChart kube-system/platform Platform clu-1".to_owned();
-    assert!(world.work().contains(&deleted));
+    assert!(world.addon_tasks().contains(&deleted));
     world.states();
     assert_eq!(world.states(), ["platform removed"]);
 }
 
-// rule ADD-12: what has changed between the two looks of a round is decided in the next one.
+// rule ADD-12: a change between the two inspections of a round is handled in the next round.
 #[test]
-fn add_12_a_change_that_only_the_second_look_has_seen_is_acted_on() {
+fn add_12_handles_change_found_by_second_inspection() {
     let release = signed_release(vec![platform(), addon("x", &[], &[])]);
     let mut world = World::enrolled();
-    world.switch(1, &release, "platform x");
+    world.set_addons(1, &release, "platform x");
     world.states();
-    world.switch(2, &release, "-x -platform");
-    world.work();
-    // The Platform is not cleared when the cluster is looked at, and is when it is looked at again, since x seems gone.
-    world.node.holds = Some("LookAtAddons");
+    world.set_addons(2, &release, "-x -platform");
+    world.addon_tasks();
+    // The Platform becomes cleared between the first inspection and the second, which confirms that
+    // x is gone.
+    world.node.block_on = Some("LookAtAddons");
     world.states();
-    world.release_well_and_hold(Some("LookAtAddons"));
+    world.unblock_ok_and_block(Some("LookAtAddons"));
     let object = world.node.addons.find("Platform/clu-1").unwrap();
     object.status = Status::Platform {
         is_empty: true,
         is_cleared: true,
         refuses: None,
     };
-    world.release_well();
-    assert_eq!(world.work(), ["secrets", "look", "look"]);
+    world.unblock_ok();
+    assert_eq!(world.addon_tasks(), ["secrets", "look", "look"]);
     world.states();
     let deleted = "delete platform HelmChart kube-system/platform Platform clu-1";
-    assert_eq!(world.work(), ["secrets", "look", deleted]);
+    assert_eq!(world.addon_tasks(), ["secrets", "look", deleted]);
 }
 
-// rule SYNC-6: what a round has found out is lost with the Lease, so that it ends with nothing and another one begins.
+// rule SYNC-6: losing the Lease discards a round's observations, so the round ends without a result
+// and a new one begins.
 #[test]
-fn sync_6_a_round_in_which_another_has_led_is_made_again() {
-    let mut world = crate::lead::looking();
+fn sync_6_repeats_round_after_losing_leadership() {
+    let mut world = crate::leadership::with_real_polling();
     let release = signed_release(vec![addon("a", &[], &[]), addon("b", &[], &[])]);
-    world.node.holds = Some("ApplyAddon");
-    world.switch(1, &release, "a b");
+    world.node.block_on = Some("ApplyAddon");
+    world.set_addons(1, &release, "a b");
     world.node.another_leads();
     world.states();
     world.states();
-    world.node.no_other_is_left();
+    world.node.remove_other_servers();
     world.states();
     world.states();
-    world.node.holds = None;
-    world.work();
-    world.release_well();
-    let again = ["apply a a", "secrets", "look", "apply a a", "apply b b"];
-    assert_eq!(world.work(), again);
+    world.node.block_on = None;
+    world.addon_tasks();
+    world.unblock_ok();
+    let repeated = ["apply a a", "secrets", "look", "apply a a", "apply b b"];
+    assert_eq!(world.addon_tasks(), repeated);
     assert_eq!(world.states(), ["a applied", "b applied"]);
 }
 
-// rule SYNC-6: who does not lead touches nothing and says nothing; who comes to lead does it at once.
+// rule SYNC-6: a follower neither changes nor reports add-ons, and a new leader reconciles them
+// immediately.
 #[test]
-fn sync_6_add_ons_are_the_leaders() {
-    let mut world = crate::lead::looking();
+fn sync_6_only_leader_manages_add_ons() {
+    let mut world = crate::leadership::with_real_polling();
     world.node.another_leads();
     let release = signed_release(vec![addon("a", &[], &[])]);
-    world.switch(1, &release, "a");
+    world.set_addons(1, &release, "a");
     assert!(world.disk.in_force);
     assert_eq!(world.states(), [""; 0]);
-    assert_eq!(world.work(), [""; 0]);
-    world.node.no_other_is_left();
+    assert_eq!(world.addon_tasks(), [""; 0]);
+    world.node.remove_other_servers();
     world.states();
     world.states();
-    assert_eq!(world.work(), ["secrets", "look", "apply a a"]);
+    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply a a"]);
     assert_eq!(world.states(), ["a applied"]);
     world.node.another_leads();
     world.states();
     assert_eq!(world.states(), [""; 0]);
-    world.ten_minutes();
-    assert_eq!(world.work(), [""; 0]);
+    world.run_ten_minutes();
+    assert_eq!(world.addon_tasks(), [""; 0]);
 }
 
-// After a restart of k3s or a restore what is in the cluster may be from another time: it is looked at as soon as the API is
-// back (rule SYNC-3).
+// After a k3s restart or a restore, the cluster's state may be outdated, so it is inspected as soon
+// as the API is back (rule SYNC-3).
 #[test]
-fn sync_3_the_add_ons_are_looked_at_as_soon_as_the_api_is_back() {
+fn sync_3_inspects_add_ons_when_api_recovers() {
     let mut world = World::enrolled();
     let release = signed_release(vec![addon("a", &[], &[])]);
-    world.switch(1, &release, "a");
+    world.set_addons(1, &release, "a");
     world.states();
-    world.node.shows = api_down();
+    world.node.observation = api_down();
     world.states();
-    world.work();
+    world.addon_tasks();
     world.node.addons.clear();
-    world.node.shows = healthy();
+    world.node.observation = healthy();
     world.states();
-    assert_eq!(world.work(), ["secrets", "look", "apply a a"]);
+    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply a a"]);
 }
 
-// rules ADD-5, OPS-2: a crash at any write or task ends with the same cluster and the same states.
+// rules ADD-5, OPS-2: a crash during any write or task leads to the same cluster and the same
+// states.
 #[test]
-fn add_5_a_crash_anywhere_leaves_nothing_unknown() {
+fn add_5_crash_at_any_point_leaves_no_orphans() {
     let release = signed_release(vec![addon("a", &["b"], &[]), addon("b", &[], &[])]);
     for crash_at in 1..40 {
-        for is_kept in [false, true] {
+        for is_persisted in [false, true] {
             let mut world = World::enrolled();
             let crash = |world: &mut World| {
-                if world.is_dead() {
+                if world.has_crashed() {
                     world.crash();
                 }
             };
-            world.dies_in_store = Some((crash_at, is_kept));
-            let give = |world: &mut World, generation: u64, words: &str| {
-                let mut wanted = desired(generation);
-                wanted.addons = specs(words);
-                let raw = wanted.to_raw();
+            world.crash_in_store = Some((crash_at, is_persisted));
+            let deliver = |world: &mut World, generation: u64, list: &str| {
+                let mut target = desired(generation);
+                target.addons = specs(list);
+                let raw = target.to_raw();
                 for _ in 0..8 {
                     let Some(sent) = world.next_call() else {
                         crash(world);
                         continue;
                     };
                     match sent.endpoint() {
-                        protocol::endpoint::Endpoint::Sync => world.answer_sync(Some(&raw), None),
-                        _ => world.answer(ResponseBody::Manifest(Arc::clone(&release))),
+                        protocol::endpoint::Endpoint::Sync => {
+                            world.respond_to_sync(Some(&raw), None)
+                        }
+                        _ => world.respond(ResponseBody::Manifest(Arc::clone(&release))),
                     }
                     crash(world);
                 }
             };
-            give(&mut world, 1, "a b");
-            give(&mut world, 2, "-a -b");
-            assert_eq!(world.node.addons.seen.objects, [], "{crash_at} {is_kept}");
+            deliver(&mut world, 1, "a b");
+            deliver(&mut world, 2, "-a -b");
+            assert_eq!(
+                world.node.addons.observed.objects,
+                [],
+                "{crash_at} {is_persisted}"
+            );
             assert_eq!(
                 world.states(),
                 ["a removed", "b removed"],
-                "{crash_at} {is_kept}"
+                "{crash_at} {is_persisted}"
             );
         }
     }
 }
 
-// What a HelmChart says so that a failure neither uninstalls what runs nor goes on for ever.
+// A HelmChart's settings ensure that a failure neither uninstalls a running release nor retries
+// forever.
 #[test]
-fn a_chart_that_fails_is_never_installed_anew_once_it_has_run() {
+fn failing_chart_is_never_reinstalled_once_deployed() {
     let policy = |world: &World| {
         let applied = world.applied();
         let Content::Spec(spec) = &applied.last().unwrap().content else {
@@ -684,40 +750,40 @@ fn a_chart_that_fails_is_never_installed_anew_once_it_has_run() {
     };
     let release = signed_release(vec![addon("a", &[], &[])]);
     let mut world = World::enrolled();
-    world.node.addons.seen.offers_retry = false;
-    world.node.addons.charts_wait = true;
-    world.switch(1, &release, "a");
+    world.node.addons.observed.offers_retry = false;
+    world.node.addons.charts_are_slow = true;
+    world.set_addons(1, &release, "a");
     assert_eq!(policy(&world), "reinstall");
     world.node.addons.find("HelmChart/a").unwrap().status = Status::Chart {
         is_deployed: true,
         failed: None,
         namespace: "a".to_owned(),
     };
-    world.ten_minutes();
+    world.run_ten_minutes();
     assert_eq!(policy(&world), "abort");
-    // And so it stays, whatever the chart's state is now.
+    // The policy persists regardless of the chart's current state.
     world.node.addons.find("HelmChart/a").unwrap().fingerprint = Fingerprint(7);
-    world.ten_minutes();
+    world.run_ten_minutes();
     assert_eq!(policy(&world), "abort");
 
     let mut world = World::enrolled();
-    world.switch(1, &release, "a");
+    world.set_addons(1, &release, "a");
     assert_eq!(policy(&world), "retry");
     world.node.addons.find("HelmChart/a").unwrap().status = Status::Chart {
         is_deployed: false,
         failed: Some("job failed".to_owned()),
         namespace: "a".to_owned(),
     };
-    world.ten_minutes();
+    world.run_ten_minutes();
     assert_eq!(
         world.states(),
         ["a failed: release a is failed, needs retry: job failed"]
     );
 }
 
-// rule ADD-6: what a template must not do to a chart that runs.
+// rule ADD-6: template changes that would harm a running chart are rejected.
 #[test]
-fn add_6_a_template_neither_drops_nor_moves_what_is_there() {
+fn add_6_template_cannot_drop_or_move_existing_objects() {
     let rows = [
         (
             chart("other"),
@@ -732,34 +798,34 @@ fn add_6_a_template_neither_drops_nor_moves_what_is_there() {
             "HelmChart kube-system/b belongs to add-on b",
         ),
     ];
-    for (template, refused) in rows {
+    for (template, expected) in rows {
         let mut world = World::enrolled();
-        let good = vec![addon("a", &[], &[]), addon("b", &[], &[])];
-        world.switch(1, &signed_release(good.clone()), "a b");
-        world.work();
-        let mut bad = good;
-        bad[0].template = template;
-        let mut second = release(bad);
+        let valid = vec![addon("a", &[], &[]), addon("b", &[], &[])];
+        world.set_addons(1, &signed_release(valid.clone()), "a b");
+        world.addon_tasks();
+        let mut invalid = valid;
+        invalid[0].template = template;
+        let mut second = release(invalid);
         second.version = "2026.12.1".parse().unwrap();
-        world.give(2, &signed(&second), |desired| {
+        world.deliver(2, &signed(&second), |desired| {
             desired.release = "2026.12.1".parse().unwrap();
             desired.addons = specs("a b");
         });
-        assert_eq!(world.work(), ["secrets", "look"]);
+        assert_eq!(world.addon_tasks(), ["secrets", "look"]);
         assert_eq!(
             world.states(),
-            [format!("a failed: {refused}"), "b applied".to_owned()]
+            [format!("a failed: {expected}"), "b applied".to_owned()]
         );
     }
 }
 
-// rule WIRE-5: a template engine that this agent does not know fails the add-ons alone.
+// rule WIRE-5: an unknown template engine fails only the add-ons.
 #[test]
-fn wire_5_an_unknown_template_engine_fails_the_add_ons_alone() {
+fn wire_5_unknown_template_engine_fails_only_add_ons() {
     let mut world = World::enrolled();
     let mut unknown = release(vec![addon("a", &[], &[])]);
     unknown.template_engine = TemplateEngine::Unknown("gotmpl".into());
-    world.switch(1, &signed(&unknown), "a b");
+    world.set_addons(1, &signed(&unknown), "a b");
     assert!(world.disk.in_force);
     let states = world.states();
     assert_eq!(
@@ -775,16 +841,17 @@ fn wire_5_an_unknown_template_engine_fails_the_add_ons_alone() {
     );
 }
 
-// rule ADD-4: what goes to the host is sealed, in the Secret alone; what goes to the portal and to the disk has none of it.
+// rule ADD-4: a secret option reaches the host sealed and only in the Secret. It appears neither in
+// reports nor on disk.
 #[test]
-fn add_4_a_secret_option_goes_to_the_host_sealed() {
+fn add_4_secret_option_reaches_host_sealed() {
     let secret = "---\napiVersion: v1\nkind: Secret\nmetadata: {name: '{{ secret_name }}', namespace: kube-system}\n\
                   stringData:\n  values.yaml: |\n    key: {{ secret_options.key }}\n";
     let mut template = addon("a", &[], &[]);
     template.template.push_str(secret);
     let release = signed_release(vec![template]);
     let mut world = World::enrolled();
-    world.give(1, &release, |desired| {
+    world.deliver(1, &release, |desired| {
         desired.addons = specs("a");
         let options = &mut desired.addons[0].secret_options;
         options.insert("key".to_owned(), sealed("the box of the key"));
@@ -803,37 +870,41 @@ fn add_4_a_secret_option_goes_to_the_host_sealed() {
     assert_eq!(world.states(), ["a applied"]);
 }
 
-// rule SYNC-4: an agent that does not believe the manifest of the document it has (its own keys are others now) changes
-// nothing, not even what is off.
+// rule SYNC-4: if the stored manifest no longer verifies because the agent's release keys changed,
+// the agent changes nothing, not even disabled add-ons.
 #[test]
-fn sync_4_a_manifest_that_is_believed_no_more_changes_nothing() {
+fn sync_4_manifest_that_no_longer_verifies_changes_nothing() {
     let mut world = World::enrolled();
     let release = signed_release(vec![addon("a", &[], &[]), addon("b", &[], &[])]);
-    world.switch(1, &release, "a b");
+    world.set_addons(1, &release, "a b");
     let disk: Durable = (*world.disk).clone();
-    let seen = world.node.addons.seen.clone();
+    let observed = world.node.addons.observed.clone();
     let mut other_keys = facts();
     let key = SigningKey::from_seed([77; 32]).public();
     let key = protocol::sign::VerifyingKey::parse(&key).unwrap();
     other_keys.release_keys = Arc::new(ReleaseKeys::new([key]).unwrap());
     let document = disk.document.as_ref().unwrap().raw.clone();
     let mut world = World::with_facts(disk, other_keys, 5);
-    world.node.addons.seen = seen;
+    world.node.addons.observed = observed;
     world.node.addons.find("HelmChart/a").unwrap().fingerprint = Fingerprint(7);
     world.states();
-    let told = world.sync().report().document.clone();
-    assert_eq!(told.result, DocumentResult::ManifestRejected);
-    let why = "no signature matches a release key built into this agent";
-    assert_eq!(told.message.as_deref(), Some(why));
-    world.answer_sync(None, None);
-    world.ten_minutes();
-    assert_eq!(world.work(), [""; 0], "not even its Secrets are written");
-
-    // The portal has its manifest signed by one of them meanwhile.
-    world.sync();
-    world.answer_sync(Some(&document), None);
+    let reported = world.sync().report().document.clone();
+    assert_eq!(reported.result, DocumentResult::ManifestRejected);
+    let reason = "no signature matches a release key built into this agent";
+    assert_eq!(reported.message.as_deref(), Some(reason));
+    world.respond_to_sync(None, None);
+    world.run_ten_minutes();
     assert_eq!(
-        world.out_endpoint(),
+        world.addon_tasks(),
+        [""; 0],
+        "not even its Secrets are written"
+    );
+
+    // The portal now serves a manifest that is signed with one of the new keys.
+    world.sync();
+    world.respond_to_sync(Some(&document), None);
+    assert_eq!(
+        world.in_flight_endpoint(),
         Some(protocol::endpoint::Endpoint::Manifest)
     );
     let manifest = Manifest::clone(
@@ -842,18 +913,19 @@ fn sync_4_a_manifest_that_is_believed_no_more_changes_nothing() {
             .unwrap(),
     );
     let signed = signed_by(&SigningKey::from_seed([77; 32]), &manifest);
-    world.answer(ResponseBody::Manifest(signed));
+    world.respond(ResponseBody::Manifest(signed));
     world.states();
-    assert!(world.work().contains(&"apply a a".to_owned()));
+    assert!(world.addon_tasks().contains(&"apply a a".to_owned()));
     assert_eq!(world.states(), ["a applied", "b applied"]);
 }
 
-// rule ADD-7: a report has one state for each add-on of the document, in its order; a document without add-ons costs no look.
+// rule ADD-7: a report has one state for each add-on, in document order. A document without add-ons
+// needs only the initial inspection.
 #[test]
-fn add_7_a_report_has_one_state_for_each_add_on() {
+fn add_7_report_has_one_state_per_add_on() {
     let mut world = World::enrolled();
-    world.take(&document(1));
-    assert_eq!(world.work(), ["secrets", "look"]);
+    world.apply_document(&document(1));
+    assert_eq!(world.addon_tasks(), ["secrets", "look"]);
     assert_eq!(world.states(), [""; 0]);
     let release = signed_release(vec![
         addon("a", &[], &[]),
@@ -861,7 +933,7 @@ fn add_7_a_report_has_one_state_for_each_add_on() {
         addon("c", &[], &[]),
     ]);
     let mut world = World::enrolled();
-    world.switch(1, &release, "b -c a x a");
+    world.set_addons(1, &release, "b -c a x a");
     let states = world.states();
     assert_eq!(
         states,

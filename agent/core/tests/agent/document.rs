@@ -1,4 +1,5 @@
-//! The document lane: taken whole or not at all, then put into force (SYNC-2 to SYNC-7, SEAL-2, SEAL-3, UPD-4, UPD-6).
+//! Desired-state documents are accepted atomically and then applied (SYNC-2 to SYNC-7, SEAL-2,
+//! SEAL-3, UPD-4, UPD-6).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::world::{
-    Sent, World, api_down, desired, document, enrolled, facts, failure, manifest, offer, refusal,
-    secrets, signed, signed_by,
+    SentRequest, World, api_down, desired, document, enrolled, error_response, facts, failure,
+    manifest, offer, secrets, signed, signed_by,
 };
 
 fn raw(json: String) -> RawJson {
@@ -35,12 +36,12 @@ fn changed(generation: u64, change: impl FnOnce(&mut DesiredState)) -> RawJson {
 }
 
 impl World {
-    /// Offers a document, and the manifest if it is asked for.
+    /// Offers a document, and serves the manifest if the agent requests it.
     fn offer_document(&mut self, raw: &RawJson, manifest: &Arc<SignedManifest>) {
         self.sync();
-        self.answer_sync(Some(raw), None);
-        if let Some(Endpoint::Manifest) = self.out_endpoint() {
-            self.answer(ResponseBody::Manifest(Arc::clone(manifest)));
+        self.respond_to_sync(Some(raw), None);
+        if let Some(Endpoint::Manifest) = self.in_flight_endpoint() {
+            self.respond(ResponseBody::Manifest(Arc::clone(manifest)));
         }
     }
 
@@ -63,13 +64,13 @@ fn report(
     }
 }
 
-// rules SYNC-2, SYNC-4: manifest, secrets, disk, host, cluster; in this order, each once.
+// rules SYNC-2, SYNC-4: the order is manifest, secrets, disk, host and cluster, each exactly once.
 #[test]
-fn sync_4_a_document_is_taken_whole_and_then_put_into_force() {
+fn sync_4_document_is_accepted_atomically_then_applied() {
     let mut world = World::enrolled();
     let first = document(1);
     world.sync();
-    world.answer_sync(Some(&first), None);
+    world.respond_to_sync(Some(&first), None);
     assert_eq!(world.call().endpoint(), Endpoint::Manifest);
     assert!(
         world.disk.document.is_none(),
@@ -77,21 +78,21 @@ fn sync_4_a_document_is_taken_whole_and_then_put_into_force() {
     );
     assert_eq!(world.tasks(), [""; 0]);
 
-    world.node.holds = Some("WriteDropIns");
-    world.answer_well();
-    assert_eq!(world.node.opened, 3);
-    let taken = world.disk.document.clone().unwrap();
+    world.node.block_on = Some("WriteDropIns");
+    world.respond_ok();
+    assert_eq!(world.node.decrypted_count, 3);
+    let accepted = world.disk.document.clone().unwrap();
     assert_eq!(
-        (taken.generation, taken.raw.get()),
+        (accepted.generation, accepted.raw.get()),
         (Generation(1), first.get())
     );
-    assert!(!world.disk.in_force, "not before the host has it");
+    assert!(!world.disk.in_force, "not before the host is configured");
     assert_eq!(
         world.document_report(),
         report(0, 1, DocumentResult::Pending, None)
     );
-    world.answer_sync(Some(&first), None);
-    world.release_well();
+    world.respond_to_sync(Some(&first), None);
+    world.unblock_ok();
     assert_eq!(
         world.tasks(),
         ["WriteDropIns", "WriteSecrets", "LookAtAddons"]
@@ -100,34 +101,35 @@ fn sync_4_a_document_is_taken_whole_and_then_put_into_force() {
         world.document_report(),
         report(1, 1, DocumentResult::Applied, None)
     );
-    world.answer_sync(Some(&first), None);
+    world.respond_to_sync(Some(&first), None);
     assert_eq!(
         world.call().endpoint(),
         Endpoint::Sync,
-        "the same again costs nothing"
+        "an unchanged document causes no work"
     );
-    assert_eq!(world.node.opened, 3);
+    assert_eq!(world.node.decrypted_count, 3);
 }
 
-// A document that came as other bytes of the same text is the same, and so is one that is written in another way.
+// A document is unchanged if it has the same text in another buffer, or the same content in other
+// formatting.
 #[test]
-fn an_unchanged_document_is_known_however_it_is_written() {
+fn unchanged_document_is_recognized_regardless_of_formatting() {
     let mut world = World::enrolled();
-    world.take(&document(1));
+    world.apply_document(&document(1));
     world.tasks();
     let stores = world.stores;
-    let members: BTreeMap<String, Value> = serde_json::from_str(document(1).get()).unwrap();
-    let members = members.iter().rev();
-    let members: Vec<String> = members
+    let fields: BTreeMap<String, Value> = serde_json::from_str(document(1).get()).unwrap();
+    let fields = fields.iter().rev();
+    let fields: Vec<String> = fields
         .map(|(name, value)| format!("\"{name}\" : {value:#}"))
         .collect();
-    let otherwise =
-        format!("{{ {} }}", members.join(",\n")).replace("\"release", "\"\\u0072elease");
-    for again in [document(1), raw(otherwise)] {
+    let reformatted =
+        format!("{{ {} }}", fields.join(",\n")).replace("\"release", "\"\\u0072elease");
+    for same in [document(1), raw(reformatted)] {
         world.sync();
-        world.answer_sync(Some(&again), None);
+        world.respond_to_sync(Some(&same), None);
         assert_eq!(world.call().endpoint(), Endpoint::Sync);
-        assert_eq!((world.tasks(), world.stores), (vec![], stores), "{again:?}");
+        assert_eq!((world.tasks(), world.stores), (vec![], stores), "{same:?}");
     }
 }
 
@@ -135,13 +137,14 @@ fn forged(manifest: &Manifest) -> Arc<SignedManifest> {
     signed_by(&SigningKey::from_seed([66; 32]), manifest)
 }
 
-// rules SYNC-4, FAIL-4, UPD-6: refused, reported, nothing changes; and once it is right, it is taken.
+// rules SYNC-4, FAIL-4, UPD-6: an invalid manifest is rejected and reported, and changes nothing. A
+// valid one is then accepted.
 // case T13
 #[test]
-fn upd_6_a_manifest_that_does_not_count_changes_nothing() {
-    let right = manifest("2026.11.1", 5, "1.4.0");
+fn upd_6_invalid_manifest_changes_nothing() {
+    let valid = manifest("2026.11.1", 5, "1.4.0");
     let rows = [
-        ("fail_4: another key", forged(&right), "no signature"),
+        ("fail_4: another key", forged(&valid), "no signature"),
         (
             "upd_6: another release",
             signed(&manifest("2026.10.1", 5, "1.4.0")),
@@ -158,28 +161,28 @@ fn upd_6_a_manifest_that_does_not_count_changes_nothing() {
             "agent 1.5.0",
         ),
     ];
-    for (case, wrong, says) in rows {
+    for (case, invalid, expected) in rows {
         let mut durable = enrolled();
         durable.floor = 5;
         let mut world = World::with(durable, 1);
-        world.offer_document(&document(1), &wrong);
-        let told = world.document_report();
-        assert_eq!(told.result, DocumentResult::ManifestRejected, "{case}");
+        world.offer_document(&document(1), &invalid);
+        let reported = world.document_report();
+        assert_eq!(reported.result, DocumentResult::ManifestRejected, "{case}");
         assert!(
-            told.message.as_deref().unwrap().contains(says),
-            "{case}: {told:?}"
+            reported.message.as_deref().unwrap().contains(expected),
+            "{case}: {reported:?}"
         );
         assert_eq!(
-            (told.applied_generation.0, told.seen_generation.0),
+            (reported.applied_generation.0, reported.seen_generation.0),
             (0, 1),
             "{case}"
         );
         assert_eq!(world.tasks(), [""; 0], "{case}");
-        assert_eq!(world.node.opened, 0, "{case}");
+        assert_eq!(world.node.decrypted_count, 0, "{case}");
         assert!(world.disk.document.is_none(), "{case}");
 
-        world.answer_sync(Some(&document(1)), None);
-        world.answer(ResponseBody::Manifest(signed(&right)));
+        world.respond_to_sync(Some(&document(1)), None);
+        world.respond(ResponseBody::Manifest(signed(&valid)));
         assert_eq!(
             world.document_report().result,
             DocumentResult::Applied,
@@ -188,9 +191,9 @@ fn upd_6_a_manifest_that_does_not_count_changes_nothing() {
     }
 }
 
-// rule UPD-6: the floor that was seen is on disk, and only grows.
+// rule UPD-6: the highest floor is stored and never decreases.
 #[test]
-fn upd_6_the_floor_is_remembered() {
+fn upd_6_floor_is_persisted() {
     let mut world = World::enrolled();
     world.offer_document(&document(1), &signed(&manifest("2026.11.1", 7, "1.4.0")));
     world.settle();
@@ -204,14 +207,14 @@ fn upd_6_the_floor_is_remembered() {
     );
 }
 
-// rule UPD-4: without release keys every manifest is refused, and none is asked for.
+// rule UPD-4: without release keys, every manifest is rejected without being requested.
 #[test]
-fn upd_4_without_release_keys_every_manifest_is_refused() {
+fn upd_4_rejects_every_manifest_without_release_keys() {
     let mut facts = facts();
     facts.release_keys = Arc::new(ReleaseKeys::none());
     let mut world = World::with_facts(enrolled(), facts, 1);
     world.sync();
-    world.answer_sync(Some(&document(1)), None);
+    world.respond_to_sync(Some(&document(1)), None);
     let next = world.call();
     assert_eq!(next.endpoint(), Endpoint::Sync);
     assert_eq!(
@@ -220,28 +223,33 @@ fn upd_4_without_release_keys_every_manifest_is_refused() {
     );
 }
 
-// rules SEAL-2, FAIL-5: a secret in clear refuses the whole document; the operation beside it runs.
+// rules SEAL-2, FAIL-5: an unsealed secret rejects the whole document, but an operation in the same
+// response still runs.
 #[test]
-fn seal_2_a_secret_in_clear_refuses_the_whole_document() {
-    for clear in [
+fn seal_2_unsealed_secret_rejects_document() {
+    for plaintext in [
         "\"AKIA\"",
         r#"{"sealed": "AA==", "x": 1}"#,
         "null",
         r#"["AA=="]"#,
     ] {
         let sealed = serde_json::to_string(&desired(1).secrets.s3.access_key).unwrap();
-        let json = document(1).get().replace(&sealed, clear);
+        let json = document(1).get().replace(&sealed, plaintext);
         let mut world = World::enrolled();
         let save = Params::SnapshotSave(SnapshotSaveParams {
             name: "nightly".parse().unwrap(),
         });
         world.sync();
-        world.answer_sync(Some(&raw(json)), Some(offer("op_1", &save)));
-        let sent = world.sync();
-        let told = &sent.report().document;
-        assert_eq!(told.result, DocumentResult::UnsealedSecret, "{clear}");
-        assert_eq!(told.seen_generation, Generation(1));
-        let message = told.message.as_deref().unwrap();
+        world.respond_to_sync(Some(&raw(json)), Some(offer("op_1", &save)));
+        let request = world.sync();
+        let reported = &request.report().document;
+        assert_eq!(
+            reported.result,
+            DocumentResult::UnsealedSecret,
+            "{plaintext}"
+        );
+        assert_eq!(reported.seen_generation, Generation(1));
+        let message = reported.message.as_deref().unwrap();
         assert!(
             message.contains("secrets.s3.access_key") && !message.contains("AKIA"),
             "{message}"
@@ -255,15 +263,15 @@ fn seal_2_a_secret_in_clear_refuses_the_whole_document() {
     }
 }
 
-// rule SEAL-3: a secret that does not open refuses the whole document, before anything is done.
+// rule SEAL-3: a secret that cannot be decrypted rejects the whole document before any task runs.
 #[test]
-fn seal_3_a_secret_that_does_not_open_refuses_the_whole_document() {
+fn seal_3_undecryptable_secret_rejects_document() {
     let mut world = World::enrolled();
-    world.node.unopenable = Some("secrets.hcloud_token");
+    world.node.undecryptable = Some("secrets.hcloud_token");
     world.offer_document(&document(1), &signed(&manifest("2026.11.1", 1, "1.4.0")));
-    let told = world.document_report();
+    let reported = world.document_report();
     assert_eq!(
-        told,
+        reported,
         report(
             0,
             1,
@@ -274,23 +282,23 @@ fn seal_3_a_secret_that_does_not_open_refuses_the_whole_document() {
     assert_eq!(world.tasks(), [""; 0]);
     assert!(world.disk.document.is_none());
 
-    world.node.unopenable = None;
-    world.answer_sync(Some(&document(1)), None);
-    world.answer_well();
+    world.node.undecryptable = None;
+    world.respond_to_sync(Some(&document(1)), None);
+    world.respond_ok();
     assert_eq!(world.document_report().result, DocumentResult::Applied);
 }
 
 // rule SYNC-7
 #[test]
-fn sync_7_an_older_document_is_refused() {
+fn sync_7_rejects_older_document() {
     let mut world = World::enrolled();
-    world.take(&document(5));
+    world.apply_document(&document(5));
     world.tasks();
     world.sync();
-    world.answer_sync(Some(&document(4)), None);
-    let told = world.document_report();
+    world.respond_to_sync(Some(&document(4)), None);
+    let reported = world.document_report();
     assert_eq!(
-        told,
+        reported,
         report(
             5,
             4,
@@ -299,64 +307,65 @@ fn sync_7_an_older_document_is_refused() {
         )
     );
     assert_eq!(world.tasks(), [""; 0]);
-    world.answer_sync(Some(&document(5)), None);
+    world.respond_to_sync(Some(&document(5)), None);
     assert_eq!(
         world.document_report(),
         report(5, 5, DocumentResult::Applied, None)
     );
 }
 
-// rule SYNC-7: what was taken counts, be it in force or not: a portal that goes back shows that it has lost something.
+// rule SYNC-7: the comparison is with the accepted generation, even if it is not applied yet. A
+// lower one shows that the portal has lost data.
 #[test]
-fn sync_7_a_document_older_than_the_one_being_applied_is_refused() {
+fn sync_7_rejects_document_older_than_pending_one() {
     let mut world = World::enrolled();
-    world.take(&document(3));
-    world.node.shows = api_down();
+    world.apply_document(&document(3));
+    world.node.observation = api_down();
     world.sync();
-    world.answer_sync(Some(&document(5)), None);
+    world.respond_to_sync(Some(&document(5)), None);
     world.settle();
     assert!(!world.disk.in_force, "5 waits for the API");
     world.sync();
-    world.answer_sync(Some(&document(4)), None);
-    let told = world.document_report();
+    world.respond_to_sync(Some(&document(4)), None);
+    let reported = world.document_report();
     assert_eq!(
-        (told.applied_generation, told.result),
+        (reported.applied_generation, reported.result),
         (Generation(3), DocumentResult::StaleDocument)
     );
 }
 
 #[test]
-fn a_document_of_the_wrong_shape_is_refused_and_keeps_its_generation() {
+fn malformed_document_is_rejected_with_its_generation() {
     let mut world = World::enrolled();
     world.sync();
-    world.answer_sync(
+    world.respond_to_sync(
         Some(&raw(document(3).get().replace(
             "\"snapshot_retention\":14",
             "\"snapshot_retention\":[]",
         ))),
         None,
     );
-    let told = world.document_report();
+    let reported = world.document_report();
     assert_eq!(
-        (told.result, told.seen_generation),
+        (reported.result, reported.seen_generation),
         (DocumentResult::Failed, Generation(3))
     );
-    assert!(told.message.unwrap().contains("snapshot_retention"));
+    assert!(reported.message.unwrap().contains("snapshot_retention"));
 }
 
-// rules SYNC-6, FAIL-2: only the leader touches the cluster, and nobody while the API is down.
+// rules SYNC-6, FAIL-2: only the leader changes the cluster, and only while the API is up.
 #[test]
-fn sync_6_only_the_leader_touches_the_cluster() {
-    let mut world = crate::lead::real();
+fn sync_6_only_leader_changes_cluster() {
+    let mut world = crate::leadership::with_real_timing();
     world.node.another_leads();
-    world.take(&document(1));
+    world.apply_document(&document(1));
     assert_eq!(world.tasks(), ["WriteDropIns"]);
     assert_eq!(world.document_report().result, DocumentResult::Applied);
-    world.answer_sync(Some(&document(1)), None);
-    world.node.no_other_is_left();
+    world.respond_to_sync(Some(&document(1)), None);
+    world.node.remove_other_servers();
     for _ in 0..2 {
         world.sync();
-        world.answer_sync(Some(&document(1)), None);
+        world.respond_to_sync(Some(&document(1)), None);
     }
     assert_eq!(
         world.tasks(),
@@ -365,28 +374,29 @@ fn sync_6_only_the_leader_touches_the_cluster() {
     );
 
     let mut world = World::enrolled();
-    world.node.shows = api_down();
+    world.node.observation = api_down();
     world.offer_document(&document(1), &signed(&manifest("2026.11.1", 1, "1.4.0")));
-    let told = world.document_report();
+    let reported = world.document_report();
     assert_eq!(
-        (told.result, told.applied_generation.0),
+        (reported.result, reported.applied_generation.0),
         (DocumentResult::Pending, 0)
     );
-    assert!(told.message.unwrap().contains("API is down"));
+    assert!(reported.message.unwrap().contains("API is down"));
     assert_eq!(world.tasks(), ["WriteDropIns"]);
-    world.answer_sync(Some(&document(1)), None);
-    world.node.shows = crate::world::healthy();
+    world.respond_to_sync(Some(&document(1)), None);
+    world.node.observation = crate::world::healthy();
     world.sync();
     assert_eq!(world.tasks(), ["WriteSecrets", "LookAtAddons"]);
-    world.answer_sync(Some(&document(1)), None);
+    world.respond_to_sync(Some(&document(1)), None);
     assert_eq!(world.document_report().result, DocumentResult::Applied);
 }
 
-// rule SYNC-3: every 10 minutes, though nothing has changed; also while the portal is away (FAIL-1).
+// rule SYNC-3: the configuration is reapplied even without changes, and while the portal is
+// unreachable (FAIL-1).
 #[test]
-fn sync_3_the_clusters_configuration_is_applied_again_every_10_minutes() {
+fn sync_3_reapplies_cluster_configuration_every_10_minutes() {
     let mut world = World::enrolled();
-    world.take(&document(1));
+    world.apply_document(&document(1));
     world.tasks();
     let applied = world.now.monotonic;
     let mut last = applied;
@@ -404,9 +414,9 @@ fn sync_3_the_clusters_configuration_is_applied_again_every_10_minutes() {
                 }
             }
         }
-        let again = world.node.performed.last().unwrap();
+        let same = world.node.performed.last().unwrap();
         assert!(
-            matches!(&**again, Task::WriteSecrets(Secrets::Document(those)) if **those == secrets("document"))
+            matches!(&**same, Task::WriteSecrets(Secrets::Document(written)) if **written == secrets("document"))
         );
         assert_eq!(world.tasks(), ["WriteSecrets"]);
         let gap = world.now.monotonic.since(last).as_secs();
@@ -415,9 +425,10 @@ fn sync_3_the_clusters_configuration_is_applied_again_every_10_minutes() {
     }
 }
 
-// A task that fails is tried again, the document reported as failed meanwhile, and what was done is not done again.
+// A failed task is retried without repeating completed ones. The document is reported as failed in
+// the meantime.
 #[test]
-fn a_failed_task_fails_the_document_until_it_succeeds() {
+fn failed_task_fails_document_until_it_succeeds() {
     let mut world = World::enrolled();
     world
         .node
@@ -432,7 +443,7 @@ fn a_failed_task_fails_the_document_until_it_succeeds() {
     assert_eq!(
         world.document_report().result,
         DocumentResult::Applied,
-        "after the second try"
+        "after the second attempt"
     );
     assert_eq!(
         world.tasks(),
@@ -445,17 +456,17 @@ fn a_failed_task_fails_the_document_until_it_succeeds() {
     );
 }
 
-// rules FILE-16, WIRE-5: an unknown mode fails its own part alone.
+// rules FILE-16, WIRE-5: an unknown mode fails only its own part of the document.
 #[test]
-fn wire_5_an_unknown_ingress_mode_fails_its_part_alone() {
+fn wire_5_unknown_ingress_mode_fails_only_its_part() {
     let mut world = World::enrolled();
-    let strange = changed(1, |desired| {
+    let unknown_mode = changed(1, |desired| {
         desired.host.ingress_mode = IngressMode::Unknown("mesh".into());
     });
-    world.offer_document(&strange, &signed(&manifest("2026.11.1", 1, "1.4.0")));
+    world.offer_document(&unknown_mode, &signed(&manifest("2026.11.1", 1, "1.4.0")));
     world.settle();
     let Task::WriteDropIns(drop_ins) = &*world.node.performed[0] else {
-        panic!("the drop-ins first")
+        panic!("expected the drop-ins first")
     };
     assert_eq!(
         (drop_ins.snapshot_retention, &drop_ins.ingress_mode),
@@ -465,223 +476,235 @@ fn wire_5_an_unknown_ingress_mode_fails_its_part_alone() {
         world.tasks(),
         ["WriteDropIns", "WriteSecrets", "LookAtAddons"]
     );
-    let told = world.document_report();
+    let reported = world.document_report();
     assert_eq!(
-        (told.applied_generation.0, told.result),
+        (reported.applied_generation.0, reported.result),
         (1, DocumentResult::Failed)
     );
-    assert!(told.message.as_deref().unwrap().contains("mesh"));
+    assert!(reported.message.as_deref().unwrap().contains("mesh"));
 
-    // It stands so after a start as well, and after another document that was refused.
+    // The failure is still reported after a restart, and after another document was rejected.
     world.crash();
-    assert_eq!(world.document_report(), told);
-    let broken = RawJson::of(&serde_json::json!({"generation": 2}));
-    world.answer_sync(Some(&broken), None);
-    assert_ne!(world.document_report(), told);
-    world.answer_sync(Some(&strange), None);
-    assert_eq!(world.document_report(), told);
+    assert_eq!(world.document_report(), reported);
+    let malformed = RawJson::of(&serde_json::json!({"generation": 2}));
+    world.respond_to_sync(Some(&malformed), None);
+    assert_ne!(world.document_report(), reported);
+    world.respond_to_sync(Some(&unknown_mode), None);
+    assert_eq!(world.document_report(), reported);
 }
 
-// The same generation in other bytes (sealed anew): opened and kept, its manifest not fetched again.
+// A resealed document of the same generation is decrypted and stored, without fetching its manifest
+// again.
 #[test]
-fn a_document_sealed_anew_is_opened_and_kept() {
+fn resealed_document_is_decrypted_and_stored() {
     let mut world = World::enrolled();
-    world.take(&document(1));
+    world.apply_document(&document(1));
     world.tasks();
-    let anew = changed(1, |desired| desired.secrets = secrets("anew"));
+    let resealed = changed(1, |desired| desired.secrets = secrets("anew"));
     world.sync();
-    world.answer_sync(Some(&anew), None);
+    world.respond_to_sync(Some(&resealed), None);
     assert_eq!(world.call().endpoint(), Endpoint::Sync);
-    assert_eq!(world.node.opened, 6);
-    assert_eq!(world.disk.document.as_ref().unwrap().raw.get(), anew.get());
+    assert_eq!(world.node.decrypted_count, 6);
+    assert_eq!(
+        world.disk.document.as_ref().unwrap().raw.get(),
+        resealed.get()
+    );
     assert!(world.disk.in_force);
     let last = world.node.performed.last().unwrap();
     assert!(
-        matches!(&**last, Task::WriteSecrets(Secrets::Document(those)) if **those == secrets("anew"))
+        matches!(&**last, Task::WriteSecrets(Secrets::Document(written)) if **written == secrets("anew"))
     );
 }
 
-/// A document, and three refusals of its manifest.
-fn with_refused_manifest() -> World {
+/// A world in which the request for a document's manifest was rejected three times.
+fn with_rejected_manifest() -> World {
     let mut world = World::enrolled();
     world.sync();
-    world.answer_sync(Some(&document(1)), None);
+    world.respond_to_sync(Some(&document(1)), None);
     for _ in 0..3 {
         assert_eq!(world.call().endpoint(), Endpoint::Manifest);
-        world.refuse(ProblemCode::InvalidRequest);
+        world.reject(ProblemCode::InvalidRequest);
     }
     world
 }
 
-// rule ANS-2 for a manifest: three times, reported with the code, and not asked for again until another is named.
+// rule ANS-2 for a manifest: after three rejections, the agent reports the code and stops
+// requesting it until another release is named.
 #[test]
-fn ans_2_a_manifest_that_is_refused_is_not_asked_for_again() {
-    let mut world = with_refused_manifest();
+fn ans_2_rejected_manifest_is_not_requested_again() {
+    let mut world = with_rejected_manifest();
     for generation in [1, 1, 2] {
-        let sent = world.call();
-        assert_eq!(sent.endpoint(), Endpoint::Sync);
-        let told = &sent.report().document;
-        assert_eq!(told.result, DocumentResult::ManifestRejected);
-        assert!(told.message.as_deref().unwrap().contains("invalid_request"));
-        world.answer_sync(Some(&document(generation)), None);
+        let request = world.call();
+        assert_eq!(request.endpoint(), Endpoint::Sync);
+        let reported = &request.report().document;
+        assert_eq!(reported.result, DocumentResult::ManifestRejected);
+        assert!(
+            reported
+                .message
+                .as_deref()
+                .unwrap()
+                .contains("invalid_request")
+        );
+        world.respond_to_sync(Some(&document(generation)), None);
     }
     world.sync();
     let other = changed(3, |desired| desired.release = "2026.12.1".parse().unwrap());
-    world.answer_sync(Some(&other), None);
+    world.respond_to_sync(Some(&other), None);
     assert_eq!(world.call().endpoint(), Endpoint::Manifest);
 
     world.crash();
     world.sync();
-    world.answer_sync(Some(&document(2)), None);
+    world.respond_to_sync(Some(&document(2)), None);
     assert_eq!(
         world.call().endpoint(),
         Endpoint::Manifest,
-        "after a restart it is asked for"
+        "it is requested again after a restart"
     );
 }
 
-// rule ANS-2 for a manifest: nor until a 426 has named another one.
+// rule ANS-2 for a manifest: a 426 that names another release also allows a new request.
 #[test]
-fn ans_2_a_manifest_that_is_refused_is_asked_for_again_once_a_426_has_named_another() {
-    let mut world = with_refused_manifest();
-    let asks_again = |world: &mut World, named: &str| {
+fn ans_2_rejected_manifest_is_retried_after_426_names_another() {
+    let mut world = with_rejected_manifest();
+    let requests_again = |world: &mut World, named: &str| {
         world.sync();
-        let mut too_old = refusal(ProblemCode::ProtocolTooOld);
+        let mut too_old = error_response(ProblemCode::ProtocolTooOld);
         too_old.release = Some(named.parse().unwrap());
         world.reply(Ok(Reply::Refused(too_old)));
-        let asks = |sent: &Sent, release: &str| match &sent.call.request {
-            Request::Manifest(asked) => asked.as_str() == release,
+        let is_request_for = |request: &SentRequest, release: &str| match &request.call.request {
+            Request::Manifest(requested) => requested.as_str() == release,
             _ => false,
         };
-        let mut sent = world.call();
-        if asks(&sent, "2027.1.1") {
-            world.refuse(ProblemCode::NotFound);
-            sent = world.call();
+        let mut request = world.call();
+        if is_request_for(&request, "2027.1.1") {
+            world.reject(ProblemCode::NotFound);
+            request = world.call();
         }
-        assert_eq!(sent.endpoint(), Endpoint::Sync);
-        world.answer_sync(Some(&document(1)), None);
-        asks(&world.call(), "2026.11.1")
+        assert_eq!(request.endpoint(), Endpoint::Sync);
+        world.respond_to_sync(Some(&document(1)), None);
+        is_request_for(&world.call(), "2026.11.1")
     };
-    assert!(!asks_again(&mut world, "2026.11.1"), "the same one");
-    world.answer_sync(Some(&document(1)), None);
-    assert!(asks_again(&mut world, "2027.1.1"), "another one");
+    assert!(!requests_again(&mut world, "2026.11.1"), "the same release");
+    world.respond_to_sync(Some(&document(1)), None);
+    assert!(requests_again(&mut world, "2027.1.1"), "another release");
 }
 
-// rule ANS-2 for a manifest: another document that names the same release asks for the same manifest, so its refusals go on
-// counting.
+// rule ANS-2 for a manifest: another document with the same release needs the same manifest, so the
+// count of rejections continues.
 #[test]
-fn ans_2_refusals_of_a_manifest_count_for_every_document_of_its_release() {
+fn ans_2_manifest_rejections_are_counted_per_release() {
     let mut world = World::enrolled();
-    let ask = |world: &mut World, generation| {
+    let request_manifest = |world: &mut World, generation| {
         world.sync();
-        world.answer_sync(Some(&document(generation)), None);
+        world.respond_to_sync(Some(&document(generation)), None);
         assert_eq!(world.call().endpoint(), Endpoint::Manifest);
     };
-    ask(&mut world, 1);
-    world.refuse(ProblemCode::InvalidRequest);
+    request_manifest(&mut world, 1);
+    world.reject(ProblemCode::InvalidRequest);
     assert_eq!(world.call().endpoint(), Endpoint::Manifest);
-    world.refuse(ProblemCode::NotFound);
-    ask(&mut world, 2);
-    world.refuse(ProblemCode::InvalidRequest);
+    world.reject(ProblemCode::NotFound);
+    request_manifest(&mut world, 2);
+    world.reject(ProblemCode::InvalidRequest);
     assert_eq!(world.call().endpoint(), Endpoint::Manifest);
-    world.refuse(ProblemCode::InvalidRequest);
+    world.reject(ProblemCode::InvalidRequest);
     for _ in 0..3 {
         assert_eq!(world.call().endpoint(), Endpoint::Sync);
-        world.answer_sync(Some(&document(2)), None);
+        world.respond_to_sync(Some(&document(2)), None);
     }
 }
 
-// A portal that does not have the manifest is asked once a sync, not in a loop, and the document is pending.
+// A missing manifest is requested once per sync rather than in a loop, and the document stays
+// pending.
 #[test]
-fn a_manifest_that_is_not_there_is_asked_for_once_a_sync() {
+fn missing_manifest_is_requested_once_per_sync() {
     let mut world = World::enrolled();
     world.sync();
-    world.answer_sync(Some(&document(1)), None);
+    world.respond_to_sync(Some(&document(1)), None);
     for _ in 0..3 {
         assert_eq!(world.call().endpoint(), Endpoint::Manifest);
-        world.refuse(ProblemCode::NotFound);
-        let sent = world.call();
-        assert_eq!(sent.endpoint(), Endpoint::Sync);
-        let told = &sent.report().document;
-        assert_eq!(told.result, DocumentResult::Pending);
-        assert!(told.message.as_deref().unwrap().contains("not_found"));
-        world.answer_sync(Some(&document(1)), None);
+        world.reject(ProblemCode::NotFound);
+        let request = world.call();
+        assert_eq!(request.endpoint(), Endpoint::Sync);
+        let reported = &request.report().document;
+        assert_eq!(reported.result, DocumentResult::Pending);
+        assert!(reported.message.as_deref().unwrap().contains("not_found"));
+        world.respond_to_sync(Some(&document(1)), None);
     }
-    world.answer_well();
+    world.respond_ok();
     assert_eq!(world.document_report().result, DocumentResult::Applied);
 }
 
-// rule SYNC-4: a crash in any write ends with the document in force; half of it never is.
+// rule SYNC-4: after a crash during any write, the document is eventually applied in full.
 #[test]
-fn sync_4_a_crash_in_any_write_ends_with_the_document_in_force() {
-    let mut died = 0;
-    for (at, is_kept) in (1..=8).flat_map(|at| [(at, true), (at, false)]) {
+fn sync_4_document_is_applied_despite_crash_in_any_write() {
+    let mut crashes = 0;
+    for (at, is_persisted) in (1..=8).flat_map(|at| [(at, true), (at, false)]) {
         let mut world = World::enrolled();
-        world.dies_in_store = Some((at, is_kept));
+        world.crash_in_store = Some((at, is_persisted));
         for _ in 0..4 {
             match world.next_call() {
-                Some(sent) if sent.endpoint() == Endpoint::Sync => {
-                    world.answer_sync(Some(&document(1)), None);
+                Some(request) if request.endpoint() == Endpoint::Sync => {
+                    world.respond_to_sync(Some(&document(1)), None);
                 }
-                Some(_) => world.answer_well(),
+                Some(_) => world.respond_ok(),
                 None => break,
             }
         }
-        if world.is_dead() {
-            died += 1;
-            let taken = world.disk.document.is_some();
+        if world.has_crashed() {
+            crashes += 1;
+            let is_accepted = world.disk.document.is_some();
             assert!(
-                taken || world.tasks().is_empty(),
+                is_accepted || world.tasks().is_empty(),
                 "the host was touched for a document that is not on disk"
             );
             world.crash();
         }
         world.sync();
-        world.answer_sync(Some(&document(1)), None);
+        world.respond_to_sync(Some(&document(1)), None);
         if world.call().endpoint() == Endpoint::Manifest {
-            world.answer_well();
+            world.respond_ok();
         }
         assert_eq!(
             world.document_report(),
             report(1, 1, DocumentResult::Applied, None),
-            "write {at}, {is_kept}"
+            "write {at}, {is_persisted}"
         );
     }
-    assert!(died >= 6, "{died}");
+    assert!(crashes >= 6, "{crashes}");
 }
 
-// A newer document replaces one that is still being taken, and one that is still being put into force.
+// A newer document replaces one that is still being accepted or applied.
 #[test]
-fn the_plan_is_made_again_when_the_target_moves() {
+fn newer_document_restarts_plan() {
     let mut world = World::enrolled();
-    world.node.holds = Some("WriteDropIns");
+    world.node.block_on = Some("WriteDropIns");
     world.offer_document(&document(1), &signed(&manifest("2026.11.1", 1, "1.4.0")));
     world.sync();
-    world.answer_sync(Some(&document(2)), None);
+    world.respond_to_sync(Some(&document(2)), None);
     assert_eq!(
         world.disk.document.as_ref().unwrap().generation,
         Generation(2)
     );
-    world.release_well();
+    world.unblock_ok();
     assert_eq!(
         world.document_report(),
         report(2, 2, DocumentResult::Applied, None)
     );
-    let works: Vec<_> = world
+    let work_items: Vec<_> = world
         .node
         .performed
         .iter()
         .map(|task| task.record().work.clone())
         .collect();
-    assert_eq!(works.len(), 4, "{works:?}");
+    assert_eq!(work_items.len(), 4, "{work_items:?}");
     assert!(
         matches!(
-            works[1],
+            work_items[1],
             Work::Document {
                 generation: Generation(2),
                 ..
             }
         ),
-        "from its first step"
+        "the plan restarts at its first step"
     );
 }

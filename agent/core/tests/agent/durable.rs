@@ -1,18 +1,19 @@
-//! The durable record: an old writer's data is read, a newer schema is refused.
+//! Compatibility of the durable record: data from an older version is read, and a newer schema is
+//! rejected.
 
-use agent_core::pbx::durable::{Durable, DurableRefused, EnrollStep, SCHEMA, StepData};
+use agent_core::pbx::durable::{Durable, EnrollStep, LoadStateError, SCHEMA, StepData};
 use protocol::id::Generation;
 use protocol::pbx::operation::Step;
 
-use crate::operate::save;
+use crate::operations::save;
 use crate::world::{World, document};
 
-/// What schema 1 looked like when it was written first, with members that this program does not know: a newer program of
-/// the same schema was here, and was taken back.
+/// Schema 1 as it was first written, plus unknown fields that a newer version with the same schema
+/// could leave after a rollback.
 const SCHEMA_1: &str = include_str!("schema-1.json");
 
 #[test]
-fn an_old_writers_record_is_read_and_worked_with() {
+fn resumes_from_record_of_older_version() {
     let durable = Durable::read(SCHEMA_1.as_bytes()).unwrap();
     assert_eq!(
         durable.identity.as_ref().unwrap().agent_id.as_str(),
@@ -36,8 +37,8 @@ fn an_old_writers_record_is_read_and_worked_with() {
     );
 
     let mut world = World::with(durable, 1);
-    let sent = world.sync();
-    assert_eq!(sent.report().document.applied_generation, Generation(18));
+    let request = world.sync();
+    assert_eq!(request.report().document.applied_generation, Generation(18));
     let events = world.run_operation();
     assert_eq!(
         events
@@ -49,7 +50,7 @@ fn an_old_writers_record_is_read_and_worked_with() {
 }
 
 #[test]
-fn every_member_but_the_schema_may_be_missing() {
+fn all_fields_except_schema_are_optional() {
     let durable = Durable::read(br#"{"schema": 1}"#).unwrap();
     assert!(
         durable.identity.is_none() && durable.enrollment.is_none() && durable.finished.is_empty()
@@ -57,51 +58,51 @@ fn every_member_but_the_schema_may_be_missing() {
 }
 
 #[test]
-fn a_newer_schema_is_refused_and_told() {
+fn rejects_newer_schema() {
     let newer = SCHEMA_1.replacen("\"schema\": 1", "\"schema\": 2", 1);
-    let refused = Durable::read(newer.as_bytes()).unwrap_err();
-    assert!(matches!(refused, DurableRefused::NewerSchema { found: 2 }));
-    assert!(refused.to_string().contains("schema 2"), "{refused}");
+    let error = Durable::read(newer.as_bytes()).unwrap_err();
+    assert!(matches!(error, LoadStateError::NewerSchema { found: 2 }));
+    assert!(error.to_string().contains("schema 2"), "{error}");
     assert!(matches!(
         Durable::read(b"").unwrap_err(),
-        DurableRefused::Unreadable(_)
+        LoadStateError::Unreadable(_)
     ));
     assert!(matches!(
         Durable::read(b"{}").unwrap_err(),
-        DurableRefused::Unreadable(_)
+        LoadStateError::Unreadable(_)
     ));
 }
 
 #[test]
-fn what_is_written_is_read_again() {
+fn record_round_trips() {
     let mut world = World::fresh();
     world.call();
     let json = world.disk.to_json();
-    let again = Durable::read(&json).unwrap();
-    assert_eq!(again.enrollment.as_ref().unwrap().step, EnrollStep::Ask);
-    assert_eq!(again.to_json(), json);
+    let restored = Durable::read(&json).unwrap();
+    assert_eq!(restored.enrollment.as_ref().unwrap().step, EnrollStep::Ask);
+    assert_eq!(restored.to_json(), json);
 
     let mut world = World::enrolled();
-    world.take(&document(1));
+    world.apply_document(&document(1));
     world.offer(&save("op_1"));
     world.settle();
     let json = world.disk.to_json();
-    let again = Durable::read(&json).unwrap();
+    let restored = Durable::read(&json).unwrap();
     assert_eq!(
-        again.document.as_ref().unwrap().raw.get(),
+        restored.document.as_ref().unwrap().raw.get(),
         document(1).get(),
         "byte for byte"
     );
-    assert_eq!(again.to_json(), json);
-    assert_eq!(again.schema, SCHEMA);
+    assert_eq!(restored.to_json(), json);
+    assert_eq!(restored.schema, SCHEMA);
 }
 
-// The token is the one secret that an engine ever has in clear.
+// The token is the only secret that the engine ever has in plaintext.
 #[test]
-fn the_record_holds_no_token() {
+fn record_contains_no_token() {
     let mut world = World::fresh();
     world.call();
-    world.answer_well();
+    world.respond_ok();
     world.call();
     let json = String::from_utf8(world.disk.to_json()).unwrap();
     assert!(!json.contains("pbxe_token"), "{json}");

@@ -1,9 +1,9 @@
-//! The enrollment lane (ENR-1 to ENR-11).
+//! Enrollment (ENR-1 to ENR-11).
 
 use std::sync::Arc;
 
+use agent_core::log_event::LogEvent;
 use agent_core::machine::WakeReason;
-use agent_core::note::Note;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
 use protocol::endpoint::Endpoint;
 use protocol::id::{Arch, ServerId};
@@ -13,7 +13,8 @@ use protocol::pbx::enroll::EnrollRequest;
 use protocol::problem::ProblemCode;
 
 use crate::world::{
-    Sent, World, broken, enroll_answer, facts, failure, healthy, keys, page, refusal, refusal_with,
+    SentRequest, World, broken_reply, enroll_response, error_response, error_with_status, facts,
+    failure, healthy, keys, proxy_page,
 };
 
 const STEPS: [&str; 8] = [
@@ -27,55 +28,58 @@ const STEPS: [&str; 8] = [
     "WriteSecrets",
 ];
 
-fn request(sent: &Sent) -> &EnrollRequest {
-    match &sent.call.request {
-        Request::Enroll(request) => request,
-        other => panic!("an enrollment was expected, not {other:?}"),
+fn enroll_request(request: &SentRequest) -> &EnrollRequest {
+    match &request.call.request {
+        Request::Enroll(body) => body,
+        other => panic!("expected an enrollment, got {other:?}"),
     }
 }
 
 // rules ENR-1, ENR-2, ENR-3, ENR-5, ENR-6, SYNC-10
 #[test]
-fn enr_6_from_a_token_to_a_node_that_runs_and_syncs_at_once() {
+fn enr_6_enrolls_starts_k3s_and_syncs_immediately() {
     let mut world = World::fresh();
-    let sent = world.call();
+    let request = world.call();
     assert_eq!(
         world.tasks(),
         STEPS[..2],
-        "the keys are made and kept, the server's number is read"
+        "the keys are generated and stored, and the server ID is read"
     );
     assert_eq!(
         world.disk.enrollment.as_ref().unwrap().keys.unwrap().handle,
         keys(1),
-        "before they are used"
+        "the keys are stored before they are used"
     );
-    let asked = request(&sent);
-    assert_eq!(asked.token, facts().config.token.unwrap());
+    let enroll = enroll_request(&request);
+    assert_eq!(enroll.token, facts().config.token.unwrap());
     assert_eq!(
-        (asked.signing_key, asked.sealing_key),
+        (enroll.signing_key, enroll.sealing_key),
         (keys(1).signing, keys(1).sealing)
     );
-    assert_eq!(asked.server_id, ServerId(42));
-    assert_eq!(asked.boot_image_sha256, healthy().boot.image_sha256);
+    assert_eq!(enroll.server_id, ServerId(42));
+    assert_eq!(enroll.boot_image_sha256, healthy().boot.image_sha256);
     assert_eq!(
-        (asked.cluster_id.as_str(), asked.node_name.as_str()),
+        (enroll.cluster_id.as_str(), enroll.node_name.as_str()),
         ("clu_1", "fsn1-server-1")
     );
     assert_eq!(
-        (asked.protocol, asked.agent_version.as_str(), asked.arch),
+        (enroll.protocol, enroll.agent_version.as_str(), enroll.arch),
         (ProtocolVersion::CURRENT, "1.4.0", Arch::Amd64)
     );
-    assert_eq!(sent.call.stamp, None, "the token proves it");
+    assert_eq!(
+        request.call.stamp, None,
+        "the token authenticates the request"
+    );
 
-    world.answer_well();
+    world.respond_ok();
     let at = world.now.monotonic;
     let first_sync = world.call();
     assert_eq!(first_sync.endpoint(), Endpoint::Sync);
-    assert_eq!(first_sync.at.monotonic, at, "at once");
+    assert_eq!(first_sync.at.monotonic, at, "the first sync is immediate");
     assert_eq!(world.tasks(), STEPS[2..]);
     assert_eq!(
-        world.node.opened, 5,
-        "all secrets of the answer were found to open"
+        world.node.decrypted_count, 5,
+        "all secrets in the response were checked for decryption"
     );
     let identity = world.disk.identity.clone().unwrap();
     assert_eq!(
@@ -86,27 +90,31 @@ fn enr_6_from_a_token_to_a_node_that_runs_and_syncs_at_once() {
     assert!(world.disk.enrollment.is_none());
     assert!(
         world
-            .notes
+            .log_events
             .iter()
-            .any(|note| matches!(note, Note::Enrolled { .. }))
+            .any(|event| matches!(event, LogEvent::Enrolled { .. }))
     );
 }
 
-// rule ENR-5: the token goes only after the answer is kept, and nothing of the node is touched before it is gone.
+// rule ENR-5: the token is removed only after the response is stored, and the node is not changed
+// before that.
 #[test]
-fn enr_5_the_token_is_dropped_only_after_the_answer_is_kept() {
+fn enr_5_token_is_removed_only_after_response_is_stored() {
     let mut world = World::fresh();
     world.call();
     world.tasks();
-    world.node.holds = Some("StoreBootstrap");
-    world.answer_well();
+    world.node.block_on = Some("StoreBootstrap");
+    world.respond_ok();
     world.settle();
     assert_eq!(world.tasks(), [""; 0]);
-    assert!(world.disk.identity.is_none(), "it does not count yet");
+    assert!(
+        world.disk.identity.is_none(),
+        "the agent is not enrolled yet"
+    );
 
     let read_only = failure("config.yaml: read-only file system");
     world.node.failures.push(("DropToken", read_only));
-    world.release_well();
+    world.unblock_ok();
     assert_eq!(world.tasks(), STEPS[2..4]);
     assert!(world.disk.identity.is_some());
 
@@ -116,9 +124,9 @@ fn enr_5_the_token_is_dropped_only_after_the_answer_is_kept() {
     assert_eq!(world.tasks(), STEPS[3..]);
 }
 
-// rules ENR-10, ENR-11: an answer that is lost is asked for again, with the very same request.
+// rules ENR-10, ENR-11: after a lost response, the identical request is sent again.
 #[test]
-fn enr_10_a_lost_answer_is_asked_for_again_with_the_same_request() {
+fn enr_10_repeats_same_request_after_lost_response() {
     let mut world = World::fresh();
     let first = world.call();
     world.unreachable();
@@ -132,69 +140,72 @@ fn enr_10_a_lost_answer_is_asked_for_again_with_the_same_request() {
     assert_eq!(world.call().body(), first.body());
 }
 
-// rule ENR-11: a crash in any write of the record, done or not, ends enrolled, once, with the keys that were kept first.
+// rule ENR-11: after a crash during any write, persisted or not, the agent enrolls once, with the
+// first keys that it stored.
 #[test]
-fn enr_11_a_crash_between_any_two_steps_ends_enrolled_with_the_first_keys() {
-    let mut died = 0;
-    for (at, is_kept) in (1..=20).flat_map(|at| [(at, true), (at, false)]) {
+fn enr_11_enrolls_with_first_keys_despite_crash_in_any_write() {
+    let mut crashes = 0;
+    for (at, is_persisted) in (1..=20).flat_map(|at| [(at, true), (at, false)]) {
         let mut world = World::fresh();
-        world.dies_in_store = Some((at, is_kept));
+        world.crash_in_store = Some((at, is_persisted));
         while world
             .next_call()
-            .is_some_and(|sent| sent.endpoint() == Endpoint::Enroll)
+            .is_some_and(|request| request.endpoint() == Endpoint::Enroll)
         {
-            world.answer_well();
+            world.respond_ok();
         }
-        if world.is_dead() {
-            died += 1;
+        if world.has_crashed() {
+            crashes += 1;
             world.crash();
         }
         while world.call().endpoint() == Endpoint::Enroll {
-            world.answer_well();
+            world.respond_ok();
         }
         let identity = world.disk.identity.clone().unwrap();
         assert_eq!(
             identity.active.handle,
             keys(1),
-            "crash in write {at}, {is_kept}"
+            "crash in write {at}, {is_persisted}"
         );
         assert!(world.disk.enrollment.is_none());
     }
-    assert_eq!(died, 20, "ten writes, each done and not done");
+    assert_eq!(crashes, 20, "ten writes, each persisted and not persisted");
 }
 
-/// The program dies right after a step's record is on disk, before its task has ended.
+/// Crashes the agent after a step's record is stored and before its task finishes.
 fn crashed_in(task: &'static str) -> World {
     let mut world = World::fresh();
-    world.node.holds = Some(task);
-    while world.node.held.is_none() {
+    world.node.block_on = Some(task);
+    while world.node.blocked.is_none() {
         world.call();
-        world.answer_well();
+        world.respond_ok();
     }
     world.tasks();
-    world.node.holds = None;
+    world.node.block_on = None;
     world.crash();
     world
 }
 
-// rule ENR-11: each step that was found begun is done again; the answer that went with the crash is asked for again.
+// rule ENR-11: an interrupted step is repeated, and a response that was lost in the crash is
+// requested again.
 #[test]
-fn enr_11_a_step_that_was_found_begun_is_done_again() {
+fn enr_11_repeats_interrupted_step() {
     for (at, task) in STEPS.iter().enumerate() {
         if at < 2 {
             continue;
         }
         let mut world = crashed_in(task);
         while world.call().endpoint() == Endpoint::Enroll {
-            world.answer_well();
+            world.respond_ok();
         }
         assert_eq!(world.tasks(), STEPS[at..], "after a crash in {task}");
     }
 }
 
-// rule ENR-7: at most three tries, durably, then idle; at later starts, too.
+// rule ENR-7: the agent makes at most three attempts, counted on disk, and then stays idle across
+// restarts.
 #[test]
-fn enr_7_three_refusals_of_the_token_idle_for_good() {
+fn enr_7_three_token_rejections_idle_permanently() {
     for code in [
         ProblemCode::InvalidToken,
         ProblemCode::TokenUsed,
@@ -204,15 +215,15 @@ fn enr_7_three_refusals_of_the_token_idle_for_good() {
         let mut world = World::fresh();
         for _ in 0..2 {
             assert_eq!(world.call().endpoint(), Endpoint::Enroll);
-            world.refuse(code);
+            world.reject(code);
             assert!(matches!(
                 world.wake().unwrap().why,
                 WakeReason::Backoff { .. }
             ));
-            world.crash(); // counted on disk
+            world.crash(); // The count is stored on disk.
         }
         world.call();
-        world.refuse(code);
+        world.reject(code);
         assert!(world.is_silent_for_a_day(), "{code}");
         assert_eq!(
             world.disk.idle,
@@ -223,41 +234,42 @@ fn enr_7_three_refusals_of_the_token_idle_for_good() {
     }
 }
 
-/// The last try is out, after two refusals of the token.
-fn at_the_last_try() -> World {
+/// A world with the last attempt in flight, after two rejections of the token.
+fn at_last_attempt() -> World {
     let mut world = World::fresh();
     for _ in 0..2 {
         world.call();
-        world.refuse(ProblemCode::InvalidToken);
+        world.reject(ProblemCode::InvalidToken);
     }
     world.call();
     world
 }
 
-// rule ENR-11: nobody knows what the answer was that went with a crash; the portal gives it again (ENR-10).
+// rule ENR-11: a response that was lost in a crash is unknown, so the agent asks the portal to
+// repeat it (ENR-10).
 #[test]
-fn enr_11_a_last_try_whose_answer_went_with_a_crash_is_repeated() {
-    let mut world = at_the_last_try();
+fn enr_11_repeats_last_attempt_after_crash() {
+    let mut world = at_last_attempt();
     world.crash();
     while world.call().endpoint() == Endpoint::Enroll {
-        world.answer_well();
+        world.respond_ok();
     }
     assert!(world.disk.identity.is_some());
 }
 
-// rule ENR-7: an answer that was heard is no refusal, whatever comes after it.
+// rule ENR-7: a successful response never counts as a rejection, even if a later step fails.
 #[test]
-fn enr_7_an_answer_to_the_last_try_is_no_refusal() {
-    let mut world = at_the_last_try();
-    world.node.unopenable = Some("secrets.s3.secret_key");
-    world.answer_well();
+fn enr_7_success_on_last_attempt_is_not_a_rejection() {
+    let mut world = at_last_attempt();
+    world.node.undecryptable = Some("secrets.s3.secret_key");
+    world.respond_ok();
     assert_eq!(world.disk.enrollment.as_ref().unwrap().refusals, 2);
 }
 
-// rule ENR-7: crashes that swallow the third refusal make it four tries, and no more.
+// rule ENR-7: crashes that lose the third rejection allow at most a fourth attempt.
 #[test]
-fn enr_7_the_last_try_is_repeated_once_whatever_crashes() {
-    let mut world = at_the_last_try();
+fn enr_7_last_attempt_is_repeated_at_most_once() {
+    let mut world = at_last_attempt();
     world.crash();
     assert_eq!(world.call().endpoint(), Endpoint::Enroll);
     world.crash();
@@ -268,50 +280,51 @@ fn enr_7_the_last_try_is_repeated_once_whatever_crashes() {
     ));
 }
 
-// rules ENR-7, ENR-9, ANS-4: what is no refusal of the token backs off, or waits as told, and is not counted.
+// rules ENR-7, ENR-9, ANS-4: errors other than token rejections are not counted. The agent backs
+// off or honours `Retry-After`.
 #[test]
-fn enr_9_everything_else_is_tried_again_and_not_counted() {
+fn enr_9_other_errors_are_retried_and_not_counted() {
     let empty = ErrorResponse {
         is_empty: true,
         is_json: false,
-        ..refusal_with(401, None)
+        ..error_with_status(401, None)
     };
-    let wait = ErrorResponse {
+    let throttled = ErrorResponse {
         retry_after: RetryAfter::Seconds(60),
-        ..refusal(ProblemCode::TooManyRequests)
+        ..error_response(ProblemCode::TooManyRequests)
     };
     let rows = [
         (
             "409 conflict",
-            Ok(Reply::Refused(refusal(ProblemCode::Conflict))),
+            Ok(Reply::Refused(error_response(ProblemCode::Conflict))),
         ),
         (
             "503 internal",
-            Ok(Reply::Refused(refusal(ProblemCode::Internal))),
+            Ok(Reply::Refused(error_response(ProblemCode::Internal))),
         ),
         (
             "426",
-            Ok(Reply::Refused(refusal(ProblemCode::ProtocolTooOld))),
+            Ok(Reply::Refused(error_response(ProblemCode::ProtocolTooOld))),
         ),
-        ("429", Ok(Reply::Refused(wait))),
+        ("429", Ok(Reply::Refused(throttled))),
         ("401 empty", Ok(Reply::Refused(empty))),
-        ("401 page", Ok(Reply::Refused(page(401)))),
+        ("401 page", Ok(Reply::Refused(proxy_page(401)))),
         (
             "401 revoked",
-            Ok(Reply::Refused(refusal(ProblemCode::Revoked))),
+            Ok(Reply::Refused(error_response(ProblemCode::Revoked))),
         ),
-        ("broken", Ok(broken())),
+        ("broken", Ok(broken_reply())),
     ];
-    for (case, answer) in rows {
+    for (case, response) in rows {
         let mut world = World::fresh();
         for _ in 0..2 {
             world.call();
-            world.refuse(ProblemCode::InvalidToken);
+            world.reject(ProblemCode::InvalidToken);
         }
         for _ in 0..4 {
             world.call();
             let before = world.now.monotonic;
-            world.reply(answer.clone());
+            world.reply(response.clone());
             let wake = world.wake().unwrap();
             let waited = wake.at.since(before).as_secs();
             assert!(
@@ -325,34 +338,35 @@ fn enr_9_everything_else_is_tried_again_and_not_counted() {
             "{case}"
         );
         world.call();
-        world.answer_well();
+        world.respond_ok();
         assert_eq!(world.call().endpoint(), Endpoint::Sync, "{case}");
     }
 }
 
 // rule ENR-8
 #[test]
-fn enr_8_another_image_idles_for_good() {
+fn enr_8_image_mismatch_idles_permanently() {
     let mut world = World::fresh();
     world.call();
-    world.refuse(ProblemCode::ImageMismatch);
+    world.reject(ProblemCode::ImageMismatch);
     assert!(world.is_silent_for_a_day());
     assert_eq!(world.disk.idle, Some(IdleReason::ImageMismatch));
     world.crash();
     assert!(world.is_silent_for_a_day());
 }
 
-// rule ANS-2 at the enrollment: the same request three times, then idle as in ENR-7.
+// rule ANS-2 for enrollment: the same request is sent three times, and the agent then idles as in
+// ENR-7.
 #[test]
 fn ans_2_three_400s_idle_an_enrollment() {
     let mut world = World::fresh();
     let first = world.call();
-    world.refuse(ProblemCode::InvalidRequest);
+    world.reject(ProblemCode::InvalidRequest);
     assert_eq!(world.call().body(), first.body());
-    world.refuse(ProblemCode::InvalidRequest);
+    world.reject(ProblemCode::InvalidRequest);
     world.crash();
     world.call();
-    world.refuse(ProblemCode::InvalidRequest);
+    world.reject(ProblemCode::InvalidRequest);
     assert!(world.is_silent_for_a_day());
     assert_eq!(
         world.disk.idle,
@@ -365,17 +379,17 @@ fn ans_2_three_400s_idle_an_enrollment() {
 }
 
 #[test]
-fn without_a_token_nothing_is_asked() {
+fn sends_nothing_without_token() {
     let mut facts = facts();
     facts.config.token = None;
     let mut world = World::with_facts(Durable::default(), facts, 1);
     assert!(world.is_silent_for_a_day());
-    assert!(world.notes.contains(&Note::NoToken));
+    assert!(world.log_events.contains(&LogEvent::NoToken));
 }
 
-// rule ENR-6: a task of the host that fails is tried again, for as long as it takes.
+// rule ENR-6: a failed host task is retried indefinitely.
 #[test]
-fn enr_6_a_task_that_fails_is_tried_again() {
+fn enr_6_retries_failed_task() {
     let mut world = World::fresh();
     for _ in 0..3 {
         world
@@ -392,14 +406,14 @@ fn enr_6_a_task_that_fails_is_tried_again() {
     assert_eq!(world.call().endpoint(), Endpoint::Enroll);
 }
 
-// An answer whose secrets do not open counts for nothing: nothing is kept, and the portal is asked again.
+// A response whose secrets cannot be decrypted is discarded, and the request is repeated.
 #[test]
-fn seal_3_an_answer_that_does_not_open_is_asked_for_again() {
+fn seal_3_retries_after_undecryptable_response() {
     let mut world = World::fresh();
-    world.node.unopenable = Some("secrets.s3.secret_key");
+    world.node.undecryptable = Some("secrets.s3.secret_key");
     world.call();
     world.tasks();
-    world.answer_well();
+    world.respond_ok();
     assert_eq!(
         world.wake().unwrap().why,
         WakeReason::Backoff { failures: 1 }
@@ -409,15 +423,15 @@ fn seal_3_an_answer_that_does_not_open_is_asked_for_again() {
         world.disk.enrollment.as_ref().unwrap().step,
         EnrollStep::Ask
     );
-    // rule ANS-10: each such answer is a success at first sight, and they make no loop.
+    // rule ANS-10: such responses look like successes, but must still increase the backoff.
     world.call();
-    world.answer_well();
+    world.respond_ok();
     assert_eq!(
         world.wake().unwrap().why,
         WakeReason::Backoff { failures: 2 }
     );
-    world.node.unopenable = None;
+    world.node.undecryptable = None;
     world.call();
-    world.answer(ResponseBody::Enroll(Arc::new(enroll_answer())));
+    world.respond(ResponseBody::Enroll(Arc::new(enroll_response())));
     assert_eq!(world.call().endpoint(), Endpoint::Sync);
 }

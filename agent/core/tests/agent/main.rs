@@ -1,26 +1,26 @@
-//! How an agent behaves, seen from outside: inputs, actions, wakes, and what is on disk.
+//! Black-box tests of the agent: its inputs, actions, wakes and stored state.
 //!
-//! [`world`] is a postman in one thread with a clock that is moved by hand. Each module reads as examples of one lane's
-//! rules; a test that carries a rule's ID turns red when that rule is turned off.
+//! [`world`] is a single-threaded driver with a manual clock. Each module covers the rules of one
+//! sub-state machine. A test that is tagged with a rule ID must fail when that rule is disabled.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap shows the failing line of a test"
 )]
 
 mod addon;
-mod deliver;
 mod document;
 mod durable;
 mod enroll;
-mod kinds;
-mod lead;
-mod loss;
-mod operate;
-mod pace;
+mod event_delivery;
+mod leadership;
+mod operation_kinds;
+mod operations;
 mod property;
+mod responses;
 mod restart;
 mod rotate;
+mod state_loss;
 mod sync;
 mod update;
 mod upgrade;

@@ -1,12 +1,12 @@
-//! Whatever a portal answers and whatever a node does: never a panic, never a tight loop, never a request too often, and
-//! once the trouble is over, the agent is where it should be. A seed that fails is printed.
+//! Property test with random portal responses and node faults. The agent must never panic, spin or
+//! repeat a request too often, and must converge once the faults stop. A failing seed is printed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use agent_core::machine::{Evidence, Unreachable};
-use agent_core::pbx::task::Done;
-use agent_core::seed::{Chance, Purpose, Seed};
+use agent_core::pbx::task::TaskOutput;
+use agent_core::seed::{Purpose, Seed, SeededRng};
 use agent_core::time::Monotonic;
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
@@ -23,37 +23,37 @@ use protocol::sign::SigningKey;
 use protocol::time::Timestamp;
 use serde_json::value::RawValue;
 
-use crate::operate::save;
+use crate::operations::save;
 use crate::world::{
-    Sent, World, api_down, broken, desired, document, enroll_answer, failure, healthy, keys,
-    manifest, offer, page, refusal_with, signed, signed_by,
+    SentRequest, World, api_down, broken_reply, desired, document, enroll_response,
+    error_with_status, failure, healthy, keys, manifest, offer, proxy_page, signed, signed_by,
 };
 
-struct Trouble {
-    chance: Chance,
+struct FaultGenerator {
+    rng: SeededRng,
 }
 
-impl Trouble {
-    fn of(&mut self, count: u64) -> u64 {
-        self.chance.between(0, count - 1)
+impl FaultGenerator {
+    fn below(&mut self, count: u64) -> u64 {
+        self.rng.between(0, count - 1)
     }
 
     fn happens(&mut self, percent: u64) -> bool {
-        self.of(100) < percent
+        self.below(100) < percent
     }
 
     fn pick<T: Clone>(&mut self, from: &[T]) -> T {
-        from[usize::try_from(self.of(from.len() as u64)).unwrap()].clone()
+        from[usize::try_from(self.below(from.len() as u64)).unwrap()].clone()
     }
 
-    fn refusal(&mut self) -> ErrorResponse {
+    fn error_response(&mut self) -> ErrorResponse {
         let code = self.pick(ProblemCode::ALL);
         let status = if self.happens(80) {
             code.status()
         } else {
             self.pick(&[204, 302, 400, 401, 404, 409, 426, 429, 500, 503])
         };
-        let time = Timestamp::from_unix_ms(i64::try_from(self.of(4_000_000_000_000)).unwrap());
+        let time = Timestamp::from_unix_ms(i64::try_from(self.below(4_000_000_000_000)).unwrap());
         let seconds = self.pick(&[0, 1, 7, 90, u64::MAX]);
         let retry_after = self.pick(&[
             RetryAfter::Absent,
@@ -80,22 +80,22 @@ impl Trouble {
             has_age: self.happens(20),
             is_json,
             is_empty: !is_json && self.happens(50),
-            ..refusal_with(status, code)
+            ..error_with_status(status, code)
         }
     }
 
     fn document(&mut self) -> RawJson {
-        let generation = 1 + self.of(4);
+        let generation = 1 + self.below(4);
 
-        match self.of(5) {
+        match self.below(5) {
             0 => DesiredState {
                 release: "2026.12.1".parse().unwrap(),
                 ..desired(generation)
             }
             .to_raw(),
             1 => {
-                let in_clear = document(generation).get().replace("sealed", "opened");
-                RawValue::from_string(in_clear).unwrap().into()
+                let unsealed = document(generation).get().replace("sealed", "opened");
+                RawValue::from_string(unsealed).unwrap().into()
             }
             2 => RawJson::of(&[1, 2]),
             _ => document(generation),
@@ -103,9 +103,9 @@ impl Trouble {
     }
 
     fn operation(&mut self) -> OperationOffer {
-        let id = format!("op_{}", self.of(4));
+        let id = format!("op_{}", self.below(4));
         let snapshot = "nightly".parse().unwrap();
-        match self.of(4) {
+        match self.below(4) {
             0 => save(&id),
             1 => offer(&id, &Params::AgentRotateKey(NoParams {})),
             2 => offer(
@@ -123,10 +123,10 @@ impl Trouble {
         }
     }
 
-    /// A 200 that may say anything.
-    fn done(&mut self, world: &World, sent: &Sent) -> ResponseBody {
-        match &sent.call.request {
-            Request::Enroll(_) => ResponseBody::Enroll(Arc::new(enroll_answer())),
+    /// A 200 response with random content.
+    fn success_body(&mut self, world: &World, call: &SentRequest) -> ResponseBody {
+        match &call.call.request {
+            Request::Enroll(_) => ResponseBody::Enroll(Arc::new(enroll_response())),
             Request::Sync(_) => ResponseBody::Sync(Arc::new(SyncResponse {
                 portal_time: world.time(),
                 desired: if self.happens(60) {
@@ -141,13 +141,13 @@ impl Trouble {
                 },
             })),
             Request::Events { .. } => ResponseBody::Events(EventsResponse {
-                accepted_sequence: self.of(12),
+                accepted_sequence: self.below(12),
             }),
             Request::Manifest(release) => {
-                let honest = manifest(release.as_str(), self.of(3), "1.4.0");
-                ResponseBody::Manifest(match self.of(3) {
-                    0 => signed_by(&SigningKey::from_seed([3; 32]), &honest),
-                    _ => signed(&honest),
+                let valid = manifest(release.as_str(), self.below(3), "1.4.0");
+                ResponseBody::Manifest(match self.below(3) {
+                    0 => signed_by(&SigningKey::from_seed([3; 32]), &valid),
+                    _ => signed(&valid),
                 })
             }
             Request::RotateKey(request) => {
@@ -163,63 +163,65 @@ impl Trouble {
         }
     }
 
-    fn answer(&mut self, world: &World, sent: &Sent) -> Result<Reply, Unreachable> {
-        match self.of(10) {
+    fn response(&mut self, world: &World, call: &SentRequest) -> Result<Reply, Unreachable> {
+        match self.below(10) {
             0 => Err(Unreachable {
                 why: "reset".into(),
             }),
-            1 => Ok(broken()),
-            2 => Ok(Reply::Refused(page(self.pick(&[302, 401, 403, 404, 502])))),
-            3 | 4 => Ok(Reply::Refused(self.refusal())),
-            // Revocations are rarer, or nothing would be left to look at.
-            5 => Ok(Reply::Refused(refusal_with(
+            1 => Ok(broken_reply()),
+            2 => Ok(Reply::Refused(proxy_page(
+                self.pick(&[302, 401, 403, 404, 502]),
+            ))),
+            3 | 4 => Ok(Reply::Refused(self.error_response())),
+            // Revocations must stay rare, or the agent would be idle for most of the run.
+            5 => Ok(Reply::Refused(error_with_status(
                 400,
                 Some(self.pick(&[ProblemCode::Replayed, ProblemCode::InvalidRequest])),
             ))),
-            _ => Ok(Reply::Done(self.done(world, sent))),
+            _ => Ok(Reply::Done(self.success_body(world, call))),
         }
     }
 
-    fn befall(&mut self, world: &mut World) {
-        match self.of(12) {
+    fn inject_fault(&mut self, world: &mut World) {
+        match self.below(12) {
             0 => world.crash(),
             1 => {
-                world.dies_in_store = Some((
-                    world.stores + 1 + usize::try_from(self.of(3)).unwrap(),
+                world.crash_in_store = Some((
+                    world.stores + 1 + usize::try_from(self.below(3)).unwrap(),
                     self.happens(50),
                 ));
             }
-            2 => world.set_clock(self.pick(&[-86_400_000, -1_000, 5_000, 7_200_000])),
+            2 => world.shift_wall_clock(self.pick(&[-86_400_000, -1_000, 5_000, 7_200_000])),
             3 => world.disk_is_full = true,
             4 => world.disk_is_full = false,
-            5 => world.node.shows = self.pick(&[api_down(), healthy()]),
+            5 => world.node.observation = self.pick(&[api_down(), healthy()]),
             6 => world.node.failures.push((
                 self.pick(&["WriteSecrets", "SaveSnapshot", "MakeKeys", "StopK3s"]),
                 failure("no"),
             )),
-            7 => world.node.unopenable = self.pick(&[None, Some("secrets.hcloud_token")]),
+            7 => world.node.undecryptable = self.pick(&[None, Some("secrets.hcloud_token")]),
             _ => {}
         }
         let evidence = [
             Evidence::NotStarted,
-            Evidence::Completed(Done::Plain),
+            Evidence::Completed(TaskOutput::Plain),
             Evidence::Unclear("half".into()),
         ];
         world.node.evidence = Some(self.pick(&evidence));
     }
 }
 
-/// What no agent may do, looked at from the wire.
+/// Checks the invariants that are visible in the agent's requests.
 #[derive(Default)]
-struct Watch {
-    refused: HashMap<(String, Vec<u8>), u32>,
+struct RequestChecker {
+    rejections: HashMap<(String, Vec<u8>), u32>,
     failed_at: Option<Monotonic>,
     calls: Vec<Monotonic>,
 }
 
-impl Watch {
-    fn sent(&mut self, sent: &Sent) {
-        let now = sent.at.monotonic;
+impl RequestChecker {
+    fn on_request(&mut self, call: &SentRequest) {
+        let now = call.at.monotonic;
         // rule ANS-10
         if let Some(failed_at) = self.failed_at {
             assert!(
@@ -229,100 +231,113 @@ impl Watch {
             );
         }
         self.calls.push(now);
-        let lately = self
+        let recent = self
             .calls
             .iter()
             .rev()
             .take_while(|at| now.since(**at).as_secs() < 10)
             .count();
-        assert!(lately <= 20, "{lately} calls in ten seconds");
+        assert!(recent <= 20, "{recent} calls in ten seconds");
         // rule ANS-2
-        let times = self.refused.get(&request_of(sent)).copied().unwrap_or(0);
-        assert!(times < 3, "refused {times} times: {:?}", sent.call.request);
+        let times = self
+            .rejections
+            .get(&request_key(call))
+            .copied()
+            .unwrap_or(0);
+        assert!(times < 3, "rejected {times} times: {:?}", call.call.request);
     }
 
-    fn answered(&mut self, world: &World, sent: &Sent, answer: &Result<Reply, Unreachable>) {
-        self.failed_at = if matches!(answer, Ok(Reply::Done(_))) {
+    fn on_response(
+        &mut self,
+        world: &World,
+        call: &SentRequest,
+        response: &Result<Reply, Unreachable>,
+    ) {
+        self.failed_at = if matches!(response, Ok(Reply::Done(_))) {
             None
         } else {
             Some(world.now.monotonic)
         };
-        if matches!(answer, Ok(Reply::Refused(refusal)) if refusal.status == 400) {
-            *self.refused.entry(request_of(sent)).or_default() += 1;
+        if matches!(response, Ok(Reply::Refused(error)) if error.status == 400) {
+            *self.rejections.entry(request_key(call)).or_default() += 1;
         }
     }
 
-    fn crashed(&mut self) {
+    fn reset(&mut self) {
         *self = Self::default();
     }
 }
 
-fn request_of(sent: &Sent) -> (String, Vec<u8>) {
-    (sent.call.request.path(&Dialect::default()), sent.body())
+fn request_key(call: &SentRequest) -> (String, Vec<u8>) {
+    (call.call.request.path(&Dialect::default()), call.body())
 }
 
-fn live_through(seed: u64) {
-    let mut trouble = Trouble {
-        chance: Seed(seed).child(Purpose::Tickets),
+fn run_seed(seed: u64) {
+    let mut faults = FaultGenerator {
+        rng: Seed(seed).child(Purpose::Tickets),
     };
-    let mut world = if trouble.happens(30) {
+    let mut world = if faults.happens(30) {
         World::fresh()
     } else {
         World::enrolled()
     };
-    let mut watch = Watch::default();
+    let mut checker = RequestChecker::default();
     for _ in 0..60 {
         let boots = world.boots();
-        trouble.befall(&mut world);
-        // With a full disk an enrollment gets nowhere, and that for as long as it takes.
-        let sent = world.next_call_in(20);
-        if world.is_dead() {
+        faults.inject_fault(&mut world);
+        // With a full disk, an enrollment never makes a request, so limit the number of wakes.
+        let call = world.next_call_in(20);
+        if world.has_crashed() {
             world.crash();
         }
         if world.boots() != boots {
-            watch.crashed();
+            checker.reset();
         }
-        let Some(sent) = sent.filter(|_| world.out_endpoint().is_some()) else {
+        let Some(call) = call.filter(|_| world.in_flight_endpoint().is_some()) else {
             if world.agent.is_idle() {
                 world.crash();
-                watch.crashed();
+                checker.reset();
             }
             continue;
         };
-        watch.sent(&sent);
-        let answer = trouble.answer(&world, &sent);
-        watch.answered(&world, &sent, &answer);
-        world.pass_ms(trouble.of(3_000));
-        watch.failed_at = watch.failed_at.map(|_| world.now.monotonic);
-        world.reply(answer);
+        checker.on_request(&call);
+        let response = faults.response(&world, &call);
+        checker.on_response(&world, &call, &response);
+        world.advance_ms(faults.below(3_000));
+        checker.failed_at = checker.failed_at.map(|_| world.now.monotonic);
+        world.reply(response);
     }
-    ends_well(&mut world);
+    assert_converges(&mut world);
 }
 
-/// The trouble is over: an agent that is not idle reaches the newest document, and owes nobody an event.
-fn ends_well(world: &mut World) {
+/// Stops all faults, and checks that an agent that is not idle applies the newest document and
+/// delivers all events.
+fn assert_converges(world: &mut World) {
     world.disk_is_full = false;
-    world.node.shows = healthy();
+    world.node.observation = healthy();
     world.node.failures.clear();
-    world.node.unopenable = None;
-    world.dies_in_store = None;
-    if world.is_dead() {
+    world.node.undecryptable = None;
+    world.crash_in_store = None;
+    if world.has_crashed() {
         world.crash();
     }
     world.node.evidence = Some(Evidence::NotStarted);
     let newest = document(9);
     for _ in 0..120 {
-        let Some(sent) = world.next_call() else {
-            assert!(world.agent.is_idle(), "silent, and not idle");
+        let Some(call) = world.next_call() else {
+            assert!(
+                world.agent.is_idle(),
+                "the agent sends nothing but is not idle"
+            );
             return;
         };
-        match sent.call.request {
-            Request::Sync(_) => world.answer_sync(Some(&newest), None),
+        match call.call.request {
+            Request::Sync(_) => world.respond_to_sync(Some(&newest), None),
             Request::Manifest(ref release) => {
                 let signed = signed(&manifest(release.as_str(), 100, "1.4.0"));
-                world.answer(ResponseBody::Manifest(signed));
+                world.respond(ResponseBody::Manifest(signed));
             }
-            _ => world.answer_well(),
+            _ => world.respond_ok(),
         }
     }
     world.settle();
@@ -348,30 +363,27 @@ fn ends_well(world: &mut World) {
 // rules ANS-2, ANS-10, OPS-2, OPS-8
 // case T6
 #[test]
-fn ans_10_no_sequence_of_answers_and_no_trouble_makes_a_tight_loop_or_an_end() {
+fn ans_10_random_faults_cause_no_tight_loop_or_stall() {
     for seed in 0..2_000 {
-        let outcome = std::panic::catch_unwind(|| live_through(seed));
-        assert!(
-            outcome.is_ok(),
-            "seed {seed} fails: run live_through({seed})"
-        );
+        let outcome = std::panic::catch_unwind(|| run_seed(seed));
+        assert!(outcome.is_ok(), "seed {seed} fails: run run_seed({seed})");
     }
 }
 
-/// The endpoints that the random portal was asked for are all of them.
+/// The random responses lead the agent to request every endpoint.
 #[test]
-fn the_random_portal_is_asked_for_everything() {
-    let mut asked = std::collections::HashSet::new();
+fn random_portal_covers_all_endpoints() {
+    let mut requested = std::collections::HashSet::new();
     for seed in 0..50 {
-        let mut trouble = Trouble {
-            chance: Seed(seed).child(Purpose::Tickets),
+        let mut faults = FaultGenerator {
+            rng: Seed(seed).child(Purpose::Tickets),
         };
         let mut world = World::fresh();
         for _ in 0..60 {
-            let Some(sent) = world.next_call() else { break };
-            asked.insert(sent.endpoint());
-            let body = trouble.done(&world, &sent);
-            world.answer(body);
+            let Some(call) = world.next_call() else { break };
+            requested.insert(call.endpoint());
+            let body = faults.success_body(&world, &call);
+            world.respond(body);
         }
     }
     for endpoint in [
@@ -381,6 +393,6 @@ fn the_random_portal_is_asked_for_everything() {
         Endpoint::Manifest,
         Endpoint::RotateKey,
     ] {
-        assert!(asked.contains(&endpoint), "{endpoint}");
+        assert!(requested.contains(&endpoint), "{endpoint}");
     }
 }

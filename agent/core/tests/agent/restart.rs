@@ -1,4 +1,4 @@
-//! The restart of k3s that a drop-in waits for (SYNC-5, SYNC-8).
+//! Restarting k3s to load changed drop-ins (SYNC-5, SYNC-8).
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use protocol::pbx::call::ResponseBody;
 use protocol::pbx::sync::{DocumentResult, SyncResponse};
 use protocol::time::Timestamp;
 
-use crate::operate::save;
+use crate::operations::save;
 use crate::world::{World, api_down, desired, failure, healthy};
 
 /// A document whose window opens on Mondays at this time in UTC, for an hour. Every world begins on a Monday at midnight.
@@ -22,11 +22,11 @@ fn document(opens: &str) -> RawJson {
     desired.to_raw()
 }
 
-/// A world with this document in force, whose drop-in waits for a restart.
-fn waiting(opens: &str) -> World {
+/// A world in which this document is applied and its drop-in needs a restart.
+fn with_pending_restart(opens: &str) -> World {
     let mut world = World::enrolled();
-    world.node.shows.restart_pending = true;
-    world.take(&document(opens));
+    world.node.observation.restart_pending = true;
+    world.apply_document(&document(opens));
     world
 }
 
@@ -35,43 +35,44 @@ impl World {
         (self.now.wall.unix_ms() - crate::world::START_MS) / 60_000
     }
 
-    /// Syncs until this minute of the day; the tasks that were done meanwhile.
+    /// Syncs until this minute of the day, and returns the tasks that were performed.
     fn sync_until(&mut self, minute: i64) -> Vec<&'static str> {
         while self.minute() < minute {
             self.sync();
-            self.answer_sync(None, None);
+            self.respond_to_sync(None, None);
         }
         self.tasks()
     }
 }
 
-// rule SYNC-5: written at once, restarted at the next moment inside the window, and reported until then.
+// rule SYNC-5: the drop-in is written immediately. The restart is reported as pending until the
+// window opens.
 #[test]
-fn sync_5_a_drop_in_waits_for_the_window_and_k3s_is_restarted_in_it_once() {
-    let mut world = waiting("00:30");
+fn sync_5_restarts_k3s_once_inside_window() {
+    let mut world = with_pending_restart("00:30");
     assert_eq!(
         world.tasks(),
         ["WriteDropIns", "WriteSecrets", "LookAtAddons"],
-        "written at once"
+        "the drop-ins are written immediately"
     );
     assert!(world.sync().report().restart_pending);
-    world.answer_sync(None, None);
+    world.respond_to_sync(None, None);
     assert!(
         !world.sync_until(29).contains(&"RestartK3s"),
         "not before the window"
     );
-    world.node.holds = Some("RestartK3s");
+    world.node.block_on = Some("RestartK3s");
     world.sync_until(31);
-    let (_, task, _) = world.node.held.as_ref().expect("a restart");
+    let (_, task, _) = world.node.blocked.as_ref().expect("a restart");
     assert_eq!(task.record().attempt, 1);
     let opens = Monotonic::from_ms(1_000 + 30 * 60_000);
     assert!(
         world.now.monotonic.since(opens).as_secs() < 95,
-        "it was not waited for"
+        "the restart did not start when the window opened"
     );
-    world.release_well();
+    world.unblock_ok();
     assert!(!world.sync().report().restart_pending);
-    world.answer_sync(None, None);
+    world.respond_to_sync(None, None);
     assert_eq!(
         world
             .sync_until(89)
@@ -82,88 +83,91 @@ fn sync_5_a_drop_in_waits_for_the_window_and_k3s_is_restarted_in_it_once() {
     );
 }
 
-// rule SYNC-5: the agent wakes for the window, whatever else it waits for.
+// rule SYNC-5: the agent wakes for the window regardless of its other timers.
 #[test]
-fn sync_5_the_windows_opening_is_a_wake_of_its_own() {
-    let mut world = waiting("00:30");
+fn sync_5_wakes_when_window_opens() {
+    let mut world = with_pending_restart("00:30");
     world.sync();
     world.unreachable();
-    let mut waits = std::iter::from_fn(|| {
+    let mut wakes = std::iter::from_fn(|| {
         let wake = world.wake()?;
         world.wait_for(wake);
-        if world.out_endpoint().is_some() {
+        if world.in_flight_endpoint().is_some() {
             world.unreachable();
         }
         Some((wake, world.minute()))
     });
-    let opens = waits.find(|(wake, _)| wake.why == WakeReason::WindowOpens);
+    let opens = wakes.find(|(wake, _)| wake.why == WakeReason::WindowOpens);
     assert_eq!(opens.map(|(_, minute)| minute), Some(30));
     assert_eq!(
         world.tasks().last(),
         Some(&"RestartK3s"),
-        "without the portal, too"
+        "also while the portal is unreachable"
     );
 }
 
 // rule SYNC-5
 #[test]
-fn sync_5_k3s_is_not_restarted_while_an_operation_runs() {
-    let mut world = waiting("00:10");
+fn sync_5_k3s_is_not_restarted_during_operation() {
+    let mut world = with_pending_restart("00:10");
     world.sync_until(5);
-    world.node.holds = Some("SaveSnapshot");
+    world.node.block_on = Some("SaveSnapshot");
     world.offer(&save("op_1"));
     assert_eq!(world.sync_until(20), [""; 0], "an operation runs");
-    world.release_well();
+    world.unblock_ok();
     let mut tasks = world.tasks();
     tasks.retain(|task| *task != "WriteSecrets");
     assert_eq!(tasks, ["SaveSnapshot", "ConfirmSnapshot", "RestartK3s"]);
 }
 
-// rules SYNC-5, OPS-9: nor is one begun that comes while k3s is being restarted; it comes again.
+// rules SYNC-5, OPS-9: an operation that is offered during the restart does not start. The portal
+// offers it again.
 #[test]
-fn sync_5_an_operation_waits_for_the_restart_of_k3s() {
-    let mut world = waiting("00:10");
-    world.node.holds = Some("RestartK3s");
+fn sync_5_operation_waits_for_k3s_restart() {
+    let mut world = with_pending_restart("00:10");
+    world.node.block_on = Some("RestartK3s");
     world.sync_until(11);
     world.offer(&save("op_1"));
     assert!(world.disk.operation.is_none());
-    // Once it is through, the API is still to come up. That is nobody's fault, and waited for.
-    world.node.shows = api_down();
-    world.release_well();
+    // After the restart, the API is expected to be down for a while, so the operation waits instead
+    // of being rejected.
+    world.node.observation = api_down();
+    world.unblock_ok();
     world.tasks();
     world.offer(&save("op_1"));
     assert_eq!(world.tasks(), [""; 0]);
-    world.node.shows = healthy();
+    world.node.observation = healthy();
     world.sync();
     assert!(world.tasks().contains(&"SaveSnapshot"));
 }
 
-// rule SYNC-5: a restart that has failed and then succeeded is no news any more, whoever leads.
+// rule SYNC-5: a successful restart clears the failure of earlier attempts, even on a follower.
 #[test]
-fn sync_5_a_restart_that_succeeds_at_last_leaves_no_failure_behind() {
-    let mut world = crate::lead::looking();
+fn sync_5_successful_restart_clears_failure() {
+    let mut world = crate::leadership::with_real_polling();
     world.node.another_leads();
-    world.node.shows.restart_pending = true;
-    world.take(&document("00:10"));
+    world.node.observation.restart_pending = true;
+    world.apply_document(&document("00:10"));
     let failures = [(); 6].map(|()| ("RestartK3s", failure("it was cut off")));
     world.node.failures.extend(failures);
     let mut results = Vec::new();
     while world.minute() < 20 {
         results.push(world.sync().report().document.result);
-        world.answer_sync(None, None);
+        world.respond_to_sync(None, None);
     }
     results.dedup();
     use DocumentResult::{Applied, Failed};
     assert_eq!(results, [Applied, Failed, Applied]);
 }
 
-// rule SYNC-5: by the portal's time, whatever the node's clock says; and not at all while that is unsure.
+// rule SYNC-5: the window follows the portal's clock, not the node's. There is no restart while the
+// portal's time is unknown.
 #[test]
-fn sync_5_the_portals_time_counts_and_not_the_nodes() {
+fn sync_5_window_uses_portal_time() {
     let mut world = World::enrolled();
-    world.node.shows.restart_pending = true;
+    world.node.observation.restart_pending = true;
     // By the node's clock it is 00:00, by the portal's 12:00.
-    let answer = |world: &World, desired: Option<&RawJson>| {
+    let response = |world: &World, desired: Option<&RawJson>| {
         let portal_time = Timestamp::from_unix_ms(world.now.wall.unix_ms() + 12 * 3_600_000);
         ResponseBody::Sync(Arc::new(SyncResponse {
             portal_time,
@@ -173,14 +177,14 @@ fn sync_5_the_portals_time_counts_and_not_the_nodes() {
     };
     let document = document("12:30");
     world.sync();
-    world.answer(answer(&world, Some(&document)));
-    world.answer_well();
+    world.respond(response(&world, Some(&document)));
+    world.respond_ok();
     assert_eq!(
         world.tasks(),
         ["WriteDropIns", "WriteSecrets", "LookAtAddons"]
     );
-    // The node's clock is set, and the portal is gone.
-    world.set_clock(-5 * 3_600_000);
+    // The node's clock jumps and the portal becomes unreachable.
+    world.shift_wall_clock(-5 * 3_600_000);
     let before = world.now.monotonic;
     while world.now.monotonic.since(before).as_secs() < 31 * 60 {
         world.call();
@@ -188,10 +192,10 @@ fn sync_5_the_portals_time_counts_and_not_the_nodes() {
     }
     assert!(world.tasks().contains(&"RestartK3s"));
 
-    let mut world = waiting("00:30");
+    let mut world = with_pending_restart("00:30");
     world.tasks();
     world.crash();
-    // Nothing was heard of the portal in this life.
+    // The agent has had no response from the portal since it restarted.
     for _ in 0..40 {
         world.call();
         world.unreachable();
@@ -208,27 +212,28 @@ fn sync_5_the_portals_time_counts_and_not_the_nodes() {
 }
 
 #[test]
-fn a_restart_that_fails_is_tried_again_inside_the_window_alone() {
-    let mut world = waiting("00:30");
+fn failed_restart_is_retried_only_inside_window() {
+    let mut world = with_pending_restart("00:30");
     world
         .node
         .failures
         .extend([(); 100].map(|()| ("RestartK3s", failure("the unit failed"))));
-    let tried = |tasks: &[&str]| tasks.iter().filter(|task| **task == "RestartK3s").count();
+    let attempts = |tasks: &[&str]| tasks.iter().filter(|task| **task == "RestartK3s").count();
     let inside = world.sync_until(89);
-    assert!(tried(&inside) > 5, "{inside:?}");
+    assert!(attempts(&inside) > 5, "{inside:?}");
     world.sync_until(91);
-    assert_eq!(tried(&world.sync_until(150)), 0, "the window is closed");
+    assert_eq!(attempts(&world.sync_until(150)), 0, "the window is closed");
 }
 
-// rule SYNC-8: a window that means nothing fails alone, and k3s is never restarted.
+// rule SYNC-8: an invalid window fails only its own part of the document, and k3s is never
+// restarted.
 #[test]
-fn sync_8_an_unknown_zone_fails_its_part_alone() {
+fn sync_8_unknown_time_zone_fails_only_its_part() {
     let mut desired = desired(1);
     desired.maintenance_window.time_zone = "Europe/Atlantis".into();
     let mut world = World::enrolled();
-    world.node.shows.restart_pending = true;
-    world.take(&desired.to_raw());
+    world.node.observation.restart_pending = true;
+    world.apply_document(&desired.to_raw());
     assert_eq!(
         world.tasks(),
         ["WriteDropIns", "WriteSecrets", "LookAtAddons"]

@@ -1,9 +1,10 @@
-//! The rotation of the keys (OP-9): every answer lost in turn ends with keys that both sides know.
+//! Key rotation (OP-9). Both sides must end up with the same keys, regardless of which responses
+//! are lost.
 
 use std::sync::Arc;
 
+use agent_core::log_event::LogEvent;
 use agent_core::machine::KeyHandle;
-use agent_core::note::Note;
 use agent_core::pbx::task::{KeySlot, Task};
 use protocol::endpoint::Endpoint;
 use protocol::json::RawJson;
@@ -17,37 +18,37 @@ use protocol::problem::ProblemCode;
 use protocol::sign::Signature;
 
 use crate::world::{
-    Sent, World, desired, failure, keys, manifest, offer, refusal, secrets, signed,
+    SentRequest, World, desired, error_response, failure, keys, manifest, offer, secrets, signed,
 };
 
 fn rotation() -> OperationOffer {
     offer("op_1", &Params::AgentRotateKey(NoParams {}))
 }
 
-/// A portal as far as a rotation needs one: which keys it knows, and when it forgets the old ones.
+/// A minimal portal that tracks the active and pending keys.
 struct Portal {
     active: KeyHandle,
     pending: Option<KeyHandle>,
     events: Vec<OperationEvent>,
     calls: usize,
-    /// The answers that are lost, after the work was done.
-    loses: Vec<usize>,
+    /// The numbers of the calls whose responses are lost after processing.
+    lost_responses: Vec<usize>,
 }
 
 impl Portal {
-    fn new(loses: Vec<usize>) -> Self {
+    fn new(lost_responses: Vec<usize>) -> Self {
         Self {
             active: keys(1),
             pending: None,
             events: Vec::new(),
             calls: 0,
-            loses,
+            lost_responses,
         }
     }
 
-    /// The document, sealed to the key of whoever asks.
-    fn document(to: KeyHandle) -> RawJson {
-        let tag = format!("to {}", to.signing.0[0]);
+    /// The document, sealed to the requester's key.
+    fn document(recipient: KeyHandle) -> RawJson {
+        let tag = format!("to {}", recipient.signing.0[0]);
         DesiredState {
             secrets: secrets(&tag),
             ..desired(1)
@@ -55,38 +56,38 @@ impl Portal {
         .to_raw()
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.events.iter().any(OperationEvent::is_final)
     }
 
-    fn answer(&mut self, world: &mut World, sent: &Sent) {
+    fn respond(&mut self, world: &mut World, call: &SentRequest) {
         self.calls += 1;
-        let key = sent.key();
+        let key = call.key();
         let reply = if Some(key) == self.pending || key == self.active {
             if Some(key) == self.pending {
                 self.active = key;
                 self.pending = None;
             }
-            Reply::Done(self.work(world, sent))
+            Reply::Done(self.handle(world, call))
         } else {
-            Reply::Refused(refusal(ProblemCode::BadSignature))
+            Reply::Refused(error_response(ProblemCode::BadSignature))
         };
-        if self.loses.contains(&self.calls) {
+        if self.lost_responses.contains(&self.calls) {
             world.unreachable();
         } else {
             world.reply(Ok(reply));
         }
     }
 
-    fn work(&mut self, world: &World, sent: &Sent) -> ResponseBody {
-        match &sent.call.request {
+    fn handle(&mut self, world: &World, call: &SentRequest) -> ResponseBody {
+        match &call.call.request {
             Request::Sync(_) => {
-                let operation = if self.is_over() {
+                let operation = if self.is_finished() {
                     None
                 } else {
                     Some(rotation())
                 };
-                let desired = Some(Self::document(sent.key()));
+                let desired = Some(Self::document(call.key()));
                 ResponseBody::Sync(Arc::new(protocol::pbx::sync::SyncResponse {
                     portal_time: world.time(),
                     desired,
@@ -119,32 +120,35 @@ impl Portal {
             Request::Manifest(_) => {
                 ResponseBody::Manifest(signed(&manifest("2026.11.1", 1, "1.4.0")))
             }
-            Request::Enroll(_) => unreachable!("it is enrolled"),
+            Request::Enroll(_) => unreachable!("the agent is already enrolled"),
         }
     }
 
-    /// Goes on until the operation is over and two more syncs are answered.
+    /// Serves requests until the operation has finished and three more syncs have completed.
     fn serve(&mut self, world: &mut World) {
         let mut syncs_after = 0;
         for _ in 0..300 {
-            let Some(sent) = world.next_call() else {
-                assert!(world.is_dead(), "silent before the end");
+            let Some(call) = world.next_call() else {
+                assert!(
+                    world.has_crashed(),
+                    "the agent stopped sending before the operation finished"
+                );
                 world.crash();
                 continue;
             };
-            if self.is_over() && sent.endpoint() == Endpoint::Sync {
+            if self.is_finished() && call.endpoint() == Endpoint::Sync {
                 syncs_after += 1;
             }
-            self.answer(world, &sent);
+            self.respond(world, &call);
             if syncs_after == 3 {
                 return;
             }
         }
-        panic!("no end: {:?}", self.events);
+        panic!("the operation did not finish: {:?}", self.events);
     }
 }
 
-fn ends_with_new_keys(case: &str, world: &World, portal: &Portal) {
+fn assert_rotated(case: &str, world: &World, portal: &Portal) {
     let identity = world.disk.identity.clone().unwrap();
     assert_eq!(
         portal.events.last().unwrap().state,
@@ -155,15 +159,15 @@ fn ends_with_new_keys(case: &str, world: &World, portal: &Portal) {
     assert_ne!(identity.active.handle, keys(1), "{case}");
     assert_eq!(
         identity.active.handle, portal.active,
-        "{case}: both sides know them"
+        "{case}: both sides have the same keys"
     );
-    assert_eq!(identity.other, None, "{case}: the old ones are forgotten");
+    assert_eq!(identity.other, None, "{case}: the old keys are deleted");
     assert!(world.disk.idle.is_none(), "{case}");
     let raw = world.disk.document.as_ref().unwrap().raw.clone();
     assert_eq!(
         raw.get(),
         Portal::document(portal.active).get(),
-        "{case}: the document is sealed to them"
+        "{case}: the document is sealed to the new keys"
     );
 }
 
@@ -173,7 +177,7 @@ fn op_9_generate_register_confirm() {
     let mut world = World::enrolled();
     let mut portal = Portal::new(vec![]);
     portal.serve(&mut world);
-    ends_with_new_keys("no answer lost", &world, &portal);
+    assert_rotated("no response lost", &world, &portal);
     let steps: Vec<_> = portal
         .events
         .iter()
@@ -192,14 +196,14 @@ fn op_9_generate_register_confirm() {
             (None, Succeeded)
         ]
     );
-    let made = world
+    let make_keys = world
         .node
         .performed
         .iter()
         .find(|task| matches!(***task, Task::MakeKeys(_)))
         .unwrap();
     assert_eq!(
-        **made,
+        **make_keys,
         Task::MakeKeys(KeySlot::Next {
             old: keys(1).signing
         })
@@ -209,32 +213,33 @@ fn op_9_generate_register_confirm() {
         .performed
         .iter()
         .any(|task| matches!(&**task, Task::PromoteKeys { new, .. } if *new == keys(2)));
-    assert!(promoted, "the host forgets the old ones");
-    assert!(world.notes.contains(&Note::KeysRotated {
+    assert!(promoted, "the host deletes the old keys");
+    assert!(world.log_events.contains(&LogEvent::KeysRotated {
         key: keys(2).signing.key_id()
     }));
     let created = world.sync().report().keys_created_at;
     assert!(created > crate::world::key_pairs(1).created_at);
 }
 
-// rule OP-9: the document that is sealed to the new keys is at hand before the old ones are forgotten.
+// rule OP-9: a document sealed to the new keys is stored before the old keys are deleted.
 // case T56
 #[test]
-fn op_9_the_old_keys_are_forgotten_only_after_the_document_is_sealed_anew() {
+fn op_9_deletes_old_keys_only_after_document_is_resealed() {
     let mut world = World::enrolled();
     let mut portal = Portal::new(vec![]);
-    world.node.holds = Some("PromoteKeys");
-    while world.node.held.is_none() {
-        let sent = world.call();
-        portal.answer(&mut world, &sent);
+    world.node.block_on = Some("PromoteKeys");
+    while world.node.blocked.is_none() {
+        let call = world.call();
+        portal.respond(&mut world, &call);
     }
     let raw = world.disk.document.as_ref().unwrap().raw.clone();
     assert_eq!(raw.get(), Portal::document(keys(2)).get());
 }
 
-// rules OP-9, ANS-4: keys that the host may have forgotten sign nothing, whatever becomes of the task that forgets them.
+// rules OP-9, ANS-4: keys that the host may have deleted are never used for signing, even if the
+// deleting task fails.
 #[test]
-fn op_9_keys_that_the_host_forgets_are_on_no_record_before_it_does() {
+fn op_9_old_keys_leave_record_before_host_deletes_them() {
     let mut world = World::enrolled();
     let mut portal = Portal::new(vec![]);
     (world.node.failures).push(("PromoteKeys", failure("it was cut off")));
@@ -243,23 +248,23 @@ fn op_9_keys_that_the_host_forgets_are_on_no_record_before_it_does() {
     let identity = world.disk.identity.clone().unwrap();
     assert_eq!((identity.active.handle, identity.other), (keys(2), None));
     world.sync();
-    world.refuse(ProblemCode::UnknownAgent);
+    world.reject(ProblemCode::UnknownAgent);
     assert!(
         world.is_silent_for_a_day(),
-        "a key is tried that may be gone"
+        "the agent tried a key that may be deleted"
     );
 }
 
-// rule OP-9: every answer lost in turn, and every two of them.
+// rule OP-9: loses each response, and each pair of responses.
 #[test]
-fn op_9_every_lost_answer_ends_with_keys_that_both_sides_know() {
+fn op_9_keys_agree_despite_lost_responses() {
     for first in 1..=12 {
         for second in first..=14 {
             let mut world = World::enrolled();
             let mut portal = Portal::new(vec![first, second]);
             portal.serve(&mut world);
-            ends_with_new_keys(
-                &format!("answers {first} and {second} lost"),
+            assert_rotated(
+                &format!("responses {first} and {second} lost"),
                 &world,
                 &portal,
             );
@@ -267,37 +272,37 @@ fn op_9_every_lost_answer_ends_with_keys_that_both_sides_know() {
     }
 }
 
-// rules OP-9, OPS-2: a crash in any write, with any answer lost.
+// rules OP-9, OPS-2: combines a crash during each write with each lost response.
 #[test]
-fn op_9_a_crash_in_any_write_ends_with_keys_that_both_sides_know() {
-    let mut died = 0;
-    for (at, is_kept) in (1..=24).flat_map(|at| [(at, true), (at, false)]) {
+fn op_9_keys_agree_despite_crash_in_any_write() {
+    let mut crashes = 0;
+    for (at, is_persisted) in (1..=24).flat_map(|at| [(at, true), (at, false)]) {
         for lost in 0..=10 {
             let mut world = World::enrolled();
-            world.dies_in_store = Some((at, is_kept));
+            world.crash_in_store = Some((at, is_persisted));
             let mut portal = Portal::new(vec![lost]);
             portal.serve(&mut world);
-            died += usize::from(world.stores >= at);
-            ends_with_new_keys(
-                &format!("write {at}, {is_kept}, answer {lost} lost"),
+            crashes += usize::from(world.stores >= at);
+            assert_rotated(
+                &format!("write {at}, {is_persisted}, response {lost} lost"),
                 &world,
                 &portal,
             );
         }
     }
-    assert!(died > 200, "{died}");
+    assert!(crashes > 200, "{crashes}");
 }
 
-// rules ANS-2, OP-9: three 400s fail the rotation, and both key pairs stay.
+// rules ANS-2, OP-9: three 400s fail the rotation, and both key pairs are retained.
 #[test]
-fn ans_2_three_400s_fail_a_rotation_and_both_keys_stay() {
+fn ans_2_three_400s_fail_rotation_and_retain_both_keys() {
     let mut world = World::enrolled();
     world.offer(&rotation());
     let mut bodies = Vec::new();
     for _ in 0..3 {
-        let sent = world.call_of(Endpoint::RotateKey);
-        bodies.push(sent.body());
-        world.refuse(ProblemCode::InvalidKey);
+        let call = world.call_of(Endpoint::RotateKey);
+        bodies.push(call.body());
+        world.reject(ProblemCode::InvalidKey);
     }
     assert!(bodies.iter().all(|body| *body == bodies[0]));
     let events = world.run_operation();
@@ -315,23 +320,24 @@ fn ans_2_three_400s_fail_a_rotation_and_both_keys_stay() {
     assert_eq!(world.sync().key(), keys(1));
 }
 
-// rule OP-9: a portal that knows the old keys only, after it had registered the new ones, fails the rotation.
+// rule OP-9: the rotation fails if the portal registers the new keys but then accepts only the old
+// ones.
 #[test]
-fn op_9_new_keys_that_the_portal_does_not_know_any_more_fail_it() {
+fn op_9_fails_if_portal_forgets_new_keys() {
     let mut world = World::enrolled();
     world.offer(&rotation());
     world.call_of(Endpoint::RotateKey);
-    world.answer_well();
+    world.respond_ok();
     loop {
-        let sent = world.call();
-        if sent.key() == keys(1) {
+        let call = world.call();
+        if call.key() == keys(1) {
             break;
         }
         world.reply(Ok(Reply::Refused(ErrorResponse {
-            ..refusal(ProblemCode::BadSignature)
+            ..error_response(ProblemCode::BadSignature)
         })));
     }
-    world.answer_well();
+    world.respond_ok();
     let events = world.run_operation();
     assert_eq!(events.last().unwrap().state, EventState::Failed);
     let identity = world.disk.identity.clone().unwrap();

@@ -1,4 +1,4 @@
-//! The sync lane (SYNC-1, SYNC-9, SYNC-10), and what a report says.
+//! Sync scheduling (SYNC-1, SYNC-9, SYNC-10) and the content of reports.
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use protocol::pbx::sync::{ApiState, DocumentResult};
 
 use crate::world::{World, api_down, enrolled, facts, offer};
 
-// rule SYNC-1: uniform in 25 to 35 s, measured between the moments at which syncs were due.
+// rule SYNC-1: the interval between due times is uniform in 25 to 35 s.
 #[test]
-fn sync_1_a_sync_is_due_25_to_35_s_after_the_last_one_was_due() {
+fn sync_1_interval_is_uniform_in_25_to_35_s() {
     let mut world = World::enrolled();
     let mut last = world.sync().call.intended;
     let mut gaps = Vec::new();
     for _ in 0..400 {
-        world.pass_ms(700); // the portal takes its time
-        world.answer_well();
+        world.advance_ms(700); // Response latency.
+        world.respond_ok();
         assert_eq!(world.wake().unwrap().why, WakeReason::SyncDue);
         let next = world.sync().call.intended;
         gaps.push(u64::try_from(next.since(last).as_millis()).unwrap());
@@ -43,28 +43,30 @@ fn sync_1_a_sync_is_due_25_to_35_s_after_the_last_one_was_due() {
     }
 }
 
-// rule SYNC-9: a cycle that takes longer than the interval delays the next one; there is no burst afterwards.
+// rule SYNC-9: a cycle that takes longer than the interval delays the next one, without a burst
+// afterwards.
 #[test]
-fn sync_9_a_long_cycle_delays_the_next_and_never_overlaps_it() {
+fn sync_9_long_cycle_delays_next_without_overlap() {
     let mut world = World::enrolled();
     world.sync();
-    world.pass_ms(100_000);
-    world.tell(Input::Tick);
-    let ended = world.now.monotonic;
-    world.answer_well();
+    world.advance_ms(100_000);
+    world.send_input(Input::Tick);
+    let ended_at = world.now.monotonic;
+    world.respond_ok();
     let second = world.sync();
-    assert_eq!(second.call.intended, ended, "at once");
-    world.answer_well();
+    assert_eq!(second.call.intended, ended_at, "the next sync is immediate");
+    world.respond_ok();
     let third = world.sync();
     assert!(
         third.call.intended.since(second.call.intended).as_secs() >= 25,
-        "and not twice"
+        "only one sync is immediate"
     );
 }
 
-// rule SYNC-10: the first sync after a start is spread over 0 to 30 s, and nothing else goes out before it.
+// rule SYNC-10: the first sync after a start is spread over 0 to 30 s, and no other request
+// precedes it.
 #[test]
-fn sync_10_the_first_sync_waits_up_to_30_s() {
+fn sync_10_first_sync_waits_up_to_30_s() {
     let mut durable = enrolled();
     let save = Params::SnapshotSave(SnapshotSaveParams {
         name: "nightly".parse().unwrap(),
@@ -98,20 +100,20 @@ fn sync_10_the_first_sync_waits_up_to_30_s() {
 }
 
 #[test]
-fn a_tempo_makes_an_agent_faster_and_changes_nothing_else() {
+fn time_scale_shortens_sync_interval() {
     let mut facts = facts();
     facts.limits = Arc::new(Limits::REAL.scaled(0.2));
     let mut world = World::with_facts(enrolled(), facts, 1);
     let first = world.sync();
-    world.answer_well();
+    world.respond_ok();
     let second = world.sync();
     let gap = second.call.intended.since(first.call.intended).as_millis();
     assert!((5_000..=7_000).contains(&gap), "{gap}");
 }
 
-// rule FAIL-2: the report says that the API is down, and what the node shows otherwise.
+// rule FAIL-2: the report shows that the API is down, along with the node's other observations.
 #[test]
-fn fail_2_a_report_says_what_the_node_shows() {
+fn fail_2_report_reflects_node_state() {
     let mut world = World::enrolled();
     let first = world.sync();
     let report = first.report();
@@ -128,10 +130,10 @@ fn fail_2_a_report_says_what_the_node_shows() {
     );
     assert_eq!(report.document.result, DocumentResult::Applied);
     assert_eq!(report.operation, None);
-    world.answer_well();
+    world.respond_ok();
 
-    world.node.shows = api_down();
-    world.node.shows.problems = vec!["disk_full: /var".to_owned()];
+    world.node.observation = api_down();
+    world.node.observation.problems = vec!["disk_full: /var".to_owned()];
     let second = world.sync();
     let report = second.report();
     assert_eq!(
@@ -141,9 +143,9 @@ fn fail_2_a_report_says_what_the_node_shows() {
     assert_eq!(report.problems, ["disk_full: /var"]);
 }
 
-// rule FAIL-7: a record that cannot be written is reported, stops nothing that needs none, and is tried again.
+// rule FAIL-7: a failed write is reported and retried, and does not block work that needs no write.
 #[test]
-fn fail_7_a_full_disk_is_reported_and_recovers_by_itself() {
+fn fail_7_reports_full_disk_and_recovers() {
     let mut world = World::enrolled();
     world.disk_is_full = true;
     world.offer(&offer(
@@ -163,15 +165,19 @@ fn fail_7_a_full_disk_is_reported_and_recovers_by_itself() {
         "{:?}",
         next.report().problems
     );
-    assert_eq!(world.tasks(), [""; 0], "no step without its record");
-    world.answer_well();
+    assert_eq!(
+        world.tasks(),
+        [""; 0],
+        "no step runs before its record is stored"
+    );
+    world.respond_ok();
 
     world.disk_is_full = false;
     world.sync();
-    world.answer_well();
+    world.respond_ok();
     while world.node.performed.is_empty() {
         world.call();
-        world.answer_well();
+        world.respond_ok();
     }
     assert!(world.sync().report().problems.is_empty());
 }

@@ -1,10 +1,10 @@
-//! `cluster.upgrade` from its offer to its end, and the ways back (OP-5, OP-6, UPD-4, UPD-6).
+//! `cluster.upgrade`, from its offer to its commit or rollback (OP-5, OP-6, UPD-4, UPD-6).
 
 use std::sync::Arc;
 
 use agent_core::machine::{Evidence, WakeReason};
 use agent_core::pbx::boot::{BootId, Booted};
-use agent_core::pbx::task::{Done, Task};
+use agent_core::pbx::task::{Task, TaskOutput};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::Arch;
@@ -50,21 +50,21 @@ fn booted(number: u32, entry: &str) -> Booted {
     }
 }
 
-fn new() -> Booted {
+fn new_image() -> Booted {
     booted(2, "pbx-2026.12.1-amd64.efi")
 }
 
-fn back() -> Booted {
+fn old_image() -> Booted {
     booted(3, "pbx-2026.11.1-amd64.efi")
 }
 
-/// An upgrade was offered, and the portal is asked for its manifest.
-fn asked() -> World {
+/// A world in which an upgrade was offered and the request for its manifest is in flight.
+fn awaiting_manifest() -> World {
     let mut world = World::enrolled();
     world.offer(&upgrade());
-    let sent = world.call_of(Endpoint::Manifest);
-    let Request::Manifest(release) = sent.call.request else {
-        panic!("{sent:?}")
+    let request = world.call_of(Endpoint::Manifest);
+    let Request::Manifest(release) = request.call.request else {
+        panic!("{request:?}")
     };
     assert_eq!(release.as_str(), RELEASE);
     assert_eq!(
@@ -75,11 +75,11 @@ fn asked() -> World {
     world
 }
 
-/// Up to the reboot, in which the node goes down; it comes back with this running.
+/// Runs an upgrade up to the reboot, after which the node is running `into`.
 fn rebooted(into: Booted) -> World {
-    let mut world = asked();
-    world.node.holds = Some("Reboot");
-    world.answer(ResponseBody::Manifest(signed(&release())));
+    let mut world = awaiting_manifest();
+    world.node.block_on = Some("Reboot");
+    world.respond(ResponseBody::Manifest(signed(&release())));
     world.settle();
     assert_eq!(
         world.tasks(),
@@ -91,26 +91,27 @@ fn rebooted(into: Booted) -> World {
             "StageSlot"
         ]
     );
-    assert!(world.node.held.is_some());
-    world.node.holds = None;
+    assert!(world.node.blocked.is_some());
+    world.node.block_on = None;
     world.node.booted = into.clone();
-    world.node.evidence = Some(Evidence::Completed(Done::Booted(into)));
+    world.node.evidence = Some(Evidence::Completed(TaskOutput::Booted(into)));
     world.crash();
     world
 }
 
-fn end(events: &[OperationEvent]) -> (EventState, Option<Reason>, Option<Step>) {
+fn outcome(events: &[OperationEvent]) -> (EventState, Option<Reason>, Option<Step>) {
     let last = events.last().unwrap();
     let step = events.iter().rev().find_map(|event| event.step);
     (last.state, last.reason.clone(), step)
 }
 
-// rules OP-5, OP-6: manifest, snapshot, image, slot, reboot, three looks 10 s apart, and then it is kept.
+// rules OP-5, OP-6: the order is manifest, snapshot, image, slot, reboot, three health checks 10 s
+// apart, and commit.
 #[test]
-fn op_5_a_node_is_upgraded() {
-    let mut world = asked();
-    world.node.holds = Some("Reboot");
-    world.answer(ResponseBody::Manifest(signed(&release())));
+fn op_5_upgrades_node() {
+    let mut world = awaiting_manifest();
+    world.node.block_on = Some("Reboot");
+    world.respond(ResponseBody::Manifest(signed(&release())));
     world.settle();
     let Task::SaveSnapshot { name } = &*world.node.performed[1] else {
         panic!("{:?}", world.node.performed)
@@ -125,17 +126,17 @@ fn op_5_a_node_is_upgraded() {
     );
     let Task::Reboot {
         return_after_ms, ..
-    } = &*world.node.held.as_ref().unwrap().1
+    } = &*world.node.blocked.as_ref().unwrap().1
     else {
-        panic!("{:?}", world.node.held)
+        panic!("{:?}", world.node.blocked)
     };
     assert_eq!(*return_after_ms, 1_200_000);
 
-    let mut world = rebooted(new());
-    let mut looks = Vec::new();
+    let mut world = rebooted(new_image());
+    let mut timed_tasks = Vec::new();
     loop {
         world.settle();
-        looks.extend(
+        timed_tasks.extend(
             world
                 .tasks()
                 .into_iter()
@@ -148,17 +149,20 @@ fn op_5_a_node_is_upgraded() {
             Some(wake) if wake.why == WakeReason::LooksAgain => world.wait_for(wake),
             _ => {
                 world.call();
-                world.answer_well();
+                world.respond_ok();
             }
         }
     }
-    let names: Vec<&str> = looks.iter().map(|(task, _)| *task).collect();
+    let names: Vec<&str> = timed_tasks.iter().map(|(task, _)| *task).collect();
     assert_eq!(
         names,
         ["CheckHealth", "CheckHealth", "CheckHealth", "Commit"]
     );
-    for pair in looks[..3].windows(2) {
-        assert!(pair[1].1.since(pair[0].1).as_secs() >= 10, "{looks:?}");
+    for pair in timed_tasks[..3].windows(2) {
+        assert!(
+            pair[1].1.since(pair[0].1).as_secs() >= 10,
+            "{timed_tasks:?}"
+        );
     }
     let events = world.run_operation();
     let result = events.last().unwrap().result.clone().unwrap();
@@ -168,30 +172,31 @@ fn op_5_a_node_is_upgraded() {
     );
 }
 
-// rule OP-6: the node goes back by itself; the agent finds it so and fails the upgrade, and does not try again.
+// rule OP-6: the node rolls back automatically. The agent detects this, fails the upgrade and does
+// not retry it.
 #[test]
-fn op_6_a_node_that_went_back_fails_the_upgrade_for_good() {
-    // The loader never came up with the new entry.
-    let mut world = rebooted(back());
+fn op_6_rollback_fails_upgrade_permanently() {
+    // The new entry never booted.
+    let mut world = rebooted(old_image());
     let returned = |step| (EventState::Failed, Some(Reason::Returned), Some(step));
-    assert_eq!(end(&world.run_operation()), returned(Step::Reboot));
+    assert_eq!(outcome(&world.run_operation()), returned(Step::Reboot));
     assert_eq!(world.tasks(), [""; 0]);
 
-    // It came up and did not get well, and its timer went back.
-    let mut world = rebooted(new());
-    world.node.is_well = false;
+    // The new entry booted but stayed unhealthy, so the timer rolled it back.
+    let mut world = rebooted(new_image());
+    world.node.is_healthy = false;
     for _ in 0..5 {
         world.call();
-        world.answer_well();
+        world.respond_ok();
     }
     assert!(world.tasks().iter().all(|task| *task == "CheckHealth"));
     assert!(world.disk.operation.is_some());
-    world.node.booted = back();
+    world.node.booted = old_image();
     world.crash();
     let events = world.run_operation();
-    assert_eq!(end(&events), returned(Step::HealthGate));
-    let why = events.last().unwrap().message.clone().unwrap();
-    assert!(why.contains("API is not ready"), "{why}");
+    assert_eq!(outcome(&events), returned(Step::HealthGate));
+    let message = events.last().unwrap().message.clone().unwrap();
+    assert!(message.contains("API is not ready"), "{message}");
     world.tasks();
     world.crash();
     world.offer(&upgrade());
@@ -199,20 +204,20 @@ fn op_6_a_node_that_went_back_fails_the_upgrade_for_good() {
     assert_eq!(
         world.tasks(),
         [""; 0],
-        "asked for again, it is answered and not run"
+        "a repeated offer gets the recorded result and does not run"
     );
 }
 
-// rules UPD-4, UPD-6, FAIL-4: a manifest that is not to be believed ends it before the node is touched.
+// rules UPD-4, UPD-6, FAIL-4: an invalid manifest fails the upgrade before the node is changed.
 #[test]
-fn upd_6_an_upgrade_believes_no_other_manifest() {
-    let stranger = SigningKey::from_seed([8; 32]);
+fn upd_6_upgrade_rejects_invalid_manifest() {
+    let unknown_key = SigningKey::from_seed([8; 32]);
     let mut other_entry = release();
     other_entry.image.artifacts[0].entry = "pbx-2026.12.2-amd64.efi".parse().unwrap();
     let mut other_arch = release();
     other_arch.image.artifacts[0].arch = Arch::Arm64;
     let manifests = [
-        signed_by(&stranger, &release()),
+        signed_by(&unknown_key, &release()),
         signed(&manifest("2026.12.2", 1, "1.5.0")),
         signed(&other_entry),
         signed(&other_arch),
@@ -223,52 +228,53 @@ fn upd_6_an_upgrade_believes_no_other_manifest() {
         Some(Step::Preflight),
     );
     for manifest in manifests {
-        let mut world = asked();
-        world.answer(ResponseBody::Manifest(Arc::clone(&manifest)));
-        assert_eq!(end(&world.run_operation()), expected);
+        let mut world = awaiting_manifest();
+        world.respond(ResponseBody::Manifest(Arc::clone(&manifest)));
+        assert_eq!(outcome(&world.run_operation()), expected);
         assert_eq!(world.tasks(), [""; 0]);
     }
-    // One whose floor is below what was seen.
+    // A manifest whose floor is below the stored one.
     let mut durable = enrolled();
     durable.floor = 2;
     let mut world = World::with(durable, 1);
     world.offer(&upgrade());
     world.call_of(Endpoint::Manifest);
-    world.answer(ResponseBody::Manifest(signed(&release())));
-    assert_eq!(end(&world.run_operation()), expected);
+    world.respond(ResponseBody::Manifest(signed(&release())));
+    assert_eq!(outcome(&world.run_operation()), expected);
 }
 
-// rule UPD-6: the floor of a manifest that was believed counts from then on.
+// rule UPD-6: the floor of a verified manifest applies from then on.
 #[test]
-fn upd_6_an_upgrade_raises_the_floor() {
-    let mut world = asked();
+fn upd_6_upgrade_raises_floor() {
+    let mut world = awaiting_manifest();
     let mut high = release();
     high.floor = 7;
-    world.answer(ResponseBody::Manifest(signed(&high)));
+    world.respond(ResponseBody::Manifest(signed(&high)));
     world.settle();
     assert_eq!(world.disk.floor, 7);
 }
 
 // rule UPD-4: an agent without release keys never upgrades its node.
 #[test]
-fn upd_4_without_release_keys_no_upgrade_is_begun() {
+fn upd_4_rejects_upgrade_without_release_keys() {
     let mut facts = facts();
     facts.release_keys = Arc::new(ReleaseKeys::none());
     let mut world = World::with_facts(enrolled(), facts, 1);
     world.offer(&upgrade());
     let events = world.run_operation();
     let expected = (EventState::Refused, Some(Reason::ManifestRejected), None);
-    assert_eq!(end(&events), expected);
+    assert_eq!(outcome(&events), expected);
 }
 
-// rule ANS-2: three 400s, or a 404, and the operation has failed; a document that names the release asks no more, either.
+// rule ANS-2: three 400s or one 404 fail the operation. A document that names the release does not
+// request it again either.
 #[test]
-fn ans_2_a_manifest_that_is_refused_fails_the_upgrade() {
+fn ans_2_rejected_manifest_request_fails_upgrade() {
     for code in [ProblemCode::InvalidRequest, ProblemCode::NotFound] {
-        let mut world = asked();
+        let mut world = awaiting_manifest();
         let times = if code == ProblemCode::NotFound { 1 } else { 3 };
         for time in 1..=times {
-            world.refuse(code);
+            world.reject(code);
             if time < times {
                 world.call_of(Endpoint::Manifest);
             }
@@ -279,21 +285,21 @@ fn ans_2_a_manifest_that_is_refused_fails_the_upgrade() {
             Some(Step::Preflight),
         );
         let events = world.run_operation();
-        assert_eq!(end(&events), expected, "{code}");
-        let why = events.last().unwrap().message.clone().unwrap();
-        assert!(why.ends_with(code.as_str()), "{why}");
+        assert_eq!(outcome(&events), expected, "{code}");
+        let message = events.last().unwrap().message.clone().unwrap();
+        assert!(message.ends_with(code.as_str()), "{message}");
         assert_eq!(world.tasks(), [""; 0]);
     }
 }
 
-// Anything else that keeps the manifest away is waited out.
+// Any other failure to fetch the manifest is retried.
 #[test]
-fn an_upgrade_waits_for_a_portal_that_is_down() {
-    let mut world = asked();
+fn upgrade_waits_for_unreachable_portal() {
+    let mut world = awaiting_manifest();
     world.unreachable();
     world.call_of(Endpoint::Manifest);
-    world.answer(ResponseBody::Manifest(signed(&release())));
+    world.respond(ResponseBody::Manifest(signed(&release())));
     world.settle();
     assert_eq!(world.tasks()[0], "InspectNode");
-    world.take(&document(1));
+    world.apply_document(&document(1));
 }

@@ -1,31 +1,32 @@
-//! A world to put an agent into: a clock moved by hand, a disk, a node that does what it is told unless a test says
-//! otherwise, and a portal whose answers the test gives.
+//! The test harness for one agent: a manual clock, a disk, a node whose tasks succeed unless a test
+//! injects a failure, and a portal whose responses the test supplies.
 //!
-//! Whatever a test does, the world itself insists on what no agent may ever do: perform a task whose record is not on disk
-//! (rule OPS-2), send keys or events that are not (rules ENR-1, OPS-8), have two calls out at once, use a signature twice,
-//! or want to be woken in the past. What was written is on disk once the agent was told so, and no earlier.
+//! The harness checks these invariants in every test. The agent never performs a task whose record
+//! is not on disk (rule OPS-2), sends keys or events that are not on disk (rules ENR-1, OPS-8), has
+//! two requests in flight, reuses a signature, or asks for a wake in the past. A write reaches the
+//! disk only when the agent is notified of its completion.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use agent_core::journal::{Ledger, Recorded};
 use agent_core::limits::Limits;
+use agent_core::log_event::LogEvent;
 use agent_core::machine::{
     Action, Call, Deadline, Evidence, Input, KeyHandle, LeaseFailure, LogLine, Machine,
     StoreFailure, TaskFailure, Ticket, Unopenable, Unreachable, Wake,
 };
-use agent_core::note::Note;
 use agent_core::pbx::Agent;
 use agent_core::pbx::addon::object::{Content, Object, ObjectKind};
-use agent_core::pbx::addon::seen::{
-    AddonsSeen, AppliedObject, Fingerprint, Release, SeenObject, Status,
+use agent_core::pbx::addon::observed::{
+    AppliedObject, Fingerprint, ObservedAddons, ObservedObject, Release, Status,
 };
 use agent_core::pbx::boot::{BootId, Booted, Health, NodeFacts};
 use agent_core::pbx::diagnostics::bundle;
 use agent_core::pbx::durable::{Durable, Identity, KeyPairs};
 use agent_core::pbx::facts::{BootFacts, Config, Observation};
 use agent_core::pbx::lease::{Lease, LeaseCall, LeaseReply, ResourceVersion, Servers};
-use agent_core::pbx::task::{Account, Done, Doomed, KeySlot, Task, Uid};
+use agent_core::pbx::task::{Account, DeletionTarget, KeySlot, Task, TaskOutput, Uid};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use protocol::dialect::Dialect;
@@ -50,38 +51,39 @@ use protocol::verified::{ReleaseKeys, SignedManifest, sign_manifest};
 /// 2026-11-30T00:00:00Z.
 pub(crate) const START_MS: i64 = 1_795_996_800_000;
 
-/// The agent, and all that is around it.
+/// An agent and its simulated environment.
 pub(crate) struct World {
     pub(crate) agent: Agent,
     pub(crate) facts: BootFacts,
     pub(crate) now: Now,
-    /// What was written, from the moment on at which the agent is told so.
+    /// The last write whose completion the agent has been notified of.
     pub(crate) disk: Arc<Durable>,
     writing: Option<Arc<Durable>>,
     pub(crate) disk_is_full: bool,
     pub(crate) stores: usize,
-    /// The program dies while this write is under way, counted from 1; whether the write is still done.
-    pub(crate) dies_in_store: Option<(usize, bool)>,
-    dead: bool,
+    /// Crashes the agent during this write, counted from 1. The flag says whether the write is
+    /// still persisted.
+    pub(crate) crash_in_store: Option<(usize, bool)>,
+    crashed: bool,
     pub(crate) node: Node,
-    pub(crate) notes: Vec<Note>,
-    /// The program has ended itself.
+    pub(crate) log_events: Vec<LogEvent>,
+    /// Whether the agent has exited voluntarily.
     pub(crate) has_exited: bool,
-    out: Option<Sent>,
+    in_flight: Option<SentRequest>,
     ticket: Option<Ticket>,
     boots: u64,
     signatures: HashSet<(String, Vec<u8>, u64, KeyHandle)>,
     inputs: VecDeque<Input<Agent>>,
 }
 
-/// A call that went out.
+/// A request that the agent sent.
 #[derive(Debug, Clone)]
-pub(crate) struct Sent {
+pub(crate) struct SentRequest {
     pub(crate) call: Call<Request>,
     pub(crate) at: Now,
 }
 
-impl Sent {
+impl SentRequest {
     pub(crate) fn endpoint(&self) -> Endpoint {
         self.call.request.endpoint()
     }
@@ -101,92 +103,91 @@ impl Sent {
     pub(crate) fn report(&self) -> &SyncReport {
         match &self.call.request {
             Request::Sync(report) => report,
-            other => panic!("a sync was expected, not {other:?}"),
+            other => panic!("expected a sync, got {other:?}"),
         }
     }
 
     pub(crate) fn events(&self) -> &[OperationEvent] {
         match &self.call.request {
             Request::Events { body, .. } => body.events(),
-            other => panic!("events were expected, not {other:?}"),
+            other => panic!("expected events, got {other:?}"),
         }
     }
 }
 
-/// The node: what it shows, what its tasks come to, and what was asked of it.
+/// The simulated node: its observable state, its task results and the tasks that it received.
 pub(crate) struct Node {
-    pub(crate) shows: Observation,
-    /// The failures of the next tasks, each of one whose name it gives (`WriteSecrets`).
+    pub(crate) observation: Observation,
+    /// Injected failures. Each fails the next task with that name, such as `WriteSecrets`.
     pub(crate) failures: Vec<(&'static str, TaskFailure)>,
-    /// A task that is not answered before the test says so.
-    pub(crate) holds: Option<&'static str>,
-    pub(crate) held: Option<(Ticket, Recorded<Task>, Deadline)>,
-    pub(crate) evidence: Option<Evidence<Done>>,
-    pub(crate) unopenable: Option<&'static str>,
+    /// Tasks with this name do not complete until the test unblocks them.
+    pub(crate) block_on: Option<&'static str>,
+    pub(crate) blocked: Option<(Ticket, Recorded<Task>, Deadline)>,
+    pub(crate) evidence: Option<Evidence<TaskOutput>>,
+    pub(crate) undecryptable: Option<&'static str>,
     pub(crate) performed: Vec<Recorded<Task>>,
     pub(crate) probed: Vec<Recorded<Task>>,
-    pub(crate) opened: usize,
-    /// The ServiceAccounts of access that are listed.
+    pub(crate) decrypted_count: usize,
+    /// The result of `ListAccounts`.
     pub(crate) accounts: Vec<Account>,
-    /// The Node that was found silent.
+    /// The UID that `ConfirmGone` returns.
     pub(crate) gone_uid: Option<Uid>,
     pub(crate) addons: Addons,
-    /// What runs.
     pub(crate) booted: Booted,
     /// Whether the API is ready after an upgrade.
-    pub(crate) is_well: bool,
-    keys_made: u8,
-    /// The Lease that the cluster has.
+    pub(crate) is_healthy: bool,
+    keys_generated: u8,
     pub(crate) lease: Option<Arc<Lease>>,
-    /// The servers that the cluster has.
     pub(crate) servers: Servers,
-    /// What is said of the next questions about the Lease, before any is answered.
-    pub(crate) lease_troubles: VecDeque<LeaseTrouble>,
+    /// The faults for the next Lease requests, in order.
+    pub(crate) lease_faults: VecDeque<LeaseFault>,
     pub(crate) lease_calls: Vec<LeaseCall>,
     versions: u64,
 }
 
-/// What goes wrong with a question about the Lease.
+/// A fault that is injected into a Lease request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LeaseTrouble {
-    /// Nothing.
-    Fine,
-    /// It was not heard.
-    Lost,
-    /// It was done, and nobody was told.
-    AnswerLost,
+pub(crate) enum LeaseFault {
+    NoFault,
+    /// The request is lost.
+    RequestLost,
+    /// The request is processed, but the response is lost.
+    ResponseLost,
 }
 
-/// What the cluster has of add-ons: charts are deployed and uninstalled at once unless the test says otherwise.
+/// The cluster's add-on objects.
 pub(crate) struct Addons {
-    pub(crate) seen: AddonsSeen,
-    /// Whether what is applied is deployed from then on.
-    pub(crate) charts_wait: bool,
+    pub(crate) observed: ObservedAddons,
+    /// If set, charts are not deployed or uninstalled until the test changes their state.
+    pub(crate) charts_are_slow: bool,
     uids: u64,
 }
 
 impl Addons {
     fn new() -> Self {
         let mut addons = Self {
-            seen: AddonsSeen::default(),
-            charts_wait: false,
+            observed: ObservedAddons::default(),
+            charts_are_slow: false,
             uids: 0,
         };
         addons.clear();
         addons
     }
 
-    /// Nothing is there any more.
+    /// Removes all objects and releases.
     pub(crate) fn clear(&mut self) {
-        self.seen = AddonsSeen {
+        self.observed = ObservedAddons {
             offers_retry: true,
-            ..AddonsSeen::default()
+            ..ObservedAddons::default()
         };
     }
 
-    pub(crate) fn find(&mut self, id: &str) -> Option<&mut SeenObject> {
+    pub(crate) fn find(&mut self, id: &str) -> Option<&mut ObservedObject> {
         let id = id.parse().unwrap();
-        self.seen.objects.iter_mut().find(|object| object.id == id)
+        self.observed
+            .objects
+            .iter_mut()
+            .find(|object| object.id == id)
     }
 
     fn apply(&mut self, object: &Object) -> AppliedObject {
@@ -200,7 +201,7 @@ impl Addons {
                 }
             }
             Content::Spec(_) if object.id.kind() == ObjectKind::HelmChart => Status::Chart {
-                is_deployed: !self.charts_wait,
+                is_deployed: !self.charts_are_slow,
                 failed: None,
                 namespace: object.release_namespace().unwrap().to_owned(),
             },
@@ -209,22 +210,28 @@ impl Addons {
         if let Some(namespace) = object.release_namespace() {
             let name = object.id.name().to_owned();
             let namespace = namespace.to_owned();
-            self.seen.releases.retain(|release| release.name != name);
-            self.seen.releases.push(Release { name, namespace });
+            self.observed
+                .releases
+                .retain(|release| release.name != name);
+            self.observed.releases.push(Release { name, namespace });
         }
         let bytes = *object.hash().as_bytes().first_chunk().unwrap();
         let fingerprint = Fingerprint(u64::from_le_bytes(bytes));
-        let there = self.seen.objects.iter_mut().find(|it| it.id == object.id);
-        let uid = match there {
-            Some(there) => {
-                there.addon.clone_from(&object.labels["pbx.io/addon"]);
-                (there.fingerprint, there.status) = (fingerprint, status);
-                there.uid.clone()
+        let existing = self
+            .observed
+            .objects
+            .iter_mut()
+            .find(|it| it.id == object.id);
+        let uid = match existing {
+            Some(existing) => {
+                existing.addon.clone_from(&object.labels["pbx.io/addon"]);
+                (existing.fingerprint, existing.status) = (fingerprint, status);
+                existing.uid.clone()
             }
             None => {
                 self.uids += 1;
                 let uid = Uid(format!("uid-{}", self.uids));
-                self.seen.objects.push(SeenObject {
+                self.observed.objects.push(ObservedObject {
                     id: object.id.clone(),
                     addon: object.labels["pbx.io/addon"].clone(),
                     uid: uid.clone(),
@@ -239,33 +246,33 @@ impl Addons {
         AppliedObject { uid, fingerprint }
     }
 
-    fn delete(&mut self, doomed: &[Doomed]) {
-        let is_doomed = |seen: &SeenObject| {
-            let mut doomed = doomed.iter();
-            doomed.any(|it| it.id == seen.id && it.uid == seen.uid)
+    fn delete(&mut self, targets: &[DeletionTarget]) {
+        let is_target = |object: &ObservedObject| {
+            let mut targets = targets.iter();
+            targets.any(|it| it.id == object.id && it.uid == object.uid)
         };
-        let charts_wait = self.charts_wait;
-        for object in &mut self.seen.objects {
-            object.is_deleting |= is_doomed(object) && charts_wait;
+        let charts_are_slow = self.charts_are_slow;
+        for object in &mut self.observed.objects {
+            object.is_deleting |= is_target(object) && charts_are_slow;
         }
-        let gone = self
-            .seen
+        let deleted = self
+            .observed
             .objects
-            .extract_if(.., |it| is_doomed(it) && !charts_wait);
-        let gone: Vec<String> = gone.map(|object| object.id.name().to_owned()).collect();
-        self.seen
+            .extract_if(.., |it| is_target(it) && !charts_are_slow);
+        let deleted: Vec<String> = deleted.map(|object| object.id.name().to_owned()).collect();
+        self.observed
             .releases
-            .retain(|release| !gone.contains(&release.name));
+            .retain(|release| !deleted.contains(&release.name));
     }
 }
 
 impl World {
-    /// A node that was never started.
+    /// A node that has never been started.
     pub(crate) fn fresh() -> Self {
         Self::with(Durable::default(), 1)
     }
 
-    /// An agent that is enrolled, and has no document yet.
+    /// An enrolled agent without a document.
     pub(crate) fn enrolled() -> Self {
         Self::with(enrolled(), 1)
     }
@@ -289,12 +296,12 @@ impl World {
             writing: None,
             disk_is_full: false,
             stores: 0,
-            dies_in_store: None,
-            dead: false,
+            crash_in_store: None,
+            crashed: false,
             node: Node::new(),
-            notes: Vec::new(),
+            log_events: Vec::new(),
             has_exited: false,
-            out: None,
+            in_flight: None,
             ticket: None,
             boots: seed,
             signatures: HashSet::new(),
@@ -302,18 +309,18 @@ impl World {
         }
     }
 
-    /// The program dies and is started again: the disk stays, and so does the node.
+    /// Crashes and restarts the agent. The disk and the node are preserved.
     pub(crate) fn crash(&mut self) {
         self.boots += 1_000;
-        self.dead = false;
+        self.crashed = false;
         self.has_exited = false;
-        self.dies_in_store = None;
-        self.pass_ms(5_000);
-        self.out = None;
+        self.crash_in_store = None;
+        self.advance_ms(5_000);
+        self.in_flight = None;
         self.ticket = None;
         self.inputs.clear();
         self.writing = None;
-        self.node.held = None;
+        self.node.blocked = None;
         self.signatures.clear();
         self.agent = Agent::boot(
             Arc::clone(&self.disk),
@@ -323,28 +330,28 @@ impl World {
         );
     }
 
-    /// Time passes, without anybody looking.
-    pub(crate) fn pass_ms(&mut self, ms: u64) {
+    /// Advances both clocks without notifying the agent.
+    pub(crate) fn advance_ms(&mut self, ms: u64) {
         self.now.monotonic = self.now.monotonic.plus_ms(ms);
         self.now.wall = Wall::from_unix_ms(self.now.wall.unix_ms() + i64::try_from(ms).unwrap());
     }
 
-    /// The node's clock is set, and nothing else.
-    pub(crate) fn set_clock(&mut self, by_ms: i64) {
+    /// Shifts only the wall clock.
+    pub(crate) fn shift_wall_clock(&mut self, by_ms: i64) {
         self.now.wall = Wall::from_unix_ms(self.now.wall.unix_ms() + by_ms);
     }
 
-    pub(crate) fn tell(&mut self, input: Input<Agent>) {
+    pub(crate) fn send_input(&mut self, input: Input<Agent>) {
         self.inputs.push_back(input);
         self.settle();
     }
 
-    /// Does what the agent wants, until it wants nothing more or waits for the test's answer.
+    /// Processes actions and inputs until the agent has no more, or is waiting for the test.
     pub(crate) fn settle(&mut self) {
-        while !self.dead {
+        while !self.crashed {
             while let Some(action) = self.agent.poll_action() {
                 self.act(action);
-                if self.dead {
+                if self.crashed {
                     return;
                 }
             }
@@ -352,33 +359,34 @@ impl World {
                 return;
             };
             if matches!(input, Input::Stored(_, Ok(()))) {
-                self.disk = self.writing.take().expect("a write under way");
+                self.disk = self.writing.take().expect("a write is in flight");
             }
             self.agent.handle(input, self.now);
         }
     }
 
-    /// Keys (rule ENR-1) and events (rule OPS-8) are on disk before they are sent.
-    fn rests_on_the_disk(&self, request: &Request) {
+    /// Asserts that keys (rule ENR-1) and events (rule OPS-8) are on disk before they are sent.
+    fn assert_request_is_stored(&self, request: &Request) {
         match request {
             Request::Enroll(request) => {
                 let enrollment = self.disk.enrollment.as_deref();
-                let kept = enrollment.and_then(|enrollment| enrollment.keys);
-                let kept = kept.map(|keys| (keys.handle.signing, keys.handle.sealing));
-                assert_eq!(kept, Some((request.signing_key, request.sealing_key)));
+                let stored = enrollment.and_then(|enrollment| enrollment.keys);
+                let stored = stored.map(|keys| (keys.handle.signing, keys.handle.sealing));
+                assert_eq!(stored, Some((request.signing_key, request.sealing_key)));
             }
             Request::Events { operation, body } => {
                 let mut outboxes = self.disk.outbox.iter();
-                let kept = outboxes.find(|outbox| outbox.operation == *operation);
-                let kept = &kept.expect("events of an operation on disk").events;
-                assert!(body.events().iter().all(|event| kept.contains(event)));
+                let stored = outboxes.find(|outbox| outbox.operation == *operation);
+                let stored = &stored.expect("events of an operation on disk").events;
+                assert!(body.events().iter().all(|event| stored.contains(event)));
             }
             Request::Sync(_) | Request::Manifest(_) | Request::RotateKey(_) => {}
         }
     }
 
-    /// What will be applied of an add-on is on disk by name before (rule ADD-5), and what is deleted was.
-    fn names_are_on_disk(&self, task: &Task) {
+    /// Asserts that the names of an add-on's objects are on disk before they are applied or deleted
+    /// (rule ADD-5).
+    fn assert_names_are_stored(&self, task: &Task) {
         let (addon, ids): (_, Vec<_>) = match task {
             Task::ApplyAddon { addon, objects } => {
                 (addon, objects.iter().map(|it| &it.id).collect())
@@ -388,34 +396,38 @@ impl World {
             }
             _ => return,
         };
-        let kept = self.disk.addons.iter().find(|kept| kept.name == *addon);
-        let kept = &kept.expect("an add-on on disk").objects;
-        assert!(ids.iter().all(|id| kept.iter().any(|kept| kept.id == **id)));
+        let stored = self.disk.addons.iter().find(|stored| stored.name == *addon);
+        let stored = &stored.expect("an add-on on disk").objects;
+        assert!(
+            ids.iter()
+                .all(|id| stored.iter().any(|stored| stored.id == **id))
+        );
     }
 
-    /// How often the program was started, as a number that grows.
+    /// A counter that increases at each restart.
     pub(crate) fn boots(&self) -> u64 {
         self.boots
     }
 
-    /// Whether the program has died in the write that the test named.
-    pub(crate) fn is_dead(&self) -> bool {
-        self.dead
+    /// Whether the crash in `crash_in_store` has happened.
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.crashed
     }
 
     fn act(&mut self, action: Action<Agent>) {
         match action {
-            Action::Note(note) => self.notes.push(note),
+            Action::Note(event) => self.log_events.push(event),
             Action::Exit => self.has_exited = true,
             Action::Observe(ticket) => self
                 .inputs
-                .push_back(Input::Observed(ticket, self.node.shows.clone())),
+                .push_back(Input::Observed(ticket, self.node.observation.clone())),
             Action::Store(ticket, durable) => {
                 self.stores += 1;
-                if let Some((_, is_kept)) = self.dies_in_store.filter(|(at, _)| *at == self.stores)
+                if let Some((_, is_persisted)) =
+                    self.crash_in_store.filter(|(at, _)| *at == self.stores)
                 {
-                    self.dead = true;
-                    if is_kept {
+                    self.crashed = true;
+                    if is_persisted {
                         self.disk = durable;
                     }
                     return;
@@ -431,11 +443,11 @@ impl World {
                 self.inputs.push_back(Input::Stored(ticket, result));
             }
             Action::Open(ticket, values) => {
-                self.node.opened += values.len();
-                let refused = values
+                self.node.decrypted_count += values.len();
+                let failing = values
                     .iter()
-                    .find(|(field, _)| Some(field.0.as_str()) == self.node.unopenable);
-                let result = refused.map_or(Ok(()), |(field, _)| {
+                    .find(|(field, _)| Some(field.0.as_str()) == self.node.undecryptable);
+                let result = failing.map_or(Ok(()), |(field, _)| {
                     Err(Unopenable {
                         field: field.clone(),
                     })
@@ -448,9 +460,9 @@ impl World {
                     "not on disk: {:?}",
                     task.record()
                 );
-                self.names_are_on_disk(&task);
-                if self.node.holds == Some(name(&task)) {
-                    self.node.held = Some((ticket, task, deadline));
+                self.assert_names_are_stored(&task);
+                if self.node.block_on == Some(task_name(&task)) {
+                    self.node.blocked = Some((ticket, task, deadline));
                 } else {
                     let result = self.node.perform(&task);
                     self.node.performed.push(task);
@@ -463,11 +475,7 @@ impl World {
                     "not on disk: {:?}",
                     task.record()
                 );
-                let evidence = self
-                    .node
-                    .evidence
-                    .take()
-                    .expect("a probe that the test did not think of");
+                let evidence = self.node.evidence.take().expect("unexpected probe");
                 self.node.probed.push(task);
                 self.inputs.push_back(Input::Probed(ticket, evidence));
             }
@@ -476,65 +484,66 @@ impl World {
                 self.inputs.push_back(Input::Leased(ticket, reply));
             }
             Action::Call(ticket, call) => {
-                assert!(self.out.is_none(), "two calls at once: {call:?}");
+                assert!(self.in_flight.is_none(), "two calls at once: {call:?}");
                 assert!(call.intended <= self.now.monotonic);
-                self.rests_on_the_disk(&call.request);
+                self.assert_request_is_stored(&call.request);
                 if let Some(stamp) = &call.stamp {
                     let path = call.request.path(&Dialect::default());
                     let signature = (path, call.request.body(), stamp.at.0, stamp.key);
                     assert!(self.signatures.insert(signature), "signed twice: {call:?}");
                 }
                 self.ticket = Some(ticket);
-                self.out = Some(Sent { call, at: self.now });
+                self.in_flight = Some(SentRequest { call, at: self.now });
             }
         }
     }
 
-    /// The next wake, if the agent waits for nothing else.
+    /// Settles the agent and returns its next wake.
     pub(crate) fn wake(&mut self) -> Option<Wake> {
         self.settle();
         self.agent.poll_wake()
     }
 
-    /// Moves the clock to a wake, if it lies ahead.
+    /// Advances the clock to a wake, if it is in the future, and sends a tick.
     pub(crate) fn wait_for(&mut self, wake: Wake) {
         let ms = wake.at.since(self.now.monotonic).as_millis();
-        self.pass_ms(u64::try_from(ms).unwrap());
-        self.tell(Input::Tick);
+        self.advance_ms(u64::try_from(ms).unwrap());
+        self.send_input(Input::Tick);
     }
 
-    /// The next call, however long the agent waits for it; it stays out until it is answered. `None` if there will be none.
-    pub(crate) fn next_call(&mut self) -> Option<Sent> {
-        let sent = self.next_call_in(1_000);
+    /// Advances time until the agent makes a request, which stays in flight until the test
+    /// responds. Returns `None` if there will be no request.
+    pub(crate) fn next_call(&mut self) -> Option<SentRequest> {
+        let request = self.next_call_in(1_000);
         assert!(
-            sent.is_some() || self.dead || self.agent.poll_wake().is_none(),
+            request.is_some() || self.crashed || self.agent.poll_wake().is_none(),
             "a thousand wakes without a call"
         );
-        sent
+        request
     }
 
-    /// The next call within so many wakes.
-    pub(crate) fn next_call_in(&mut self, wakes: usize) -> Option<Sent> {
+    /// Like `next_call`, but gives up after this many wakes.
+    pub(crate) fn next_call_in(&mut self, wakes: usize) -> Option<SentRequest> {
         for _ in 0..wakes {
             self.settle();
-            if self.dead {
+            if self.crashed {
                 return None;
             }
-            if let Some(sent) = &self.out {
-                return Some(sent.clone());
+            if let Some(request) = &self.in_flight {
+                return Some(request.clone());
             }
             let mut wake = self.agent.poll_wake()?;
             if wake.at <= self.now.monotonic {
-                // The test has moved the clock; the agent is told.
-                self.tell(Input::Tick);
-                if self.out.is_some() {
+                // The test has advanced the clock, so notify the agent.
+                self.send_input(Input::Tick);
+                if self.in_flight.is_some() {
                     continue;
                 }
                 wake = self.agent.poll_wake()?;
                 let is_ahead = wake.at > self.now.monotonic;
                 assert!(
                     is_ahead,
-                    "nothing is left to do, and it wants to be woken at once: {wake:?}"
+                    "the agent has no work but asks for an immediate wake: {wake:?}"
                 );
             }
             self.wait_for(wake);
@@ -542,40 +551,40 @@ impl World {
         None
     }
 
-    /// The next call, which must be there.
-    pub(crate) fn call(&mut self) -> Sent {
+    /// Like `next_call`, but panics if there is no request.
+    pub(crate) fn call(&mut self) -> SentRequest {
         self.next_call().expect("a call was expected")
     }
 
-    /// The endpoint of the call that is out, if one is.
-    pub(crate) fn out_endpoint(&mut self) -> Option<Endpoint> {
+    /// The endpoint of the request in flight, if any.
+    pub(crate) fn in_flight_endpoint(&mut self) -> Option<Endpoint> {
         self.settle();
-        self.out.as_ref().map(Sent::endpoint)
+        self.in_flight.as_ref().map(SentRequest::endpoint)
     }
 
-    /// The next sync; other calls on the way are answered as a healthy portal would.
-    pub(crate) fn sync(&mut self) -> Sent {
+    /// The next sync. Other requests before it get a successful response.
+    pub(crate) fn sync(&mut self) -> SentRequest {
         self.call_of(Endpoint::Sync)
     }
 
-    /// The next call of an endpoint; others on the way are answered as a healthy portal would.
-    pub(crate) fn call_of(&mut self, endpoint: Endpoint) -> Sent {
+    /// The next request to `endpoint`. Other requests before it get a successful response.
+    pub(crate) fn call_of(&mut self, endpoint: Endpoint) -> SentRequest {
         for _ in 0..100 {
-            let sent = self.call();
-            if sent.endpoint() == endpoint {
-                return sent;
+            let request = self.call();
+            if request.endpoint() == endpoint {
+                return request;
             }
-            self.answer_well();
+            self.respond_ok();
         }
         panic!("a hundred calls without one of {endpoint}");
     }
 
-    /// Whether no call comes for a day.
+    /// Whether the agent makes no request for a day.
     pub(crate) fn is_silent_for_a_day(&mut self) -> bool {
         let end = self.now.monotonic.plus_ms(86_400_000);
         loop {
             self.settle();
-            if self.out.is_some() {
+            if self.in_flight.is_some() {
                 return false;
             }
             match self.agent.poll_wake() {
@@ -585,59 +594,65 @@ impl World {
         }
     }
 
-    /// The call that is out is answered.
+    /// Completes the request in flight.
     pub(crate) fn reply(&mut self, reply: Result<Reply, Unreachable>) {
         self.settle();
-        let ticket = self.ticket.take().expect("a call to answer");
-        self.out = None;
-        self.tell(Input::Reply(ticket, reply));
+        let ticket = self.ticket.take().expect("a request is in flight");
+        self.in_flight = None;
+        self.send_input(Input::Reply(ticket, reply));
     }
 
-    pub(crate) fn answer(&mut self, body: ResponseBody) {
+    pub(crate) fn respond(&mut self, body: ResponseBody) {
         self.reply(Ok(Reply::Done(body)));
     }
 
-    /// A 200 to a sync.
-    pub(crate) fn answer_sync(
+    /// Responds to a sync with a 200.
+    pub(crate) fn respond_to_sync(
         &mut self,
         desired: Option<&RawJson>,
         operation: Option<OperationOffer>,
     ) {
-        let answer = SyncResponse {
+        let response = SyncResponse {
             portal_time: self.time(),
             desired: desired.cloned(),
             operation,
         };
-        self.answer(ResponseBody::Sync(Arc::new(answer)));
+        self.respond(ResponseBody::Sync(Arc::new(response)));
     }
 
-    /// What a healthy portal without documents and operations answers.
-    pub(crate) fn answer_well(&mut self) {
+    /// Responds like a healthy portal that has no document and no operation.
+    pub(crate) fn respond_ok(&mut self) {
         self.settle();
-        match &self.out.clone().expect("a call to answer").call.request {
-            Request::Enroll(_) => self.answer(ResponseBody::Enroll(Arc::new(enroll_answer()))),
-            Request::Sync(_) => self.answer_sync(None, None),
+        match &self
+            .in_flight
+            .clone()
+            .expect("a request is in flight")
+            .call
+            .request
+        {
+            Request::Enroll(_) => self.respond(ResponseBody::Enroll(Arc::new(enroll_response()))),
+            Request::Sync(_) => self.respond_to_sync(None, None),
             Request::Events { body, .. } => {
                 let accepted_sequence = body.events().last().unwrap().sequence;
-                self.answer(ResponseBody::Events(
+                self.respond(ResponseBody::Events(
                     protocol::pbx::operation::EventsResponse { accepted_sequence },
                 ));
             }
             Request::Manifest(release) => {
                 let signed = signed(&manifest(release.as_str(), 1, "1.4.0"));
-                self.answer(ResponseBody::Manifest(signed));
+                self.respond(ResponseBody::Manifest(signed));
             }
             Request::RotateKey(request) => {
                 let active_key_id = request.signing_key.key_id();
-                self.answer(ResponseBody::RotateKey(
+                self.respond(ResponseBody::RotateKey(
                     protocol::pbx::rotate::RotateKeyResponse { active_key_id },
                 ));
             }
         }
     }
 
-    pub(crate) fn refuse(&mut self, code: ProblemCode) {
-        self.reply(Ok(Reply::Refused(refusal(code))));
+    pub(crate) fn reject(&mut self, code: ProblemCode) {
+        self.reply(Ok(Reply::Refused(error_response(code))));
     }
 
     pub(crate) fn unreachable(&mut self) {
@@ -650,70 +665,74 @@ impl World {
         Timestamp::from_unix_ms(self.now.wall.unix_ms())
     }
 
-    /// The names of the tasks that were performed since the last time this was asked.
+    /// The names of the tasks that were performed since the last call.
     pub(crate) fn tasks(&mut self) -> Vec<&'static str> {
         self.node
             .performed
             .drain(..)
-            .map(|task| name(&task))
+            .map(|task| task_name(&task))
             .collect()
     }
 
-    /// The task that is held back has ended.
-    pub(crate) fn release(&mut self, result: Result<Done, TaskFailure>) {
-        self.release_and_hold(None, result);
+    /// Completes the blocked task with `result`.
+    pub(crate) fn unblock(&mut self, result: Result<TaskOutput, TaskFailure>) {
+        self.unblock_and_block(None, result);
     }
 
-    fn release_and_hold(&mut self, next: Option<&'static str>, result: Result<Done, TaskFailure>) {
-        self.node.holds = next;
-        let (ticket, task, _) = self.node.held.take().expect("a task that is held back");
+    fn unblock_and_block(
+        &mut self,
+        next: Option<&'static str>,
+        result: Result<TaskOutput, TaskFailure>,
+    ) {
+        self.node.block_on = next;
+        let (ticket, task, _) = self.node.blocked.take().expect("a task is blocked");
         self.node.performed.push(task);
-        self.tell(Input::Performed(ticket, result));
+        self.send_input(Input::Performed(ticket, result));
     }
 
-    /// The held task is done as the node does it.
-    pub(crate) fn release_well(&mut self) {
-        self.release_well_and_hold(None);
+    /// Completes the blocked task with the node's normal result.
+    pub(crate) fn unblock_ok(&mut self) {
+        self.unblock_ok_and_block(None);
     }
 
-    /// So is the held task, and the next one of this name is held back.
-    pub(crate) fn release_well_and_hold(&mut self, next: Option<&'static str>) {
-        let (ticket, task, deadline) = self.node.held.take().expect("a task that is held back");
+    /// Like `unblock_ok`, and then blocks the next task with the name `next`.
+    pub(crate) fn unblock_ok_and_block(&mut self, next: Option<&'static str>) {
+        let (ticket, task, deadline) = self.node.blocked.take().expect("a task is blocked");
         let result = self.node.perform(&task);
-        self.node.held = Some((ticket, task, deadline));
-        self.release_and_hold(next, result);
+        self.node.blocked = Some((ticket, task, deadline));
+        self.unblock_and_block(next, result);
     }
 
-    /// Runs a document into force: sync, manifest, secrets, disk, host.
-    pub(crate) fn take(&mut self, raw: &RawJson) {
+    /// Delivers a document and runs until it is applied.
+    pub(crate) fn apply_document(&mut self, raw: &RawJson) {
         self.sync();
-        self.answer_sync(Some(raw), None);
-        while let Some(sent) = self.out.clone() {
-            assert_eq!(sent.endpoint(), Endpoint::Manifest);
-            self.answer_well();
+        self.respond_to_sync(Some(raw), None);
+        while let Some(request) = self.in_flight.clone() {
+            assert_eq!(request.endpoint(), Endpoint::Manifest);
+            self.respond_ok();
         }
-        assert!(self.disk.in_force, "{:?}", self.notes);
+        assert!(self.disk.in_force, "{:?}", self.log_events);
     }
 
     /// Offers an operation in the next sync.
     pub(crate) fn offer(&mut self, offer: &OperationOffer) {
         self.sync();
-        self.answer_sync(None, Some(offer.clone()));
+        self.respond_to_sync(None, Some(offer.clone()));
     }
 }
 
 impl Node {
     fn new() -> Self {
         Self {
-            shows: healthy(),
+            observation: healthy(),
             failures: Vec::new(),
-            holds: None,
-            held: None,
+            block_on: None,
+            blocked: None,
             evidence: None,
-            unopenable: None,
+            undecryptable: None,
             performed: Vec::new(),
             probed: Vec::new(),
-            opened: 0,
+            decrypted_count: 0,
             accounts: Vec::new(),
             gone_uid: None,
             addons: Addons::new(),
@@ -721,11 +740,11 @@ impl Node {
                 boot_id: BootId("boot-1".into()),
                 entry: "pbx-2026.11.1-amd64.efi".parse().unwrap(),
             },
-            is_well: true,
-            keys_made: 0,
+            is_healthy: true,
+            keys_generated: 0,
             lease: None,
             servers: Servers::OnlyThis,
-            lease_troubles: VecDeque::new(),
+            lease_faults: VecDeque::new(),
             lease_calls: Vec::new(),
             versions: 0,
         }
@@ -733,12 +752,12 @@ impl Node {
 
     fn lease(&mut self, call: LeaseCall) -> Result<LeaseReply, LeaseFailure> {
         self.lease_calls.push(call.clone());
-        let trouble = self.lease_troubles.pop_front();
-        let silent = Err(LeaseFailure {
+        let fault = self.lease_faults.pop_front();
+        let no_response = Err(LeaseFailure {
             why: "nothing was said".into(),
         });
-        if trouble == Some(LeaseTrouble::Lost) || self.shows.k3s.api == ApiState::Down {
-            return silent;
+        if fault == Some(LeaseFault::RequestLost) || self.observation.k3s.api == ApiState::Down {
+            return no_response;
         }
         let reply = match call {
             LeaseCall::Read => LeaseReply::Read {
@@ -757,25 +776,25 @@ impl Node {
                 servers: self.servers,
             },
         };
-        match trouble {
-            Some(LeaseTrouble::AnswerLost) => silent,
+        match fault {
+            Some(LeaseFault::ResponseLost) => no_response,
             _ => Ok(reply),
         }
     }
 
-    /// Another server has the Lease.
+    /// Makes another server the holder of the Lease.
     pub(crate) fn another_leads(&mut self) {
         self.servers = Servers::Several;
         self.write_lease("agt_2_0000000000000001", Timestamp::from_unix_ms(START_MS));
     }
 
-    /// The others are gone, and the Lease with them.
-    pub(crate) fn no_other_is_left(&mut self) {
+    /// Removes the other servers and the Lease.
+    pub(crate) fn remove_other_servers(&mut self) {
         self.servers = Servers::OnlyThis;
         self.lease = None;
     }
 
-    /// Somebody writes the Lease.
+    /// Writes the Lease on behalf of `holder`.
     pub(crate) fn write_lease(&mut self, holder: &str, renewed_at: Timestamp) -> Arc<Lease> {
         self.versions += 1;
         let lease = Arc::new(Lease {
@@ -787,58 +806,58 @@ impl Node {
         lease
     }
 
-    fn perform(&mut self, task: &Task) -> Result<Done, TaskFailure> {
+    fn perform(&mut self, task: &Task) -> Result<TaskOutput, TaskFailure> {
         if let Some(at) = self
             .failures
             .iter()
-            .position(|(failing, _)| *failing == name(task))
+            .position(|(failing, _)| *failing == task_name(task))
         {
             return Err(self.failures.remove(at).1);
         }
         Ok(match task {
-            Task::MakeKeys(KeySlot::First) => Done::Keys {
+            Task::MakeKeys(KeySlot::First) => TaskOutput::Keys {
                 handle: keys(1),
                 proof: None,
             },
             Task::MakeKeys(KeySlot::Next { .. }) => {
-                self.keys_made += 1;
-                Done::Keys {
-                    handle: keys(1 + self.keys_made),
+                self.keys_generated += 1;
+                TaskOutput::Keys {
+                    handle: keys(1 + self.keys_generated),
                     proof: Some(Signature([7; 64])),
                 }
             }
-            Task::ReadServerId => Done::ServerId(ServerId(42)),
-            Task::SaveSnapshot { name } => Done::SnapshotSaved {
+            Task::ReadServerId => TaskOutput::ServerId(ServerId(42)),
+            Task::SaveSnapshot { name } => TaskOutput::SnapshotSaved {
                 name: format!("{name}-fsn1-1").parse().unwrap(),
             },
-            Task::ConfirmSnapshot { name, .. } => Done::SnapshotConfirmed {
+            Task::ConfirmSnapshot { name, .. } => TaskOutput::SnapshotConfirmed {
                 size: 4096,
                 sha256: Sha256Hex::of(name.as_str().as_bytes()),
                 location: format!("s3://b/{name}"),
             },
             Task::ForgetStaleNodes { .. } => {
-                Done::NodesForgotten(vec!["fsn1-server-9".parse().unwrap()])
+                TaskOutput::NodesForgotten(vec!["fsn1-server-9".parse().unwrap()])
             }
-            Task::WriteDropIns(_) => Done::DropIns {
-                restart_pending: self.shows.restart_pending,
+            Task::WriteDropIns(_) => TaskOutput::DropIns {
+                restart_pending: self.observation.restart_pending,
             },
             Task::RestartK3s => {
-                self.shows.restart_pending = false;
-                Done::Plain
+                self.observation.restart_pending = false;
+                TaskOutput::Plain
             }
             Task::RequestToken {
                 lifetime_seconds, ..
-            } => Done::TokenIssued {
+            } => TaskOutput::TokenIssued {
                 token: sealed("a token"),
                 lifetime_seconds: *lifetime_seconds,
             },
             Task::SealKubeconfig { .. } => {
-                Done::KubeconfigSealed(Sealed::from_bytes(b"kubeconfig".to_vec()))
+                TaskOutput::KubeconfigSealed(Sealed::from_bytes(b"kubeconfig".to_vec()))
             }
-            Task::ListAccounts => Done::Accounts(self.accounts.clone()),
-            Task::ListBucket(_) => Done::BucketListed { objects: 7 },
-            Task::CollectDiagnostics => Done::Collected(bundle([])),
-            Task::InspectNode => Done::Inspected(Box::new(NodeFacts {
+            Task::ListAccounts => TaskOutput::Accounts(self.accounts.clone()),
+            Task::ListBucket(_) => TaskOutput::BucketListed { objects: 7 },
+            Task::CollectDiagnostics => TaskOutput::Collected(bundle([])),
+            Task::InspectNode => TaskOutput::Inspected(Box::new(NodeFacts {
                 booted: self.booted.clone(),
                 default_entry: self.booted.entry.clone(),
                 k3s_version: "v1.34.1+k3s1".into(),
@@ -849,48 +868,47 @@ impl Node {
                 node_ready: true,
                 deployments: Vec::new(),
             })),
-            Task::CheckHealth => Done::Health(Box::new(Health {
+            Task::CheckHealth => TaskOutput::Health(Box::new(Health {
                 booted: self.booted.clone(),
-                api_ready: self.is_well,
+                api_ready: self.is_healthy,
                 node_ready: true,
                 node_boot_id: Some(self.booted.boot_id.clone()),
                 kubelet_version: Some("v1.34.1+k3s1".into()),
                 etcd_healthy: true,
                 deployments: Vec::new(),
             })),
-            Task::Commit { .. } => Done::Booted(self.booted.clone()),
-            Task::Cordon(_) => Done::Cordoned {
+            Task::Commit { .. } => TaskOutput::Booted(self.booted.clone()),
+            Task::Cordon(_) => TaskOutput::Cordoned {
                 pods: ["a/shop", "a/queue", "a/database"]
                     .map(str::to_owned)
                     .into(),
             },
-            Task::Uncordon(_) => Done::Plain,
-            Task::Evict(_) | Task::Drain(..) => Done::Evicted { left: Vec::new() },
-            Task::ConfirmGone { .. } => Done::Gone {
+            Task::Uncordon(_) => TaskOutput::Plain,
+            Task::Evict(_) | Task::Drain(..) => TaskOutput::Evicted { left: Vec::new() },
+            Task::ConfirmGone { .. } => TaskOutput::Gone {
                 uid: self.gone_uid.clone(),
             },
-            Task::LookAtAddons(_) => Done::AddonsSeen(Box::new(self.addons.seen.clone())),
+            Task::LookAtAddons(_) => TaskOutput::AddonsSeen(Box::new(self.addons.observed.clone())),
             Task::ApplyAddon { objects, .. } => {
-                Done::AddonApplied(objects.iter().map(|it| self.addons.apply(it)).collect())
+                TaskOutput::AddonApplied(objects.iter().map(|it| self.addons.apply(it)).collect())
             }
             Task::EmptyPlatform(platform) => {
-                let applications = self.addons.seen.applications.clone();
+                let applications = self.addons.observed.applications.clone();
                 if applications.is_empty() {
                     self.addons.apply(platform);
                 }
-                Done::Applications(applications)
+                TaskOutput::Applications(applications)
             }
             Task::DeleteAddon { objects, .. } => {
                 self.addons.delete(objects);
-                Done::Plain
+                TaskOutput::Plain
             }
-            _ => Done::Plain,
+            _ => TaskOutput::Plain,
         })
     }
 }
 
-/// The name of a task.
-pub(crate) fn name(task: &Task) -> &'static str {
+pub(crate) fn task_name(task: &Task) -> &'static str {
     match task {
         Task::MakeKeys(_) => "MakeKeys",
         Task::ReadServerId => "ReadServerId",
@@ -948,8 +966,8 @@ pub(crate) fn failure(message: &str) -> TaskFailure {
     }
 }
 
-/// A node's numbers, but for the Lease: once it is held it is not renewed for years, so that no test sees its wakes that
-/// looks for others.
+/// Production limits, except that a Lease is not renewed for years, so that its wakes do not
+/// disturb unrelated tests.
 fn limits() -> Limits {
     let years_ms = 100_000_000_000;
     Limits {
@@ -984,7 +1002,7 @@ pub(crate) fn release_keys() -> ReleaseKeys {
     ReleaseKeys::new([VerifyingKey::parse(&release_key().public()).unwrap()]).unwrap()
 }
 
-/// Key pairs, told apart by a number; nobody signs with them here.
+/// Dummy public keys that are identified by a number. They are never used for real signatures.
 pub(crate) fn keys(number: u8) -> KeyHandle {
     KeyHandle {
         signing: SigningPublicKey([number; 32]),
@@ -1027,9 +1045,9 @@ pub(crate) fn healthy() -> Observation {
 }
 
 pub(crate) fn api_down() -> Observation {
-    let mut shows = healthy();
-    shows.k3s.api = ApiState::Down;
-    shows
+    let mut observation = healthy();
+    observation.k3s.api = ApiState::Down;
+    observation
 }
 
 pub(crate) fn sealed(text: &str) -> Sealed {
@@ -1051,7 +1069,7 @@ pub(crate) fn secrets(tag: &str) -> BootstrapSecrets {
     }
 }
 
-pub(crate) fn enroll_answer() -> EnrollResponse {
+pub(crate) fn enroll_response() -> EnrollResponse {
     EnrollResponse {
         host: None,
         agent_id: AgentId::new("agt_1").unwrap(),
@@ -1128,16 +1146,16 @@ pub(crate) fn offer(id: &str, params: &Params) -> OperationOffer {
     }
 }
 
-/// A refusal as the portal words it.
-pub(crate) fn refusal(code: ProblemCode) -> ErrorResponse {
+/// The portal's error response for a problem code.
+pub(crate) fn error_response(code: ProblemCode) -> ErrorResponse {
     ErrorResponse {
         status: code.status(),
-        ..refusal_with(code.status(), Some(code))
+        ..error_with_status(code.status(), Some(code))
     }
 }
 
-/// A refusal of any status, in JSON; a code that does not go with the status is fine.
-pub(crate) fn refusal_with(status: u16, code: Option<ProblemCode>) -> ErrorResponse {
+/// A JSON error response with any status. The code need not match the status.
+pub(crate) fn error_with_status(status: u16, code: Option<ProblemCode>) -> ErrorResponse {
     ErrorResponse {
         status,
         code,
@@ -1153,15 +1171,15 @@ pub(crate) fn refusal_with(status: u16, code: Option<ProblemCode>) -> ErrorRespo
     }
 }
 
-/// What a proxy answers: a page.
-pub(crate) fn page(status: u16) -> ErrorResponse {
+/// A proxy's error page, which is not JSON.
+pub(crate) fn proxy_page(status: u16) -> ErrorResponse {
     ErrorResponse {
         is_json: false,
-        ..refusal_with(status, None)
+        ..error_with_status(status, None)
     }
 }
 
-pub(crate) fn broken() -> Reply {
+pub(crate) fn broken_reply() -> Reply {
     Reply::Broken {
         status: 200,
         why: BrokenBody::TooLarge(300_000),

@@ -1,9 +1,9 @@
-//! What stands in the files: for a site with a bit of everything.
+//! The content of the generated nginx and dnsmasq files, for a site that uses most features.
 
 use std::collections::BTreeMap;
 
-use agent_core::checkin::services::{Managed, Wanted};
-use agent_core::checkin::task::Seen;
+use agent_core::checkin::services::{DesiredFiles, ManagedService};
+use agent_core::checkin::task::HostState;
 use protocol::checkin::{RawSnapshot, Service};
 use serde_json::value::RawValue;
 
@@ -32,40 +32,44 @@ const SITE: &str = r#"{
     }
 }"#;
 
-fn seen(no_certificate: &[&str]) -> Seen {
+fn host_state(no_certificate: &[&str]) -> HostState {
     let missing = no_certificate.iter();
     let missing = missing.map(|domain| ((*domain).to_owned(), "it is not there".to_owned()));
-    Seen {
+    HostState {
         no_certificate: missing.collect(),
         nginx_build: "nginx version: nginx/1.26.3\n--with-http_v3_module --with-stream=dynamic"
             .to_owned(),
         nginx_modules: vec!["50-mod-stream.conf".to_owned()],
-        ..Seen::default()
+        ..HostState::default()
     }
 }
 
-pub(crate) fn wanted(service: Service, site: &str, seen: &Seen) -> Result<Wanted, String> {
+pub(crate) fn render(
+    service: Service,
+    site: &str,
+    state: &HostState,
+) -> Result<DesiredFiles, String> {
     let raw = RawValue::from_string(site.to_owned()).unwrap();
-    let managed = Managed::of(service);
+    let managed = ManagedService::of(service);
     let snapshot = RawSnapshot::new(raw).unwrap();
-    (managed.wants)(&snapshot, &facts(&[]), seen).map_err(|why| why.to_string())
+    (managed.wants)(&snapshot, &facts(&[]), state).map_err(|reason| reason.to_string())
 }
 
-fn nginx(site: &str, seen: &Seen) -> Wanted {
-    wanted(Service::Nginx, site, seen).unwrap()
+fn nginx(site: &str, state: &HostState) -> DesiredFiles {
+    render(Service::Nginx, site, state).unwrap()
 }
 
-fn names(wanted: &Wanted) -> Vec<&str> {
-    let lines = wanted.files[0].content.lines().map(str::trim);
+fn names(desired: &DesiredFiles) -> Vec<&str> {
+    let lines = desired.files[0].content.lines().map(str::trim);
     let names = lines.filter_map(|line| line.strip_prefix("server_name ")?.strip_suffix(';'));
     names.collect()
 }
 
 // rule SVC-10
 #[test]
-fn svc_10_dnsmasq_has_the_machines_and_containers_of_the_site() {
-    let wanted = wanted(Service::Dnsmasq, SITE, &Seen::default()).unwrap();
-    let files: BTreeMap<&str, &str> = (wanted.files.iter())
+fn svc_10_dnsmasq_lists_nodes_and_containers() {
+    let desired = render(Service::Dnsmasq, SITE, &HostState::default()).unwrap();
+    let files: BTreeMap<&str, &str> = (desired.files.iter())
         .map(|file| (file.path.rsplit('/').next().unwrap(), &*file.content))
         .collect();
     assert!(
@@ -81,8 +85,8 @@ fn svc_10_dnsmasq_has_the_machines_and_containers_of_the_site() {
 
 // rule SVC-10
 #[test]
-fn svc_10_nginx_has_a_server_for_each_name() {
-    let all = nginx(SITE, &seen(&[]));
+fn svc_10_nginx_has_one_server_per_name() {
+    let all = nginx(SITE, &host_state(&[]));
     let expected = [
         "_",
         "_",
@@ -115,8 +119,8 @@ fn svc_10_nginx_has_a_server_for_each_name() {
 
 // rule SVC-8
 #[test]
-fn svc_8_a_domain_without_a_certificate_takes_no_other_with_it() {
-    let without = nginx(SITE, &seen(&["example.org"]));
+fn svc_8_missing_certificate_affects_only_its_domain() {
+    let without = nginx(SITE, &host_state(&["example.org"]));
     assert_eq!(
         names(&without),
         ["_", "_", "web.example.com", "*.example.com", "example.com"]
@@ -126,26 +130,28 @@ fn svc_8_a_domain_without_a_certificate_takes_no_other_with_it() {
         "no certificate for example.org: it is not there"
     );
 
-    // One that is served already stays: nginx has its certificate as long as it runs.
-    let all = nginx(SITE, &seen(&[]));
-    let mut later = seen(&["example.org"]);
+    // A domain that is already served is retained, because a running nginx has its certificate in
+    // memory.
+    let all = nginx(SITE, &host_state(&[]));
+    let mut later = host_state(&["example.org"]);
     later.nginx_runs = true;
-    let held = all.files[0].held();
-    later.files.insert(all.files[0].path.clone(), held);
-    let stays = nginx(SITE, &later);
-    assert_eq!(stays.files, all.files);
+    let stored_file = all.files[0].expected_state();
+    later.files.insert(all.files[0].path.clone(), stored_file);
+    let retained = nginx(SITE, &later);
+    assert_eq!(retained.files, all.files);
     assert!(
-        stays.lacking[1].contains("nginx keeps the loaded certificate"),
+        retained.lacking[1].contains("nginx keeps the loaded certificate"),
         "{:?}",
-        stays.lacking
+        retained.lacking
     );
-    // It has none once it has ended, and would not start for want of one.
-    let ended = Seen {
+    // A stopped nginx has lost the certificate, and would fail to start without it.
+    let stopped = HostState {
         nginx_runs: false,
         ..later.clone()
     };
-    assert_eq!(names(&nginx(SITE, &ended)).len(), 5);
-    // Until something else is to change, which cannot wait for it.
+    assert_eq!(names(&nginx(SITE, &stopped)).len(), 5);
+    // The domain is also dropped when another change is needed, which cannot wait for the
+    // certificate.
     let other = SITE.replace(
         "10.0.0.11\"}, \"externalHostname",
         "10.0.0.99\"}, \"externalHostname",
@@ -155,78 +161,82 @@ fn svc_8_a_domain_without_a_certificate_takes_no_other_with_it() {
 
 // rule SVC-7
 #[test]
-fn svc_7_a_value_that_would_change_more_than_its_place_is_named() {
+fn svc_7_reports_value_that_would_inject_configuration() {
     let hostile = SITE.replace(
         "\"externalHostname\": \"web\"",
         "\"externalHostname\": \"web; return 200\"",
     );
     assert_eq!(
-        nginx(&hostile, &seen(&[])).lacking[0],
+        nginx(&hostile, &host_state(&[])).lacking[0],
         "nginx.httpServices[0].externalHostname is \"web; return 200\", which is not a valid host name"
     );
 }
 
-// rule SVC-8: an entry that nginx would refuse the whole file for is left out and named.
+// rule SVC-8: an entry that would make nginx reject the whole file is omitted and reported.
 #[test]
-fn svc_8_a_service_that_cannot_be_served_takes_no_other_with_it() {
-    let twice = SITE.replace(
+fn svc_8_invalid_service_does_not_affect_others() {
+    let duplicate = SITE.replace(
         "\"externalHostname\": \"db\"",
         "\"externalHostname\": \"WEB\"",
     );
-    let twice = twice.replace(
+    let duplicate = duplicate.replace(
         "{\"name\": \"example.org\", \"authServer\"",
         "{\"name\": \"example.com\", \"authServer\"",
     );
-    let wanted = nginx(&twice, &seen(&[]));
+    let desired = nginx(&duplicate, &host_state(&[]));
     assert_eq!(
-        wanted.lacking[0],
+        desired.lacking[0],
         "nginx.httpServices[1].externalHostname: another service already uses web.example.com"
     );
     let no_port = SITE.replace("\"internalPort\": 3000", "\"internalPort\": 0");
-    let wanted = nginx(&no_port, &seen(&[]));
+    let desired = nginx(&no_port, &host_state(&[]));
     assert_eq!(
-        wanted.lacking[0],
+        desired.lacking[0],
         "nginx.httpServices[0].internalPort is \"0\", which is not a valid port (web.example.com)"
     );
-    assert!(names(&wanted).contains(&"db.example.org"));
+    assert!(names(&desired).contains(&"db.example.org"));
 }
 
 #[test]
-fn an_older_nginx_gets_what_it_understands() {
-    let older = Seen {
+fn older_nginx_gets_only_supported_directives() {
+    let older = HostState {
         nginx_build: "nginx version: nginx/1.22.1\n--with-stream=dynamic".to_owned(),
         nginx_modules: Vec::new(),
-        ..Seen::default()
+        ..HostState::default()
     };
-    let wanted = nginx(SITE, &older);
-    let text = &wanted.files[0].content;
+    let desired = nginx(SITE, &older);
+    let text = &desired.files[0].content;
     assert!(text.contains("listen 443 ssl http2;"), "{text}");
     for newer in ["http2 on", "http3", "quic", "\nstream {"] {
         assert!(!text.contains(newer), "{newer}");
     }
-    assert_eq!(wanted.lacking.len(), 1);
-    assert!(wanted.lacking[0].contains("install libnginx-mod-stream"));
+    assert_eq!(desired.lacking.len(), 1);
+    assert!(desired.lacking[0].contains("install libnginx-mod-stream"));
 }
 
-// rule SVC-8: nginx has a certificate from its start on, so a renewed one is a change of its configuration.
+// rule SVC-8: nginx reads a certificate only when it loads its configuration, so a renewal must
+// change the configuration.
 #[test]
-fn a_renewed_certificate_is_loaded() {
-    let with = |mark: &str| {
-        let mut seen = seen(&[]);
-        let marks = ["example.com", "example.org"].map(|it| (it.to_owned(), mark.to_owned()));
-        seen.certificates = marks.into();
-        seen
+fn renewed_certificate_changes_configuration() {
+    let with_fingerprint = |fingerprint: &str| {
+        let mut state = host_state(&[]);
+        let fingerprints =
+            ["example.com", "example.org"].map(|it| (it.to_owned(), fingerprint.to_owned()));
+        state.certificates = fingerprints.into();
+        state
     };
-    let before = nginx(SITE, &with("one"));
-    assert_ne!(nginx(SITE, &with("two")).files, before.files);
-    // One that is gone is not: what nginx has is still good.
-    let mut gone = with("one");
+    let before = nginx(SITE, &with_fingerprint("one"));
+    assert_ne!(nginx(SITE, &with_fingerprint("two")).files, before.files);
+    // A deleted certificate is not a change, because the loaded one is still valid.
+    let mut gone = with_fingerprint("one");
     gone.certificates.remove("example.org");
-    let why = ("example.org".to_owned(), "it is not there".to_owned());
-    gone.no_certificate.extend([why]);
+    let reason = ("example.org".to_owned(), "it is not there".to_owned());
+    gone.no_certificate.extend([reason]);
     gone.nginx_runs = true;
-    gone.files
-        .insert(before.files[0].path.clone(), before.files[0].held());
+    gone.files.insert(
+        before.files[0].path.clone(),
+        before.files[0].expected_state(),
+    );
     assert_eq!(nginx(SITE, &gone).files, before.files);
 }
 
@@ -256,7 +266,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn an_entry_of_any_json_type_leaves_all_others_served() {
+fn entry_of_any_json_type_leaves_all_others_served() {
     let long = format!("\"{}a\"", "a.".repeat(3_000));
     for json in [
         "null",
@@ -296,7 +306,7 @@ fn corrupt_each_field(json: &str) {
             *corrupt.pointer_mut(&pointer).unwrap() = "HOLE".into();
             let corrupt = corrupt.to_string().replace("\"HOLE\"", json);
             let files = [Service::Nginx, Service::Dnsmasq]
-                .map(|it| wanted(it, &corrupt, &seen(&[])).unwrap().files)
+                .map(|it| render(it, &corrupt, &host_state(&[])).unwrap().files)
                 .concat();
             let text: String = files.into_iter().map(|it| it.content).collect();
             for (other, line) in entries {
@@ -318,16 +328,16 @@ fn corrupt_each_field(json: &str) {
 }
 
 #[test]
-fn an_invalid_network_setting_keeps_its_previous_value() {
-    let before = wanted(Service::Dnsmasq, SITE, &Seen::default())
+fn invalid_network_setting_keeps_previous_value() {
+    let before = render(Service::Dnsmasq, SITE, &HostState::default())
         .unwrap()
         .files;
-    let seen = Seen {
+    let state = HostState {
         files: before
             .iter()
-            .map(|it| (it.path.clone(), it.held()))
+            .map(|it| (it.path.clone(), it.expected_state()))
             .collect(),
-        ..Seen::default()
+        ..HostState::default()
     };
     for (valid, invalid) in [
         ("one.internal", "a b"),
@@ -336,7 +346,7 @@ fn an_invalid_network_setting_keeps_its_previous_value() {
         ("10.0.0.1\"", "none\""),
         ("192.0.2.53, 192.0.2.54", ","),
     ] {
-        let after = wanted(Service::Dnsmasq, &SITE.replace(valid, invalid), &seen).unwrap();
+        let after = render(Service::Dnsmasq, &SITE.replace(valid, invalid), &state).unwrap();
         assert_eq!(
             (&after.files, after.lacking.len()),
             (&before, 1),
@@ -346,28 +356,30 @@ fn an_invalid_network_setting_keeps_its_previous_value() {
 }
 
 #[test]
-fn a_site_with_only_invalid_services_does_not_expose_the_manager() {
+fn site_with_only_invalid_services_does_not_expose_manager() {
     let site = SITE.replace("internalPort", "port");
     assert!(
-        !nginx(&site, &seen(&[])).files[0]
+        !nginx(&site, &host_state(&[])).files[0]
             .content
             .contains("localhost:3000")
     );
 }
 
 #[test]
-fn a_dns_outage_does_not_close_a_running_service() {
-    let before = nginx(SITE, &seen(&[])).files;
-    let mut seen = Seen {
+fn dns_outage_does_not_close_running_service() {
+    let before = nginx(SITE, &host_state(&[])).files;
+    let mut state = HostState {
         nginx_runs: true,
         bad_auth_servers: [(
             "http://10.0.0.9:4180".to_owned(),
             "host not found".to_owned(),
         )]
         .into(),
-        ..seen(&[])
+        ..host_state(&[])
     };
-    assert!(!nginx(SITE, &seen).files[0].content.contains(":8443"));
-    seen.files.insert(before[0].path.clone(), before[0].held());
-    assert_eq!(nginx(SITE, &seen).files, before);
+    assert!(!nginx(SITE, &state).files[0].content.contains(":8443"));
+    state
+        .files
+        .insert(before[0].path.clone(), before[0].expected_state());
+    assert_eq!(nginx(SITE, &state).files, before);
 }

@@ -1,14 +1,14 @@
-//! The mail: what stands in its files, and what becomes of its services with the claim.
+//! The mail services: the content of their files, and how they follow the mail claim.
 
 use std::collections::BTreeMap;
 
-use agent_core::checkin::note::Ending;
-use agent_core::checkin::task::{File, Seen};
+use agent_core::checkin::log_event::RunOutcome;
+use agent_core::checkin::task::{File, HostState};
 use protocol::checkin::{Group, RawSnapshot, Service};
 use serde_json::{Value, json};
 
-use crate::files::wanted;
-use crate::pass::NETWORK;
+use crate::files::render;
+use crate::runs::NETWORK;
 use crate::world::{NOT_MODIFIED, World, snapshot};
 
 const KEY: &str = "-----BEGIN PRIVATE KEY-----\nY2FuYXJ5\n-----END PRIVATE KEY-----\n";
@@ -30,10 +30,10 @@ fn site(change: impl FnOnce(&mut Value)) -> String {
     site.to_string()
 }
 
-fn files(service: Service, site: &str, seen: &Seen) -> BTreeMap<String, File> {
-    let wanted = wanted(service, site, seen).unwrap();
-    assert!(wanted.lacking.is_empty(), "{:?}", wanted.lacking);
-    let files = wanted.files.into_iter();
+fn files(service: Service, site: &str, state: &HostState) -> BTreeMap<String, File> {
+    let desired = render(service, site, state).unwrap();
+    assert!(desired.lacking.is_empty(), "{:?}", desired.lacking);
+    let files = desired.files.into_iter();
     files.map(|file| (file.path.clone(), file)).collect()
 }
 
@@ -41,27 +41,28 @@ fn files(service: Service, site: &str, seen: &Seen) -> BTreeMap<String, File> {
 #[test]
 fn mail_5_each_service_has_its_files() {
     let site = site(|_| {});
-    let mut seen = Seen::default();
-    seen.certificates
+    let mut state = HostState::default();
+    state
+        .certificates
         .insert("example.com".to_owned(), "one".to_owned());
 
-    let opendkim = files(Service::Opendkim, &site, &seen);
-    let folder = "/var/lib/opensource-agent/mail";
-    let key = &opendkim[&format!("{folder}/dkim/example.com.private")];
+    let opendkim = files(Service::Opendkim, &site, &state);
+    let directory = "/var/lib/opensource-agent/mail";
+    let key = &opendkim[&format!("{directory}/dkim/example.com.private")];
     assert_eq!(
         (&*key.content, key.mode, key.owner),
         (KEY, 0o600, "opendkim:opendkim")
     );
     assert_eq!(
-        opendkim[&format!("{folder}/opendkim-keytable")].content,
-        format!("s1._domainkey.example.com example.com:s1:{folder}/dkim/example.com.private\n")
+        opendkim[&format!("{directory}/opendkim-keytable")].content,
+        format!("s1._domainkey.example.com example.com:s1:{directory}/dkim/example.com.private\n")
     );
     assert_eq!(
-        opendkim[&format!("{folder}/opendkim-signingtable")].content,
+        opendkim[&format!("{directory}/opendkim-signingtable")].content,
         "*@example.com s1._domainkey.example.com\n"
     );
 
-    let dovecot = &files(Service::Dovecot, &site, &seen)["/etc/dovecot/dovecot.conf"];
+    let dovecot = &files(Service::Dovecot, &site, &state)["/etc/dovecot/dovecot.conf"];
     for line in [
         "pgsql 10.0.0.5 {",
         "    port = 5432",
@@ -71,7 +72,7 @@ fn mail_5_each_service_has_its_files() {
         assert!(lines.any(|it| it == line), "{line} in {}", dovecot.content);
     }
 
-    let postfix = files(Service::Postfix, &site, &seen);
+    let postfix = files(Service::Postfix, &site, &state);
     let names: Vec<_> = postfix
         .keys()
         .map(|path| path.trim_start_matches("/etc/postfix/"))
@@ -86,21 +87,22 @@ fn mail_5_each_service_has_its_files() {
         "vdomains",
     ];
     assert_eq!(names, all);
-    let of = |name: &str| &*postfix[&format!("/etc/postfix/{name}")].content;
-    assert!(of("main.cf").contains("\nmessage_size_limit = 26214400\n"));
+    let content = |name: &str| &*postfix[&format!("/etc/postfix/{name}")].content;
+    assert!(content("main.cf").contains("\nmessage_size_limit = 26214400\n"));
     assert!(
-        of("main.cf").contains("= unix:mail-helper/milter.sock, unix:opendkim/opendkim.sock\n"),
-        "the signature covers what the helper adds"
+        content("main.cf")
+            .contains("= unix:mail-helper/milter.sock, unix:opendkim/opendkim.sock\n"),
+        "the DKIM signature covers the helper's additions"
     );
     assert_eq!(
-        of("sasl_passwd"),
+        content("sasl_passwd"),
         "[relay.example.net]:587 site:canary relay\n"
     );
-    assert_eq!(of("vdomains"), "example.com ok\nexample.org ok\n");
+    assert_eq!(content("vdomains"), "example.com ok\nexample.org ok\n");
     let pair = "/etc/ssl/private/example.com.key /etc/ssl/certs/example.com.crt";
-    assert_eq!(of("sni_map"), format!("# one\nexample.com {pair}\n"));
+    assert_eq!(content("sni_map"), format!("# one\nexample.com {pair}\n"));
 
-    let helper = files(Service::MailHelper, &site, &seen);
+    let helper = files(Service::MailHelper, &site, &state);
     let helper = &helper["/opt/opensource-server/mail-helper/config.local.json"];
     let helper: Value = serde_json::from_str(&helper.content).unwrap();
     assert_eq!(
@@ -112,7 +114,7 @@ fn mail_5_each_service_has_its_files() {
 
 // rule SVC-7
 #[test]
-fn svc_7_a_secret_is_checked_and_never_told() {
+fn svc_7_validates_secrets_without_revealing_them() {
     type Change = fn(&mut Value);
     let rows: [(Service, &str, Change); 4] = [
         (Service::Opendkim, "mail.dkim[0].privateKey", |mail| {
@@ -129,17 +131,17 @@ fn svc_7_a_secret_is_checked_and_never_told() {
         }),
     ];
     for (service, field, change) in rows {
-        let refused = wanted(service, &site(change), &Seen::default())
+        let error = render(service, &site(change), &HostState::default())
             .map_or_else(|error| error, |it| it.lacking.concat());
-        assert!(refused.starts_with(field), "{refused}");
-        assert!(!refused.contains("canary"), "{refused}");
+        assert!(error.starts_with(field), "{error}");
+        assert!(!error.contains("canary"), "{error}");
     }
     let raw = serde_json::value::RawValue::from_string(site(|_| {})).unwrap();
     let raw = RawSnapshot::new(raw).unwrap();
-    let told = format!("{raw:?} {:?}", raw.mail());
+    let debug_output = format!("{raw:?} {:?}", raw.mail());
     assert!(
-        !told.contains("canary") && !told.contains("BEGIN"),
-        "{told}"
+        !debug_output.contains("canary") && !debug_output.contains("BEGIN"),
+        "{debug_output}"
     );
 }
 
@@ -152,37 +154,37 @@ const MAIL: [Service; 4] = [
 
 fn switched(world: &World, verb: &str) -> Vec<Service> {
     let services = MAIL.iter().copied();
-    let done = |service: &Service| world.done.contains(&format!("{verb} {service}"));
-    services.filter(done).collect()
+    let was_switched = |service: &Service| world.performed.contains(&format!("{verb} {service}"));
+    services.filter(was_switched).collect()
 }
 
-/// A host that has the mail.
+/// A host that holds the mail claim.
 fn holder() -> World {
     let mut world = World::new([snapshot("\"m1\"", &site(|_| {}))]);
     world.groups = vec![Group::Mail];
-    assert_eq!(world.run(), Some(Ending::Finished));
+    assert_eq!(world.run(), Some(RunOutcome::Finished));
     for service in MAIL {
         assert_eq!(world.last_report(service), "success");
     }
     assert_eq!(switched(&world, "enable"), MAIL);
-    world.done.clear();
+    world.performed.clear();
     world
 }
 
 // rules MAIL-1, MAIL-3
 #[test]
-fn mail_3_the_services_come_and_go_with_the_claim() {
+fn mail_3_services_follow_claim() {
     let mut world = holder();
     world.run();
-    assert!(world.done.is_empty(), "{:?}", world.done);
+    assert!(world.performed.is_empty(), "{:?}", world.performed);
 
-    // Somebody has ended one.
+    // A service was stopped manually.
     world.running.remove(&Service::Dovecot);
     world.run();
-    assert_eq!(world.done, ["enable dovecot"]);
+    assert_eq!(world.performed, ["enable dovecot"]);
 
     let before = world.files.clone();
-    world.answers = [snapshot("\"m2\"", NETWORK)].into();
+    world.responses = [snapshot("\"m2\"", NETWORK)].into();
     world.run();
     assert_eq!(switched(&world, "disable"), MAIL);
     assert_eq!(
@@ -191,55 +193,56 @@ fn mail_3_the_services_come_and_go_with_the_claim() {
         "there is nothing to do"
     );
     assert_eq!(world.files, before);
-    world.done.clear();
+    world.performed.clear();
     world.run();
-    assert!(world.done.is_empty(), "{:?}", world.done);
+    assert!(world.performed.is_empty(), "{:?}", world.performed);
 
-    // The claim comes back, to files that are there already.
-    world.answers = [snapshot("\"m3\"", &site(|_| {}))].into();
+    // The claim returns, and the files are still in place.
+    world.responses = [snapshot("\"m3\"", &site(|_| {}))].into();
     world.run();
     assert_eq!(switched(&world, "enable"), MAIL);
-    assert_eq!(world.done.len(), MAIL.len());
+    assert_eq!(world.performed.len(), MAIL.len());
 
-    // Nobody wants mail here any more, and the Manager is not asked for it.
-    world.done.clear();
+    // Mail is disabled in the settings, so the host no longer requests the claim.
+    world.performed.clear();
     world.groups = vec![Group::Dnsmasq];
-    world.answers = [NOT_MODIFIED].into();
+    world.responses = [NOT_MODIFIED].into();
     world.run();
     assert_eq!(switched(&world, "disable"), MAIL);
 }
 
-// rule MAIL-3: a run that is cut off leaves no service behind that only the next one starts.
+// rule MAIL-3: after an interrupted run, the rollback does not start a service that was not
+// running.
 #[test]
-fn mail_3_what_never_ran_is_not_started_by_the_way_back() {
-    let mut taken_back = 0;
+fn mail_3_rollback_does_not_start_stopped_services() {
+    let mut rollbacks = 0;
     for after in 0.. {
         let mut world = World::new([snapshot("\"m1\"", &site(|_| {}))]);
         world.groups = vec![Group::Mail];
-        world.ends_after = Some(after);
+        world.interrupt_after = Some(after);
         if world.run().is_some() {
             break;
         }
-        taken_back += world.disk.underway.len();
+        rollbacks += world.disk.underway.len();
         let before = world.running.clone();
-        world.ends_after = None;
+        world.interrupt_after = None;
         world.groups = vec![Group::Dnsmasq];
-        world.answers = [snapshot("\"m2\"", NETWORK)].into();
+        world.responses = [snapshot("\"m2\"", NETWORK)].into();
         world.run();
         world.running.remove(&Service::Dnsmasq);
         assert!(world.running.is_subset(&before), "after {after}");
     }
-    assert!(taken_back >= 4, "{taken_back} times");
+    assert!(rollbacks >= 4, "{rollbacks} times");
 }
 
-// rules SVC-2, SVC-6: what has to be made out of the files is made out of the old ones again.
+// rules SVC-2, SVC-6: a rollback also regenerates derived files from the restored ones.
 #[test]
-fn svc_2_the_way_back_settles_as_well() {
+fn svc_2_rollback_regenerates_derived_files() {
     let mut world = holder();
     let before = world.files.clone();
     let other = site(|mail| mail["messageSizeLimitMb"] = 50.into());
-    world.answers = [snapshot("\"m2\"", &other)].into();
-    world.fails.insert("postfix command");
+    world.responses = [snapshot("\"m2\"", &other)].into();
+    world.failing_tasks.insert("postfix command");
     world.run();
     let all = [
         "stage",
@@ -253,7 +256,7 @@ fn svc_2_the_way_back_settles_as_well() {
         "postfix command",
         "clear",
     ];
-    assert_eq!(world.done, all);
+    assert_eq!(world.performed, all);
     assert_eq!(world.files, before);
     assert_eq!(
         world.last_report(Service::Postfix),

@@ -1,11 +1,11 @@
-//! The agent that checks in, over a host and a Manager that are values.
+//! Black-box tests of the check-in agent, with an in-memory host and Manager.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap shows the failing line of a test"
 )]
 
 mod files;
 mod mail;
-mod pass;
+mod runs;
 mod world;

@@ -1,4 +1,5 @@
-//! A Manager that answers from a list, and a host whose disk, programs and units are values. Whatever goes wrong on it is said before.
+//! The test harness: a Manager with scripted responses, and a host with in-memory files, programs
+//! and units. Tests configure all failures in advance.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -7,10 +8,12 @@ use agent_core::checkin::Agent;
 use agent_core::checkin::dnsmasq;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
+use agent_core::checkin::log_event::{LogEvent, RunOutcome};
 use agent_core::checkin::mail::MailSettings;
-use agent_core::checkin::mailboxes::Found;
-use agent_core::checkin::note::{Ending, Note};
-use agent_core::checkin::task::{Done, File, Held, Load, Look, Seen, Task};
+use agent_core::checkin::mailboxes::MailboxScan;
+use agent_core::checkin::task::{
+    File, FileState, HostState, InspectRequest, Load, Task, TaskOutput,
+};
 use agent_core::journal::Recorded;
 use agent_core::machine::{Action, Input, Machine as _, StoreFailure, TaskFailure, Unreachable};
 use agent_core::seed::Seed;
@@ -20,7 +23,7 @@ use protocol::checkin::{
 };
 use serde_json::value::RawValue;
 
-/// A host, and who it talks to.
+/// A simulated host and its Manager.
 #[derive(Debug, Default)]
 pub(crate) struct World {
     pub(crate) disk: Durable,
@@ -29,32 +32,32 @@ pub(crate) struct World {
     pub(crate) is_with_manager: bool,
     /// Services whose units are active.
     pub(crate) running: BTreeSet<Service>,
-    /// The files, as they are.
-    pub(crate) files: BTreeMap<String, Held>,
-    kept: BTreeMap<String, Held>,
+    /// The current files.
+    pub(crate) files: BTreeMap<String, FileState>,
+    backups: BTreeMap<String, FileState>,
     staged: BTreeMap<String, File>,
-    /// What each service has loaded: its files, as they were then.
-    pub(crate) loaded: BTreeMap<Service, BTreeMap<String, Held>>,
-    pub(crate) answers: VecDeque<Result<Reply, Unreachable>>,
-    /// What the Manager was asked.
-    pub(crate) asked: Vec<CheckIn>,
-    /// What was done, in words.
-    pub(crate) done: Vec<String>,
-    /// Tasks that fail, by their words.
-    pub(crate) fails: BTreeSet<&'static str>,
+    /// The files as they were when each service last loaded its configuration.
+    pub(crate) loaded: BTreeMap<Service, BTreeMap<String, FileState>>,
+    pub(crate) responses: VecDeque<Result<Reply, Unreachable>>,
+    /// The check-ins that the Manager received.
+    pub(crate) requests: Vec<CheckIn>,
+    /// A description of each task that was performed.
+    pub(crate) performed: Vec<String>,
+    /// The descriptions of the tasks that fail.
+    pub(crate) failing_tasks: BTreeSet<&'static str>,
     pub(crate) no_certificate: BTreeMap<String, String>,
     pub(crate) mounts: String,
-    pub(crate) notes: Vec<Note>,
+    pub(crate) log_events: Vec<LogEvent>,
     pub(crate) seconds: u64,
-    /// The run is cut off before this many effects are had.
-    pub(crate) ends_after: Option<usize>,
+    /// Interrupts the run after this many side effects.
+    pub(crate) interrupt_after: Option<usize>,
     effects: usize,
     pub(crate) disk_is_full: bool,
-    /// The task after which it is.
-    pub(crate) disk_fills_with: Option<&'static str>,
+    /// The task after which the disk becomes full.
+    pub(crate) disk_fills_after: Option<&'static str>,
 }
 
-/// A snapshot's text as the Manager answers it.
+/// A response with this snapshot.
 pub(crate) fn snapshot(tag: &str, json: &str) -> Result<Reply, Unreachable> {
     let json = RawValue::from_string(json.to_owned()).unwrap();
     Ok(Reply::Snapshot {
@@ -65,7 +68,7 @@ pub(crate) fn snapshot(tag: &str, json: &str) -> Result<Reply, Unreachable> {
 
 pub(crate) const NOT_MODIFIED: Result<Reply, Unreachable> = Ok(Reply::NotModified);
 
-pub(crate) fn refused(status: u16) -> Result<Reply, Unreachable> {
+pub(crate) fn rejected(status: u16) -> Result<Reply, Unreachable> {
     Ok(Reply::Refused(CheckInErrorResponse {
         status,
         code: None,
@@ -86,46 +89,46 @@ pub(crate) fn facts(groups: &[Group]) -> BootFacts {
 }
 
 impl World {
-    /// One that is answered so, at some time.
-    pub(crate) fn new(answers: impl IntoIterator<Item = Result<Reply, Unreachable>>) -> Self {
+    /// A world whose Manager returns `responses` and then 304.
+    pub(crate) fn new(responses: impl IntoIterator<Item = Result<Reply, Unreachable>>) -> Self {
         Self {
-            answers: answers.into_iter().collect(),
+            responses: responses.into_iter().collect(),
             groups: vec![Group::Nginx, Group::Dnsmasq],
             seconds: 1_771_234_560,
             ..Self::default()
         }
     }
 
-    /// Starts the agent and lets it run to its end. None if it was cut off.
-    pub(crate) fn run(&mut self) -> Option<Ending> {
+    /// Runs the agent until it exits. Returns `None` if the run was interrupted.
+    pub(crate) fn run(&mut self) -> Option<RunOutcome> {
         let now = self.now();
         let facts = BootFacts {
             is_with_manager: self.is_with_manager,
             ..facts(&self.groups)
         };
         let mut agent = Agent::boot(Arc::new(self.disk.clone()), facts, Seed(1), now);
-        let mut ending = None;
+        let mut outcome = None;
         loop {
             let action = agent
                 .poll_action()
-                .expect("a run that waits for nothing is over");
+                .expect("the agent has an action until it exits");
             let input = match action {
-                Action::Exit => return ending,
-                Action::Note(agent_core::note::Note::CheckIn(note)) => {
-                    if let Note::Leaves(how) = &note {
-                        ending = Some(how.clone());
+                Action::Exit => return outcome,
+                Action::Note(agent_core::log_event::LogEvent::CheckIn(event)) => {
+                    if let LogEvent::Leaves(reason) = &event {
+                        outcome = Some(reason.clone());
                     }
-                    self.notes.push(note);
+                    self.log_events.push(event);
                     continue;
                 }
-                Action::Observe(ticket) => Input::Observed(ticket, self.observed()),
+                Action::Observe(ticket) => Input::Observed(ticket, self.observe()),
                 Action::Call(ticket, call) => {
-                    self.asked.push(call.request);
-                    let answer = self.answers.pop_front().unwrap_or(NOT_MODIFIED);
-                    Input::Reply(ticket, answer)
+                    self.requests.push(call.request);
+                    let response = self.responses.pop_front().unwrap_or(NOT_MODIFIED);
+                    Input::Reply(ticket, response)
                 }
                 Action::Store(ticket, durable) => {
-                    if self.is_cut_off() {
+                    if self.is_interrupted() {
                         return None;
                     }
                     let stored = match self.disk_is_full {
@@ -141,24 +144,25 @@ impl World {
                 }
                 Action::Perform(ticket, task, _) => {
                     let is_read_only = matches!(*task, Task::Look(_) | Task::ReadMounts);
-                    if !is_read_only && self.is_cut_off() {
+                    if !is_read_only && self.is_interrupted() {
                         return None;
                     }
-                    let done = self.perform(&task).map_err(|message| TaskFailure {
+                    let result = self.perform(&task).map_err(|message| TaskFailure {
                         message,
                         log_tail: Vec::new(),
                     });
-                    Input::Performed(ticket, done)
+                    Input::Performed(ticket, result)
                 }
-                other => panic!("nobody has a use for {other:?}"),
+                other => panic!("unexpected action {other:?}"),
             };
             agent.handle(input, self.now());
         }
     }
 
-    fn is_cut_off(&mut self) -> bool {
+    fn is_interrupted(&mut self) -> bool {
         self.effects += 1;
-        self.ends_after.is_some_and(|after| self.effects > after)
+        self.interrupt_after
+            .is_some_and(|after| self.effects > after)
     }
 
     fn now(&self) -> Now {
@@ -169,77 +173,77 @@ impl World {
         }
     }
 
-    fn perform(&mut self, task: &Recorded<Task, Work>) -> Result<Done, String> {
-        let words = match &**task {
-            Task::Look(look) => return Ok(Done::Seen(Box::new(self.look(look)))),
-            Task::ReadMounts => return Ok(Done::Mounts(self.mounts.clone())),
+    fn perform(&mut self, task: &Recorded<Task, Work>) -> Result<TaskOutput, String> {
+        let description = match &**task {
+            Task::Look(query) => return Ok(TaskOutput::Seen(Box::new(self.inspect(query)))),
+            Task::ReadMounts => return Ok(TaskOutput::Mounts(self.mounts.clone())),
             Task::Stage(_) => "stage".to_owned(),
-            Task::Run(words) if words.last().is_some_and(|it| it.ends_with(".staged")) => {
-                words[0].clone() + " test"
+            Task::Run(command) if command.last().is_some_and(|it| it.ends_with(".staged")) => {
+                command[0].clone() + " test"
             }
-            Task::Run(words) => words[0].clone(),
-            Task::MakeFolders(folders) => format!("make {} folders", folders.len()),
+            Task::Run(command) => command[0].clone(),
+            Task::MakeFolders(directories) => format!("make {} folders", directories.len()),
             Task::Enable(service) => format!("enable {service}"),
             Task::Disable(service) => format!("disable {service}"),
-            Task::ReadMailboxes => return Ok(Done::Mailboxes(Found::default())),
+            Task::ReadMailboxes => return Ok(TaskOutput::Mailboxes(MailboxScan::default())),
             Task::CollectMailboxes(collect) => format!("remove {:?}", collect.remove),
             Task::Replace(_) => "replace".to_owned(),
             Task::PutBack(_) => "put back".to_owned(),
             Task::Clear(_) => "clear".to_owned(),
-            Task::Load(service, how) => format!("{service} {how:?}").to_lowercase(),
+            Task::Load(service, method) => format!("{service} {method:?}").to_lowercase(),
             Task::MakeDirectory(directory) => {
                 let verb = if directory.is_in_use { "keep" } else { "make" };
                 format!("{verb} {}", directory.names.join("/"))
             }
         };
-        let fails = self.fails.contains(&*words);
-        self.done.push(words.clone());
-        self.disk_is_full |= self.disk_fills_with == Some(&*words);
+        let fails = self.failing_tasks.contains(&*description);
+        self.performed.push(description.clone());
+        self.disk_is_full |= self.disk_fills_after == Some(&*description);
         match &**task {
             Task::Stage(files) if !fails => {
                 for file in files {
-                    self.kept.remove(&file.path);
+                    self.backups.remove(&file.path);
                     self.staged.insert(file.path.clone(), file.clone());
                 }
             }
-            // Half of it is done when it fails.
-            Task::Replace(places) => {
-                for place in places {
-                    let live = self.files.get(&place.path).cloned();
-                    assert_eq!(live.is_some(), place.was_there, "{place:?}");
-                    self.kept
-                        .extend(live.map(|live| (place.path.clone(), live)));
+            // A failing replacement replaces half of the files.
+            Task::Replace(targets) => {
+                for target in targets {
+                    let live = self.files.get(&target.path).cloned();
+                    assert_eq!(live.is_some(), target.was_there, "{target:?}");
+                    self.backups
+                        .extend(live.map(|live| (target.path.clone(), live)));
                 }
                 let count = if fails {
-                    places.len() / 2
+                    targets.len() / 2
                 } else {
-                    places.len()
+                    targets.len()
                 };
-                for place in &places[..count] {
-                    let new = self.staged[&place.path].held();
-                    self.files.insert(place.path.clone(), new);
+                for target in &targets[..count] {
+                    let new = self.staged[&target.path].expected_state();
+                    self.files.insert(target.path.clone(), new);
                 }
             }
-            Task::PutBack(places) if !fails => {
-                for place in places {
-                    match self.kept.get(&place.path) {
-                        Some(before) => _ = self.files.insert(place.path.clone(), before.clone()),
-                        None if place.was_there => {}
-                        None => _ = self.files.remove(&place.path),
+            Task::PutBack(targets) if !fails => {
+                for target in targets {
+                    match self.backups.get(&target.path) {
+                        Some(before) => _ = self.files.insert(target.path.clone(), before.clone()),
+                        None if target.was_there => {}
+                        None => _ = self.files.remove(&target.path),
                     }
                 }
             }
-            Task::Clear(places) if !fails => {
-                for place in places {
-                    self.kept.remove(&place.path);
-                    self.staged.remove(&place.path);
+            Task::Clear(targets) if !fails => {
+                for target in targets {
+                    self.backups.remove(&target.path);
+                    self.staged.remove(&target.path);
                 }
             }
-            Task::Load(service, how) if !fails => {
+            Task::Load(service, method) if !fails => {
                 self.running.insert(*service);
                 let mut loaded = self.files.clone();
-                // It reads its lists again, and nothing else.
-                if *how == Load::Hangup {
+                // On SIGHUP, dnsmasq rereads its lists but not its main file.
+                if *method == Load::Hangup {
                     let before = self.loaded.remove(service).unwrap_or_default();
                     loaded.extend(before.into_iter().filter(|(path, _)| path == dnsmasq::PATH));
                 }
@@ -247,40 +251,46 @@ impl World {
             }
             Task::Enable(service) if !fails => _ = self.running.insert(*service),
             Task::Disable(service) if !fails => _ = self.running.remove(service),
-            Task::MakeFolders(folders) if !fails => {
-                for folder in folders {
-                    self.files.insert(folder.path.clone(), folder.held());
+            Task::MakeFolders(directories) if !fails => {
+                for directory in directories {
+                    self.files
+                        .insert(directory.path.clone(), directory.expected_state());
                 }
             }
             _ => {}
         }
         match fails {
-            true => Err(format!("{words} fails")),
-            false => Ok(Done::Plain),
+            true => Err(format!("{description} fails")),
+            false => Ok(TaskOutput::Plain),
         }
     }
 
-    fn look(&self, look: &Look) -> Seen {
-        let files = look.files.iter();
+    fn inspect(&self, query: &InspectRequest) -> HostState {
+        let files = query.files.iter();
         let files = files.filter_map(|path| Some((path.clone(), self.files.get(path)?.clone())));
-        let wanted = |domain: &&String| look.certificates.contains(*domain);
+        let is_requested = |domain: &&String| query.certificates.contains(*domain);
         let missing = self
             .no_certificate
             .iter()
-            .filter(|(domain, _)| wanted(domain));
-        let is_beside =
-            |path: &&String| self.kept.contains_key(*path) || self.staged.contains_key(*path);
-        Seen {
+            .filter(|(domain, _)| is_requested(domain));
+        let has_temporary_files =
+            |path: &&String| self.backups.contains_key(*path) || self.staged.contains_key(*path);
+        HostState {
             files: files.collect(),
-            left_over: look.files.iter().filter(is_beside).cloned().collect(),
+            left_over: query
+                .files
+                .iter()
+                .filter(has_temporary_files)
+                .cloned()
+                .collect(),
             no_certificate: missing.map(|(a, b)| (a.clone(), b.clone())).collect(),
             nginx_build: "nginx version: nginx/1.26.3\n --with-stream".to_owned(),
             nginx_runs: self.running.contains(&Service::Nginx),
-            ..Seen::default()
+            ..HostState::default()
         }
     }
 
-    fn observed(&self) -> Observation {
+    fn observe(&self) -> Observation {
         let active = |service: &Service| (*service, UnitState::Active);
         Observation {
             hostname: "agent-a".to_owned(),
@@ -289,9 +299,9 @@ impl World {
         }
     }
 
-    /// What is reported of a service in the last check-in.
+    /// A service's status in the last check-in.
     pub(crate) fn last_report(&self, service: Service) -> String {
-        let report = &self.asked.last().unwrap().report.services[&service];
+        let report = &self.requests.last().unwrap().report.services[&service];
         let detail = report.detail.as_deref().unwrap_or_default();
         format!("{} {detail}", report.last_apply).trim().to_owned()
     }

@@ -19,9 +19,10 @@ use agent_core::checkin::Agent;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
 use agent_core::checkin::nginx::certificate_files;
-use agent_core::checkin::services::{MANAGED, Managed};
+use agent_core::checkin::services::{MANAGED, ManagedService};
 use agent_core::checkin::task::{
-    Done, File, Folder, Held, Load, Look, Place, Seen, Task, kept, staged,
+    DirectorySpec, File, FileReplacement, FileState, HostState, InspectRequest, Load, Task,
+    TaskOutput, backup_path, staged,
 };
 use agent_core::journal::Recorded;
 use agent_core::machine::{
@@ -112,13 +113,13 @@ impl<'a> Host<'a> {
         self.0.root.path(of_node)
     }
 
-    fn managed(&self) -> impl Iterator<Item = &'static Managed> {
-        let enabled = |it: &&Managed| self.0.facts.groups.contains(&it.service.group());
+    fn managed(&self) -> impl Iterator<Item = &'static ManagedService> {
+        let enabled = |it: &&ManagedService| self.0.facts.groups.contains(&it.service.group());
         MANAGED.iter().filter(enabled)
     }
 
     /// Programs that a service needs and that are not there; the mail's helper is a folder.
-    pub(super) fn missing(&self, managed: &Managed) -> Vec<String> {
+    pub(super) fn missing(&self, managed: &ManagedService) -> Vec<String> {
         let programs = managed.programs.iter().copied();
         let missing = programs.filter(|name| self.program(name).is_none());
         let helper = &self.0.facts.mail.helper;
@@ -128,7 +129,7 @@ impl<'a> Host<'a> {
         missing.chain(helper).map(str::to_owned).collect()
     }
 
-    async fn state(&self, units: &Units, managed: &Managed) -> Option<UnitState> {
+    async fn state(&self, units: &Units, managed: &ManagedService) -> Option<UnitState> {
         if managed.service == Service::Postfix {
             let before = units.state(POSTFIX_BEFORE).await.ok()?;
             let processes = units.processes(managed.unit).await;
@@ -149,7 +150,7 @@ impl<'a> Host<'a> {
 
     /// Where something of a run may lie beside a file, whole or not.
     fn beside(&self, path: &str) -> [PathBuf; 4] {
-        let [staged, kept] = [staged(path), kept(path)].map(|it| self.path(&it));
+        let [staged, kept] = [staged(path), backup_path(path)].map(|it| self.path(&it));
         [unfinished(&staged), staged, unfinished(&kept), kept]
     }
 
@@ -157,8 +158,8 @@ impl<'a> Host<'a> {
     ///
     /// # Errors
     /// When a file that is there cannot be read.
-    pub async fn look(&self, look: &Look) -> io::Result<Seen> {
-        let mut seen = Seen::default();
+    pub async fn look(&self, look: &InspectRequest) -> io::Result<HostState> {
+        let mut seen = HostState::default();
         let owners = Owners::of(&self.0.root);
         for path in &look.files {
             if let Some(held) = held(&self.path(path), &owners)? {
@@ -190,7 +191,7 @@ impl<'a> Host<'a> {
             seen.no_certificate.insert(domain.clone(), why);
         }
         if look.nginx {
-            let nginx = Managed::of(Service::Nginx);
+            let nginx = ManagedService::of(Service::Nginx);
             seen.nginx_runs = match &self.0.units {
                 Ok(units) => !matches!(
                     self.state(units, nginx).await,
@@ -288,13 +289,13 @@ impl<'a> Host<'a> {
         }))
     }
 
-    async fn done(&self, task: &Task) -> Result<Done, Undone> {
+    async fn done(&self, task: &Task) -> Result<TaskOutput, Undone> {
         match task {
             Task::Look(look) => {
                 if look.nginx {
                     self.keep_nginx_build().await;
                 }
-                return Ok(Done::Seen(Box::new(self.look(look).await?)));
+                return Ok(TaskOutput::Seen(Box::new(self.look(look).await?)));
             }
             Task::MakeFolders(folders) => self.make(folders)?,
             Task::Stage(files) => self.stage(files)?,
@@ -308,33 +309,33 @@ impl<'a> Host<'a> {
             }
             Task::Load(service, how) => self.load(*service, *how).await?,
             Task::Enable(service) => {
-                let unit = Managed::of(*service).unit;
+                let unit = ManagedService::of(*service).unit;
                 let units = self.units(unit)?;
                 units.enable(unit).await?;
                 units.start(unit).await?;
             }
             Task::Disable(service) => {
-                let unit = Managed::of(*service).unit;
+                let unit = ManagedService::of(*service).unit;
                 let units = self.units(unit)?;
                 units.stop(unit).await?;
                 units.disable(unit).await?;
             }
             Task::ReadMailboxes => {
                 let found = mailboxes::read(&self.0.root, &self.0.facts.mail)?;
-                return Ok(Done::Mailboxes(found));
+                return Ok(TaskOutput::Mailboxes(found));
             }
             Task::CollectMailboxes(collect) => {
                 mailboxes::collect(&self.0.root, &self.0.facts.mail, collect)?;
             }
             Task::ReadMounts => {
-                return Ok(Done::Mounts(fs::read_to_string(self.path(MOUNTS))?));
+                return Ok(TaskOutput::Mounts(fs::read_to_string(self.path(MOUNTS))?));
             }
             Task::MakeDirectory(directory) => volumes::make(&self.0.root, directory)?,
         }
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
-    fn make(&self, folders: &[Folder]) -> Result<(), Undone> {
+    fn make(&self, folders: &[DirectorySpec]) -> Result<(), Undone> {
         let owners = Owners::of(&self.0.root);
         for folder in folders {
             let path = self.path(&folder.path);
@@ -357,7 +358,7 @@ impl<'a> Host<'a> {
             let in_file = |error: io::Error| Undone(format!("{}: {error}", file.path));
             fs::create_dir_all(folder).map_err(in_file)?;
             // What another run has kept there is none of this one's.
-            gone(&self.path(&kept(&file.path)))?;
+            gone(&self.path(&backup_path(&file.path)))?;
             let bytes = file.content.as_bytes();
             let (user, group) = owners.numbers(file.owner)?;
             replace(&place, file.mode, bytes, Outlives::PowerLoss)
@@ -370,10 +371,11 @@ impl<'a> Host<'a> {
     }
 
     /// All are kept before the first one goes.
-    fn replace(&self, places: &[Place]) -> Result<(), Undone> {
-        let in_file = |place: &Place, error: io::Error| Undone(format!("{}: {error}", place.path));
+    fn replace(&self, places: &[FileReplacement]) -> Result<(), Undone> {
+        let in_file =
+            |place: &FileReplacement, error: io::Error| Undone(format!("{}: {error}", place.path));
         for place in places.iter().filter(|place| place.was_there) {
-            let (live, kept) = (self.path(&place.path), self.path(&kept(&place.path)));
+            let (live, kept) = (self.path(&place.path), self.path(&backup_path(&place.path)));
             files::link(&live, &kept, Outlives::PowerLoss)
                 .and_then(|()| self.keep_original(&place.path))
                 .map_err(|error| in_file(place, error))?;
@@ -416,9 +418,9 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    fn put_back(&self, places: &[Place]) -> Result<(), Undone> {
+    fn put_back(&self, places: &[FileReplacement]) -> Result<(), Undone> {
         for place in places {
-            let (live, kept) = (self.path(&place.path), self.path(&kept(&place.path)));
+            let (live, kept) = (self.path(&place.path), self.path(&backup_path(&place.path)));
             let done = match place.was_there {
                 // Where nothing was kept, nothing was replaced.
                 true if is_there(&kept) => files::rename(&kept, &live, Outlives::PowerLoss),
@@ -434,7 +436,7 @@ impl<'a> Host<'a> {
     }
 
     async fn load(&self, service: Service, how: Load) -> Result<(), Undone> {
-        let managed = Managed::of(service);
+        let managed = ManagedService::of(service);
         let unit = managed.unit;
         let units = self.units(unit)?;
         match how {
@@ -533,12 +535,12 @@ fn gone(path: &Path) -> io::Result<()> {
 }
 
 /// A file or a folder as it is; what is neither belongs to nobody, and so is never what it should be.
-fn held(path: &Path, owners: &Owners) -> io::Result<Option<Held>> {
+fn held(path: &Path, owners: &Owners) -> io::Result<Option<FileState>> {
     let about = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         about => about?,
     };
-    Ok(Some(Held {
+    Ok(Some(FileState {
         content: about.is_file().then(|| fs::read(path)).transpose()?,
         mode: about.mode() & 0o7777,
         owner: match about.is_file() || about.is_dir() {
@@ -584,7 +586,7 @@ impl port::Host<Agent> for Host<'_> {
         &self,
         task: &Recorded<Task, Work>,
         _: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<Done, TaskFailure> {
+    ) -> Result<TaskOutput, TaskFailure> {
         self.done(task).await.map_err(|undone| TaskFailure {
             message: undone.0,
             log_tail: Vec::new(),
@@ -592,7 +594,7 @@ impl port::Host<Agent> for Host<'_> {
     }
 
     /// Nothing here destroys anything that could not be done again.
-    async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<Done> {
+    async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {
         Evidence::NotStarted
     }
 

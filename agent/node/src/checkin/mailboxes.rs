@@ -5,13 +5,13 @@ use std::io;
 use std::path::PathBuf;
 
 use agent_core::checkin::mail::MailSettings;
-use agent_core::checkin::mailboxes::{Collect, Found, Uptime};
+use agent_core::checkin::mailboxes::{CollectionPlan, MailboxScan, Uptime};
 use agent_drive::files::{Outlives, Root, replace};
 use rustix::time::{ClockId, clock_gettime};
 
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";
 
-pub(super) fn read(root: &Root, settings: &MailSettings) -> io::Result<Found> {
+pub(super) fn read(root: &Root, settings: &MailSettings) -> io::Result<MailboxScan> {
     let mut names = Vec::new();
     for entry in fs::read_dir(root.path(&settings.mailboxes))? {
         let entry = entry?;
@@ -24,7 +24,7 @@ pub(super) fn read(root: &Root, settings: &MailSettings) -> io::Result<Found> {
     let record = fs::read(root.path(&settings.unclaimed)).unwrap_or_default();
     let boot = fs::read_to_string(root.path(BOOT)).unwrap_or_default();
     let since = clock_gettime(ClockId::Boottime).tv_sec;
-    Ok(Found {
+    Ok(MailboxScan {
         names,
         unclaimed: serde_json::from_slice(&record).unwrap_or_default(),
         now: Uptime {
@@ -34,7 +34,11 @@ pub(super) fn read(root: &Root, settings: &MailSettings) -> io::Result<Found> {
     })
 }
 
-pub(super) fn collect(root: &Root, settings: &MailSettings, collect: &Collect) -> io::Result<()> {
+pub(super) fn collect(
+    root: &Root,
+    settings: &MailSettings,
+    collect: &CollectionPlan,
+) -> io::Result<()> {
     let folder: PathBuf = root.path(&settings.mailboxes);
     for name in &collect.remove {
         match fs::remove_dir_all(folder.join(name)) {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
-use agent_core::checkin::services::{Cannot, MANAGED, Managed};
-use agent_core::checkin::task::{File, Held};
-use agent_core::checkin::{Agent, against, report};
+use agent_core::checkin::services::{MANAGED, ManagedService, RenderError};
+use agent_core::checkin::task::{File, FileState};
+use agent_core::checkin::{Agent, rejection_reason, report};
 use agent_core::machine::Call;
 use agent_core::port::{Host as _, Portal};
 use agent_core::time::Now;
@@ -109,7 +109,7 @@ pub async fn ask(
     };
     match manager.call(call).await {
         Ok(Reply::Snapshot { snapshot, .. }) => {
-            match against(&snapshot, facts, durable.snapshot.as_deref()) {
+            match rejection_reason(&snapshot, facts, durable.snapshot.as_deref()) {
                 Some(why) => Err(format!("the Manager rejected the check-in: {why}")),
                 None => Ok(snapshot),
             }
@@ -147,11 +147,11 @@ pub async fn of(
 async fn of_service(
     host: &Host<'_>,
     snapshot: &RawSnapshot,
-    managed: &Managed,
+    managed: &ManagedService,
     facts: &BootFacts,
     durable: &Durable,
 ) -> Result<Preview, String> {
-    let in_words = |cannot: Cannot| cannot.to_string();
+    let in_words = |cannot: RenderError| cannot.to_string();
     let missing = host.missing(managed).into_iter();
     let mut preview = Preview {
         service: managed.service,
@@ -178,13 +178,13 @@ async fn of_service(
         .files
         .iter()
         .map(|file| (file, seen.files.get(&file.path)));
-    let changes = files.filter(|(file, held)| !file.is(*held));
+    let changes = files.filter(|(file, held)| !file.matches(*held));
     preview.files = changes.map(|(file, held)| change(file, held)).collect();
     preview.lacking.extend(wanted.lacking);
     Ok(preview)
 }
 
-fn change(file: &File, held: Option<&Held>) -> Change {
+fn change(file: &File, held: Option<&FileState>) -> Change {
     let before = held.and_then(|held| held.content.as_deref());
     let name = if held.is_some() {
         &file.path

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use agent_core::checkin::durable::{Durable, Left};
+use agent_core::checkin::durable::{Durable, ServiceStatus};
 use agent_drive::files::{Outlives, link};
 use protocol::checkin::{Group, LastApply, Service, VolumeId, VolumeResult};
 use serde::Deserialize;
@@ -49,7 +49,7 @@ pub(super) fn inherit(path: &Path, keep_copy: bool) -> Result<Option<Durable>, U
             .filter_map(|it| {
                 Some((
                     it,
-                    Left {
+                    ServiceStatus {
                         last: *state.last_apply.get(it.as_str())?,
                         detail: None,
                         retry: None,

@@ -12,7 +12,7 @@ use std::process::{ExitStatus, Stdio};
 
 use agent_core::limits::OPERATION_LOG_BYTES_MAX;
 use agent_core::machine::Evidence;
-use agent_core::pbx::task::Done;
+use agent_core::pbx::task::TaskOutput;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Outlives, Root, replace};
 use protocol::hash::Sha256Hex;
@@ -352,7 +352,7 @@ StandardOutput=append:{}
         &self,
         operation: &OperationId,
         units: &Units,
-    ) -> Evidence<Done> {
+    ) -> Evidence<TaskOutput> {
         let reset = self.reset_of(operation);
         if matches!(units.state(&reset.unit).await, Ok(UnitState::Activating)) {
             // The job that is under way is this one's as well. How it ends stands in its files.
@@ -362,7 +362,7 @@ StandardOutput=append:{}
             return Evidence::NotStarted;
         }
         match reset.is_complete() {
-            true => Evidence::Completed(Done::Plain),
+            true => Evidence::Completed(TaskOutput::Plain),
             false => Evidence::Unclear(format!(
                 "the cluster reset started but did not finish; last output of k3s: {}",
                 reset.last_line()
@@ -423,9 +423,9 @@ StandardOutput=append:{}
     }
 
     /// What the node shows of its datastore's setting aside.
-    pub(super) fn join_evidence(&self, operation: &OperationId) -> Evidence<Done> {
+    pub(super) fn join_evidence(&self, operation: &OperationId) -> Evidence<TaskOutput> {
         if self.set_aside_for(operation).exists() {
-            Evidence::Completed(Done::Plain)
+            Evidence::Completed(TaskOutput::Plain)
         } else if self.0.path(DATA).exists() {
             Evidence::NotStarted
         } else {
@@ -605,7 +605,7 @@ mod tests {
         fs::write(&reset.log, RESET).unwrap();
         fs::write(&reset.ended, "").unwrap();
         let ended = datastore.reset_evidence(&operation, &units).await;
-        assert_eq!(ended, Evidence::Completed(Done::Plain));
+        assert_eq!(ended, Evidence::Completed(TaskOutput::Plain));
     }
 
     // rules OP-12, OPS-4
@@ -625,7 +625,7 @@ mod tests {
                 .unwrap();
             assert_eq!(
                 datastore.join_evidence(&first),
-                Evidence::Completed(Done::Plain)
+                Evidence::Completed(TaskOutput::Plain)
             );
         }
         assert!(!tls.exists());

@@ -3,7 +3,7 @@
 use std::fs;
 
 use agent_core::journal::Recorded;
-use agent_core::pbx::task::{Done, Task};
+use agent_core::pbx::task::{Task, TaskOutput};
 use agent_drive::files::{Outlives, replace};
 use protocol::id::{NodeName, OperationId};
 use protocol::pbx::operation::DrainOptions;
@@ -22,7 +22,7 @@ impl Node<'_> {
         &self,
         task: &Recorded<Task>,
         node: &NodeName,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         self.0.cluster.cordon(node).await?;
         let pods = self.0.cluster.pods_to_evict(node).await?;
         let (path, plan) = (
@@ -31,7 +31,7 @@ impl Node<'_> {
         );
         replace(&path, 0o600, &plan, Outlives::PowerLoss)
             .map_err(|error| in_file(&path, &error))?;
-        Ok(Done::Cordoned {
+        Ok(TaskOutput::Cordoned {
             pods: pods.into_keys().collect(),
         })
     }
@@ -72,14 +72,14 @@ impl Node<'_> {
         &self,
         node: &NodeName,
         options: DrainOptions,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let pods = self.0.cluster.pods_to_evict(node).await?;
         let left = with_reasons(&self.0.cluster.preview_drain(node, &pods, options).await?);
         Ok(match left.is_empty() {
-            true => Done::Cordoned {
+            true => TaskOutput::Cordoned {
                 pods: pods.into_keys().collect(),
             },
-            false => Done::Evicted { left },
+            false => TaskOutput::Evicted { left },
         })
     }
 }

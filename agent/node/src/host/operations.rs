@@ -7,7 +7,7 @@ use agent_core::journal::{Recorded, Work};
 use agent_core::machine::Evidence;
 use agent_core::pbx::boot::{Health, Image, NodeFacts};
 use agent_core::pbx::k3s::token_hash;
-use agent_core::pbx::task::{Bucket as BucketOf, Done, RestoreSource, StopFor, Task};
+use agent_core::pbx::task::{Bucket as BucketOf, RestoreSource, StopReason, Task, TaskOutput};
 use agent_drive::crash_point;
 use agent_drive::transport::knock;
 use jiff::Timestamp;
@@ -44,21 +44,21 @@ impl Node<'_> {
         }
     }
 
-    pub(super) async fn list_bucket(&self, access: &S3Access) -> Result<Done, Undone> {
+    pub(super) async fn list_bucket(&self, access: &S3Access) -> Result<TaskOutput, Undone> {
         let objects = self.bucket(access)?.count().await?;
-        Ok(Done::BucketListed { objects })
+        Ok(TaskOutput::BucketListed { objects })
     }
 
     pub(super) async fn save_snapshot(
         &self,
         name: &SnapshotName,
         tell: Tell<'_>,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let name = self
             .without_bucket_retention(self.0.datastore.save(name, tell))
             .await??;
         crash_point!("snapshot.saved");
-        Ok(Done::SnapshotSaved { name })
+        Ok(TaskOutput::SnapshotSaved { name })
     }
 
     /// It is in the bucket if what lies there is as large as the node's own copy, whose hash is told.
@@ -66,7 +66,7 @@ impl Node<'_> {
         &self,
         name: &SnapshotName,
         of: &BucketOf,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let bucket = self.bucket_of(of)?;
         let own = self.0.datastore.copy_of(name)?;
         let location = bucket.location(name);
@@ -80,7 +80,7 @@ impl Node<'_> {
             ))),
             Some(size) => {
                 retention::prune_snapshots(&self.0.root, &bucket).await;
-                Ok(Done::SnapshotConfirmed {
+                Ok(TaskOutput::SnapshotConfirmed {
                     size,
                     sha256: own.sha256,
                     location,
@@ -90,9 +90,13 @@ impl Node<'_> {
     }
 
     /// Everything that can be seen to be wrong is seen before k3s stops (R37).
-    pub(super) async fn stop_k3s(&self, what_for: &StopFor, log: Tell<'_>) -> Result<(), Undone> {
+    pub(super) async fn stop_k3s(
+        &self,
+        what_for: &StopReason,
+        log: Tell<'_>,
+    ) -> Result<(), Undone> {
         match what_for {
-            StopFor::Restore {
+            StopReason::Restore {
                 snapshot,
                 source,
                 token_hash,
@@ -116,7 +120,7 @@ impl Node<'_> {
                     return Err(undone(FOREIGN_SNAPSHOT));
                 }
             }
-            StopFor::Rejoin(params) => {
+            StopReason::Rejoin(params) => {
                 self.joinable(params).await?;
                 self.leave_etcd(params, log).await?;
             }
@@ -239,11 +243,11 @@ impl Node<'_> {
             .join(operation, &params.server_url, &token, encrypts)?)
     }
 
-    pub(super) async fn inspect(&self) -> Result<Done, Undone> {
+    pub(super) async fn inspect(&self) -> Result<TaskOutput, Undone> {
         let (slots, cluster) = (&self.0.slots, &self.0.cluster);
         let k3s_version = cluster.version().await?;
         let status = cluster.status_of(&self.0.name).await?;
-        Ok(Done::Inspected(Box::new(NodeFacts {
+        Ok(TaskOutput::Inspected(Box::new(NodeFacts {
             booted: slots.booted()?,
             variables_persist: slots.variables_persist(),
             knows_one_shot: slots.knows_one_shot(),
@@ -258,10 +262,10 @@ impl Node<'_> {
     }
 
     /// While a node comes up, what does not answer yet is not well yet.
-    pub(super) async fn health(&self) -> Result<Done, Undone> {
+    pub(super) async fn health(&self) -> Result<TaskOutput, Undone> {
         let cluster = &self.0.cluster;
         let status = cluster.status_of(&self.0.name).await.ok();
-        Ok(Done::Health(Box::new(Health {
+        Ok(TaskOutput::Health(Box::new(Health {
             booted: self.0.slots.booted()?,
             api_ready: cluster.version().await.is_ok(),
             node_ready: status.as_ref().is_some_and(|it| it.is_ready),
@@ -297,7 +301,7 @@ impl Node<'_> {
         task: &Recorded<Task>,
         entry: &EntryName,
         return_after_ms: u64,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let (slots, operation) = (&self.0.slots, operation(task)?);
         let gone = slots.try_once(
             operation,
@@ -310,7 +314,7 @@ impl Node<'_> {
     }
 
     /// Of the tasks that destroy something (OPS-4); the others are only repeated.
-    pub(super) async fn evidence_of(&self, task: &Recorded<Task>) -> Evidence<Done> {
+    pub(super) async fn evidence_of(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         let none = || Evidence::Unclear("this task leaves no evidence".to_owned());
         let Ok(operation) = operation(task) else {
             return none();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use agent_core::pbx::task::{Done, DropIns};
+use agent_core::pbx::task::{DropIns, TaskOutput};
 use agent_drive::crash_point;
 use protocol::pbx::enroll::K3sBootstrap;
 use protocol::pbx::sync::UnitState;
@@ -89,7 +89,7 @@ impl Node<'_> {
     }
 
     /// Restarts k3s when it is this server's turn. A k3s that is not running needs no turn.
-    pub(super) async fn restart_k3s(&self) -> Result<Done, Undone> {
+    pub(super) async fn restart_k3s(&self) -> Result<TaskOutput, Undone> {
         if !self.0.k3s.are_written() {
             return Err(undone("k3s is not configured yet"));
         }
@@ -97,13 +97,13 @@ impl Node<'_> {
             && let Err(reason) = self.0.cluster.take_restart_turn(&self.0.name).await
         {
             self.set_problem(super::RESTART_WAITS, Some(reason));
-            return Ok(Done::RestartDeferred);
+            return Ok(TaskOutput::RestartDeferred);
         }
         tokio::time::timeout(RESTART_WAIT, self.0.units.restart(k3s::UNIT))
             .await
             .unwrap_or(Ok(()))?;
         crash_point!("k3s.restarted");
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     /// Waits until the API is ready or the engine's deadline ends the task. Logs each new cause of the wait.

@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 use agent_core::machine::Evidence;
 use agent_core::pbx::boot::{BootId, Booted, Image};
-use agent_core::pbx::task::Done;
+use agent_core::pbx::task::TaskOutput;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Outlives, Root};
 use protocol::id::{EntryName, OperationId};
@@ -311,7 +311,11 @@ impl Slots {
     }
 
     /// What the node shows of a boot that an operation was to bring about.
-    pub(super) fn evidence(&self, operation: &OperationId, entry: &EntryName) -> Evidence<Done> {
+    pub(super) fn evidence(
+        &self,
+        operation: &OperationId,
+        entry: &EntryName,
+    ) -> Evidence<TaskOutput> {
         let trial = noted(&self.root).filter(|trial| trial.operation == *operation);
         let Some(trial) = trial else {
             return Evidence::NotStarted;
@@ -321,7 +325,7 @@ impl Slots {
             Err(why) => return Evidence::Unclear(why.to_string()),
         };
         if trial.set_in != booted.boot_id {
-            return Evidence::Completed(Done::Booted(booted));
+            return Evidence::Completed(TaskOutput::Booted(booted));
         }
         match self.variables.text(Variable::OneShot) {
             Ok(Some(set)) if set == entry.as_str() => Evidence::NotStarted,

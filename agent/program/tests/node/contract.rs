@@ -12,11 +12,11 @@ use agent_core::machine::{Evidence, KeyHandle};
 use agent_core::pbx::addon::object::{
     ADDON_LABEL, Content, MANAGED_LABEL, Object, ObjectId, ObjectKind,
 };
-use agent_core::pbx::addon::seen::Look;
+use agent_core::pbx::addon::observed::AddonQuery;
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::task::{
-    Account, AccountName, Bucket, Done, Doomed, DropIns, KeySlot, Program, RestoreSource, Secrets,
-    StopFor, SubjectHash, Task,
+    Account, AccountName, Bucket, DeletionTarget, DropIns, KeySlot, Program, RestoreSource,
+    Secrets, StopReason, SubjectHash, Task, TaskOutput,
 };
 use agent_core::port::Host as _;
 use agent_core::time::Monotonic;
@@ -82,12 +82,12 @@ struct Place<'a> {
 /// A node that can do what it is asked for.
 trait Host {
     /// Does a task; that the node went down with it is no answer, but an error with these words.
-    fn perform(&mut self, task: &Recorded<Task>) -> Result<Done, String>;
+    fn perform(&mut self, task: &Recorded<Task>) -> Result<TaskOutput, String>;
 
     /// Does a part of a task.
     fn breaks_off(&mut self, task: &Recorded<Task>, place: &Place<'_>);
 
-    fn evidence(&self, task: &Recorded<Task>) -> Evidence<Done>;
+    fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput>;
 
     /// Another server of the cluster is there, or has gone silent.
     fn other_serves(&mut self, serves: bool);
@@ -128,7 +128,7 @@ impl<'a> OfLab<'a> {
 }
 
 impl Host for OfLab<'_> {
-    fn perform(&mut self, task: &Recorded<Task>) -> Result<Done, String> {
+    fn perform(&mut self, task: &Recorded<Task>) -> Result<TaskOutput, String> {
         let down = async {
             while !self.lab.goes_down() {
                 rest().await;
@@ -160,7 +160,7 @@ impl Host for OfLab<'_> {
         }
     }
 
-    fn evidence(&self, task: &Recorded<Task>) -> Evidence<Done> {
+    fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         self.lab.runtime.block_on(self.node.probe(task))
     }
 
@@ -205,7 +205,7 @@ impl Simulated {
 }
 
 impl Host for Simulated {
-    fn perform(&mut self, task: &Recorded<Task>) -> Result<Done, String> {
+    fn perform(&mut self, task: &Recorded<Task>) -> Result<TaskOutput, String> {
         let cost_ms = self.host.begin(task.record(), task, self.now);
         self.now = self.now.plus_ms(cost_ms);
         match self.host.finish(task.record(), task, self.now) {
@@ -224,7 +224,7 @@ impl Host for Simulated {
         assert_eq!(had, place.effects, "{}", place.in_the_way);
     }
 
-    fn evidence(&self, task: &Recorded<Task>) -> Evidence<Done> {
+    fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         self.host.probe(task.record(), task)
     }
 
@@ -286,7 +286,7 @@ impl<H: Host> Story<'_, H> {
         self.told.push((name_of(task), what));
     }
 
-    fn try_to(&mut self, task: Task) -> Result<Done, String> {
+    fn try_to(&mut self, task: Task) -> Result<TaskOutput, String> {
         let task = self.recorded(task);
         let before = shown(&self.host.evidence(&task));
         let done = self.host.perform(&task);
@@ -301,7 +301,7 @@ impl<H: Host> Story<'_, H> {
         done
     }
 
-    fn does(&mut self, task: Task) -> Done {
+    fn does(&mut self, task: Task) -> TaskOutput {
         let name = name_of(&task);
         self.try_to(task)
             .unwrap_or_else(|why| panic!("{name}: {why}"))
@@ -333,7 +333,7 @@ impl<H: Host> Story<'_, H> {
     }
 }
 
-fn shown(evidence: &Evidence<Done>) -> String {
+fn shown(evidence: &Evidence<TaskOutput>) -> String {
     match evidence {
         Evidence::NotStarted => "not started".to_owned(),
         Evidence::Completed(done) => format!("completed: {}", comparable(done)),
@@ -342,26 +342,26 @@ fn shown(evidence: &Evidence<Done>) -> String {
 }
 
 /// What must be the same on both; the rest is another one each time, or another cluster's.
-fn comparable(done: &Done) -> String {
+fn comparable(done: &TaskOutput) -> String {
     match done {
-        Done::ServerId(_)
-        | Done::DropIns { .. }
-        | Done::Evicted { .. }
-        | Done::Accounts(_)
-        | Done::Applications(_)
-        | Done::NodesForgotten(_) => format!("{done:?}"),
-        Done::Booted(booted) => format!("booted {}", booted.entry),
-        Done::Gone { uid } => format!("gone, was there: {}", uid.is_some()),
-        Done::AddonApplied(objects) => format!("{} objects applied", objects.len()),
-        Done::AddonsSeen(seen) => {
+        TaskOutput::ServerId(_)
+        | TaskOutput::DropIns { .. }
+        | TaskOutput::Evicted { .. }
+        | TaskOutput::Accounts(_)
+        | TaskOutput::Applications(_)
+        | TaskOutput::NodesForgotten(_) => format!("{done:?}"),
+        TaskOutput::Booted(booted) => format!("booted {}", booted.entry),
+        TaskOutput::Gone { uid } => format!("gone, was there: {}", uid.is_some()),
+        TaskOutput::AddonApplied(objects) => format!("{} objects applied", objects.len()),
+        TaskOutput::AddonsSeen(seen) => {
             let seen = seen.objects.iter().map(|it| (&it.id, it.is_applied));
             format!("{:?}", seen.collect::<Vec<_>>())
         }
-        Done::Health(health) => format!(
+        TaskOutput::Health(health) => format!(
             "{} {} {} {:?}",
             health.booted.entry, health.api_ready, health.node_ready, health.kubelet_version
         ),
-        Done::Inspected(facts) => format!(
+        TaskOutput::Inspected(facts) => format!(
             "{} {} {} {} {}",
             facts.booted.entry,
             facts.default_entry,
@@ -441,11 +441,11 @@ fn story<H: Host>(host: &mut H, lab: &Lab) -> Vec<(&'static str, String)> {
 }
 
 fn enrolls<H: Host>(story: &mut Story<'_, H>, lab: &Lab) -> KeyHandle {
-    let Done::Keys { handle, .. } = story.does(Task::MakeKeys(KeySlot::First)) else {
+    let TaskOutput::Keys { handle, .. } = story.does(Task::MakeKeys(KeySlot::First)) else {
         panic!("it makes keys");
     };
     let again = story.does(Task::MakeKeys(KeySlot::First));
-    assert!(matches!(again, Done::Keys { handle: same, .. } if same == handle));
+    assert!(matches!(again, TaskOutput::Keys { handle: same, .. } if same == handle));
     story.does(Task::ReadServerId);
     story.refuses(Task::WriteK3sConfig);
     story.refuses(Task::StartK3s);
@@ -488,11 +488,11 @@ fn configures<H: Host>(story: &mut Story<'_, H>, secrets: &BootstrapSecrets) {
         addon: addon.clone(),
         objects,
     });
-    let Done::AddonApplied(applied) = applied else {
+    let TaskOutput::AddonApplied(applied) = applied else {
         panic!("it applies add-ons");
     };
-    story.does(Task::LookAtAddons(Look::default()));
-    let objects = vec![Doomed {
+    story.does(Task::LookAtAddons(AddonQuery::default()));
+    let objects = vec![DeletionTarget {
         id,
         uid: applied[0].uid.clone(),
     }];
@@ -517,7 +517,7 @@ fn gives_access<H: Host>(story: &mut Story<'_, H>, keys: &KeyHandle, secrets: &B
         lifetime_seconds: 3_600,
         seal_to: keys.sealing,
     });
-    let Done::TokenIssued { token, .. } = token else {
+    let TaskOutput::TokenIssued { token, .. } = token else {
         panic!("it issues tokens");
     };
     let recipient = keys.sealing;
@@ -548,7 +548,7 @@ fn loses_a_server<H: Host>(story: &mut Story<'_, H>) {
         node: node.clone(),
         silent_ms: 10,
     };
-    let Done::Gone { uid: Some(uid) } = story.does(silent.clone()) else {
+    let TaskOutput::Gone { uid: Some(uid) } = story.does(silent.clone()) else {
         panic!("there was one");
     };
     story.does(Task::DeleteNode { node, uid });
@@ -558,7 +558,7 @@ fn loses_a_server<H: Host>(story: &mut Story<'_, H>) {
 
 fn restores<H: Host>(story: &mut Story<'_, H>, secrets: &BootstrapSecrets) {
     let name = "nightly".parse().unwrap();
-    let Done::SnapshotSaved { name } = story.does(Task::SaveSnapshot { name }) else {
+    let TaskOutput::SnapshotSaved { name } = story.does(Task::SaveSnapshot { name }) else {
         panic!("it saves snapshots");
     };
     let s3 = Bucket::Document(Box::new(secrets.s3.clone()));
@@ -573,7 +573,7 @@ fn restores<H: Host>(story: &mut Story<'_, H>, secrets: &BootstrapSecrets) {
     let stop = |snapshot, token_hash: Option<&str>| {
         let token_hash = token_hash.map(str::to_owned);
         let source = source.clone();
-        Task::StopK3s(StopFor::Restore {
+        Task::StopK3s(StopReason::Restore {
             snapshot,
             source,
             token_hash,
@@ -659,7 +659,7 @@ fn joins_another<H: Host>(story: &mut Story<'_, H>, lab: &Lab, keys: &KeyHandle)
         server_url: lab.portal.agents_url.to_string(),
         token: to(keys, "a shared one"),
     });
-    story.does(Task::StopK3s(StopFor::Rejoin(params.clone())));
+    story.does(Task::StopK3s(StopReason::Rejoin(params.clone())));
     let clear = Task::ClearDatastore(params);
     let join = "etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
     story.breaks_off(&clear, 0, join, "not started");
@@ -674,7 +674,7 @@ fn joins_another<H: Host>(story: &mut Story<'_, H>, lab: &Lab, keys: &KeyHandle)
 fn rotates_its_keys<H: Host>(story: &mut Story<'_, H>, keys: &KeyHandle) {
     let mut rotate = |old: &KeyHandle| {
         let next = Task::MakeKeys(KeySlot::Next { old: old.signing });
-        let Done::Keys { handle, proof } = story.does(next) else {
+        let TaskOutput::Keys { handle, proof } = story.does(next) else {
             panic!("it makes keys");
         };
         assert!(proof.is_some());

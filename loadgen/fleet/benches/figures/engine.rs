@@ -7,11 +7,11 @@ use std::sync::Arc;
 use agent_core::limits::Limits;
 use agent_core::machine::{Action, Input, Machine as _};
 use agent_core::pbx::Agent;
-use agent_core::pbx::addon::seen::KeptAddon;
+use agent_core::pbx::addon::observed::AddonRecord;
 use agent_core::pbx::durable::{Durable, Identity};
 use agent_core::pbx::facts::{BootFacts, Config};
 use agent_core::pbx::lease::{Lease, LeaseCall, LeaseReply, ResourceVersion, Servers};
-use agent_core::pbx::task::{Done, Task};
+use agent_core::pbx::task::{Task, TaskOutput};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -31,7 +31,7 @@ pub(crate) fn measure() -> Result<Figures> {
     let applied = serde_json::to_vec(&template.durable.addons)?;
     let beside_all = grown(&template, || Ok(Arc::clone(&template.durable.addons)))?;
     let with_its_own = grown(&template, || {
-        let read: Vec<KeptAddon> = serde_json::from_slice(&applied)?;
+        let read: Vec<AddonRecord> = serde_json::from_slice(&applied)?;
         // As an agent keeps it, which leaves no room between.
         let kept = read.iter().cloned();
         Ok(Arc::new(kept.collect()))
@@ -44,7 +44,7 @@ pub(crate) fn measure() -> Result<Figures> {
 }
 
 /// What an engine takes, given what is kept of what was applied.
-fn grown(template: &Settled, applied: impl Fn() -> Result<Arc<Vec<KeptAddon>>>) -> Result<f64> {
+fn grown(template: &Settled, applied: impl Fn() -> Result<Arc<Vec<AddonRecord>>>) -> Result<f64> {
     let limits = Arc::new(Limits::REAL);
     let before = resident_kib("self")?;
     let mut engines = Vec::with_capacity(ENGINES);
@@ -71,7 +71,7 @@ impl Engine {
         template: &Settled,
         limits: &Arc<Limits>,
         number: usize,
-        addons: Arc<Vec<KeptAddon>>,
+        addons: Arc<Vec<AddonRecord>>,
     ) -> Result<Self> {
         let identity = template.durable.identity.as_ref();
         let durable = Durable {
@@ -130,8 +130,8 @@ impl Engine {
                 Action::Open(ticket, _) => Input::Opened(ticket, Ok(())),
                 Action::Perform(ticket, task, _) => {
                     let done = match *task {
-                        Task::LookAtAddons(_) => Done::AddonsSeen(template.addons.clone()),
-                        Task::WriteSecrets(_) => Done::Plain,
+                        Task::LookAtAddons(_) => TaskOutput::AddonsSeen(template.addons.clone()),
+                        Task::WriteSecrets(_) => TaskOutput::Plain,
                         _ => bail!("a settled agent does not {task:?}"),
                     };
                     Input::Performed(ticket, Ok(done))

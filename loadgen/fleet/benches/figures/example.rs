@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use agent_core::machine::{Action, Input};
 use agent_core::pbx::Agent;
-use agent_core::pbx::addon::seen::AddonsSeen;
+use agent_core::pbx::addon::observed::ObservedAddons;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::{BootFacts, Observation};
-use agent_core::pbx::task::Done;
+use agent_core::pbx::task::TaskOutput;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -40,7 +40,7 @@ pub(crate) struct Settled {
     pub(crate) facts: BootFacts,
     pub(crate) durable: Arc<Durable>,
     pub(crate) seen: Observation,
-    pub(crate) addons: Box<AddonsSeen>,
+    pub(crate) addons: Box<ObservedAddons>,
     pub(crate) report: Arc<SyncReport>,
     pub(crate) answer: Arc<SyncResponse>,
 }
@@ -95,7 +95,7 @@ pub(crate) fn set_document<W>(
 #[derive(Debug, Clone, Default)]
 struct Last {
     seen: Option<Observation>,
-    addons: Option<Box<AddonsSeen>>,
+    addons: Option<Box<ObservedAddons>>,
     report: Option<Arc<SyncReport>>,
     answer: Option<Arc<SyncResponse>>,
 }
@@ -104,7 +104,9 @@ impl Watch<Agent> for Last {
     fn input(&mut self, _: Now, input: &Input<Agent>) {
         match input {
             Input::Observed(_, seen) => self.seen = Some(seen.clone()),
-            Input::Performed(_, Ok(Done::AddonsSeen(seen))) => self.addons = Some(seen.clone()),
+            Input::Performed(_, Ok(TaskOutput::AddonsSeen(seen))) => {
+                self.addons = Some(seen.clone())
+            }
             Input::Reply(_, Ok(Reply::Done(ResponseBody::Sync(answer)))) => {
                 self.answer = Some(Arc::clone(answer));
             }

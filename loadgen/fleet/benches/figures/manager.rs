@@ -6,8 +6,8 @@ use std::net::TcpStream;
 
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::MailSettings;
-use agent_core::checkin::services::Managed;
-use agent_core::checkin::task::Seen;
+use agent_core::checkin::services::ManagedService;
+use agent_core::checkin::task::HostState;
 use anyhow::{Context as _, Result, ensure};
 use fleet::usage::{Part, cpu_us};
 use mock_portal::{Config, Server};
@@ -130,11 +130,11 @@ fn render_ms() -> Result<f64> {
         is_with_manager: false,
         mail: MailSettings::default(),
     };
-    let wants = Managed::of(Service::Nginx).wants;
+    let wants = ManagedService::of(Service::Nginx).wants;
     let mut times = Vec::new();
     for _ in 0..RENDERINGS {
         let before = thread_cpu_seconds();
-        let wanted = wants(&snapshot, &facts, &Seen::default())?;
+        let wanted = wants(&snapshot, &facts, &HostState::default())?;
         times.push((thread_cpu_seconds() - before) * 1e3);
         let last = format!("host-{}.example.com", SERVICES - 1);
         ensure!(

@@ -15,7 +15,7 @@ use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Observation;
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::pbx::task::{Done, Task};
+use agent_core::pbx::task::{Task, TaskOutput};
 use agent_core::port::{Clock, Host, Store};
 use agent_core::time::{Monotonic, Now, Wall};
 use agent_drive::{Signer, SystemClock};
@@ -226,7 +226,7 @@ impl Host<Agent> for Node {
         &self,
         task: &Recorded<Task>,
         _: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<Done, TaskFailure> {
+    ) -> Result<TaskOutput, TaskFailure> {
         let cost_ms = self.host().begin(task.record(), task, self.now());
         *lock(&self.0.running) = Some(Box::new((task.record().clone(), Task::clone(task))));
         self.pass(cost_ms).await;
@@ -254,7 +254,7 @@ impl Host<Agent> for Node {
         self.host().lease(&call, self.now())
     }
 
-    async fn probe(&self, task: &Recorded<Task>) -> Evidence<Done> {
+    async fn probe(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         self.host().probe(task.record(), task)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use agent_core::journal::{StepRecord, Work};
 use agent_core::machine::KeyHandle;
 use agent_core::pbx::durable::{Durable, EnrollStep};
-use agent_core::pbx::task::{Done, KeySlot, Task};
+use agent_core::pbx::task::{KeySlot, Task, TaskOutput};
 use agent_core::time::Monotonic;
 use fleet_sim::host::{Ended, SimHost};
 use protocol::pbx::enroll::EnrollResponse;
@@ -97,7 +97,7 @@ pub(super) struct Furnished<'a> {
 }
 
 impl Furnished<'_> {
-    fn does(&mut self, task: Task) -> Result<Done, String> {
+    fn does(&mut self, task: Task) -> Result<TaskOutput, String> {
         let record = StepRecord {
             work: Work::Enrollment {
                 step: EnrollStep::MakeKeys,
@@ -112,7 +112,7 @@ impl Furnished<'_> {
 
     pub(super) fn keys(&mut self, slot: KeySlot) -> Result<KeyHandle, String> {
         match self.does(Task::MakeKeys(slot))? {
-            Done::Keys { handle, .. } => Ok(handle),
+            TaskOutput::Keys { handle, .. } => Ok(handle),
             other => Err(format!("expected new keys, got {other:?}")),
         }
     }

@@ -1,6 +1,6 @@
 //! Issued access: accounts, tokens and kubeconfigs.
 
-use agent_core::pbx::task::Done;
+use agent_core::pbx::task::TaskOutput;
 use agent_core::pbx::task::{Account, AccountName};
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;
@@ -15,10 +15,10 @@ impl SimHost {
         &mut self,
         account: &Account,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         effects.next()?;
         self.cluster().ensure_account(account)?;
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn request_token(
@@ -28,7 +28,7 @@ impl SimHost {
         seal_to: &SealingPublicKey,
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let mut rng = self.chance();
         let token = format!("{TOKEN_MARK}-{:016x}", self.server.key_seed ^ self.drawn);
         let hash = Sha256Hex::of(token.as_bytes());
@@ -37,7 +37,7 @@ impl SimHost {
         if !self.cluster().issue_token(account, hash, now, ends_at)? {
             return Err(format!("there is no ServiceAccount {account}").into());
         }
-        Ok(Done::TokenIssued {
+        Ok(TaskOutput::TokenIssued {
             token: seal(seal_to, token.as_bytes(), &mut rng),
             lifetime_seconds,
         })
@@ -47,7 +47,7 @@ impl SimHost {
         &mut self,
         token: &Sealed,
         recipient: &SealingPublicKey,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let token = self
             .open_one(token)
             .ok_or("the token cannot be decrypted")?;
@@ -60,7 +60,7 @@ impl SimHost {
                 .into_bytes();
         kubeconfig.extend_from_slice(token.expose());
         let kubeconfig = Secret::from(kubeconfig);
-        Ok(Done::KubeconfigSealed(seal(
+        Ok(TaskOutput::KubeconfigSealed(seal(
             recipient,
             kubeconfig.expose(),
             &mut rng,
@@ -71,11 +71,11 @@ impl SimHost {
         &mut self,
         names: &[AccountName],
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         for name in names {
             effects.next()?;
             self.cluster().delete_account(name)?;
         }
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 }

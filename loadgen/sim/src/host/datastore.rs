@@ -2,7 +2,7 @@
 
 use agent_core::journal::StepRecord;
 use agent_core::pbx::k3s::{s3_endpoint, token_hash};
-use agent_core::pbx::task::{Bucket, Done, RestoreSource, StopFor};
+use agent_core::pbx::task::{Bucket, RestoreSource, StopReason, TaskOutput};
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;
 use protocol::id::SnapshotName;
@@ -16,11 +16,11 @@ use crate::cluster::Data;
 impl SimHost {
     pub(super) fn stop_for(
         &mut self,
-        what_for: &StopFor,
+        what_for: &StopReason,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         match what_for {
-            StopFor::Restore {
+            StopReason::Restore {
                 snapshot,
                 source,
                 token_hash,
@@ -28,11 +28,11 @@ impl SimHost {
                 self.restorable(snapshot, source)?;
                 self.is_token_of(token_hash.as_deref())?;
             }
-            StopFor::Rejoin(params) => self.joinable(params)?,
+            StopReason::Rejoin(params) => self.joinable(params)?,
         }
         effects.next()?;
         self.stop_k3s();
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn save_snapshot(
@@ -40,7 +40,7 @@ impl SimHost {
         name: &SnapshotName,
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let data = self.cluster().snapshot()?;
         let full = format!("{name}-{}-{}", self.server.node, now.as_ms());
         let full: SnapshotName = full.parse().map_err(|refused| format!("{refused}"))?;
@@ -48,19 +48,19 @@ impl SimHost {
         self.local.insert(full.clone(), data.clone());
         effects.next()?;
         self.cluster().upload(full.clone(), data);
-        Ok(Done::SnapshotSaved { name: full })
+        Ok(TaskOutput::SnapshotSaved { name: full })
     }
 
     pub(super) fn confirm_snapshot(
         &mut self,
         name: &SnapshotName,
         s3: &Bucket,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         self.bucket_opens(s3)?;
         let cluster = self.cluster();
         let data = (cluster.in_bucket(name)).ok_or("the bucket has no object of that name")?;
         let bytes = format!("{data:?}");
-        Ok(Done::SnapshotConfirmed {
+        Ok(TaskOutput::SnapshotConfirmed {
             size: bytes.len() as u64,
             sha256: Sha256Hex::of(bytes.as_bytes()),
             location: format!("s3://{}/{name}", self.server.node),
@@ -73,7 +73,7 @@ impl SimHost {
         source: &RestoreSource,
         record: &StepRecord,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let data = self.restorable(snapshot, source)?;
         let operation = operation(record).ok_or("only an operation resets a cluster")?;
         // A reboot may have started it since.
@@ -88,17 +88,17 @@ impl SimHost {
             .reset_to(data)
             .map_err(|node| format!("k3s still runs on {node}"))?;
         self.resets.insert(operation.clone(), Reset::Complete);
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
-    pub(super) fn list_bucket(&mut self, s3: &S3Access) -> Result<Done, Undone> {
+    pub(super) fn list_bucket(&mut self, s3: &S3Access) -> Result<TaskOutput, Undone> {
         s3_endpoint(&s3.endpoint)?;
         let key = self.open_one(&s3.access_key);
         let (Some(key), Some(_)) = (key, self.open_one(&s3.secret_key)) else {
             return Err("the S3 keys cannot be decrypted".into());
         };
         let objects = self.cluster().list_bucket(Sha256Hex::of(key.expose()))?;
-        Ok(Done::BucketListed { objects })
+        Ok(TaskOutput::BucketListed { objects })
     }
 
     pub(super) fn clear_datastore(
@@ -106,7 +106,7 @@ impl SimHost {
         params: &ServerRejoinParams,
         record: &StepRecord,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let operation = operation(record).ok_or("only an operation clears a datastore")?;
         self.joinable(params)?;
         // A reboot may have started it since.
@@ -116,7 +116,7 @@ impl SimHost {
         effects.next()?;
         self.has_datastore = false;
         self.set_aside.insert(operation.clone());
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     /// Whether the node's token has this hash, as k3s writes it: the first 12 hex digits of SHA-256.

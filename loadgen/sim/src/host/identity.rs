@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use agent_core::machine::KeyHandle;
-use agent_core::pbx::task::Done;
+use agent_core::pbx::task::TaskOutput;
 use protocol::pbx::enroll::EnrollResponse;
 use protocol::seal::{Sealed, SealingSecretKey, Secret};
 use protocol::sign::SigningPublicKey;
@@ -19,12 +19,12 @@ use crate::signing::NodeKey;
 const REVEALED_MAX: usize = 16;
 
 impl SimHost {
-    pub(super) fn make_first_keys(&mut self, effects: &mut Effects) -> Result<Done, Undone> {
+    pub(super) fn make_first_keys(&mut self, effects: &mut Effects) -> Result<TaskOutput, Undone> {
         if self.keys.is_empty() {
             effects.next()?;
             self.make_keys();
         }
-        Ok(Done::Keys {
+        Ok(TaskOutput::Keys {
             handle: self.keys[0].handle,
             proof: None,
         })
@@ -34,7 +34,7 @@ impl SimHost {
         &mut self,
         old: &SigningPublicKey,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let kept = (self.keys.iter()).position(|keys| keys.handle.signing == *old);
         let Some(kept) = kept else {
             return Err(format!("there is no key {} on this node", old.key_id()).into());
@@ -46,7 +46,7 @@ impl SimHost {
         let proof = new
             .signing
             .sign(&rotation_proof_bytes(old, &new.handle.signing));
-        Ok(Done::Keys {
+        Ok(TaskOutput::Keys {
             handle: new.handle,
             proof: Some(proof),
         })
@@ -57,7 +57,7 @@ impl SimHost {
         new: &KeyHandle,
         taken: &[Sealed],
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         if !self.keys.iter().any(|keys| keys.handle == *new) {
             let key = new.signing.key_id();
             return Err(format!("there is no key {key} on this node").into());
@@ -74,23 +74,23 @@ impl SimHost {
             keys.is_retired = keys.handle != *new;
         }
         self.opened.clear();
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn store_bootstrap(
         &mut self,
         answer: &Arc<EnrollResponse>,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         effects.next()?;
         self.bootstrap = Some(Bootstrap::from(&**answer));
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
-    pub(super) fn drop_token(&mut self, effects: &mut Effects) -> Result<Done, Undone> {
+    pub(super) fn drop_token(&mut self, effects: &mut Effects) -> Result<TaskOutput, Undone> {
         effects.next()?;
         self.token_dropped = true;
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn make_keys(&mut self) -> &Keys {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use agent_core::pbx::addon::object::Object;
-use agent_core::pbx::addon::seen::Look;
-use agent_core::pbx::task::Done;
-use agent_core::pbx::task::Doomed;
+use agent_core::pbx::addon::observed::AddonQuery;
+use agent_core::pbx::task::DeletionTarget;
+use agent_core::pbx::task::TaskOutput;
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;
 use protocol::id::AddonName;
@@ -22,20 +22,24 @@ impl SimHost {
         &mut self,
         addons: &[AddonName],
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         for addon in addons {
             if self.has_first_manifest(addon) && !self.let_go.contains(addon) {
                 effects.next()?;
                 self.let_go.insert(addon.clone());
             }
         }
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
-    pub(super) fn read_addons(&mut self, look: &Look, now: Monotonic) -> Result<Done, Undone> {
+    pub(super) fn read_addons(
+        &mut self,
+        look: &AddonQuery,
+        now: Monotonic,
+    ) -> Result<TaskOutput, Undone> {
         let costs = Arc::clone(&self.server.costs);
         let seen = self.cluster().addons()?.look(look, now, &costs.addons);
-        Ok(Done::AddonsSeen(Box::new(seen)))
+        Ok(TaskOutput::AddonsSeen(Box::new(seen)))
     }
 
     pub(super) fn apply_addon(
@@ -43,7 +47,7 @@ impl SimHost {
         objects: &[Object],
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         // Nothing is applied before all of them are admitted.
         let open = |sealed: &Sealed| self.open_one(sealed);
         let ready: Result<Vec<_>, String> =
@@ -54,7 +58,7 @@ impl SimHost {
             let mut cluster = self.cluster();
             applied.push(cluster.addons()?.apply(object, fingerprint, now));
         }
-        Ok(Done::AddonApplied(applied))
+        Ok(TaskOutput::AddonApplied(applied))
     }
 
     pub(super) fn empty_platform(
@@ -62,7 +66,7 @@ impl SimHost {
         platform: &Object,
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let mut cluster = self.cluster();
         let applications = cluster.addons()?.applications();
         if applications.is_empty() {
@@ -70,27 +74,27 @@ impl SimHost {
             effects.next()?;
             cluster.addons()?.apply(platform, fingerprint, now);
         }
-        Ok(Done::Applications(applications))
+        Ok(TaskOutput::Applications(applications))
     }
 
     pub(super) fn delete_addon(
         &mut self,
-        objects: &[Doomed],
+        objects: &[DeletionTarget],
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         for doomed in objects {
             effects.next()?;
             self.cluster().addons()?.delete(doomed, now);
         }
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn write_secrets(
         &mut self,
         secrets: &BootstrapSecrets,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let hcloud = self.content(&[&secrets.hcloud_token])?;
         let s3 = self.content(&[&secrets.s3.access_key, &secrets.s3.secret_key])?;
         let mut cluster = self.cluster();
@@ -101,7 +105,7 @@ impl SimHost {
             effects.next()?;
             cluster.write_secret(name, content)?;
         }
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     /// What a Secret holds that is made of these, as a hash.

@@ -3,7 +3,7 @@
 use std::sync::PoisonError;
 
 use agent_core::pbx::k3s::DropIn;
-use agent_core::pbx::task::{Done, DropIns};
+use agent_core::pbx::task::{DropIns, TaskOutput};
 use agent_core::time::Monotonic;
 use protocol::pbx::sync::ApiState;
 use scenario::fault::FaultSite;
@@ -13,7 +13,7 @@ use super::{K3s, NO_BOOTSTRAP, NO_CONFIG, SimHost};
 use crate::faults::Doing;
 
 impl SimHost {
-    pub(super) fn configure_k3s(&mut self, effects: &mut Effects) -> Result<Done, Undone> {
+    pub(super) fn configure_k3s(&mut self, effects: &mut Effects) -> Result<TaskOutput, Undone> {
         let bootstrap = self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?;
         for (name, token) in [
             ("token", &bootstrap.token),
@@ -27,14 +27,14 @@ impl SimHost {
             self.drop_ins.insert(name, content);
         }
         self.k3s_configured = true;
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn enable_k3s(
         &mut self,
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         if !self.k3s_configured {
             return Err(NO_CONFIG.into());
         }
@@ -43,31 +43,31 @@ impl SimHost {
         if self.k3s == K3s::Stopped {
             self.start_k3s(now);
         }
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn restart_k3s(
         &mut self,
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         if !self.k3s_configured {
             return Err(NO_CONFIG.into());
         }
         // `begin` leaves k3s running unless it gets the restart Lease.
         if matches!(self.k3s, K3s::Up { .. }) && self.k3s != K3s::RESTARTING {
-            return Ok(Done::RestartDeferred);
+            return Ok(TaskOutput::RestartDeferred);
         }
         effects.next()?;
         self.start_k3s(now);
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn write_drop_ins(
         &mut self,
         wanted: &DropIns,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         for DropIn { name, content } in wanted.files() {
             if self.drop_ins.get(name) == Some(&content) {
                 continue;
@@ -77,7 +77,7 @@ impl SimHost {
             // k3s reads its configuration when it starts, so a running one has the old one until then.
             self.restart_pending |= self.k3s != K3s::Stopped;
         }
-        Ok(Done::DropIns {
+        Ok(TaskOutput::DropIns {
             restart_pending: self.restart_pending,
         })
     }

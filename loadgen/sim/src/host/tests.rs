@@ -3,7 +3,7 @@
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::task::DropIns;
 use agent_core::pbx::task::{Account, AccountName, SubjectHash};
-use agent_core::pbx::task::{RestoreSource, StopFor};
+use agent_core::pbx::task::{RestoreSource, StopReason};
 use protocol::hash::Sha256Hex;
 use protocol::pbx::operation::ServerRejoinParams;
 use protocol::pbx::operation::{Role, Step};
@@ -68,7 +68,7 @@ impl Lab {
         }
     }
 
-    fn run(&mut self, task: Task) -> Result<Done, String> {
+    fn run(&mut self, task: Task) -> Result<TaskOutput, String> {
         let record = record(&task);
         self.now = self.now.plus_ms(self.host.begin(&record, &task, self.now));
         match self.host.finish(&record, &task, self.now) {
@@ -86,7 +86,7 @@ impl Lab {
 
     fn keys(&mut self, slot: KeySlot) -> KeyHandle {
         match self.run(Task::MakeKeys(slot)).unwrap() {
-            Done::Keys { handle, .. } => handle,
+            TaskOutput::Keys { handle, .. } => handle,
             other => panic!("{other:?}"),
         }
     }
@@ -109,7 +109,7 @@ impl Lab {
             })
             .unwrap()
         {
-            Done::SnapshotSaved { name } => name,
+            TaskOutput::SnapshotSaved { name } => name,
             other => panic!("{other:?}"),
         }
     }
@@ -142,7 +142,7 @@ fn record(task: &Task) -> StepRecord {
 }
 
 fn stop(snapshot: &SnapshotName) -> Task {
-    Task::StopK3s(StopFor::Restore {
+    Task::StopK3s(StopReason::Restore {
         snapshot: snapshot.clone(),
         source: RestoreSource::Local,
         token_hash: None,
@@ -159,7 +159,7 @@ fn a_task_can_do_only_what_the_node_allows() {
     let mut lab = Lab::enrolled();
     assert_eq!(
         lab.run(Task::WriteSecrets(Secrets::Bootstrap)),
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     );
     assert!(
         lab.cluster
@@ -237,7 +237,8 @@ fn keys_are_kept_as_long_as_something_is_sealed_to_them() {
 fn a_new_key_proves_that_it_is_held() {
     let mut lab = Lab::new();
     let old = lab.keys(KeySlot::First).signing;
-    let Done::Keys { handle, proof } = lab.run(Task::MakeKeys(KeySlot::Next { old })).unwrap()
+    let TaskOutput::Keys { handle, proof } =
+        lab.run(Task::MakeKeys(KeySlot::Next { old })).unwrap()
     else {
         panic!("other keys");
     };
@@ -254,7 +255,7 @@ fn k3s_is_stopped_only_for_a_snapshot_that_is_there_and_of_this_token() {
     let mut lab = Lab::enrolled();
     let snapshot = lab.snapshot();
     let stop_with = |hash: &str| {
-        Task::StopK3s(StopFor::Restore {
+        Task::StopK3s(StopReason::Restore {
             snapshot: snapshot.clone(),
             source: RestoreSource::Local,
             token_hash: Some(hash.to_owned()),
@@ -311,7 +312,7 @@ fn a_crash_inside_a_restore_leaves_what_a_probe_can_tell() {
     let rows = [
         (0, Evidence::NotStarted),
         (1, unclear),
-        (2, Evidence::Completed(Done::Plain)),
+        (2, Evidence::Completed(TaskOutput::Plain)),
     ];
     for ((effects, expected), fall) in
         rows.into_iter()
@@ -350,11 +351,11 @@ fn a_crash_inside_a_clearing_founds_no_cluster_and_leaves_what_a_probe_can_tell(
     let rows = [
         (0, Evidence::NotStarted),
         (1, Evidence::NotStarted),
-        (2, Evidence::Completed(Done::Plain)),
+        (2, Evidence::Completed(TaskOutput::Plain)),
     ];
     for (effects, expected) in rows {
         let (mut lab, mut other, params) = two_servers();
-        lab.run(Task::StopK3s(StopFor::Rejoin(params.clone())))
+        lab.run(Task::StopK3s(StopReason::Rejoin(params.clone())))
             .unwrap();
         let clear = Task::ClearDatastore(params);
         lab.crash_in(&clear, effects, Fall::Power);
@@ -378,7 +379,7 @@ fn a_crash_inside_a_clearing_founds_no_cluster_and_leaves_what_a_probe_can_tell(
 #[test]
 fn a_server_stops_for_a_rejoin_only_while_another_one_stands_and_then_waits_for_it() {
     let (mut lab, mut other, params) = two_servers();
-    lab.run(Task::StopK3s(StopFor::Rejoin(params.clone())))
+    lab.run(Task::StopK3s(StopReason::Rejoin(params.clone())))
         .unwrap();
     lab.run(Task::ClearDatastore(params.clone())).unwrap();
     other.host.stop_k3s();
@@ -393,7 +394,7 @@ fn a_server_stops_for_a_rejoin_only_while_another_one_stands_and_then_waits_for_
 
     let mut alone = Lab::enrolled();
     let why = alone
-        .run(Task::StopK3s(StopFor::Rejoin(params)))
+        .run(Task::StopK3s(StopReason::Rejoin(params)))
         .unwrap_err();
     assert!(
         why.contains("open") || why.contains("cannot reach"),
@@ -426,7 +427,7 @@ fn a_token_ends_with_its_account_even_if_one_of_the_same_name_comes_back() {
     );
     let ensure = Task::EnsureAccount(account.clone());
     lab.run(ensure.clone()).unwrap();
-    let Done::TokenIssued { token, .. } = lab.run(request).unwrap() else {
+    let TaskOutput::TokenIssued { token, .. } = lab.run(request).unwrap() else {
         panic!("another answer");
     };
     let works = |lab: &Lab, after_seconds: u64| {
@@ -440,7 +441,7 @@ fn a_token_ends_with_its_account_even_if_one_of_the_same_name_comes_back() {
         token,
         recipient: asker.public(),
     };
-    let Done::KubeconfigSealed(sealed) = lab.run(seal).unwrap() else {
+    let TaskOutput::KubeconfigSealed(sealed) = lab.run(seal).unwrap() else {
         panic!("another answer");
     };
     let kubeconfig = asker.open(&sealed).unwrap();
@@ -541,7 +542,7 @@ fn a_crash_inside_a_reboot_leaves_what_a_probe_can_tell() {
         lab.crash_in(&reboot, effects, fall);
         let came = match lab.host.probe(&record(&reboot), &reboot) {
             Evidence::NotStarted => ("not started", None),
-            Evidence::Completed(Done::Booted(booted)) => ("booted", Some(booted.entry)),
+            Evidence::Completed(TaskOutput::Booted(booted)) => ("booted", Some(booted.entry)),
             Evidence::Unclear(_) => ("unclear", None),
             other @ Evidence::Completed(_) => panic!("{other:?}"),
         };
@@ -575,7 +576,7 @@ fn of_three_entries_the_oldest_goes() {
 #[test]
 fn a_bundle_of_a_node_holds_no_token() {
     let mut lab = Lab::enrolled();
-    let Done::Collected(collected) = lab.run(Task::CollectDiagnostics).unwrap() else {
+    let TaskOutput::Collected(collected) = lab.run(Task::CollectDiagnostics).unwrap() else {
         panic!("another answer");
     };
     let text = crate::trace::text_of(&collected.bundle);
@@ -620,7 +621,7 @@ fn a_drop_in_that_differs_waits_for_a_restart() {
     );
     assert_eq!(
         lab.run(Task::WriteDropIns(drop_ins(7))),
-        Ok(Done::DropIns {
+        Ok(TaskOutput::DropIns {
             restart_pending: true
         })
     );
@@ -641,7 +642,7 @@ fn a_restart_of_k3s_takes_its_api_down_for_a_while_and_a_crash_inside_it_starts_
     let done = lab
         .host
         .finish(&record(&Task::RestartK3s), &Task::RestartK3s, ends);
-    assert_eq!(done, Ended::Told(Ok(Done::Plain)));
+    assert_eq!(done, Ended::Told(Ok(TaskOutput::Plain)));
     assert_eq!(lab.host.observe(ends).k3s.api, ApiState::Down);
     let ready = ends.plus_ms(costs.api_ready_ms);
     assert_eq!(lab.host.observe(ready).k3s.api, ApiState::Up);
@@ -663,7 +664,7 @@ fn a_drain_evicts_the_other_pods_and_names_the_protected_one() {
     assert!(pods.len() > 1, "{pods:?}");
     lab.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
     let left = vec![pods[0].clone()];
-    assert_eq!(lab.run(Task::Evict(node)), Ok(Done::Evicted { left }));
+    assert_eq!(lab.run(Task::Evict(node)), Ok(TaskOutput::Evicted { left }));
 }
 
 #[test]
@@ -678,12 +679,12 @@ fn a_dry_run_of_a_drain_changes_nothing() {
     let dry_run = Task::Drain(node.clone(), options);
     assert_eq!(
         lab.run(dry_run.clone()),
-        Ok(Done::Cordoned { pods: pods.clone() })
+        Ok(TaskOutput::Cordoned { pods: pods.clone() })
     );
     lab.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
     assert_eq!(
         lab.run(dry_run),
-        Ok(Done::Evicted {
+        Ok(TaskOutput::Evicted {
             left: pods[..1].to_vec()
         })
     );

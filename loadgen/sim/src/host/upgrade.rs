@@ -3,7 +3,7 @@
 use agent_core::journal::StepRecord;
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::boot::{Health, NodeFacts, Rollout};
-use agent_core::pbx::task::Done;
+use agent_core::pbx::task::TaskOutput;
 use agent_core::time::Monotonic;
 use protocol::id::EntryName;
 use scenario::fault::FaultSite;
@@ -13,12 +13,12 @@ use super::{K3s, KUBE_SYSTEM, SimHost, operation};
 use crate::faults::Doing;
 
 impl SimHost {
-    pub(super) fn inspect(&mut self, now: Monotonic) -> Result<Done, Undone> {
+    pub(super) fn inspect(&mut self, now: Monotonic) -> Result<TaskOutput, Undone> {
         // A variable of the agent's own is written, read back and deleted: that leaves nothing.
         let healthy = self.rollouts(now);
         let cluster = self.cluster();
         let is_up = cluster.is_served_by(&self.server.node);
-        Ok(Done::Inspected(Box::new(NodeFacts {
+        Ok(TaskOutput::Inspected(Box::new(NodeFacts {
             booted: self.slots.booted(),
             default_entry: self.slots.default().clone(),
             k3s_version: self.slots.k3s_version().to_owned(),
@@ -35,14 +35,14 @@ impl SimHost {
         &mut self,
         image: &Image,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         if !self.slots.has_fetched(image) {
             // What is fetched in part is fetched again, or on from there.
             effects.next()?;
             effects.next()?;
             self.slots.fetch(image);
         }
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn stage_image(
@@ -50,7 +50,7 @@ impl SimHost {
         image: &Image,
         keep: &EntryName,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         if !self.slots.has_fetched(image) {
             return Err("the image is not there".into());
         }
@@ -64,7 +64,7 @@ impl SimHost {
         }
         effects.next()?;
         self.slots.keep([keep, &image.entry]);
-        Ok(Done::Plain)
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn reboot(
@@ -74,7 +74,7 @@ impl SimHost {
         record: &StepRecord,
         now: Monotonic,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let operation = operation(record).ok_or("only an operation reboots a node")?;
         effects.next()?;
         self.slots.arm(entry, return_after_ms);
@@ -87,11 +87,11 @@ impl SimHost {
         Err(Undone::WentDown)
     }
 
-    pub(super) fn check_health(&mut self, now: Monotonic) -> Result<Done, Undone> {
+    pub(super) fn check_health(&mut self, now: Monotonic) -> Result<TaskOutput, Undone> {
         let deployments = self.rollouts(now);
         let booted = self.slots.booted();
         let is_up = self.cluster().is_served_by(&self.server.node);
-        Ok(Done::Health(Box::new(Health {
+        Ok(TaskOutput::Health(Box::new(Health {
             api_ready: is_up,
             node_ready: is_up,
             node_boot_id: is_up.then(|| booted.boot_id.clone()),
@@ -106,7 +106,7 @@ impl SimHost {
         &mut self,
         entry: &EntryName,
         effects: &mut Effects,
-    ) -> Result<Done, Undone> {
+    ) -> Result<TaskOutput, Undone> {
         let booted = self.slots.booted();
         if booted.entry == *entry {
             effects.next()?;
@@ -114,7 +114,7 @@ impl SimHost {
             effects.next()?;
             self.slots.disarm();
         }
-        Ok(Done::Booted(booted))
+        Ok(TaskOutput::Booted(booted))
     }
 
     /// The Deployments of `kube-system`, as they are now.

@@ -2,7 +2,9 @@
 
 use agent_core::journal::{StepRecord, Work};
 use agent_core::machine::{Call, KeyHandle, Stamp, WakeReason};
-use agent_core::pbx::durable::{IdleReason, RunningOperation, StepData, TakenDocument, UpdateStep};
+use agent_core::pbx::durable::{
+    AcceptedDocument, IdleReason, RunningOperation, StepData, UpdateStep,
+};
 use agent_core::pbx::task::DocumentStep;
 use agent_core::time::{Monotonic, Wall};
 use protocol::hash::Sha256Hex;
@@ -478,7 +480,7 @@ fn referee_7_wants_a_verified_manifest_before_any_task_of_its_document() {
         "template_engine": "minijinja", "agent": {"version": "1.4.0", "artifacts": []},
         "image": {"k3s_version": "v1.34.1+k3s1", "artifacts": []}, "addons": []}"#;
     let taken = |manifest: SignedManifest| {
-        let document = TakenDocument {
+        let document = AcceptedDocument {
             generation: Generation(1),
             release: "2026.11.1".parse().unwrap(),
             raw: protocol::json::RawJson::of(&serde_json::json!({})),
@@ -603,7 +605,7 @@ fn referee_8_allows_a_restart_for_a_drop_in_inside_the_window_alone() {
             "folder": "f", "access_key": {"sealed": "AA=="}, "secret_key": {"sealed": "AA=="}}},
         "addons": [],
     });
-    let document = TakenDocument {
+    let document = AcceptedDocument {
         generation: Generation(1),
         release: "2026.11.1".parse().unwrap(),
         raw: protocol::json::RawJson::of(&desired),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use agent_core::journal::Work;
-use agent_core::pbx::durable::TakenDocument;
+use agent_core::pbx::durable::AcceptedDocument;
 use agent_core::pbx::task::DocumentStep;
 use agent_core::time::Monotonic;
 use jiff::ToSpan as _;
@@ -21,7 +21,7 @@ use crate::trace::Event;
 /// What is known of one agent's window.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Window {
-    document: Option<Arc<TakenDocument>>,
+    document: Option<Arc<AcceptedDocument>>,
     portal_said: Option<(Timestamp, Monotonic)>,
 }
 

@@ -49,7 +49,7 @@ pub(super) enum Purpose {
 
 /// A stream of draws.
 #[derive(Debug, Clone)]
-pub(super) struct Chance(seed::Chance);
+pub(super) struct Chance(seed::SeededRng);
 
 impl Chance {
     /// The stream of a purpose, for a member of the run.

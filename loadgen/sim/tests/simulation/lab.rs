@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::note::Note;
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Config;
@@ -471,7 +471,8 @@ impl Watch<Agent> for Eyes {
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
-        if let Action::Note(Note::Revoked { .. } | Note::EnrollmentGivenUp { .. }) = action {
+        if let Action::Note(LogEvent::Revoked { .. } | LogEvent::EnrollmentGivenUp { .. }) = action
+        {
             self.has_given_up = true;
         }
         if let Action::Call(_, call) = action {

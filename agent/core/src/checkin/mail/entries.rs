@@ -10,7 +10,7 @@ use protocol::checkin::snapshot::{
 use protocol::checkin::{RawSnapshot, Service};
 
 use crate::checkin::field::{Field, Skipped};
-use crate::checkin::services::Cannot;
+use crate::checkin::services::RenderError;
 use crate::checkin::values::{name, pem};
 
 /// Replaces an invalid message size limit.
@@ -20,8 +20,8 @@ const DEFAULT_SIZE_MB: u32 = 25;
 type Problems = BTreeMap<Service, Skipped>;
 
 /// None on a host without the claim. The result is for rendering only: it has no mailbox IDs.
-pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, Cannot> {
-    let mail = Field::part(snapshot, "mail");
+pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, RenderError> {
+    let mail = Field::section(snapshot, "mail");
     if mail.is_null() {
         return Ok(None);
     }
@@ -37,7 +37,7 @@ pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, C
             .map_err(|_| size.error("expected a whole number"))
     });
     let keys = mail.get("unsubscribe").get("keys").items()?;
-    let read = Mail {
+    let parsed = Mail {
         hostname: mail
             .optional("hostname")
             .and_then(|it| postfix.ok(it.read(name))),
@@ -63,7 +63,7 @@ pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, C
         },
     };
     Ok(Some((
-        read,
+        parsed,
         [
             (Service::Postfix, postfix),
             (Service::Opendkim, opendkim),
@@ -73,7 +73,7 @@ pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, C
     )))
 }
 
-fn dkim_key(entry: &Field<'_>, earlier: &[DkimKey]) -> Result<DkimKey, Cannot> {
+fn dkim_key(entry: &Field<'_>, earlier: &[DkimKey]) -> Result<DkimKey, RenderError> {
     let domain = entry.get("domain").read(name)?;
     if earlier.iter().any(|it| it.domain == domain) {
         return Err(entry.error(format!("{domain} already has a key")));
@@ -89,11 +89,11 @@ fn dkim_key(entry: &Field<'_>, earlier: &[DkimKey]) -> Result<DkimKey, Cannot> {
     })
 }
 
-fn optional_text(field: &Field<'_>, name: &str) -> Result<Option<String>, Cannot> {
+fn optional_text(field: &Field<'_>, name: &str) -> Result<Option<String>, RenderError> {
     field.optional(name).map(|it| it.text()).transpose()
 }
 
-fn relay(relay: &Field<'_>) -> Result<Relayhost, Cannot> {
+fn relay(relay: &Field<'_>) -> Result<Relayhost, RenderError> {
     Ok(Relayhost {
         host: relay.get("host").text()?,
         username: optional_text(relay, "username")?,
@@ -101,7 +101,7 @@ fn relay(relay: &Field<'_>) -> Result<Relayhost, Cannot> {
     })
 }
 
-fn database(db: &Field<'_>) -> Result<MailDatabase, Cannot> {
+fn database(db: &Field<'_>) -> Result<MailDatabase, RenderError> {
     Ok(MailDatabase {
         dialect: db.get("dialect").text()?,
         host: optional_text(db, "host")?,

@@ -1,4 +1,5 @@
-//! Finds the directives in an operator's nginx file. nginx rejects most duplicates, so ours must give way.
+//! Finds the directives in an operator's nginx file. nginx rejects most duplicates, so the template
+//! omits these.
 
 /// The words of each simple directive outside all blocks.
 pub fn top_level_directives(text: &str) -> Vec<Vec<String>> {

@@ -1,5 +1,7 @@
-//! What an add-on may consist of: a closed list of kinds and names, so that nothing else can be written down, let alone
-//! applied or deleted (ADD-2); and how a secret stands in it (ADD-4).
+//! The objects that an add-on may consist of, and how secrets are embedded in them (ADD-4).
+//!
+//! Kinds and names are restricted to an allowlist, so no other object can be represented, applied
+//! or deleted (ADD-2).
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -13,26 +15,27 @@ use protocol::seal::{Sealed, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// Where all objects of add-ons are that are in a namespace: helm-controller lets a chart read Secrets of its own one only.
+/// The namespace of all namespaced add-on objects. helm-controller lets a chart read Secrets only
+/// from its own namespace.
 pub const NAMESPACE: &str = "kube-system";
-/// The add-on that may have a [`ObjectKind::Platform`].
+/// The only add-on that may have an [`ObjectKind::Platform`].
 pub const PLATFORM_ADDON: &str = "platform";
 /// The label of every managed object, and its value (ADD-3).
 pub const MANAGED_LABEL: (&str, &str) = ("pbx.io/managed", "true");
-/// The label that names the add-on that an object is of (ADD-3).
+/// The label that names an object's add-on (ADD-3).
 pub const ADDON_LABEL: &str = "pbx.io/addon";
 /// The labels that every object of an add-on has (ADD-3).
 pub(super) fn labels_of(addon: &AddonName) -> [(String, String); 2] {
-    let (managed, yes) = MANAGED_LABEL;
+    let (managed, value) = MANAGED_LABEL;
     [
-        (managed.to_owned(), yes.to_owned()),
+        (managed.to_owned(), value.to_owned()),
         (ADDON_LABEL.to_owned(), addon.to_string()),
     ]
 }
 
-/// What the name of an add-on's Secret begins with.
+/// The required name prefix of add-on Secrets.
 const SECRET_PREFIX: &str = "pbx-addon-";
-/// The longest name that Kubernetes takes, in bytes (RFC 1123 subdomain).
+/// The maximum length of a Kubernetes name (RFC 1123 subdomain).
 const NAME_BYTES_MAX: usize = 253;
 
 /// A kind of object that an add-on may have (ADD-2).
@@ -40,7 +43,7 @@ const NAME_BYTES_MAX: usize = 253;
 pub enum ObjectKind {
     /// A chart that helm-controller installs.
     HelmChart,
-    /// Values for a chart of k3s's own.
+    /// Values for a chart that is bundled with k3s.
     HelmChartConfig,
     /// A Secret that a chart reads.
     Secret,
@@ -49,7 +52,6 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// All there are.
     pub const ALL: [Self; 4] = [
         Self::HelmChart,
         Self::HelmChartConfig,
@@ -57,7 +59,7 @@ impl ObjectKind {
         Self::Platform,
     ];
 
-    /// Its name, as `kind` says it.
+    /// The value of the `kind` field.
     pub const fn name(self) -> &'static str {
         match self {
             Self::HelmChart => "HelmChart",
@@ -67,7 +69,7 @@ impl ObjectKind {
         }
     }
 
-    /// Its group and version, as `apiVersion` says it.
+    /// The value of the `apiVersion` field.
     pub const fn api_version(self) -> &'static str {
         match self {
             Self::HelmChart | Self::HelmChartConfig => "helm.cattle.io/v1",
@@ -76,7 +78,7 @@ impl ObjectKind {
         }
     }
 
-    /// The namespace of its objects; none where they are cluster-wide.
+    /// The namespace of objects of this kind; `None` if they are cluster-wide.
     pub const fn namespace(self) -> Option<&'static str> {
         match self {
             Self::HelmChart | Self::HelmChartConfig | Self::Secret => Some(NAMESPACE),
@@ -85,8 +87,8 @@ impl ObjectKind {
     }
 }
 
-/// Names an object that an add-on may have. There is none for anything else: not for the Secrets `hcloud` and
-/// `pbx-etcd-s3`, so that they cannot be deleted (ADD-5).
+/// Identifies an object that an add-on may have. Other objects, such as the Secrets `hcloud` and
+/// `pbx-etcd-s3`, cannot be represented and therefore cannot be deleted (ADD-5).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ObjectId {
@@ -94,46 +96,40 @@ pub struct ObjectId {
     name: Arc<str>,
 }
 
-/// A name that no object of an add-on may have.
+/// An object name is invalid or not allowed for add-ons.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ObjectRefused {
-    /// Not a name that Kubernetes takes.
+pub enum InvalidObjectId {
+    /// The name is not a valid Kubernetes name.
     #[error(
         "{name:?} is not a valid Kubernetes name: it must be a-z 0-9 - ., beginning and ending with a letter or digit"
     )]
     Name {
-        /// The name, cut at 80 characters.
+        /// The name, truncated to 80 characters.
         name: String,
     },
-    /// A Secret that is not an add-on's.
+    /// The Secret's name lacks the add-on prefix.
     #[error(
         "Secret {name} is not allowed: add-on Secrets must be named {SECRET_PREFIX}* (rule ADD-2)"
     )]
-    ForeignSecret {
-        /// The name.
-        name: String,
-    },
-    /// Not written as kind and name.
+    ForeignSecret { name: String },
+    /// The text is not in the form `KIND/NAME`.
     #[error("{text:?} does not name an object of an add-on: it must be KIND/NAME")]
     Text {
-        /// The text, cut at 80 characters.
+        /// The text, truncated to 80 characters.
         text: String,
     },
 }
 
 impl ObjectId {
-    /// Checks a name against what its kind allows.
-    ///
-    /// # Errors
-    /// When no object of an add-on may be called so.
-    pub fn new(kind: ObjectKind, name: &str) -> Result<Self, ObjectRefused> {
+    /// Validates a name for the given kind.
+    pub fn new(kind: ObjectKind, name: &str) -> Result<Self, InvalidObjectId> {
         if !is_kubernetes_name(name) {
             let name = name.chars().take(80).collect();
-            return Err(ObjectRefused::Name { name });
+            return Err(InvalidObjectId::Name { name });
         }
         if kind == ObjectKind::Secret && !name.starts_with(SECRET_PREFIX) {
             let name = name.to_owned();
-            return Err(ObjectRefused::ForeignSecret { name });
+            return Err(InvalidObjectId::ForeignSecret { name });
         }
         Ok(Self {
             kind,
@@ -141,19 +137,17 @@ impl ObjectId {
         })
     }
 
-    /// Its kind.
     pub fn kind(&self) -> ObjectKind {
         self.kind
     }
 
-    /// Its name.
     pub fn name(&self) -> &str {
         &self.name
     }
 }
 
 impl fmt::Display for ObjectId {
-    /// `HelmChart kube-system/cert-manager`.
+    /// Formats as `HelmChart kube-system/cert-manager`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(self.kind.name())?;
         match self.kind.namespace() {
@@ -176,40 +170,40 @@ impl From<ObjectId> for String {
 }
 
 impl TryFrom<String> for ObjectId {
-    type Error = ObjectRefused;
+    type Error = InvalidObjectId;
 
-    fn try_from(text: String) -> Result<Self, ObjectRefused> {
+    fn try_from(text: String) -> Result<Self, InvalidObjectId> {
         text.parse()
     }
 }
 
 impl FromStr for ObjectId {
-    type Err = ObjectRefused;
+    type Err = InvalidObjectId;
 
-    fn from_str(text: &str) -> Result<Self, ObjectRefused> {
+    fn from_str(text: &str) -> Result<Self, InvalidObjectId> {
         let named = text.split_once('/').and_then(|(kind, name)| {
             let kind = ObjectKind::ALL.into_iter().find(|it| it.name() == kind)?;
             Some((kind, name))
         });
-        let (kind, name) = named.ok_or_else(|| ObjectRefused::Text {
+        let (kind, name) = named.ok_or_else(|| InvalidObjectId::Text {
             text: text.chars().take(80).collect(),
         })?;
         Self::new(kind, name)
     }
 }
 
-/// The name of the Secret that an add-on's secret options may stand in (ADD-4).
+/// The name of the only Secret that may contain an add-on's secret options (ADD-4).
 pub fn secret_name(addon: &AddonName) -> String {
     format!("{SECRET_PREFIX}{addon}")
 }
 
-/// The name of a cluster's Platform: the cluster's ID as Kubernetes takes names (ADD-2).
+/// The name of a cluster's Platform: the cluster ID, converted to a valid Kubernetes name (ADD-2).
 pub fn platform_name(cluster: &ClusterId) -> String {
     let plain = cluster.as_str().to_ascii_lowercase().replace('_', "-");
     plain.trim_matches('-').to_owned()
 }
 
-/// RFC 1123 subdomain, as Kubernetes wants the names of most objects.
+/// Checks for an RFC 1123 subdomain, which Kubernetes requires for most object names.
 fn is_kubernetes_name(name: &str) -> bool {
     let is_label = |label: &str| {
         let ends = [label.as_bytes().first(), label.as_bytes().last()];
@@ -220,41 +214,39 @@ fn is_kubernetes_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX && name.split('.').all(is_label)
 }
 
-/// An object of an add-on, as it should be.
+/// The desired state of an add-on object.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 pub struct Object {
-    /// Which one.
     pub id: ObjectId,
-    /// Its labels, the two of ADD-3 among them.
+    /// The labels, including the two required by ADD-3.
     pub labels: BTreeMap<String, String>,
-    /// Its annotations.
     pub annotations: BTreeMap<String, String>,
-    /// What is in it.
     pub content: Content,
 }
 
-/// What is in an object.
+/// The body of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 pub enum Content {
-    /// `spec`.
+    /// The `spec` field.
     Spec(Map<String, Value>),
-    /// A Secret's `type` and `data`, in clear before base64; its secrets are opened by the host alone.
+    /// A Secret's `type` and `data`, before base64 encoding. Only the host decrypts the embedded
+    /// secrets.
     Secret {
-        /// `type`.
+        /// The `type` field.
         kind: String,
-        /// The keys and their texts.
+        /// The values, by key.
         data: BTreeMap<String, SecretText>,
     },
 }
 
 impl Object {
-    /// Stands for all of it: two with one hash are the same. Secrets count as they are sealed.
+    /// A hash of the whole object. Secrets are hashed in their sealed form.
     pub fn hash(&self) -> Sha256Hex {
         let json = serde_json::to_vec(self).expect("an object has string keys only");
         Sha256Hex::of(&json)
     }
 
-    /// Of a HelmChart: the namespace that its release is in.
+    /// For a HelmChart, the namespace of its release.
     pub fn release_namespace(&self) -> Option<&str> {
         let Content::Spec(spec) = &self.content else {
             return None;
@@ -265,84 +257,78 @@ impl Object {
     }
 }
 
-/// A text in a Secret, with secrets in it that are still sealed.
+/// A value in a Secret, made of literal text and sealed secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 pub struct SecretText(pub Vec<Piece>);
 
-/// A piece of a text in a Secret.
+/// A part of a [`SecretText`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 pub enum Piece {
-    /// As it stands.
+    /// Literal text.
     Text(String),
-    /// A secret, and how it stands there.
-    Secret {
-        /// The secret.
-        sealed: Sealed,
-        /// How it is written.
-        form: SecretForm,
-    },
+    /// A sealed secret and its encoding.
+    Secret { sealed: Sealed, form: SecretForm },
 }
 
-/// How a secret is written into a text, so that it cannot break out of it.
+/// How a secret is encoded so that it cannot alter the surrounding text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 pub enum SecretForm {
-    /// It is all of the text: its bytes.
+    /// The secret is the whole value and is written as raw bytes.
     Whole,
-    /// It is a value in YAML or JSON: a JSON string with its quotes.
+    /// The secret is a YAML or JSON value and is written as a quoted JSON string.
     Quoted,
-    /// The text has the quotes: a JSON string without its own.
+    /// The text already has the quotes, so the secret is only JSON-escaped.
     WithinQuotes,
 }
 
-/// A text in a Secret cannot be put together.
+/// A [`SecretText`] cannot be assembled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum SecretTextRefused {
-    /// One of its secrets does not open.
+pub enum SecretTextError {
+    /// A secret cannot be decrypted.
     #[error("a secret option cannot be decrypted")]
     Unopenable,
-    /// One of its secrets stands in a text and is none.
+    /// A secret that is embedded in text is not UTF-8.
     #[error("a secret option inside a string must be UTF-8")]
     NoText,
 }
 
 impl SecretText {
-    /// Puts the text together, for the one place that needs it.
-    ///
-    /// # Errors
-    /// When a secret does not open, or is no text where it must be one.
+    /// Assembles the value, decrypting each secret with `open`.
     pub fn open<S: Borrow<Secret>>(
         &self,
         mut open: impl FnMut(&Sealed) -> Option<S>,
-    ) -> Result<Secret, SecretTextRefused> {
-        // With room for all of it from the start: what grows leaves copies of itself behind.
+    ) -> Result<Secret, SecretTextError> {
+        // Allocate the full size up front, because a reallocation would leave copies of the
+        // plaintext in memory.
         const ESCAPED_BYTES_MAX: usize = 6;
-        let room = self.0.iter().map(|piece| match piece {
+        let sizes = self.0.iter().map(|piece| match piece {
             Piece::Text(text) => text.len(),
             Piece::Secret { sealed, .. } => 2 + ESCAPED_BYTES_MAX * sealed.as_bytes().len(),
         });
-        let mut whole = Vec::with_capacity(room.sum());
+        let mut buffer = Vec::with_capacity(sizes.sum());
         for piece in &self.0 {
             match piece {
-                Piece::Text(text) => whole.extend_from_slice(text.as_bytes()),
+                Piece::Text(text) => buffer.extend_from_slice(text.as_bytes()),
                 Piece::Secret { sealed, form } => {
-                    let secret = open(sealed).ok_or(SecretTextRefused::Unopenable)?;
+                    let secret = open(sealed).ok_or(SecretTextError::Unopenable)?;
                     let secret = secret.borrow();
                     match form {
-                        SecretForm::Whole => whole.extend_from_slice(secret.expose()),
+                        SecretForm::Whole => buffer.extend_from_slice(secret.expose()),
                         SecretForm::Quoted | SecretForm::WithinQuotes => {
-                            let text = secret.expose_text().ok_or(SecretTextRefused::NoText)?;
+                            let text = secret.expose_text().ok_or(SecretTextError::NoText)?;
                             let quotes = *form == SecretForm::Quoted;
-                            write_json_string(text, quotes, &mut whole);
+                            write_json_string(text, quotes, &mut buffer);
                         }
                     }
                 }
             }
         }
-        Ok(whole.into())
+        Ok(buffer.into())
     }
 }
 
-/// A JSON string that is a YAML scalar as well: YAML has more characters that must not stand bare.
+/// Writes a JSON string that is also a valid YAML scalar. YAML requires more characters to be
+/// escaped.
 fn write_json_string(text: &str, quotes: bool, out: &mut Vec<u8>) {
     let quote = |out: &mut Vec<u8>| out.extend(quotes.then_some(b'"'));
     quote(out);
@@ -366,9 +352,10 @@ fn write_json_string(text: &str, quotes: bool, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    // rule ADD-2, rule ADD-5: what is not on the list cannot be named, so neither created nor deleted.
+    // rule ADD-2, rule ADD-5: an object outside the allowlist cannot be represented, so it is
+    // neither created nor deleted.
     #[test]
-    fn add_2_only_what_is_on_the_list_can_be_named() {
+    fn add_2_only_allowlisted_objects_have_ids() {
         let rows = [
             ("HelmChart/cert-manager", true),
             ("HelmChartConfig/traefik", true),
@@ -398,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_platform_is_named_after_its_cluster_as_kubernetes_takes_names() {
+    fn platform_name_is_a_valid_kubernetes_name() {
         for (cluster, name) in [
             ("clu_01J9ZK", "clu-01j9zk"),
             ("-_a_", "a"),
@@ -409,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_cannot_break_out_of_the_text_that_it_stands_in() {
+    fn secret_cannot_escape_surrounding_text() {
         let secret = "a\"b\\c\nd: e\u{85}é";
         let escaped = r#"a\"b\\c\u000ad: e\u0085é"#;
         let rows = [
@@ -417,7 +404,7 @@ mod tests {
             (SecretForm::Quoted, format!("\"{escaped}\"")),
             (SecretForm::WithinQuotes, escaped.to_owned()),
         ];
-        for (form, written) in rows {
+        for (form, encoded) in rows {
             let piece = Piece::Secret {
                 sealed: Sealed::from_bytes(*b"box"),
                 form,
@@ -426,10 +413,10 @@ mod tests {
             let opened = text
                 .open(|_| Some(Secret::from(secret.to_owned())))
                 .unwrap();
-            assert_eq!(opened.expose_text().unwrap(), format!("k: {written}"));
+            assert_eq!(opened.expose_text().unwrap(), format!("k: {encoded}"));
             assert_eq!(
                 text.open(|_| None::<Secret>).err(),
-                Some(SecretTextRefused::Unopenable)
+                Some(SecretTextError::Unopenable)
             );
         }
         let quoted = format!("\"{escaped}\"");

@@ -1,16 +1,16 @@
-//! The order of work on add-ons: what is required comes first, and a cycle is named (ADD-16).
+//! Sorts add-ons so that dependencies come first, and finds dependency cycles (ADD-16).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use protocol::id::AddonName;
 use protocol::pbx::release::AddonTemplate;
 
-/// What the add-ons of a release require of each other; what it does not have is passed over.
+/// The dependency graph of a release's add-ons. Add-ons that the release lacks are ignored.
 pub(super) struct Requirements<'a>(BTreeMap<&'a AddonName, &'a AddonTemplate>);
 
 impl<'a> Requirements<'a> {
     pub(super) fn new(addons: &'a [AddonTemplate]) -> Self {
-        // Of two with one name the first counts.
+        // If a name occurs twice, the first entry wins.
         Self(
             addons
                 .iter()
@@ -20,69 +20,74 @@ impl<'a> Requirements<'a> {
         )
     }
 
-    /// What an add-on requires.
-    fn of(&self, name: &AddonName) -> impl Iterator<Item = &'a AddonName> + use<'a> {
+    /// The direct dependencies of an add-on.
+    fn dependencies(&self, name: &AddonName) -> impl Iterator<Item = &'a AddonName> + use<'a> {
         let addon = self.0.get(name).copied();
         addon.into_iter().flat_map(|addon| &addon.requires)
     }
 
-    /// These add-ons in the order of work: each behind all that it requires, else as they are given.
+    /// Sorts `names` so that each follows its dependencies, and otherwise keeps their order.
     pub(super) fn order(&self, names: &[AddonName]) -> Vec<AddonName> {
-        let mut order = Order {
+        let mut sort = TopologicalSort {
             requirements: self,
-            wanted: names.iter().collect(),
-            seen: BTreeSet::new(),
+            requested: names.iter().collect(),
+            visited: BTreeSet::new(),
             names: Vec::with_capacity(names.len()),
         };
         for name in names {
-            order.visit(name);
+            sort.visit(name);
         }
-        order.names
+        sort.names
     }
 
-    /// The shortest way from an add-on to itself, if there is one: `a b a`.
+    /// The shortest dependency cycle through an add-on, such as `a b a`.
     pub(super) fn cycle(&self, name: &AddonName) -> Option<Vec<AddonName>> {
-        let mut came_from: BTreeMap<&AddonName, Option<&AddonName>> = BTreeMap::new();
-        let mut next: VecDeque<(Option<&AddonName>, &AddonName)> =
-            self.of(name).map(|required| (None, required)).collect();
-        while let Some((from, at)) = next.pop_front() {
-            if came_from.contains_key(at) {
+        let mut predecessors: BTreeMap<&AddonName, Option<&AddonName>> = BTreeMap::new();
+        let mut next: VecDeque<(Option<&AddonName>, &AddonName)> = self
+            .dependencies(name)
+            .map(|required| (None, required))
+            .collect();
+        while let Some((from, current)) = next.pop_front() {
+            if predecessors.contains_key(current) {
                 continue;
             }
-            came_from.insert(at, from);
-            if at == name {
-                let mut way = vec![name.clone()];
-                let mut back = from;
-                while let Some(step) = back {
-                    way.push(step.clone());
-                    back = came_from.get(step).copied().flatten();
+            predecessors.insert(current, from);
+            if current == name {
+                let mut path = vec![name.clone()];
+                let mut previous = from;
+                while let Some(step) = previous {
+                    path.push(step.clone());
+                    previous = predecessors.get(step).copied().flatten();
                 }
-                way.push(name.clone());
-                way.reverse();
-                return Some(way);
+                path.push(name.clone());
+                path.reverse();
+                return Some(path);
             }
-            next.extend(self.of(at).map(|required| (Some(at), required)));
+            next.extend(
+                self.dependencies(current)
+                    .map(|required| (Some(current), required)),
+            );
         }
         None
     }
 }
 
-struct Order<'a> {
+struct TopologicalSort<'a> {
     requirements: &'a Requirements<'a>,
-    wanted: BTreeSet<&'a AddonName>,
-    seen: BTreeSet<&'a AddonName>,
+    requested: BTreeSet<&'a AddonName>,
+    visited: BTreeSet<&'a AddonName>,
     names: Vec<AddonName>,
 }
 
-impl<'a> Order<'a> {
+impl<'a> TopologicalSort<'a> {
     fn visit(&mut self, name: &'a AddonName) {
-        if !self.seen.insert(name) {
+        if !self.visited.insert(name) {
             return;
         }
-        for required in self.requirements.of(name) {
+        for required in self.requirements.dependencies(name) {
             self.visit(required);
         }
-        if self.wanted.contains(name) {
+        if self.requested.contains(name) {
             self.names.push(name.clone());
         }
     }
@@ -109,14 +114,14 @@ mod tests {
         text.split(',').map(|line| addon(line.trim())).collect()
     }
 
-    fn words(names: &[AddonName]) -> String {
+    fn joined(names: &[AddonName]) -> String {
         let names: Vec<&str> = names.iter().map(AddonName::as_str).collect();
         names.join(" ")
     }
 
     // rule ADD-16
     #[test]
-    fn add_16_what_is_required_comes_first_and_a_cycle_is_named() {
+    fn add_16_dependencies_come_first_and_cycles_are_reported() {
         let rows: &[(&str, &str, &[&str])] = &[
             ("a:, b:, c:", "a b c", &[]),
             ("a: b, b: c, c:", "c b a", &[]),
@@ -129,7 +134,7 @@ mod tests {
                 "d c b a",
                 &["a b c a", "b c a b", "c a b c"],
             ),
-            // The shortest way, and no add-on of a knot is forgotten.
+            // Each add-on in overlapping cycles reports its shortest one.
             (
                 "a: b c, b: a, c: b",
                 "b c a",
@@ -140,18 +145,18 @@ mod tests {
             let addons = addons(text);
             let requirements = Requirements::new(&addons);
             let all: Vec<AddonName> = addons.iter().map(|addon| addon.name.clone()).collect();
-            assert_eq!(words(&requirements.order(&all)), *names, "{text}");
-            let found = all.iter().filter_map(|name| requirements.cycle(name));
-            let found: Vec<String> = found.map(|way| words(&way)).collect();
-            assert_eq!(found, *cycles, "{text}");
+            assert_eq!(joined(&requirements.order(&all)), *names, "{text}");
+            let actual = all.iter().filter_map(|name| requirements.cycle(name));
+            let actual: Vec<String> = actual.map(|path| joined(&path)).collect();
+            assert_eq!(actual, *cycles, "{text}");
         }
     }
 
-    // The order goes through what is not asked for.
+    // Dependencies are followed through add-ons that are not in the list.
     #[test]
-    fn the_order_of_some_is_that_of_all() {
+    fn subset_is_ordered_by_transitive_dependencies() {
         let addons = addons("a: b, b: c, c:");
-        let some = ["a", "c"].map(|name| name.parse().unwrap());
-        assert_eq!(words(&Requirements::new(&addons).order(&some)), "c a");
+        let subset = ["a", "c"].map(|name| name.parse().unwrap());
+        assert_eq!(joined(&Requirements::new(&addons).order(&subset)), "c a");
     }
 }

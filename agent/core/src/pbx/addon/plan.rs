@@ -1,14 +1,19 @@
-//! A round over the add-ons: a look at the cluster, then each add-on in the order of work, by the decision table.
+//! Reconciles add-ons in rounds. A round observes the cluster, then evaluates the decision table
+//! for each add-on in dependency order.
 //!
-//! What a round finds out (the manifest, the look, rendered objects) lives as long as the round. Between two there are the
-//! states for the next report, and a hash of the last look: while neither document nor cluster changes, a round is a look
-//! and a comparison (SYNC-3). An add-on that fails holds up no other; what waits is looked at again at every cycle (ADD-12).
+//! The manifest, the observation and the rendered objects live only as long as the round. Between
+//! rounds, only the states for the next report and a hash of the last observation remain. While
+//! neither the document nor the cluster changes, a round is one observation and one comparison
+//! (SYNC-3). A failing add-on does not block the others, and a pending one is checked again in
+//! every cycle (ADD-12).
 //!
-//! What will be applied is on disk by name before it is ([`KeptAddon`]), and nothing else is ever deleted (ADD-5).
+//! Object names are persisted before the objects are applied ([`AddonRecord`]), and no other object
+//! is ever deleted (ADD-5).
 //!
-//! An add-on missing from the document is off. Names of removed objects are remembered, because a restore brings them back. A
-//! template that drops an object fails instead of uninstalling a chart by accident. Dependents are removed first, or their
-//! removal would hang on missing webhooks. Unchanged objects are not written, to avoid needless Helm jobs.
+//! An add-on missing from the document is off. Names of removed objects are remembered, because a
+//! restore brings them back. A template that drops an object fails instead of uninstalling a chart
+//! by accident. Dependents are removed first, or their removal would hang on missing webhooks.
+//! Unchanged objects are not written, to avoid needless Helm jobs.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,185 +27,191 @@ use protocol::verified::Verified;
 use serde_json::{Map, Value};
 
 use super::object::{Content, Object, ObjectId, ObjectKind, PLATFORM_ADDON, labels_of};
+use super::observed::{
+    AddonQuery, AddonRecord, AppliedObject, ApplyDigest, ObjectRecord, ObservedAddons,
+    ObservedObject, Status,
+};
 use super::order::Requirements;
 use super::render::{Inputs, render};
-use super::seen::{
-    AddonsSeen, AppliedObject, KeptAddon, KeptForm, KeptObject, Look, SeenObject, Status,
+use super::table::{
+    AddonAction, ClusterState, Comparison, Decision, Facts, Platform, RelatedAddon, decide,
 };
-use super::table::{Act, Facts, Form, Other, Platform, Shows, Verdict, decide};
+use crate::log_event::LogEvent;
 use crate::machine::TaskFailure;
-use crate::note::Note;
-use crate::pbx::durable::TakenDocument;
+use crate::pbx::durable::AcceptedDocument;
 use crate::pbx::shared::Shared;
-use crate::pbx::task::{Done, Doomed, Task};
+use crate::pbx::task::{DeletionTarget, Task, TaskOutput};
 
-/// Add-ons of which it is kept what was applied.
-const ADDONS_KEPT_MAX: usize = 128;
-/// Objects of one add-on that are kept.
-const OBJECTS_KEPT_MAX: usize = 64;
-/// What a HelmChart says where its template does not: helm-controller's own are 1000 and none, with which nothing ever fails.
+/// The maximum number of add-on records.
+const ADDON_RECORDS_MAX: usize = 128;
+/// The maximum number of object records per add-on.
+const OBJECT_RECORDS_MAX: usize = 64;
+/// Defaults for a HelmChart whose template omits them. With helm-controller's own defaults (1000
+/// retries, no timeout) a chart never fails.
 const BACK_OFF_LIMIT: u64 = 5;
 const TIMEOUT: &str = "10m";
 
-/// The add-ons lane.
+/// The sub-state machine that reconciles add-ons.
 #[derive(Debug, Default)]
-pub(in crate::pbx) struct Addons {
-    /// What the next report says.
+pub(in crate::pbx) struct AddonReconciler {
+    /// The states for the next report.
     states: Arc<[AddonReport]>,
-    /// A round is wanted at every cycle (ADD-12).
-    again: bool,
-    /// What the last look has shown, if nothing was left to do then.
-    settled: Option<u64>,
-    /// There was a round since this agent leads.
-    has_looked: bool,
+    /// Whether a round is needed in every cycle (ADD-12).
+    recheck: bool,
+    /// The hash of the last observation, if it required no action.
+    settled_hash: Option<u64>,
+    /// Whether a round has finished since this agent became the leader.
+    has_observed: bool,
     round: Option<Box<Round>>,
 }
 
-impl Addons {
-    /// What a report says of the add-ons; nothing before the first round, and from an agent that does not lead.
+impl AddonReconciler {
+    /// The add-on states for a report. Empty before the first round and on an agent that is not the
+    /// leader.
     pub(in crate::pbx) fn reports(&self) -> Arc<[AddonReport]> {
         Arc::clone(&self.states)
     }
 
-    /// Whether the cluster's configuration is to be applied again at this cycle (ADD-12).
+    /// Whether the cluster's configuration must be reapplied in this cycle (ADD-12).
     pub(in crate::pbx) fn wants_every_cycle(&self) -> bool {
-        self.again
+        self.recheck
     }
 
-    /// Another document was taken.
-    pub(in crate::pbx) fn begin(&mut self) {
-        self.settled = None;
+    /// Discards the round in progress, because a new document was accepted.
+    pub(in crate::pbx) fn reset(&mut self) {
+        self.settled_hash = None;
         self.round = None;
     }
 
-    /// The cluster's data may be others than before: after a restore.
-    pub(in crate::pbx) fn look_anew(&mut self) {
-        self.settled = None;
+    /// Forces a full round, because the cluster's data may have changed, for example in a restore.
+    pub(in crate::pbx) fn invalidate(&mut self) {
+        self.settled_hash = None;
     }
 
-    /// The host's task that is next in the round, which begins with the first. It may be handed out once all that is known
-    /// is on disk.
+    /// Returns the round's next task, starting a round if necessary. The task may be issued only
+    /// once all state is on disk.
     pub(in crate::pbx) fn task(&mut self, shared: &Shared) -> Task {
         let round = self.round.get_or_insert_default();
-        match &round.at {
-            At::Look => Task::LookAtAddons(look(&shared.journal.addons)),
-            At::Apply(name) => Task::ApplyAddon {
+        match &round.stage {
+            Stage::Observe => Task::LookAtAddons(observation_query(&shared.journal.addons)),
+            Stage::Apply(name) => Task::ApplyAddon {
                 addon: name.clone(),
                 objects: round.objects.clone(),
             },
-            At::EmptyPlatform(platform) => Task::EmptyPlatform(Box::new(platform.clone())),
-            At::Delete(name, doomed) => Task::DeleteAddon {
+            Stage::EmptyPlatform(platform) => Task::EmptyPlatform(Box::new(platform.clone())),
+            Stage::Delete(name, targets) => Task::DeleteAddon {
                 addon: name.clone(),
-                objects: doomed.clone(),
+                objects: targets.clone(),
             },
         }
     }
 
-    /// A task of the round has ended; whether the round has.
+    /// Handles a task's result and returns whether the round has ended.
     ///
     /// # Errors
-    /// When the cluster could not be looked at.
-    pub(in crate::pbx) fn performed(
+    /// If the cluster could not be observed.
+    pub(in crate::pbx) fn handle_result(
         &mut self,
         shared: &mut Shared,
-        taken: &TakenDocument,
+        accepted: &AcceptedDocument,
         desired: &DesiredState,
-        result: Result<Done, TaskFailure>,
+        result: Result<TaskOutput, TaskFailure>,
     ) -> Result<bool, TaskFailure> {
         let Some(mut round) = self.round.take() else {
             return Ok(true);
         };
-        let before = Before {
+        let previous = PreviousRound {
             states: &self.states,
-            has_looked: self.has_looked,
+            has_observed: self.has_observed,
         };
-        match round.performed(shared, desired, result) {
-            Came::Looked if self.settled == Some(round.seen_hash()) => return Ok(true),
-            Came::Looked => round.begin(shared, taken, desired),
-            Came::Acted => {}
-            Came::NotSeen(failure) => return Err(failure),
+        match round.handle_result(shared, desired, result) {
+            TaskEffect::Observed if self.settled_hash == Some(round.observation_hash()) => {
+                return Ok(true);
+            }
+            TaskEffect::Observed => round.begin(shared, accepted, desired),
+            TaskEffect::Acted => {}
+            TaskEffect::ObserveFailed(failure) => return Err(failure),
         }
-        if round.advance(shared, desired, &before) {
+        if round.advance(shared, desired, &previous) {
             self.round = Some(round);
             return Ok(false);
         }
-        self.settled = round.settled();
-        self.again = round.again;
-        self.has_looked = true;
+        self.settled_hash = round.settled_hash();
+        self.recheck = round.recheck;
+        self.has_observed = true;
         let states = round.states;
         for state in states.iter().filter(|state| !self.states.contains(state)) {
-            shared.note(Note::Addon(state.clone()));
+            shared.log(LogEvent::Addon(state.clone()));
         }
         self.states = states.into();
         Ok(true)
     }
 }
 
-/// What a look is to find out: a function of what is kept.
-fn look(kept: &[KeptAddon]) -> Look {
-    Look {
-        releases: kept.iter().flat_map(KeptAddon::releases).collect(),
-        deployments: kept
+/// Builds the query for the releases and Deployments of the recorded add-ons.
+fn observation_query(records: &[AddonRecord]) -> AddonQuery {
+    AddonQuery {
+        releases: records.iter().flat_map(AddonRecord::releases).collect(),
+        deployments: records
             .iter()
             .flat_map(|addon| addon.deployments.clone())
             .collect(),
     }
 }
 
-/// What the round before has left.
-struct Before<'a> {
+/// The results of the previous round.
+struct PreviousRound<'a> {
     states: &'a [AddonReport],
-    has_looked: bool,
+    has_observed: bool,
 }
 
-impl Before<'_> {
+impl PreviousRound<'_> {
     fn state(&self, name: &AddonName) -> Option<&AddonState> {
         let state = self.states.iter().find(|state| state.name == *name);
         state.map(|state| &state.state)
     }
 }
 
-/// A round.
 #[derive(Debug, Default)]
 struct Round {
-    at: At,
-    seen: AddonsSeen,
-    /// What the first look has shown, once the cluster was looked at a second time since something seems to be gone.
-    seen_before: Option<u64>,
+    stage: Stage,
+    observed: ObservedAddons,
+    /// The hash of the first observation, set when the cluster is observed again to confirm a
+    /// removal.
+    first_observation_hash: Option<u64>,
     manifest: Option<Verified<Manifest>>,
-    /// The add-ons in the order of work: first those that are off, the ones that others require last, then those that are
-    /// on, the ones that others require first.
+    /// The processing order: first the disabled add-ons, with dependencies last, then the enabled
+    /// ones, with dependencies first.
     names: Vec<AddonName>,
     next: usize,
     /// The objects of the add-on that is being applied.
     objects: Vec<Object>,
-    /// Those of which something was applied in this round: what the look has shown of them is old.
+    /// The add-ons that were applied in this round. Their observed state is stale.
     applied: BTreeSet<AddonName>,
     states: Vec<AddonReport>,
-    again: bool,
+    recheck: bool,
     has_acted: bool,
 }
 
-/// What a round is at.
 #[derive(Debug, Default)]
-enum At {
+enum Stage {
     #[default]
-    Look,
+    Observe,
     Apply(AddonName),
     EmptyPlatform(Object),
-    Delete(AddonName, Vec<Doomed>),
+    Delete(AddonName, Vec<DeletionTarget>),
 }
 
-/// What a task has brought.
-enum Came {
-    Looked,
+enum TaskEffect {
+    Observed,
     Acted,
-    NotSeen(TaskFailure),
+    ObserveFailed(TaskFailure),
 }
 
-/// What came of what was done about an add-on, before the table is asked again.
+/// The result of the last action on an add-on, which is an input to the next evaluation of the
+/// table.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Just {
+enum ActionResult {
     Applied,
     Emptied,
     HasApplications(Vec<String>),
@@ -209,95 +220,112 @@ enum Just {
 }
 
 impl Round {
-    /// What the last look has shown, as a hash that is the same in every start of the program.
-    fn seen_hash(&self) -> u64 {
+    /// A hash of the last observation that is stable across process restarts.
+    fn observation_hash(&self) -> u64 {
         let mut hash = DefaultHasher::new();
-        self.seen.hash(&mut hash);
+        self.observed.hash(&mut hash);
         hash.finish()
     }
 
-    /// What it has seen, if the same, seen again, leaves nothing to do: nothing was done, and all of it was decided by that.
-    fn settled(&self) -> Option<u64> {
-        let seen = self.seen_hash();
-        let has_seen_one = self.seen_before.is_none_or(|before| before == seen);
-        (!self.has_acted && has_seen_one).then_some(seen)
+    /// Returns the observation's hash if observing the same state again would require no action:
+    /// the round changed nothing and used a single observed state.
+    fn settled_hash(&self) -> Option<u64> {
+        let hash = self.observation_hash();
+        let is_single_state = self
+            .first_observation_hash
+            .is_none_or(|previous| previous == hash);
+        (!self.has_acted && is_single_state).then_some(hash)
     }
 
-    fn performed(
+    fn handle_result(
         &mut self,
         shared: &mut Shared,
         desired: &DesiredState,
-        result: Result<Done, TaskFailure>,
-    ) -> Came {
-        let at = std::mem::take(&mut self.at);
-        let just = match (at, result) {
-            (At::Look, Ok(Done::AddonsSeen(seen))) => {
-                self.seen = *seen;
-                return Came::Looked;
+        result: Result<TaskOutput, TaskFailure>,
+    ) -> TaskEffect {
+        let stage = std::mem::take(&mut self.stage);
+        let action_result = match (stage, result) {
+            (Stage::Observe, Ok(TaskOutput::AddonsSeen(observed))) => {
+                self.observed = *observed;
+                return TaskEffect::Observed;
             }
-            (At::Look, Ok(other)) => {
-                return Came::NotSeen(TaskFailure {
-                    message: wrong(&other),
+            (Stage::Observe, Ok(other)) => {
+                return TaskEffect::ObserveFailed(TaskFailure {
+                    message: unexpected_output(&other),
                     log_tail: Vec::new(),
                 });
             }
-            (At::Look, Err(failure)) => return Came::NotSeen(failure),
-            (At::Apply(name), Ok(Done::AddonApplied(applied)))
+            (Stage::Observe, Err(failure)) => return TaskEffect::ObserveFailed(failure),
+            (Stage::Apply(name), Ok(TaskOutput::AddonApplied(applied)))
                 if applied.len() == self.objects.len() =>
             {
-                self.keep_forms(shared, &name, applied);
-                Just::Applied
+                self.record_digests(shared, &name, applied);
+                ActionResult::Applied
             }
-            (At::EmptyPlatform(..), Ok(Done::Applications(applications))) => {
+            (Stage::EmptyPlatform(..), Ok(TaskOutput::Applications(applications))) => {
                 match applications.is_empty() {
-                    true => Just::Emptied,
-                    false => Just::HasApplications(applications),
+                    true => ActionResult::Emptied,
+                    false => ActionResult::HasApplications(applications),
                 }
             }
-            (At::Delete(..), Ok(Done::Plain)) => Just::Deleted,
-            (_, Ok(other)) => Just::Failed(wrong(&other)),
-            (_, Err(failure)) => Just::Failed(failure.message),
+            (Stage::Delete(..), Ok(TaskOutput::Plain)) => ActionResult::Deleted,
+            (_, Ok(other)) => ActionResult::Failed(unexpected_output(&other)),
+            (_, Err(failure)) => ActionResult::Failed(failure.message),
         };
         self.has_acted = true;
         self.objects = Vec::new();
-        let verdict = self.names.get(self.next).cloned().map(|name| {
-            let facts = self.facts_after(shared, desired, &name, just);
+        let decision = self.names.get(self.next).cloned().map(|name| {
+            let facts = self.facts_after(shared, desired, &name, action_result);
             (name, decide(&facts))
         });
-        if let Some((name, verdict)) = verdict {
-            self.is_decided(desired, name, verdict);
+        if let Some((name, decision)) = decision {
+            self.record_decision(desired, name, decision);
         }
-        Came::Acted
+        TaskEffect::Acted
     }
 
-    /// What was applied is on record with what came of it.
-    fn keep_forms(&mut self, shared: &mut Shared, name: &AddonName, applied: Vec<AppliedObject>) {
-        let kept = kept(shared, name);
+    /// Records the digest of each applied object.
+    fn record_digests(
+        &mut self,
+        shared: &mut Shared,
+        name: &AddonName,
+        applied: Vec<AppliedObject>,
+    ) {
+        let record = record_mut(shared, name);
         for (object, applied) in self.objects.iter().zip(applied) {
             let AppliedObject { uid, fingerprint } = applied;
-            if let Some(kept) = kept.objects.iter_mut().find(|it| it.id == object.id) {
-                kept.form = Some(KeptForm::of(object, &uid, fingerprint));
+            if let Some(entry) = record.objects.iter_mut().find(|it| it.id == object.id) {
+                entry.form = Some(ApplyDigest::of(object, &uid, fingerprint));
             }
         }
         self.applied.insert(name.clone());
     }
 
-    /// What has the labels of an add-on and was applied by an agent is that add-on's, also where another server's agent has
-    /// done it that led before (SYNC-6). It is recorded by name, as if it had been applied here.
+    /// Records objects that have an add-on's labels and were applied by an agent, as if this agent
+    /// had applied them. A previous leader on another server may have created them (SYNC-6).
     fn adopt(&self, shared: &mut Shared) {
-        for seen in self.seen.objects.iter().filter(|seen| seen.is_applied) {
-            let Ok(name) = AddonName::new(&seen.addon) else {
+        for observed in self
+            .observed
+            .objects
+            .iter()
+            .filter(|observed| observed.is_applied)
+        {
+            let Ok(name) = AddonName::new(&observed.addon) else {
                 continue;
             };
-            // One that is known stays whose it is, whatever a hand has made of its label.
-            let mut known = shared.journal.addons.iter().flat_map(|kept| &kept.objects);
-            if !known.any(|kept| kept.id == seen.id) {
-                let release_namespace = match &seen.status {
+            // A recorded object keeps its owner, even if its label was edited manually.
+            let mut known = shared
+                .journal
+                .addons
+                .iter()
+                .flat_map(|record| &record.objects);
+            if !known.any(|record| record.id == observed.id) {
+                let release_namespace = match &observed.status {
                     Status::Chart { namespace, .. } => Some(namespace.clone()),
                     Status::None | Status::Platform { .. } => None,
                 };
-                kept(shared, &name).objects.push(KeptObject {
-                    id: seen.id.clone(),
+                record_mut(shared, &name).objects.push(ObjectRecord {
+                    id: observed.id.clone(),
                     form: None,
                     release_namespace,
                     was_deployed: false,
@@ -306,21 +334,22 @@ impl Round {
         }
     }
 
-    /// The cluster was looked at: the order of work.
-    fn begin(&mut self, shared: &mut Shared, taken: &TakenDocument, desired: &DesiredState) {
+    /// Verifies the manifest and determines the processing order, after the round's first
+    /// observation.
+    fn begin(&mut self, shared: &mut Shared, accepted: &AcceptedDocument, desired: &DesiredState) {
         if self.manifest.is_some() {
             return;
         }
-        let verified = (shared.facts.release_keys).verify(&taken.manifest, &taken.release);
+        let verified = (shared.facts.release_keys).verify(&accepted.manifest, &accepted.release);
         match verified {
             Ok(manifest) => self.manifest = Some(manifest),
-            Err(why) => {
-                // rule SYNC-4: nothing changes, not even what is off.
+            Err(error) => {
+                // rule SYNC-4: nothing changes, not even disabled add-ons.
                 self.states = (desired.addons.iter())
                     .map(|addon| AddonReport {
                         name: addon.name.clone(),
                         state: AddonState::Failed,
-                        message: Some(why.to_string()),
+                        message: Some(error.to_string()),
                     })
                     .collect();
                 return;
@@ -329,68 +358,69 @@ impl Round {
         self.adopt(shared);
         let mut all: Vec<AddonName> = Vec::new();
         let listed = desired.addons.iter().map(|addon| &addon.name);
-        for name in listed.chain(shared.journal.addons.iter().map(|kept| &kept.name)) {
+        for name in listed.chain(shared.journal.addons.iter().map(|record| &record.name)) {
             if !all.contains(name) {
                 all.push(name.clone());
             }
         }
         let order = Requirements::new(self.addons()).order(&all);
-        let (on, mut off): (Vec<_>, Vec<_>) =
-            order.into_iter().partition(|name| is_on(desired, name));
+        let (on, mut off): (Vec<_>, Vec<_>) = order
+            .into_iter()
+            .partition(|name| is_enabled(desired, name));
         off.reverse();
         off.extend(on);
         self.names = off;
     }
 
-    /// Goes through the add-ons until one needs a task; whether one does.
+    /// Evaluates add-ons until one needs a task, and returns whether one does.
     fn advance(
         &mut self,
         shared: &mut Shared,
         desired: &DesiredState,
-        before: &Before<'_>,
+        previous: &PreviousRound<'_>,
     ) -> bool {
-        if !matches!(self.at, At::Look) {
+        if !matches!(self.stage, Stage::Observe) {
             return true;
         }
         while let Some(name) = self.names.get(self.next).cloned() {
-            let mut form = Form::Unknown;
+            let mut comparison = Comparison::Unknown;
             loop {
-                let mut facts = self.facts(shared, desired, &name, form);
-                facts.shows.is_gone_for_sure = self.seen_before.is_some()
-                    || match before.state(&name) {
+                let mut facts = self.facts(shared, desired, &name, comparison);
+                facts.cluster_state.is_removal_confirmed = self.first_observation_hash.is_some()
+                    || match previous.state(&name) {
                         Some(AddonState::Removed) => true,
                         Some(_) => false,
-                        None => before.has_looked,
+                        None => previous.has_observed,
                     };
-                let verdict = decide(&facts);
-                match verdict.act {
-                    Act::Nothing => {
-                        self.is_decided(desired, name, verdict);
+                let decision = decide(&facts);
+                match decision.action {
+                    AddonAction::Nothing => {
+                        self.record_decision(desired, name, decision);
                         break;
                     }
-                    Act::Compare => form = self.compare(shared, desired, &name),
-                    Act::LookAgain => {
-                        self.seen_before = Some(self.seen_hash());
+                    AddonAction::Compare => comparison = self.compare(shared, desired, &name),
+                    AddonAction::ObserveAgain => {
+                        self.first_observation_hash = Some(self.observation_hash());
                         return true;
                     }
-                    Act::Apply => {
-                        self.intend(shared, desired, &name);
-                        self.at = At::Apply(name);
+                    AddonAction::Apply => {
+                        self.record_intent(shared, desired, &name);
+                        self.stage = Stage::Apply(name);
                         return true;
                     }
-                    Act::EmptyPlatform => {
+                    AddonAction::EmptyPlatform => {
                         match self.empty_platform(shared, &name) {
-                            Some(platform) => self.at = At::EmptyPlatform(platform),
+                            Some(platform) => self.stage = Stage::EmptyPlatform(platform),
                             None => {
-                                self.is_decided(desired, name, verdict);
+                                self.record_decision(desired, name, decision);
                                 break;
                             }
                         }
                         return true;
                     }
-                    Act::Delete => {
-                        let doomed = self.doomed(shared, &name).collect();
-                        self.at = At::Delete(name, doomed);
+                    AddonAction::Delete => {
+                        let targets = self.deletion_targets(shared, &name).collect();
+                        self.stage = Stage::Delete(name, targets);
                         return true;
                     }
                 }
@@ -406,21 +436,22 @@ impl Round {
         false
     }
 
-    /// An add-on's state is known. One that the document does not have is reported until it is gone.
-    fn is_decided(&mut self, desired: &DesiredState, name: AddonName, verdict: Verdict) {
+    /// Records an add-on's state and moves to the next. An add-on that is missing from the document
+    /// is reported until it is removed.
+    fn record_decision(&mut self, desired: &DesiredState, name: AddonName, decision: Decision) {
         self.next += 1;
-        self.again |= verdict.again;
-        if verdict.state != AddonState::Removed || spec(desired, &name).is_some() {
+        self.recheck |= decision.recheck;
+        if decision.state != AddonState::Removed || spec(desired, &name).is_some() {
             self.states.push(AddonReport {
                 name,
-                state: verdict.state,
-                message: verdict.message,
+                state: decision.state,
+                message: decision.message,
             });
         }
     }
 }
 
-/// What the table is told.
+/// Inputs of the decision table.
 impl Round {
     fn addons(&self) -> &[AddonTemplate] {
         self.manifest
@@ -437,141 +468,166 @@ impl Round {
         shared: &Shared,
         desired: &DesiredState,
         name: &AddonName,
-        form: Form,
+        comparison: Comparison,
     ) -> Facts {
         let template = self.template(name);
         let mut listed = desired.addons.iter();
-        let is_on = is_on(desired, name);
-        let other = |name: &AddonName| self.other(shared, desired, name);
-        let says = |addon: &AddonTemplate| addon.name != *name && addon.conflicts.contains(name);
+        let is_enabled = is_enabled(desired, name);
+        let related = |name: &AddonName| self.related_addon(shared, desired, name);
+        let lists_conflict =
+            |addon: &AddonTemplate| addon.name != *name && addon.conflicts.contains(name);
         let conflicts = template
             .into_iter()
             .flat_map(|template| &template.conflicts);
         let conflicts = conflicts.chain(
             self.addons()
                 .iter()
-                .filter(|it| says(it))
+                .filter(|it| lists_conflict(it))
                 .map(|it| &it.name),
         );
         let requires_it =
             |addon: &&AddonTemplate| addon.name != *name && addon.requires.contains(name);
         Facts {
-            is_on,
-            is_doubled: listed
+            is_enabled,
+            is_duplicate: listed
                 .by_ref()
                 .filter(|addon| addon.name == *name)
                 .nth(1)
                 .is_some(),
             is_in_release: template.is_some(),
-            cycle: is_on
+            cycle: is_enabled
                 .then(|| Requirements::new(self.addons()).cycle(name))
                 .flatten(),
-            requires: template.map_or_else(Vec::new, |it| it.requires.iter().map(other).collect()),
-            conflicts: conflicts.map(other).collect(),
+            requires: template
+                .map_or_else(Vec::new, |it| it.requires.iter().map(related).collect()),
+            conflicts: conflicts.map(related).collect(),
             required_by: self
                 .addons()
                 .iter()
                 .filter(requires_it)
-                .map(|it| other(&it.name))
+                .map(|it| related(&it.name))
                 .collect(),
-            shows: self.shows(shared, name),
-            form,
-            failed: None,
+            cluster_state: self.cluster_state(shared, name),
+            comparison,
+            action_error: None,
         }
     }
 
-    /// The facts after something was done about the add-on.
+    /// The facts after an action on the add-on.
     fn facts_after(
         &self,
         shared: &Shared,
         desired: &DesiredState,
         name: &AddonName,
-        just: Just,
+        action_result: ActionResult,
     ) -> Facts {
-        let mut facts = self.facts(shared, desired, name, Form::Differs);
-        let shows = &mut facts.shows;
-        match just {
-            Just::Applied => {
-                facts.form = Form::Same;
-                shows.failed_release = None;
-                // Read only after the change was observed.
-                shows.is_healthy = self.template(name).is_some_and(|it| it.health.is_none());
+        let mut facts = self.facts(shared, desired, name, Comparison::Differs);
+        let cluster_state = &mut facts.cluster_state;
+        match action_result {
+            ActionResult::Applied => {
+                facts.comparison = Comparison::Same;
+                cluster_state.failed_release = None;
+                // A health check can pass only in an observation made after the change.
+                cluster_state.is_healthy =
+                    self.template(name).is_some_and(|it| it.health.is_none());
             }
-            Just::Emptied => {
-                if let Some(platform) = &mut shows.platform {
+            ActionResult::Emptied => {
+                if let Some(platform) = &mut cluster_state.platform {
                     (platform.is_empty, platform.is_cleared) = (true, false);
                 }
             }
-            Just::HasApplications(applications) => {
-                if let Some(platform) = &mut shows.platform {
+            ActionResult::HasApplications(applications) => {
+                if let Some(platform) = &mut cluster_state.platform {
                     platform.applications = applications;
                 }
             }
-            Just::Deleted => shows.has_deletable = false,
-            Just::Failed(why) => facts.failed = Some(why),
+            ActionResult::Deleted => cluster_state.has_deletable = false,
+            ActionResult::Failed(error) => facts.action_error = Some(error),
         }
         facts
     }
 
-    fn other(&self, shared: &Shared, desired: &DesiredState, name: &AddonName) -> Other {
+    fn related_addon(
+        &self,
+        shared: &Shared,
+        desired: &DesiredState,
+        name: &AddonName,
+    ) -> RelatedAddon {
         let state = self.states.iter().find(|state| state.name == *name);
-        Other {
+        RelatedAddon {
             name: name.clone(),
-            is_on: is_on(desired, name),
-            is_there: self.applied.contains(name) || self.is_there(shared, name),
+            is_enabled: is_enabled(desired, name),
+            is_present: self.applied.contains(name) || self.is_present(shared, name),
             is_applied: state.is_some_and(|state| state.state == AddonState::Applied),
         }
     }
 
-    /// The objects of an add-on: with its labels or applied by an agent, and of a name that was recorded before it was applied (ADD-5).
+    /// An add-on's objects: those that have its label or were applied by an agent, and whose name
+    /// was recorded before they were applied (ADD-5).
     fn objects_of<'a>(
         &'a self,
         shared: &'a Shared,
         name: &'a AddonName,
-    ) -> impl Iterator<Item = (&'a SeenObject, &'a KeptObject)> {
-        let kept = shared.journal.addons.iter().find(|kept| kept.name == *name);
-        let kept = kept.map_or(&[][..], |kept| &kept.objects);
-        // A hand edit of the labels does not change whose object it is. The names of add-on Secrets are reserved.
-        let is_relabelled = move |seen: &SeenObject| {
+    ) -> impl Iterator<Item = (&'a ObservedObject, &'a ObjectRecord)> {
+        let record = shared
+            .journal
+            .addons
+            .iter()
+            .find(|record| record.name == *name);
+        let record = record.map_or(&[][..], |record| &record.objects);
+        // Editing the labels manually does not change an object's owner. The names of add-on
+        // Secrets are reserved.
+        let is_relabelled = move |observed: &ObservedObject| {
             let others = shared.journal.addons.iter().filter(|it| it.name != *name);
-            (seen.is_applied || seen.id.kind() == ObjectKind::Secret)
-                && !others.flat_map(|it| &it.objects).any(|it| it.id == seen.id)
+            (observed.is_applied || observed.id.kind() == ObjectKind::Secret)
+                && !others
+                    .flat_map(|it| &it.objects)
+                    .any(|it| it.id == observed.id)
         };
-        let ours = self
-            .seen
+        let owned = self
+            .observed
             .objects
             .iter()
-            .filter(move |seen| seen.addon == name.as_str() || is_relabelled(seen));
-        ours.filter_map(|seen| Some((seen, kept.iter().find(|kept| kept.id == seen.id)?)))
+            .filter(move |observed| observed.addon == name.as_str() || is_relabelled(observed));
+        owned.filter_map(|observed| {
+            Some((
+                observed,
+                record.iter().find(|record| record.id == observed.id)?,
+            ))
+        })
     }
 
-    fn is_there(&self, shared: &Shared, name: &AddonName) -> bool {
-        let kept = shared.journal.addons.iter().find(|kept| kept.name == *name);
-        let mut releases = kept.into_iter().flat_map(KeptAddon::releases);
+    fn is_present(&self, shared: &Shared, name: &AddonName) -> bool {
+        let record = shared
+            .journal
+            .addons
+            .iter()
+            .find(|record| record.name == *name);
+        let mut releases = record.into_iter().flat_map(AddonRecord::releases);
         self.objects_of(shared, name).next().is_some()
-            || releases.any(|release| self.seen.releases.contains(&release))
+            || releases.any(|release| self.observed.releases.contains(&release))
     }
 
-    fn shows(&self, shared: &Shared, name: &AddonName) -> Shows {
-        let mut shows = Shows {
-            is_there: self.is_there(shared, name),
+    fn cluster_state(&self, shared: &Shared, name: &AddonName) -> ClusterState {
+        let mut cluster_state = ClusterState {
+            is_present: self.is_present(shared, name),
             is_healthy: self.is_healthy(shared, name),
-            ..Shows::default()
+            ..ClusterState::default()
         };
         if name.as_str() == PLATFORM_ADDON {
-            shows.platform = Some(Platform {
-                applications: self.seen.applications.clone(),
-                refuses: None,
+            cluster_state.platform = Some(Platform {
+                applications: self.observed.applications.clone(),
+                removal_blocker: None,
                 is_empty: true,
                 is_cleared: true,
             });
         }
-        for (seen, _) in self.objects_of(shared, name) {
-            match seen.is_deleting {
-                true => shows.deleting = Some(seen.id.to_string()),
-                false => shows.has_deletable = true,
+        for (observed, _) in self.objects_of(shared, name) {
+            match observed.is_deleting {
+                true => cluster_state.deleting = Some(observed.id.to_string()),
+                false => cluster_state.has_deletable = true,
             }
-            match (&seen.status, &mut shows.platform) {
+            match (&observed.status, &mut cluster_state.platform) {
                 (
                     Status::Chart {
                         failed: Some(cause),
@@ -579,10 +635,10 @@ impl Round {
                     },
                     _,
                 ) => {
-                    let failure = Some((seen.id.name().to_owned(), cause.clone()));
-                    match seen.is_deleting {
-                        true => shows.failed_uninstall = failure,
-                        false => shows.failed_release = failure,
+                    let failure = Some((observed.id.name().to_owned(), cause.clone()));
+                    match observed.is_deleting {
+                        true => cluster_state.failed_uninstall = failure,
+                        false => cluster_state.failed_release = failure,
                     }
                 }
                 (
@@ -593,53 +649,56 @@ impl Round {
                     },
                     Some(platform),
                 ) => {
-                    platform.refuses.clone_from(refuses);
+                    platform.removal_blocker.clone_from(refuses);
                     (platform.is_empty, platform.is_cleared) = (*is_empty, *is_cleared);
                 }
                 _ => {}
             }
         }
-        shows
+        cluster_state
     }
 
-    /// Whether an add-on's health check passes: all of its charts are deployed as they are now, and its Deployments, which
-    /// were asked for, are available.
+    /// Whether an add-on's health check passes: the current version of each chart is deployed, and
+    /// its Deployments were queried and are available.
     fn is_healthy(&self, shared: &Shared, name: &AddonName) -> bool {
         let Some(health) = self.template(name).and_then(|it| it.health.as_ref()) else {
             return true;
         };
-        let kept = shared.journal.addons.iter().find(|kept| kept.name == *name);
-        let were_asked_for = kept.is_some_and(|kept| kept.deployments == health.deployments);
+        let record = shared
+            .journal
+            .addons
+            .iter()
+            .find(|record| record.name == *name);
+        let were_queried = record.is_some_and(|record| record.deployments == health.deployments);
         let mut unavailable = health.deployments.iter();
-        were_asked_for
-            && !unavailable.any(|deployment| self.seen.unavailable.contains(deployment))
+        were_queried
+            && !unavailable.any(|deployment| self.observed.unavailable.contains(deployment))
             && self
                 .objects_of(shared, name)
-                .all(|(seen, _)| match seen.status {
+                .all(|(observed, _)| match observed.status {
                     Status::Chart { is_deployed, .. } => is_deployed,
                     Status::None | Status::Platform { .. } => true,
                 })
     }
 }
 
-/// What is done.
 impl Round {
-    /// Renders what an add-on should have, and compares it with what the cluster shows.
-    fn compare(&mut self, shared: &Shared, desired: &DesiredState, name: &AddonName) -> Form {
-        match self.rendered(shared, desired, name) {
-            Err(why) => Form::Refused(why),
+    /// Renders an add-on's desired objects and compares them with the cluster.
+    fn compare(&mut self, shared: &Shared, desired: &DesiredState, name: &AddonName) -> Comparison {
+        match self.render_objects(shared, desired, name) {
+            Err(error) => Comparison::Invalid(error),
             Ok(objects) => {
-                let form = match self.is_as_it_should_be(shared, name, &objects) {
-                    true => Form::Same,
-                    false => Form::Differs,
+                let comparison = match self.is_up_to_date(shared, name, &objects) {
+                    true => Comparison::Same,
+                    false => Comparison::Differs,
                 };
                 self.objects = objects;
-                form
+                comparison
             }
         }
     }
 
-    fn rendered(
+    fn render_objects(
         &self,
         shared: &Shared,
         desired: &DesiredState,
@@ -649,7 +708,7 @@ impl Round {
             return Err("the release has no manifest".to_owned());
         };
         if let TemplateEngine::Unknown(engine) = &manifest.template_engine {
-            // rule WIRE-5: fails this part alone.
+            // rule WIRE-5: only the add-ons fail, not the whole document.
             return Err(format!(
                 "its template is written for {engine}, which this agent does not know"
             ));
@@ -665,16 +724,17 @@ impl Round {
             cluster: &shared.facts.config.cluster_id,
             release: &manifest.version,
         })
-        .map_err(|why| why.to_string())?;
+        .map_err(|error| error.to_string())?;
         for object in &mut objects {
-            self.keeps_its_place(shared, name, object)?;
-            self.guard(shared, name, object);
+            self.check_ownership(shared, name, object)?;
+            self.set_failure_handling(shared, name, object);
         }
-        inherit_failure_policy(&mut objects, self.seen.offers_retry);
-        let mut own = self
+        inherit_failure_policy(&mut objects, self.observed.offers_retry);
+        let mut owned = self
             .objects_of(shared, name)
-            .filter(|(seen, _)| !seen.is_deleting);
-        if let Some((dropped, _)) = own.find(|(seen, _)| !objects.iter().any(|it| it.id == seen.id))
+            .filter(|(observed, _)| !observed.is_deleting);
+        if let Some((dropped, _)) =
+            owned.find(|(observed, _)| !objects.iter().any(|it| it.id == observed.id))
         {
             return Err(format!(
                 "the template no longer contains {}; the object is kept",
@@ -684,8 +744,9 @@ impl Round {
         Ok(objects)
     }
 
-    /// Whether an object is not another add-on's, and its release stays where it is.
-    fn keeps_its_place(
+    /// Fails if the object belongs to another add-on, or if its release would move to another
+    /// namespace.
+    fn check_ownership(
         &self,
         shared: &Shared,
         name: &AddonName,
@@ -696,18 +757,18 @@ impl Round {
             .journal
             .addons
             .iter()
-            .filter(|kept| kept.name != *name);
+            .filter(|record| record.name != *name);
         let owner = others.find(|other| {
             let mut theirs = self.objects_of(shared, &other.name);
-            theirs.any(|(seen, _)| seen.id == *id)
+            theirs.any(|(observed, _)| observed.id == *id)
         });
         if let Some(owner) = owner {
             return Err(format!("{id} belongs to add-on {}", owner.name));
         }
-        let mut own = self.objects_of(shared, name);
-        let there = own.find(|(seen, _)| seen.id == *id);
-        let place = there.and_then(|(_, kept)| kept.release_namespace.as_deref());
-        match (place, object.release_namespace()) {
+        let mut owned = self.objects_of(shared, name);
+        let existing = owned.find(|(observed, _)| observed.id == *id);
+        let old_namespace = existing.and_then(|(_, record)| record.release_namespace.as_deref());
+        match (old_namespace, object.release_namespace()) {
             (Some(old), Some(new)) if old != new => Err(format!(
                 "its template moves the release of {id} from namespace {old} to {new}; it is kept where it is"
             )),
@@ -715,27 +776,28 @@ impl Round {
         }
     }
 
-    /// What a HelmChart must say so that a failure neither uninstalls what runs nor goes on for ever. `reinstall` is for a
-    /// helm-controller that knows nothing better, and a release that never ran.
-    fn guard(&self, shared: &Shared, name: &AddonName, object: &mut Object) {
+    /// Sets a HelmChart's failure handling, so that a failure neither uninstalls a running release
+    /// nor retries forever. `reinstall` is used only if helm-controller lacks `retry` and the
+    /// release was never deployed.
+    fn set_failure_handling(&self, shared: &Shared, name: &AddonName, object: &mut Object) {
         if object.id.kind() != ObjectKind::HelmChart {
             return;
         }
-        let mut own = self.objects_of(shared, name);
-        let was_deployed = own.any(|(seen, kept)| {
+        let mut owned = self.objects_of(shared, name);
+        let was_deployed = owned.any(|(observed, record)| {
             let is_deployed = matches!(
-                seen.status,
+                observed.status,
                 Status::Chart {
                     is_deployed: true,
                     ..
                 }
             );
-            seen.id == object.id && (kept.was_deployed || is_deployed)
+            observed.id == object.id && (record.was_deployed || is_deployed)
         });
         let Content::Spec(spec) = &mut object.content else {
             return;
         };
-        let policy = match (self.seen.offers_retry, was_deployed) {
+        let policy = match (self.observed.offers_retry, was_deployed) {
             (true, _) => "retry",
             (false, true) => "abort",
             (false, false) => "reinstall",
@@ -745,50 +807,59 @@ impl Round {
         spec.entry("timeout").or_insert(TIMEOUT.into());
     }
 
-    /// Whether all is in the cluster as it was applied, and would be applied so again.
-    fn is_as_it_should_be(&self, shared: &Shared, name: &AddonName, objects: &[Object]) -> bool {
-        let kept = shared.journal.addons.iter().find(|kept| kept.name == *name);
+    /// Whether every object is unchanged since it was applied, and renders the same as it did then.
+    fn is_up_to_date(&self, shared: &Shared, name: &AddonName, objects: &[Object]) -> bool {
+        let record = shared
+            .journal
+            .addons
+            .iter()
+            .find(|record| record.name == *name);
         let deployments = self.template(name).and_then(|it| it.health.as_ref());
         let deployments = deployments.map_or(&[][..], |health| &health.deployments);
         let has_none = objects.is_empty() && deployments.is_empty();
-        kept.map_or(has_none, |kept| kept.deployments == deployments)
+        record.map_or(has_none, |record| record.deployments == deployments)
             && objects.iter().all(|object| {
-                let mut own = self.objects_of(shared, name);
-                let Some((seen, kept)) = own.find(|(seen, _)| seen.id == object.id) else {
+                let mut owned = self.objects_of(shared, name);
+                let Some((observed, record)) = owned.find(|(observed, _)| observed.id == object.id)
+                else {
                     return false;
                 };
-                seen.addon == name.as_str()
-                    && kept.form == Some(KeptForm::of(object, &seen.uid, seen.fingerprint))
+                observed.addon == name.as_str()
+                    && record.form
+                        == Some(ApplyDigest::of(object, &observed.uid, observed.fingerprint))
             })
     }
 
-    /// Records by name what is about to be applied.
-    fn intend(&self, shared: &mut Shared, desired: &DesiredState, name: &AddonName) {
+    /// Records the names of the objects that are about to be applied.
+    fn record_intent(&self, shared: &mut Shared, desired: &DesiredState, name: &AddonName) {
         let deployments = self.template(name).and_then(|it| it.health.as_ref());
         let deployments = deployments.map_or_else(Vec::new, |health| health.deployments.clone());
         let deployed: Vec<ObjectId> = (self.objects_of(shared, name))
-            .filter(|(seen, _)| {
+            .filter(|(observed, _)| {
                 matches!(
-                    seen.status,
+                    observed.status,
                     Status::Chart {
                         is_deployed: true,
                         ..
                     }
                 )
             })
-            .map(|(seen, _)| seen.id.clone())
+            .map(|(observed, _)| observed.id.clone())
             .collect();
-        let there: Vec<ObjectId> = (self.objects_of(shared, name))
-            .map(|(seen, _)| seen.id.clone())
+        let existing: Vec<ObjectId> = (self.objects_of(shared, name))
+            .map(|(observed, _)| observed.id.clone())
             .collect();
-        self.make_room(shared, desired, name);
-        let kept = kept(shared, name);
-        kept.deployments = deployments;
+        self.evict_old_record(shared, desired, name);
+        let record = record_mut(shared, name);
+        record.deployments = deployments;
         for object in &self.objects {
-            let at = kept.objects.iter().position(|kept| kept.id == object.id);
-            let mut entry = match at {
-                Some(at) => kept.objects.remove(at),
-                None => KeptObject {
+            let index = record
+                .objects
+                .iter()
+                .position(|record| record.id == object.id);
+            let mut entry = match index {
+                Some(index) => record.objects.remove(index),
+                None => ObjectRecord {
                     id: object.id.clone(),
                     form: None,
                     release_namespace: None,
@@ -797,39 +868,41 @@ impl Round {
             };
             entry.release_namespace = object.release_namespace().map(str::to_owned);
             entry.was_deployed |= deployed.contains(&entry.id);
-            kept.objects.push(entry);
+            record.objects.push(entry);
         }
-        // The oldest are first, and what is not there any more can be forgotten.
-        while kept.objects.len() > OBJECTS_KEPT_MAX {
-            let is_over = |kept: &KeptObject| {
-                !there.contains(&kept.id) && !self.objects.iter().any(|it| it.id == kept.id)
+        // Evict the oldest records, which come first, of objects that no longer exist.
+        while record.objects.len() > OBJECT_RECORDS_MAX {
+            let is_obsolete = |record: &ObjectRecord| {
+                !existing.contains(&record.id) && !self.objects.iter().any(|it| it.id == record.id)
             };
-            match kept.objects.iter().position(is_over) {
-                Some(at) => drop(kept.objects.remove(at)),
+            match record.objects.iter().position(is_obsolete) {
+                Some(index) => drop(record.objects.remove(index)),
                 None => break,
             }
         }
-        kept.objects.shrink_to_fit();
+        record.objects.shrink_to_fit();
     }
 
-    /// What is kept of add-ons is bounded: the oldest is forgotten that the document does not have and the cluster neither.
-    fn make_room(&self, shared: &mut Shared, desired: &DesiredState, name: &AddonName) {
+    /// Enforces the limit on add-on records by evicting the oldest that is in neither the document
+    /// nor the cluster.
+    fn evict_old_record(&self, shared: &mut Shared, desired: &DesiredState, name: &AddonName) {
         let addons = &shared.journal.addons;
-        if addons.len() < ADDONS_KEPT_MAX || addons.iter().any(|kept| kept.name == *name) {
+        if addons.len() < ADDON_RECORDS_MAX || addons.iter().any(|record| record.name == *name) {
             return;
         }
-        let over = addons.iter().position(|kept| {
-            spec(desired, &kept.name).is_none() && !self.is_there(shared, &kept.name)
+        let obsolete = addons.iter().position(|record| {
+            spec(desired, &record.name).is_none() && !self.is_present(shared, &record.name)
         });
-        if let Some(at) = over {
-            Arc::make_mut(&mut shared.journal.change().addons).remove(at);
+        if let Some(index) = obsolete {
+            Arc::make_mut(&mut shared.journal.change().addons).remove(index);
         }
     }
 
-    /// The Platform of the cluster, so that it installs nothing (ADD-15).
+    /// Returns a version of the cluster's Platform that installs nothing (ADD-15).
     fn empty_platform(&self, shared: &Shared, name: &AddonName) -> Option<Object> {
-        let mut own = self.objects_of(shared, name);
-        let (platform, _) = own.find(|(seen, _)| seen.id.kind() == ObjectKind::Platform)?;
+        let mut owned = self.objects_of(shared, name);
+        let (platform, _) =
+            owned.find(|(observed, _)| observed.id.kind() == ObjectKind::Platform)?;
         Some(Object {
             id: platform.id.clone(),
             labels: labels_of(name).into(),
@@ -841,18 +914,18 @@ impl Round {
         })
     }
 
-    /// What is to be deleted of an add-on: each by the UID that was seen.
-    fn doomed<'a>(
+    /// The add-on's objects to delete, each with its observed UID.
+    fn deletion_targets<'a>(
         &'a self,
         shared: &'a Shared,
         name: &'a AddonName,
-    ) -> impl Iterator<Item = Doomed> + 'a {
-        let own = self
+    ) -> impl Iterator<Item = DeletionTarget> + 'a {
+        let owned = self
             .objects_of(shared, name)
-            .filter(|(seen, _)| !seen.is_deleting);
-        own.map(|(seen, _)| Doomed {
-            id: seen.id.clone(),
-            uid: seen.uid.clone(),
+            .filter(|(observed, _)| !observed.is_deleting);
+        owned.map(|(observed, _)| DeletionTarget {
+            id: observed.id.clone(),
+            uid: observed.uid.clone(),
         })
     }
 }
@@ -883,29 +956,29 @@ fn inherit_failure_policy(objects: &mut [Object], offers_retry: bool) {
     }
 }
 
-fn wrong(done: &Done) -> String {
-    format!("unexpected task result: {}", done.name())
+fn unexpected_output(output: &TaskOutput) -> String {
+    format!("unexpected task result: {}", output.name())
 }
 
 fn spec<'a>(desired: &'a DesiredState, name: &AddonName) -> Option<&'a AddonSpec> {
     desired.addons.iter().find(|addon| addon.name == *name)
 }
 
-fn is_on(desired: &DesiredState, name: &AddonName) -> bool {
+fn is_enabled(desired: &DesiredState, name: &AddonName) -> bool {
     spec(desired, name).is_some_and(|addon| addon.enabled)
 }
 
-/// What is kept of an add-on, to be changed.
-fn kept<'a>(shared: &'a mut Shared, name: &AddonName) -> &'a mut KeptAddon {
+/// Returns an add-on's record for modification, creating it if necessary.
+fn record_mut<'a>(shared: &'a mut Shared, name: &AddonName) -> &'a mut AddonRecord {
     let addons = Arc::make_mut(&mut shared.journal.change().addons);
-    let at = addons.iter().position(|kept| kept.name == *name);
-    let at = at.unwrap_or_else(|| {
-        addons.push(KeptAddon {
+    let index = addons.iter().position(|record| record.name == *name);
+    let index = index.unwrap_or_else(|| {
+        addons.push(AddonRecord {
             name: name.clone(),
             objects: Vec::new(),
             deployments: Vec::new(),
         });
         addons.len() - 1
     });
-    &mut addons[at]
+    &mut addons[index]
 }

@@ -1,17 +1,19 @@
-//! From a template of the signed release to the objects of an add-on (ADD-1 to ADD-4).
+//! Renders a template from the signed release into an add-on's objects (ADD-1 to ADD-4).
 //!
-//! A template sees its options and nothing else: no file, no other template, no clock, no chance. The work that it may do,
-//! the memory that it may take and the text that it may write are bounded. What it has written is read as YAML without
-//! anchors, doubled members or tags, and everything that is not on the list of ADD-2 refuses all of it.
+//! A template can access only its options: no files, other templates, clock or randomness. Its
+//! instruction count, memory and output size are bounded. The output is parsed as YAML without
+//! anchors, duplicate keys or tags. One object outside the allowlist of ADD-2 fails the whole
+//! add-on. This module neither applies nor compares objects.
 //!
-//! **Secret options.** A template gets a mark for each, never the secret: `{{ secret_options.acme_key }}`. A mark may stand
-//! in `stringData` of the Secret `{{ secret_name }}` alone (ADD-4): as the whole text of a key, where it becomes the secret's
-//! bytes, or as a value of the YAML in it, with or without quotes around it, where it becomes a JSON string. The host puts
-//! the secrets in. Nothing is applied here, and nothing is compared.
+//! **Secret options.** A template receives a placeholder for each, such as
+//! `{{ secret_options.acme_key }}`, so it can neither print a secret nor let it alter the YAML. A
+//! placeholder is allowed only in `stringData` of the Secret `{{ secret_name }}` (ADD-4). As the
+//! whole value of a key, it becomes the secret's bytes. As a quoted or unquoted value in embedded
+//! YAML, it becomes a JSON string. The host substitutes the secrets.
 //!
-//! Templates receive placeholders for secret options, so they can neither print a secret nor let it alter the YAML. Objects
-//! must be in `kube-system`, because helm-controller reads Secrets only from the chart's namespace. Its defaults are overridden
-//! because they uninstall a release after a failed upgrade and retry 1,000 times.
+//! Objects must be in `kube-system`, because helm-controller reads Secrets only from the chart's
+//! namespace. Its defaults are overridden because they uninstall a release after a failed upgrade
+//! and retry 1,000 times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -24,109 +26,103 @@ use protocol::seal::Sealed;
 use serde_json::{Map, Value};
 
 use super::object::{
-    Content, NAMESPACE, Object, ObjectId, ObjectKind, ObjectRefused, PLATFORM_ADDON, Piece,
+    Content, InvalidObjectId, NAMESPACE, Object, ObjectId, ObjectKind, PLATFORM_ADDON, Piece,
     SecretForm, SecretText, labels_of, platform_name, secret_name,
 };
 
-/// What a template may do: about so many instructions, or 64 bytes of memory for each.
+/// A template's budget. One unit pays for about one instruction, or 64 bytes of memory.
 const FUEL: u64 = 50_000;
-/// What a template may write, in bytes.
+/// The maximum size of a template's output.
 const TEXT_BYTES_MAX: usize = 128 * 1024;
-/// Objects of an add-on.
+/// The maximum number of objects per add-on.
 const OBJECTS_MAX: usize = 32;
-/// Nesting of an object, and the values in all of them.
+/// The maximum nesting depth of an object, and the maximum number of YAML nodes in all objects.
 const DEPTH_MAX: usize = 32;
 const NODES_MAX: usize = 20_000;
 
-/// Begins and ends the mark of a secret option: characters that nobody has a use for (Unicode's private ones).
-const MARK_BEGIN: char = '\u{e000}';
-const MARK_END: char = '\u{e001}';
+/// Delimiters of a secret option's placeholder, from Unicode's private use area.
+const PLACEHOLDER_BEGIN: char = '\u{e000}';
+const PLACEHOLDER_END: char = '\u{e001}';
 
-/// What a template is rendered with.
+/// The inputs for rendering one add-on.
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
-    /// The add-on.
     pub addon: &'a AddonName,
-    /// Its template.
     pub template: &'a str,
-    /// Its options, from the document.
+    /// The options from the document.
     pub options: &'a Map<String, Value>,
-    /// Its secret options.
     pub secret_options: &'a BTreeMap<String, Sealed>,
-    /// The cluster.
     pub cluster: &'a ClusterId,
-    /// The release that the template is of.
+    /// The release that contains the template.
     pub release: &'a ReleaseVersion,
 }
 
-/// Why nothing was rendered.
+/// Rendering an add-on failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RenderRefused {
-    /// The template could not be carried out.
+pub enum RenderError {
+    /// The template failed to compile or run.
     #[error("template error: {0}")]
     Template(String),
-    /// What it wrote is no YAML as it is wanted here.
+    /// The output is not acceptable YAML.
     #[error("the template's output is not a YAML object: {0}")]
     Yaml(String),
-    /// Something that an add-on may not have.
+    /// The object's kind is not allowed.
     #[error("its template writes {what}, which an add-on may not have (rule ADD-2)")]
-    NotAllowed {
-        /// What it is.
-        what: String,
-    },
-    /// A name that an add-on's object may not have.
+    NotAllowed { what: String },
+    /// The object's name is not allowed.
     #[error("its template writes an object that an add-on may not have: {0}")]
-    Name(#[from] ObjectRefused),
-    /// An object is of another shape.
+    Name(#[from] InvalidObjectId),
+    /// An object has missing, invalid or unexpected fields.
     #[error("its template writes {object} with {what}")]
     Shape {
-        /// The object.
         object: String,
-        /// What is wrong with it.
+        /// The problem.
         what: String,
     },
-    /// A secret option stands where it would not be kept secret, or could break out.
+    /// A secret option is used where it would be exposed or could alter the surrounding text.
     #[error("its template writes a secret option into {place}; {advice} (rule ADD-4)")]
     Secret {
-        /// Where.
         place: String,
-        /// What to do.
+        /// How to fix the template.
         advice: String,
     },
 }
 
-/// The objects of an add-on, with their labels; in the order in which the template has them.
-///
-/// # Errors
-/// When anything about them is not as it must be; there is no part of them then.
-pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderRefused> {
-    let documents = read_yaml(&written(inputs)?)?;
+/// Renders an add-on's objects with their labels, in the template's order. Fails if any of them is
+/// invalid.
+pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderError> {
+    let documents = read_yaml(&run_template(inputs)?)?;
     if documents.len() > OBJECTS_MAX {
         let count = documents.len();
-        return Err(RenderRefused::Yaml(format!(
+        return Err(RenderError::Yaml(format!(
             "{count} objects, and an add-on has at most {OBJECTS_MAX}"
         )));
     }
-    let mut seen = BTreeSet::new();
+    let mut ids = BTreeSet::new();
     let mut objects = Vec::with_capacity(documents.len());
     for document in documents {
-        let object = object(inputs, document)?;
-        if !seen.insert(object.id.clone()) {
-            return Err(shape(&object.id, "the same name as another one"));
+        let object = parse_object(inputs, document)?;
+        if !ids.insert(object.id.clone()) {
+            return Err(shape_error(&object.id, "the same name as another one"));
         }
         objects.push(object);
     }
     Ok(objects)
 }
 
-/// What the template writes.
-fn written(inputs: Inputs<'_>) -> Result<String, RenderRefused> {
+/// Runs the template and returns its output.
+fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
     environment.set_fuel(Some(FUEL));
-    let marks = (inputs.secret_options.keys().enumerate())
-        .map(|(at, name)| (name.clone(), format!("{MARK_BEGIN}{at}{MARK_END}")))
+    let placeholders = (inputs.secret_options.keys().enumerate())
+        .map(|(index, name)| {
+            (
+                name.clone(),
+                format!("{PLACEHOLDER_BEGIN}{index}{PLACEHOLDER_END}"),
+            )
+        })
         .collect::<BTreeMap<_, _>>();
     let context = BTreeMap::from([
         ("addon", TemplateValue::from(inputs.addon.as_str())),
@@ -137,37 +133,37 @@ fn written(inputs: Inputs<'_>) -> Result<String, RenderRefused> {
         ),
         ("release", TemplateValue::from(inputs.release.as_str())),
         ("options", TemplateValue::from(Serde(inputs.options))),
-        ("secret_options", TemplateValue::from(Serde(&marks))),
+        ("secret_options", TemplateValue::from(Serde(&placeholders))),
         (
             "secret_name",
             TemplateValue::from(secret_name(inputs.addon)),
         ),
     ]);
-    let mut text = Bounded(Vec::new());
+    let mut text = BoundedWriter(Vec::new());
     let rendered = environment
         .template_from_named_str(inputs.addon.as_str(), inputs.template)
         .and_then(|template| template.render_captured_to(context, &mut text).map(drop));
-    if let Err(why) = rendered {
-        let mut message = why.to_string();
-        let mut source = why.source();
+    if let Err(error) = rendered {
+        let mut message = error.to_string();
+        let mut source = error.source();
         while let Some(cause) = source {
             message.push_str(": ");
             message.push_str(&cause.to_string());
             source = cause.source();
         }
-        return Err(RenderRefused::Template(one_line(&message)));
+        return Err(RenderError::Template(one_line(&message)));
     }
-    String::from_utf8(text.0).map_err(|_| RenderRefused::Yaml("its text is not UTF-8".to_owned()))
+    String::from_utf8(text.0).map_err(|_| RenderError::Yaml("its text is not UTF-8".to_owned()))
 }
 
-/// Takes so much and no more.
-struct Bounded(Vec<u8>);
+/// A writer that fails beyond [`TEXT_BYTES_MAX`].
+struct BoundedWriter(Vec<u8>);
 
-impl io::Write for Bounded {
+impl io::Write for BoundedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.0.len() + bytes.len() > TEXT_BYTES_MAX {
-            let why = format!("it writes more than {TEXT_BYTES_MAX} bytes");
-            return Err(io::Error::other(why));
+            let message = format!("it writes more than {TEXT_BYTES_MAX} bytes");
+            return Err(io::Error::other(message));
         }
         self.0.extend_from_slice(bytes);
         Ok(bytes.len())
@@ -178,7 +174,7 @@ impl io::Write for Bounded {
     }
 }
 
-fn read_yaml(text: &str) -> Result<Vec<Value>, RenderRefused> {
+fn read_yaml(text: &str) -> Result<Vec<Value>, RenderError> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_aliases: 0,
@@ -194,46 +190,44 @@ fn read_yaml(text: &str) -> Result<Vec<Value>, RenderRefused> {
         with_snippet: false,
     };
     serde_saphyr::from_multiple_with_options(text, options)
-        .map_err(|why| RenderRefused::Yaml(one_line(&why.to_string())))
+        .map_err(|error| RenderError::Yaml(one_line(&error.to_string())))
 }
 
-/// What others say, on one line and no longer than a message should be.
+/// Collapses external text to one line and truncates it for use in a message.
 fn one_line(text: &str) -> String {
     const CHARS_MAX: usize = 300;
     let words: Vec<&str> = text.split_whitespace().collect();
     words.join(" ").chars().take(CHARS_MAX).collect()
 }
 
-fn shape(object: &ObjectId, what: impl Into<String>) -> RenderRefused {
-    RenderRefused::Shape {
+fn shape_error(object: &ObjectId, problem: impl Into<String>) -> RenderError {
+    RenderError::Shape {
         object: object.to_string(),
-        what: what.into(),
+        what: problem.into(),
     }
 }
 
-/// One object, if it is on the list (ADD-2), with the labels of ADD-3.
-fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> {
-    let Value::Object(mut members) = document else {
-        return Err(RenderRefused::Yaml(
-            "a document is not a mapping".to_owned(),
-        ));
+/// Checks one object against the allowlist (ADD-2) and adds the labels of ADD-3.
+fn parse_object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderError> {
+    let Value::Object(mut fields) = document else {
+        return Err(RenderError::Yaml("a document is not a mapping".to_owned()));
     };
-    let mut word = |member: &str| match members.remove(member) {
-        Some(Value::String(word)) => Ok(word),
-        _ => Err(RenderRefused::Yaml(format!("an object has no {member}"))),
+    let mut take_string = |field: &str| match fields.remove(field) {
+        Some(Value::String(text)) => Ok(text),
+        _ => Err(RenderError::Yaml(format!("an object has no {field}"))),
     };
-    let (api_version, kind) = (word("apiVersion")?, word("kind")?);
+    let (api_version, kind) = (take_string("apiVersion")?, take_string("kind")?);
     let known = (ObjectKind::ALL.into_iter())
         .find(|it| it.name() == kind && it.api_version() == api_version)
         .filter(|it| *it != ObjectKind::Platform || inputs.addon.as_str() == PLATFORM_ADDON);
     let Some(kind) = known else {
-        let what = format!("a {kind} of {api_version}");
-        return Err(RenderRefused::NotAllowed {
-            what: one_line(&what),
+        let description = format!("a {kind} of {api_version}");
+        return Err(RenderError::NotAllowed {
+            what: one_line(&description),
         });
     };
-    let Some(Value::Object(mut metadata)) = members.remove("metadata") else {
-        return Err(RenderRefused::Yaml(format!(
+    let Some(Value::Object(mut metadata)) = fields.remove("metadata") else {
+        return Err(RenderError::Yaml(format!(
             "a {} has no metadata",
             kind.name()
         )));
@@ -242,15 +236,15 @@ fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> 
         Some(Value::String(name)) => name,
         _ => {
             let kind = kind.name();
-            return Err(RenderRefused::Yaml(format!("a {kind} has no name")));
+            return Err(RenderError::Yaml(format!("a {kind} has no name")));
         }
     };
     let id = ObjectId::new(kind, &name)?;
     if kind == ObjectKind::Platform && name != platform_name(inputs.cluster) {
-        let own = platform_name(inputs.cluster);
-        return Err(shape(
+        let expected_name = platform_name(inputs.cluster);
+        return Err(shape_error(
             &id,
-            format!("a name other than the cluster's, {own}"),
+            format!("a name other than the cluster's, {expected_name}"),
         ));
     }
     let namespace = metadata.remove("namespace");
@@ -259,25 +253,25 @@ fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> 
             Some(NAMESPACE) => "a namespace other than kube-system",
             _ => "a namespace, and it is cluster-wide",
         };
-        return Err(shape(&id, advice));
+        return Err(shape_error(&id, advice));
     }
-    let mut labels = texts(&id, &mut metadata, "labels")?;
-    let annotations = texts(&id, &mut metadata, "annotations")?;
+    let mut labels = take_string_map(&id, &mut metadata, "labels")?;
+    let annotations = take_string_map(&id, &mut metadata, "annotations")?;
     if let Some(other) = metadata.keys().next() {
-        return Err(shape(&id, format!("metadata.{}", one_line(other))));
+        return Err(shape_error(&id, format!("metadata.{}", one_line(other))));
     }
     labels.extend(labels_of(inputs.addon));
     let content = match kind {
-        ObjectKind::Secret => secret(inputs, &id, &mut members)?,
+        ObjectKind::Secret => parse_secret(inputs, &id, &mut fields)?,
         ObjectKind::HelmChart | ObjectKind::HelmChartConfig | ObjectKind::Platform => {
-            match members.remove("spec") {
+            match fields.remove("spec") {
                 Some(Value::Object(spec)) => Content::Spec(spec),
-                _ => return Err(shape(&id, "no spec")),
+                _ => return Err(shape_error(&id, "no spec")),
             }
         }
     };
-    if let Some(other) = members.keys().next() {
-        return Err(shape(
+    if let Some(other) = fields.keys().next() {
+        return Err(shape_error(
             &id,
             format!("an unexpected field {}", one_line(other)),
         ));
@@ -285,13 +279,13 @@ fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> 
     if let Content::Spec(spec) = &content
         && spec
             .iter()
-            .any(|(key, value)| is_marked(key) || has_mark(value))
+            .any(|(key, value)| contains_placeholder(key) || value_contains_placeholder(value))
     {
-        return Err(misplaced(inputs, id.to_string()));
+        return Err(misplaced_secret(inputs, id.to_string()));
     }
     let mut plain = labels.iter().chain(&annotations);
-    if plain.any(|(key, value)| is_marked(key) || is_marked(value)) {
-        return Err(misplaced(inputs, format!("the metadata of {id}")));
+    if plain.any(|(key, value)| contains_placeholder(key) || contains_placeholder(value)) {
+        return Err(misplaced_secret(inputs, format!("the metadata of {id}")));
     }
     Ok(Object {
         id,
@@ -301,107 +295,119 @@ fn object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderRefused> 
     })
 }
 
-/// Labels or annotations.
-fn texts(
+/// Removes and returns the labels or annotations.
+fn take_string_map(
     id: &ObjectId,
     metadata: &mut Map<String, Value>,
-    member: &str,
-) -> Result<BTreeMap<String, String>, RenderRefused> {
-    let texts = match metadata.remove(member) {
+    field: &str,
+) -> Result<BTreeMap<String, String>, RenderError> {
+    let entries = match metadata.remove(field) {
         None | Some(Value::Null) => return Ok(BTreeMap::new()),
-        Some(Value::Object(texts)) => texts,
-        Some(_) => return Err(shape(id, format!("{member} that are not a mapping"))),
+        Some(Value::Object(entries)) => entries,
+        Some(_) => return Err(shape_error(id, format!("{field} that are not a mapping"))),
     };
     let text = |(key, value)| match value {
         Value::String(text) => Ok((key, text)),
-        _ => Err(shape(id, format!("{member} that are not strings"))),
+        _ => Err(shape_error(id, format!("{field} that are not strings"))),
     };
-    texts.into_iter().map(text).collect()
+    entries.into_iter().map(text).collect()
 }
 
-/// What is in a Secret. `data` is refused: a mark in base64 is none, and what was applied as `stringData` is owned by nobody.
-fn secret(
+/// Parses a Secret's body. Templates must use `stringData`, because a base64-encoded placeholder
+/// cannot be recognized. The result is applied as `data`, because fields applied as `stringData`
+/// have no field manager.
+fn parse_secret(
     inputs: Inputs<'_>,
     id: &ObjectId,
-    members: &mut Map<String, Value>,
-) -> Result<Content, RenderRefused> {
-    if members.contains_key("data") {
-        return Err(shape(id, "data; use stringData instead"));
+    fields: &mut Map<String, Value>,
+) -> Result<Content, RenderError> {
+    if fields.contains_key("data") {
+        return Err(shape_error(id, "data; use stringData instead"));
     }
-    let kind = match members.remove("type") {
+    let kind = match fields.remove("type") {
         None => "Opaque".to_owned(),
-        Some(Value::String(kind)) if !is_marked(&kind) => kind,
-        Some(_) => return Err(shape(id, "a type that is not a string")),
+        Some(Value::String(kind)) if !contains_placeholder(&kind) => kind,
+        Some(_) => return Err(shape_error(id, "a type that is not a string")),
     };
-    let texts = match members.remove("stringData") {
+    let entries = match fields.remove("stringData") {
         None | Some(Value::Null) => Map::new(),
         Some(Value::Object(texts)) => texts,
-        Some(_) => return Err(shape(id, "stringData that is not a mapping")),
+        Some(_) => return Err(shape_error(id, "stringData that is not a mapping")),
     };
-    let may_have = id.name() == secret_name(inputs.addon);
+    let allows_secrets = id.name() == secret_name(inputs.addon);
     let mut data = BTreeMap::new();
-    for (key, value) in texts {
+    for (key, value) in entries {
         let Value::String(text) = value else {
-            return Err(shape(id, "stringData values that are not strings"));
+            return Err(shape_error(id, "stringData values that are not strings"));
         };
-        if is_marked(&key) || is_marked(&text) && !may_have {
-            return Err(misplaced(inputs, id.to_string()));
+        if contains_placeholder(&key) || contains_placeholder(&text) && !allows_secrets {
+            return Err(misplaced_secret(inputs, id.to_string()));
         }
         data.insert(key, secret_text(inputs, id, &text)?);
     }
     Ok(Content::Secret { kind, data })
 }
 
-fn is_marked(text: &str) -> bool {
-    text.contains([MARK_BEGIN, MARK_END])
+fn contains_placeholder(text: &str) -> bool {
+    text.contains([PLACEHOLDER_BEGIN, PLACEHOLDER_END])
 }
 
-fn has_mark(value: &Value) -> bool {
+fn value_contains_placeholder(value: &Value) -> bool {
     match value {
-        Value::String(text) => is_marked(text),
-        Value::Array(items) => items.iter().any(has_mark),
-        Value::Object(members) => {
-            let mut members = members.iter();
-            members.any(|(key, value)| is_marked(key) || has_mark(value))
+        Value::String(text) => contains_placeholder(text),
+        Value::Array(items) => items.iter().any(value_contains_placeholder),
+        Value::Object(fields) => {
+            let mut fields = fields.iter();
+            fields
+                .any(|(key, value)| contains_placeholder(key) || value_contains_placeholder(value))
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }
 }
 
-fn misplaced(inputs: Inputs<'_>, place: String) -> RenderRefused {
+fn misplaced_secret(inputs: Inputs<'_>, location: String) -> RenderError {
     let advice = format!(
         "it is allowed only in stringData of the Secret {}",
         secret_name(inputs.addon)
     );
-    RenderRefused::Secret { place, advice }
+    RenderError::Secret {
+        place: location,
+        advice,
+    }
 }
 
-/// A text of a Secret, its marks exchanged for what they stand for.
-fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretText, RenderRefused> {
-    let refused = |advice: &str| RenderRefused::Secret {
+/// Splits a Secret's value into literal text and the secrets that its placeholders refer to.
+fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretText, RenderError> {
+    let secret_error = |advice: &str| RenderError::Secret {
         place: id.to_string(),
         advice: advice.to_owned(),
     };
-    let cut = || refused("its placeholder was altered; use the option without filters");
+    let altered = || secret_error("its placeholder was altered; use the option without filters");
     let mut pieces = Vec::new();
     let mut rest = text;
-    let mut before = None;
-    while let Some((plain, behind)) = rest.split_once(MARK_BEGIN) {
-        let (number, behind) = behind.split_once(MARK_END).ok_or_else(cut)?;
-        let at: usize = number.parse().map_err(|_| cut())?;
-        let sealed = inputs.secret_options.values().nth(at).ok_or_else(cut)?;
-        if plain.contains(MARK_END) {
-            return Err(cut());
+    let mut previous = None;
+    while let Some((plain, tail)) = rest.split_once(PLACEHOLDER_BEGIN) {
+        let (number, tail) = tail.split_once(PLACEHOLDER_END).ok_or_else(altered)?;
+        let index: usize = number.parse().map_err(|_| altered())?;
+        let sealed = inputs
+            .secret_options
+            .values()
+            .nth(index)
+            .ok_or_else(altered)?;
+        if plain.contains(PLACEHOLDER_END) {
+            return Err(altered());
         }
-        let left = plain.chars().next_back().or(before);
-        let form = match (left, behind.chars().next()) {
+        let left = plain.chars().next_back().or(previous);
+        let form = match (left, tail.chars().next()) {
             (None, None) => SecretForm::Whole,
             (Some('"'), Some('"')) => SecretForm::WithinQuotes,
-            (left, right) if left.is_none_or(ends_value) && right.is_none_or(ends_value) => {
+            (left, right)
+                if left.is_none_or(is_value_boundary) && right.is_none_or(is_value_boundary) =>
+            {
                 SecretForm::Quoted
             }
             _ => {
-                return Err(refused("it must be the entire value"));
+                return Err(secret_error("it must be the entire value"));
             }
         };
         if !plain.is_empty() {
@@ -411,10 +417,10 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
             sealed: sealed.clone(),
             form,
         });
-        (rest, before) = (behind, Some(MARK_END));
+        (rest, previous) = (tail, Some(PLACEHOLDER_END));
     }
-    if rest.contains(MARK_END) {
-        return Err(cut());
+    if rest.contains(PLACEHOLDER_END) {
+        return Err(altered());
     }
     if !rest.is_empty() {
         pieces.push(Piece::Text(rest.to_owned()));
@@ -422,8 +428,8 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
     Ok(SecretText(pieces))
 }
 
-/// Whether a value in YAML or JSON may end before this, or begin after it.
-fn ends_value(char: char) -> bool {
+/// Whether this character can precede or follow a YAML or JSON value.
+fn is_value_boundary(char: char) -> bool {
     char.is_ascii_whitespace() || matches!(char, ',' | '[' | ']' | '{' | '}')
 }
 
@@ -439,11 +445,7 @@ metadata: {name: x, namespace: kube-system}
 spec: {chart: x, valuesContent: '{{ options | tojson }}'}
 ";
 
-    fn render_as(
-        addon: &str,
-        template: &str,
-        options: Value,
-    ) -> Result<Vec<Object>, RenderRefused> {
+    fn render_as(addon: &str, template: &str, options: Value) -> Result<Vec<Object>, RenderError> {
         let secret_options = BTreeMap::from([
             ("acme_key".to_owned(), Sealed::from_bytes(*b"box 1")),
             ("token".to_owned(), Sealed::from_bytes(*b"box 2")),
@@ -461,13 +463,13 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
         })
     }
 
-    fn render_x(template: &str) -> Result<Vec<Object>, RenderRefused> {
+    fn render_x(template: &str) -> Result<Vec<Object>, RenderError> {
         render_as("x", template, json!({"replicas": 2}))
     }
 
     // rule ADD-1, rule ADD-3
     #[test]
-    fn add_1_a_template_makes_objects_of_its_options() {
+    fn add_1_template_renders_objects_from_options() {
         let objects = render_x(CHART).unwrap();
         let [chart] = &objects[..] else {
             panic!("{objects:?}");
@@ -485,9 +487,9 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
         assert_ne!(other[0].hash(), chart.hash());
     }
 
-    // rule ADD-3: whatever the template says
+    // rule ADD-3: the template cannot override them.
     #[test]
-    fn add_3_the_labels_are_the_agents() {
+    fn add_3_agent_labels_override_the_template() {
         let template = CHART.replace(
             "namespace: kube-system",
             "namespace: kube-system, labels: {pbx.io/addon: y, pbx.io/managed: 'no', team: a}",
@@ -498,20 +500,29 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
         assert_eq!(labels["team"], "a");
     }
 
-    // rules ADD-2, ADD-17: one object that is not on the list, and nothing is rendered.
+    // rules ADD-2, ADD-17: one object outside the allowlist fails the whole add-on.
     #[test]
-    fn add_2_anything_that_is_not_on_the_list_refuses_all_of_it() {
+    fn add_2_disallowed_object_fails_the_whole_addon() {
         let object = |api: &str, kind: &str, name: &str, namespace: &str| {
             format!(
                 "apiVersion: {api}\nkind: {kind}\nmetadata: {{name: {name}{namespace}}}\nspec: {{a: 1}}\n"
             )
         };
-        let ours = ", namespace: kube-system";
+        let kube_system = ", namespace: kube-system";
         let rows = [
-            ("x", object("helm.cattle.io/v1", "HelmChart", "y", ours), ""),
             (
                 "x",
-                object("helm.cattle.io/v1", "HelmChartConfig", "traefik", ours),
+                object("helm.cattle.io/v1", "HelmChart", "y", kube_system),
+                "",
+            ),
+            (
+                "x",
+                object(
+                    "helm.cattle.io/v1",
+                    "HelmChartConfig",
+                    "traefik",
+                    kube_system,
+                ),
                 "",
             ),
             (
@@ -531,32 +542,37 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
             ),
             (
                 "platform",
-                object("platform.pbx.io/v1alpha1", "Platform", "clu-01j9", ours),
+                object(
+                    "platform.pbx.io/v1alpha1",
+                    "Platform",
+                    "clu-01j9",
+                    kube_system,
+                ),
                 "cluster-wide",
             ),
             (
                 "x",
-                object("apps/v1", "Deployment", "y", ours),
+                object("apps/v1", "Deployment", "y", kube_system),
                 "a Deployment of apps/v1",
             ),
             (
                 "x",
-                object("helm.cattle.io/v2", "HelmChart", "y", ours),
+                object("helm.cattle.io/v2", "HelmChart", "y", kube_system),
                 "a HelmChart of helm.cattle.io/v2",
             ),
             (
                 "x",
-                object("v1", "Secret", "hcloud", ours),
+                object("v1", "Secret", "hcloud", kube_system),
                 "Secret hcloud is not allowed",
             ),
             (
                 "x",
-                object("v1", "Secret", "pbx-etcd-s3", ours),
+                object("v1", "Secret", "pbx-etcd-s3", kube_system),
                 "Secret pbx-etcd-s3 is not",
             ),
             (
                 "x",
-                object("v1", "ConfigMap", "pbx-addon-x", ours),
+                object("v1", "ConfigMap", "pbx-addon-x", kube_system),
                 "a ConfigMap of v1",
             ),
             (
@@ -593,18 +609,18 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
             ("x", "- a\n".to_owned(), "not a mapping"),
             ("x", "kind: HelmChart\n".to_owned(), "no apiVersion"),
         ];
-        for (addon, template, refused) in rows {
-            // Beside one that is allowed.
+        for (addon, template, expected_error) in rows {
+            // Add an allowed object as well.
             let both = format!("{}---\n{template}", CHART.replace("name: x", "name: z"));
             match render_as(addon, &both, json!({})) {
                 Ok(objects) => {
-                    assert_eq!((objects.len(), refused), (2, ""), "{template}");
+                    assert_eq!((objects.len(), expected_error), (2, ""), "{template}");
                 }
-                Err(why) => {
-                    let why = why.to_string();
+                Err(error) => {
+                    let error = error.to_string();
                     assert!(
-                        !refused.is_empty() && why.contains(refused),
-                        "{template}\n{why}"
+                        !expected_error.is_empty() && error.contains(expected_error),
+                        "{template}\n{error}"
                     );
                 }
             }
@@ -617,8 +633,8 @@ metadata: {name: '{{ secret_name }}', namespace: kube-system}
 stringData:
 ";
 
-    fn texts(template: &str) -> Result<BTreeMap<String, String>, String> {
-        let objects = render_x(template).map_err(|why| why.to_string())?;
+    fn secret_values(template: &str) -> Result<BTreeMap<String, String>, String> {
+        let objects = render_x(template).map_err(|error| error.to_string())?;
         let Content::Secret { data, .. } = &objects[0].content else {
             panic!("{objects:?}");
         };
@@ -636,9 +652,10 @@ stringData:
         Ok(opened.collect())
     }
 
-    // rule ADD-4: a secret option stands in the add-on's own Secret, and the host alone opens it.
+    // rule ADD-4: a secret option may appear in the add-on's own Secret, and only the host decrypts
+    // it.
     #[test]
-    fn add_4_a_secret_option_may_stand_in_the_add_ons_secret() {
+    fn add_4_secret_option_is_allowed_in_the_addon_secret() {
         let rows = [
             ("{{ secret_options.acme_key }}", r#"the "key""#),
             (
@@ -655,15 +672,15 @@ stringData:
             ),
             ("plain", "plain"),
         ];
-        for (written, expected) in rows {
-            let template = format!("{SECRET}  k: {written}\n");
-            assert_eq!(texts(&template).unwrap()["k"], expected, "{written}");
+        for (source, expected) in rows {
+            let template = format!("{SECRET}  k: {source}\n");
+            assert_eq!(secret_values(&template).unwrap()["k"], expected, "{source}");
         }
     }
 
-    // rule ADD-4: and nowhere else, however it is tried; and it is never shown.
+    // rule ADD-4: every other use is rejected, and the secret is never exposed.
     #[test]
-    fn add_4_a_secret_option_stands_nowhere_else() {
+    fn add_4_secret_option_is_rejected_elsewhere() {
         let in_secret = |text: &str| format!("{SECRET}  k: {text}\n");
         let rows = [
             (
@@ -718,18 +735,18 @@ stringData:
                 "was altered",
             ),
         ];
-        for (template, refused) in rows {
-            let why = render_x(&template).unwrap_err().to_string();
-            assert!(why.contains(refused), "{template}\n{why}");
+        for (template, expected_error) in rows {
+            let error = render_x(&template).unwrap_err().to_string();
+            assert!(error.contains(expected_error), "{template}\n{error}");
         }
-        // What a template can do with a mark is to measure it.
+        // A template can only measure the placeholder, not the secret.
         let template = CHART.replace("options | tojson", "secret_options.token | length");
         assert!(format!("{:?}", render_x(&template).unwrap()).contains("\"3\""));
     }
 
-    // rule ADD-6: a template that fails says where, and nothing of it is there.
+    // rule ADD-6: a failing template reports the cause and produces no objects.
     #[test]
-    fn add_6_a_template_is_bounded_and_sees_nothing_but_its_options() {
+    fn add_6_template_is_bounded_and_sandboxed() {
         let rows = [
             ("{{ options.missing }}", "undefined value"),
             ("{{ nobody }}", "undefined value"),
@@ -748,22 +765,22 @@ stringData:
             ("{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}", ""),
             ("{{ now() }}", "now"),
         ];
-        for (template, refused) in rows {
-            let why = render_x(template).unwrap_err();
+        for (template, expected_error) in rows {
+            let error = render_x(template).unwrap_err();
             assert!(
-                matches!(why, RenderRefused::Template(_)),
-                "{template}: {why}"
+                matches!(error, RenderError::Template(_)),
+                "{template}: {error}"
             );
-            let why = why.to_string();
+            let error = error.to_string();
             assert!(
-                why.contains(refused) && why.len() < 400,
-                "{template}: {why}"
+                error.contains(expected_error) && error.len() < 400,
+                "{template}: {error}"
             );
         }
     }
 
     #[test]
-    fn yaml_has_no_anchors_no_doubled_members_and_no_tags() {
+    fn yaml_rejects_anchors_duplicate_keys_and_tags() {
         let deep = format!("a: {}1{}", "[".repeat(40), "]".repeat(40));
         let many = "- a\n".repeat(30_000);
         let rows = [
@@ -776,27 +793,26 @@ stringData:
             &many,
         ];
         for text in rows {
-            let why = render_x(text).unwrap_err();
-            assert!(matches!(why, RenderRefused::Yaml(_)), "{text}: {why}");
-            assert!(why.to_string().len() < 400);
+            let error = render_x(text).unwrap_err();
+            assert!(matches!(error, RenderError::Yaml(_)), "{text}: {error}");
+            assert!(error.to_string().len() < 400);
         }
         assert_eq!(render_x("").unwrap(), []);
         assert_eq!(render_x("---\n# nothing\n---\n").unwrap(), []);
     }
 
-    // A template must not be able to write what its options say where an object's name or kind stands, and get away with
-    // more than the list.
+    // An option that injects YAML into an object's name or kind must not bypass the allowlist.
     #[test]
-    fn an_option_that_breaks_out_finds_the_same_list() {
+    fn yaml_injection_cannot_bypass_the_allowlist() {
         let options = json!({"name": "x\n  namespace: kube-system\n---\napiVersion: v1\nkind: Pod\nmetadata:\n  name: y"});
         let template = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata:\n  name: {{ options.name }}\nspec: {}\n";
-        let why = render_as("x", template, options).unwrap_err();
+        let error = render_as("x", template, options).unwrap_err();
         assert!(
             matches!(
-                why,
-                RenderRefused::Shape { .. } | RenderRefused::NotAllowed { .. }
+                error,
+                RenderError::Shape { .. } | RenderError::NotAllowed { .. }
             ),
-            "{why}"
+            "{error}"
         );
     }
 }

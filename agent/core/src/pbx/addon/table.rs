@@ -1,61 +1,58 @@
-//! The decision table of add-ons: what a document wants, what a release says and what a cluster shows come to one state, one
-//! message and one thing to do (ADD-5 to ADD-16); which objects are an add-on's is the [`plan`](super::plan)'s, and what
-//! order they come in [`order`](super::order)'s.
+//! The decision table for add-ons. It maps the document, the release and the cluster's state to one
+//! state, one message and one action (ADD-5 to ADD-16). The first matching row wins.
 //!
-//! It is read from the top: the first row that fits counts. Nothing is rendered, applied or waited for here, and where the
-//! facts come from is not known.
+//! The table is a pure function. [`plan`](super::plan) gathers the facts and performs the actions,
+//! and [`order`](super::order) sorts the add-ons.
 
 use protocol::id::AddonName;
 use protocol::pbx::sync::AddonState;
 
-/// All that decides about one add-on.
+/// The table's inputs for one add-on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Facts {
-    /// The document has it, switched on.
-    pub(super) is_on: bool,
-    /// The document names it twice.
-    pub(super) is_doubled: bool,
-    /// The release has it.
+    /// The document enables the add-on.
+    pub(super) is_enabled: bool,
+    /// The document lists it twice.
+    pub(super) is_duplicate: bool,
     pub(super) is_in_release: bool,
-    /// The way from it to itself by `requires`.
+    /// A dependency cycle through it.
     pub(super) cycle: Option<Vec<AddonName>>,
     /// The add-ons that it requires.
-    pub(super) requires: Vec<Other>,
-    /// The add-ons that conflict with it, whichever of the two says so.
-    pub(super) conflicts: Vec<Other>,
+    pub(super) requires: Vec<RelatedAddon>,
+    /// The add-ons that conflict with it, whichever side declares the conflict.
+    pub(super) conflicts: Vec<RelatedAddon>,
     /// The add-ons that require it.
-    pub(super) required_by: Vec<Other>,
-    /// What the cluster shows of it.
-    pub(super) shows: Shows,
-    /// What its objects are beside those that it should have; to be asked for only where it counts.
-    pub(super) form: Form,
-    /// What it was tried to do about it just now, and what came of it.
-    pub(super) failed: Option<String>,
+    pub(super) required_by: Vec<RelatedAddon>,
+    pub(super) cluster_state: ClusterState,
+    /// How its objects compare with the desired ones. Computed only on demand.
+    pub(super) comparison: Comparison,
+    /// The error of the action that was just attempted.
+    pub(super) action_error: Option<String>,
 }
 
-/// What counts of another add-on.
+/// The relevant facts about another add-on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Other {
+pub(super) struct RelatedAddon {
     pub(super) name: AddonName,
-    /// The document has it, switched on.
-    pub(super) is_on: bool,
-    /// Objects or releases of it are in the cluster.
-    pub(super) is_there: bool,
+    /// The document enables it.
+    pub(super) is_enabled: bool,
+    /// It has objects or releases in the cluster.
+    pub(super) is_present: bool,
     /// Its state is `applied`.
     pub(super) is_applied: bool,
 }
 
-/// What a cluster shows of an add-on.
+/// An add-on's state in the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Shows {
-    /// Objects or releases of it.
-    pub(super) is_there: bool,
-    /// Objects of it that are not being deleted and that the agent may delete.
+pub(super) struct ClusterState {
+    /// It has objects or releases in the cluster.
+    pub(super) is_present: bool,
+    /// It has objects that the agent may delete and that are not being deleted yet.
     pub(super) has_deletable: bool,
-    /// An object of it that is being deleted.
+    /// One of its objects that is being deleted.
     pub(super) deleting: Option<String>,
-    /// That nothing of it is there was seen twice in a row.
-    pub(super) is_gone_for_sure: bool,
+    /// Two consecutive observations found nothing of it.
+    pub(super) is_removal_confirmed: bool,
     /// The name of a failed release, and the cause.
     pub(super) failed_release: Option<(String, String)>,
     /// The name of a release that could not be uninstalled, and the cause.
@@ -66,44 +63,43 @@ pub(super) struct Shows {
     pub(super) platform: Option<Platform>,
 }
 
-/// What a cluster shows of the Platform (ADD-15).
+/// The Platform's state in the cluster (ADD-15).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Platform {
     /// The `SaaSApplication` objects.
     pub(super) applications: Vec<String>,
-    pub(super) refuses: Option<String>,
+    pub(super) removal_blocker: Option<String>,
     pub(super) is_empty: bool,
     pub(super) is_cleared: bool,
 }
 
-/// What an add-on's objects are beside those that it should have.
+/// The result of comparing an add-on's objects with the desired ones.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum Form {
-    /// Nobody has asked.
+pub(super) enum Comparison {
+    /// Not compared yet.
     Unknown,
-    /// What it should have cannot be had: the template fails, or must not be followed.
-    Refused(String),
-    /// Not as they should be, or not there.
+    /// The template failed, or its output must not be applied.
+    Invalid(String),
+    /// Objects are missing or differ.
     Differs,
-    /// As they should be.
+    /// All objects are up to date.
     Same,
 }
 
-/// What is decided.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Verdict {
+pub(super) struct Decision {
     pub(super) state: AddonState,
     pub(super) message: Option<String>,
-    pub(super) act: Act,
-    /// It is looked at again at every cycle; else with everything else, or when something has changed (ADD-12).
-    pub(super) again: bool,
+    pub(super) action: AddonAction,
+    /// Whether to check again in every cycle, instead of only on a change or the periodic reapply
+    /// (ADD-12).
+    pub(super) recheck: bool,
 }
 
-/// What is to be done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Act {
+pub(super) enum AddonAction {
     Nothing,
-    /// Render its template, compare, and ask again.
+    /// Render the template, compare, and evaluate again.
     Compare,
     /// Apply its objects.
     Apply,
@@ -111,32 +107,36 @@ pub(super) enum Act {
     EmptyPlatform,
     /// Delete its objects (ADD-5).
     Delete,
-    /// Look once more whether it is gone, and ask again.
-    LookAgain,
+    /// Observe again to confirm the removal, and evaluate again.
+    ObserveAgain,
 }
 
-/// The table.
-pub(super) fn decide(facts: &Facts) -> Verdict {
-    if facts.is_doubled {
+/// Evaluates the table.
+pub(super) fn decide(facts: &Facts) -> Decision {
+    if facts.is_duplicate {
         return failed("the document names it twice");
     }
-    if facts.is_on { on(facts) } else { off(facts) }
+    if facts.is_enabled {
+        decide_enabled(facts)
+    } else {
+        decide_disabled(facts)
+    }
 }
 
-fn on(facts: &Facts) -> Verdict {
-    let Facts { shows, .. } = facts;
+fn decide_enabled(facts: &Facts) -> Decision {
+    let Facts { cluster_state, .. } = facts;
     if !facts.is_in_release {
         return failed("the release has no such add-on");
     }
-    if let Some(way) = &facts.cycle {
-        let way: Vec<&str> = way.iter().map(AddonName::as_str).collect();
-        return failed(format!("requires itself: {}", way.join(" → ")));
+    if let Some(path) = &facts.cycle {
+        let path: Vec<&str> = path.iter().map(AddonName::as_str).collect();
+        return failed(format!("requires itself: {}", path.join(" → ")));
     }
-    if let Some(off) = facts.requires.iter().find(|other| !other.is_on) {
-        return failed(format!("requires add-on {}, which is off", off.name));
+    if let Some(disabled) = facts.requires.iter().find(|other| !other.is_enabled) {
+        return failed(format!("requires add-on {}, which is off", disabled.name));
     }
-    let installed = facts.conflicts.iter().filter(|other| other.is_there);
-    if let Some(other) = installed.clone().find(|other| other.is_on) {
+    let installed = facts.conflicts.iter().filter(|other| other.is_present);
+    if let Some(other) = installed.clone().find(|other| other.is_enabled) {
         let other = &other.name;
         return failed(format!(
             "conflicts with add-on {other}; switch that off first"
@@ -148,87 +148,90 @@ fn on(facts: &Facts) -> Verdict {
     if let Some(other) = facts.requires.iter().find(|other| !other.is_applied) {
         return pending(format!("waiting for add-on {}", other.name));
     }
-    if let Some(object) = &shows.deleting {
-        return uninstalling(shows, format!("waiting for the deletion of {object}"));
+    if let Some(object) = &cluster_state.deleting {
+        return uninstalling(
+            cluster_state,
+            format!("waiting for the deletion of {object}"),
+        );
     }
-    match &facts.form {
-        Form::Unknown => to_do(Act::Compare, pending("checking")),
-        Form::Refused(why) => failed(why.as_str()),
-        Form::Differs => match &facts.failed {
-            Some(why) => failed_for_now(why.as_str()),
-            None => to_do(Act::Apply, pending("applying")),
+    match &facts.comparison {
+        Comparison::Unknown => with_action(AddonAction::Compare, pending("checking")),
+        Comparison::Invalid(reason) => failed(reason.as_str()),
+        Comparison::Differs => match &facts.action_error {
+            Some(reason) => failed_transiently(reason.as_str()),
+            None => with_action(AddonAction::Apply, pending("applying")),
         },
-        Form::Same => match &shows.failed_release {
+        Comparison::Same => match &cluster_state.failed_release {
             Some((release, cause)) => {
-                failed_for_now(format!("release {release} is failed, needs retry: {cause}"))
+                failed_transiently(format!("release {release} is failed, needs retry: {cause}"))
             }
-            None if !shows.is_healthy => pending("health check not passing yet"),
+            None if !cluster_state.is_healthy => pending("health check not passing yet"),
             None => settled(AddonState::Applied),
         },
     }
 }
 
-fn off(facts: &Facts) -> Verdict {
-    let Facts { shows, .. } = facts;
-    if facts.required_by.iter().any(|other| other.is_on) {
+fn decide_disabled(facts: &Facts) -> Decision {
+    let Facts { cluster_state, .. } = facts;
+    if facts.required_by.iter().any(|other| other.is_enabled) {
         return failed("still required");
     }
-    if !shows.is_there {
-        return match shows.is_gone_for_sure {
+    if !cluster_state.is_present {
+        return match cluster_state.is_removal_confirmed {
             true => settled(AddonState::Removed),
-            false => to_do(Act::LookAgain, pending("confirming the removal")),
+            false => with_action(AddonAction::ObserveAgain, pending("confirming the removal")),
         };
     }
-    if let Some(other) = facts.required_by.iter().find(|other| other.is_there) {
+    if let Some(other) = facts.required_by.iter().find(|other| other.is_present) {
         let other = &other.name;
         return pending(format!(
             "waiting for the dependent add-on {other} to be removed"
         ));
     }
-    if let Some(why) = &facts.failed {
-        return failed_for_now(why.as_str());
+    if let Some(reason) = &facts.action_error {
+        return failed_transiently(reason.as_str());
     }
-    if let Some(platform) = &shows.platform {
+    if let Some(platform) = &cluster_state.platform {
         let Platform {
             applications,
-            refuses,
+            removal_blocker,
             is_empty,
             is_cleared,
         } = platform;
         if !applications.is_empty() {
-            return failed_for_now(delete_them_first(applications));
+            return failed_transiently(applications_exist_message(applications));
         }
-        if let Some(why) = refuses {
-            return failed_for_now(why.as_str());
+        if let Some(reason) = removal_blocker {
+            return failed_transiently(reason.as_str());
         }
         if !is_empty {
-            return to_do(Act::EmptyPlatform, pending(CLEARS));
+            return with_action(AddonAction::EmptyPlatform, pending(WAITING_FOR_FLUX));
         }
         if !is_cleared {
-            return pending(CLEARS);
+            return pending(WAITING_FOR_FLUX);
         }
     }
-    match shows.has_deletable {
-        true => to_do(Act::Delete, pending(IS_DELETED)),
-        false => uninstalling(shows, IS_DELETED),
+    match cluster_state.has_deletable {
+        true => with_action(AddonAction::Delete, pending(WAITING_FOR_DELETION)),
+        false => uninstalling(cluster_state, WAITING_FOR_DELETION),
     }
 }
 
 /// Waits for a deletion, unless its uninstall Job has failed.
-fn uninstalling(shows: &Shows, waiting: impl Into<String>) -> Verdict {
-    match &shows.failed_uninstall {
+fn uninstalling(cluster_state: &ClusterState, waiting: impl Into<String>) -> Decision {
+    match &cluster_state.failed_uninstall {
         Some((release, cause)) => {
-            failed_for_now(format!("cannot uninstall release {release}: {cause}"))
+            failed_transiently(format!("cannot uninstall release {release}: {cause}"))
         }
         None => pending(waiting),
     }
 }
 
-const IS_DELETED: &str = "waiting for its objects and releases to be removed";
-const CLEARS: &str = "waiting for Flux to remove the platform's components";
+const WAITING_FOR_DELETION: &str = "waiting for its objects and releases to be removed";
+const WAITING_FOR_FLUX: &str = "waiting for Flux to remove the platform's components";
 
-/// What is said while there are applications (ADD-15).
-pub(super) fn delete_them_first(applications: &[String]) -> String {
+/// The message while applications still exist (ADD-15).
+pub(super) fn applications_exist_message(applications: &[String]) -> String {
     const SHOWN_MAX: usize = 20;
     let shown = applications.len().min(SHOWN_MAX);
     let mut names = applications[..shown].join(", ");
@@ -238,83 +241,83 @@ pub(super) fn delete_them_first(applications: &[String]) -> String {
     format!("SaaSApplications exist: {names}; delete them first")
 }
 
-fn settled(state: AddonState) -> Verdict {
-    Verdict {
+fn settled(state: AddonState) -> Decision {
+    Decision {
         state,
         message: None,
-        act: Act::Nothing,
-        again: false,
+        action: AddonAction::Nothing,
+        recheck: false,
     }
 }
 
-/// It fails until the document, the release or the cluster changes.
-fn failed(why: impl Into<String>) -> Verdict {
-    Verdict {
-        message: Some(why.into()),
+/// A failure that lasts until the document, the release or the cluster changes.
+fn failed(reason: impl Into<String>) -> Decision {
+    Decision {
+        message: Some(reason.into()),
         ..settled(AddonState::Failed)
     }
 }
 
-/// It fails for a reason that may pass by itself.
-fn failed_for_now(why: impl Into<String>) -> Verdict {
-    Verdict {
-        again: true,
-        ..failed(why)
+/// A failure that may resolve without intervention.
+fn failed_transiently(reason: impl Into<String>) -> Decision {
+    Decision {
+        recheck: true,
+        ..failed(reason)
     }
 }
 
-fn pending(why: impl Into<String>) -> Verdict {
-    Verdict {
+fn pending(reason: impl Into<String>) -> Decision {
+    Decision {
         state: AddonState::Pending,
-        message: Some(why.into()),
-        act: Act::Nothing,
-        again: true,
+        message: Some(reason.into()),
+        action: AddonAction::Nothing,
+        recheck: true,
     }
 }
 
-fn to_do(act: Act, verdict: Verdict) -> Verdict {
-    Verdict { act, ..verdict }
+fn with_action(action: AddonAction, decision: Decision) -> Decision {
+    Decision { action, ..decision }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn other(name: &str, is_on: bool, is_there: bool, is_applied: bool) -> Other {
-        Other {
+    fn related(name: &str, is_enabled: bool, is_present: bool, is_applied: bool) -> RelatedAddon {
+        RelatedAddon {
             name: name.parse().unwrap(),
-            is_on,
-            is_there,
+            is_enabled,
+            is_present,
             is_applied,
         }
     }
 
-    /// On, in the release, applied and healthy.
-    fn well() -> Facts {
+    /// Enabled, in the release, applied and healthy.
+    fn healthy() -> Facts {
         Facts {
-            is_on: true,
-            is_doubled: false,
+            is_enabled: true,
+            is_duplicate: false,
             is_in_release: true,
             cycle: None,
             requires: Vec::new(),
             conflicts: Vec::new(),
             required_by: Vec::new(),
-            shows: Shows {
-                is_there: true,
+            cluster_state: ClusterState {
+                is_present: true,
                 has_deletable: true,
                 is_healthy: true,
-                ..Shows::default()
+                ..ClusterState::default()
             },
-            form: Form::Same,
-            failed: None,
+            comparison: Comparison::Same,
+            action_error: None,
         }
     }
 
-    /// Off, and its objects are there.
-    fn off_and_there() -> Facts {
+    /// Disabled, with its objects still in the cluster.
+    fn disabled_and_present() -> Facts {
         Facts {
-            is_on: false,
-            ..well()
+            is_enabled: false,
+            ..healthy()
         }
     }
 
@@ -322,25 +325,26 @@ mod tests {
         move |facts| {
             let mut platform = Platform::default();
             change(&mut platform);
-            facts.shows.platform = Some(platform);
+            facts.cluster_state.platform = Some(platform);
         }
     }
 
-    /// What it is about, the facts to begin with, what is other in them, what is said, what is to be done.
-    type Row<'a> = (&'a str, fn() -> Facts, Change<'a>, &'a str, Act);
+    /// The label, the initial facts, a change to them, the expected state and message, and the
+    /// expected action.
+    type Row<'a> = (&'a str, fn() -> Facts, Change<'a>, &'a str, AddonAction);
     type Change<'a> = &'a dyn Fn(&mut Facts);
 
     #[test]
     fn every_row_of_the_table() {
-        use Act::{Apply, Compare, Delete, EmptyPlatform, LookAgain, Nothing};
-        const ON: fn() -> Facts = well;
-        const OFF: fn() -> Facts = off_and_there;
+        use AddonAction::{Apply, Compare, Delete, EmptyPlatform, Nothing, ObserveAgain};
+        const ON: fn() -> Facts = healthy;
+        const OFF: fn() -> Facts = disabled_and_present;
         let rows: &[Row<'_>] = &[
             // rule ADD-8
             (
                 "add_8",
                 ON,
-                &|f| f.requires = vec![other("r", false, true, true)],
+                &|f| f.requires = vec![related("r", false, true, true)],
                 "failed: requires add-on r, which is off",
                 Nothing,
             ),
@@ -348,14 +352,14 @@ mod tests {
             (
                 "add_9",
                 ON,
-                &|f| f.conflicts = vec![other("c", true, true, false)],
+                &|f| f.conflicts = vec![related("c", true, true, false)],
                 "failed: conflicts with add-on c; switch that off first",
                 Nothing,
             ),
             (
                 "add_9: on, but not installed",
                 ON,
-                &|f| f.conflicts = vec![other("c", true, false, false)],
+                &|f| f.conflicts = vec![related("c", true, false, false)],
                 "applied",
                 Nothing,
             ),
@@ -363,14 +367,14 @@ mod tests {
             (
                 "add_10",
                 ON,
-                &|f| f.conflicts = vec![other("c", false, true, false)],
+                &|f| f.conflicts = vec![related("c", false, true, false)],
                 "pending: waiting for add-on c to be removed",
                 Nothing,
             ),
             (
                 "add_10: gone",
                 ON,
-                &|f| f.conflicts = vec![other("c", false, false, false)],
+                &|f| f.conflicts = vec![related("c", false, false, false)],
                 "applied",
                 Nothing,
             ),
@@ -379,8 +383,8 @@ mod tests {
                 ON,
                 &|f| {
                     f.conflicts = vec![
-                        other("b", false, true, false),
-                        other("c", true, true, false),
+                        related("b", false, true, false),
+                        related("c", true, true, false),
                     ];
                 },
                 "failed: conflicts with add-on c; switch that off first",
@@ -390,14 +394,14 @@ mod tests {
             (
                 "add_11",
                 ON,
-                &|f| f.requires = vec![other("r", true, true, false)],
+                &|f| f.requires = vec![related("r", true, true, false)],
                 "pending: waiting for add-on r",
                 Nothing,
             ),
             (
                 "add_11: applied",
                 ON,
-                &|f| f.requires = vec![other("r", true, true, true)],
+                &|f| f.requires = vec![related("r", true, true, true)],
                 "applied",
                 Nothing,
             ),
@@ -405,7 +409,7 @@ mod tests {
             (
                 "add_6: the template",
                 ON,
-                &|f| f.form = Form::Refused("template error".into()),
+                &|f| f.comparison = Comparison::Invalid("template error".into()),
                 "failed: template error",
                 Nothing,
             ),
@@ -413,24 +417,24 @@ mod tests {
                 "add_6: the apply",
                 ON,
                 &|f| {
-                    f.form = Form::Differs;
-                    f.failed = Some("403".into());
+                    f.comparison = Comparison::Differs;
+                    f.action_error = Some("403".into());
                 },
                 "failed: 403",
                 Nothing,
             ),
             // rule ADD-1
             (
-                "add_1: looked at",
+                "add_1: not compared yet",
                 ON,
-                &|f| f.form = Form::Unknown,
+                &|f| f.comparison = Comparison::Unknown,
                 "pending: checking",
                 Compare,
             ),
             (
-                "add_1: other than it should be",
+                "add_1: differs",
                 ON,
-                &|f| f.form = Form::Differs,
+                &|f| f.comparison = Comparison::Differs,
                 "pending: applying",
                 Apply,
             ),
@@ -438,7 +442,7 @@ mod tests {
             (
                 "add_12",
                 ON,
-                &|f| f.shows.is_healthy = false,
+                &|f| f.cluster_state.is_healthy = false,
                 "pending: health check not passing yet",
                 Nothing,
             ),
@@ -448,21 +452,21 @@ mod tests {
             (
                 "add_14",
                 OFF,
-                &|f| f.required_by = vec![other("x", true, false, false)],
+                &|f| f.required_by = vec![related("x", true, false, false)],
                 "failed: still required",
                 Nothing,
             ),
             (
-                "add_14: that is off, too",
+                "add_14: dependent is also off",
                 OFF,
-                &|f| f.required_by = vec![other("x", false, false, false)],
+                &|f| f.required_by = vec![related("x", false, false, false)],
                 "pending: waiting for its objects and releases to be removed",
                 Delete,
             ),
             (
-                "add_16: what requires it goes first",
+                "add_16: dependents are removed first",
                 OFF,
-                &|f| f.required_by = vec![other("x", false, true, false)],
+                &|f| f.required_by = vec![related("x", false, true, false)],
                 "pending: waiting for the dependent add-on x to be removed",
                 Nothing,
             ),
@@ -484,10 +488,10 @@ mod tests {
                 Nothing,
             ),
             (
-                "add_15: it refuses",
+                "add_15: not removable",
                 OFF,
                 &platform(|p| {
-                    (p.refuses, p.is_empty) = (Some("a database needs it".into()), true);
+                    (p.removal_blocker, p.is_empty) = (Some("a database needs it".into()), true);
                 }),
                 "failed: a database needs it",
                 Nothing,
@@ -524,24 +528,24 @@ mod tests {
             (
                 "add_5: being deleted",
                 OFF,
-                &|f| f.shows.has_deletable = false,
+                &|f| f.cluster_state.has_deletable = false,
                 "pending: waiting for its objects and releases to be removed",
                 Nothing,
             ),
             (
-                "add_5: gone, as it seems",
+                "add_5: removal unconfirmed",
                 OFF,
-                &|f| f.shows = Shows::default(),
+                &|f| f.cluster_state = ClusterState::default(),
                 "pending: confirming the removal",
-                LookAgain,
+                ObserveAgain,
             ),
             (
                 "add_5: gone",
                 OFF,
                 &|f| {
-                    f.shows = Shows {
-                        is_gone_for_sure: true,
-                        ..Shows::default()
+                    f.cluster_state = ClusterState {
+                        is_removal_confirmed: true,
+                        ..ClusterState::default()
                     }
                 },
                 "removed",
@@ -550,7 +554,7 @@ mod tests {
             (
                 "add_6: the deletion fails",
                 OFF,
-                &|f| f.failed = Some("403".into()),
+                &|f| f.action_error = Some("403".into()),
                 "failed: 403",
                 Nothing,
             ),
@@ -569,18 +573,18 @@ mod tests {
                 "pending: waiting for its objects and releases to be removed",
                 Delete,
             ),
-            // What the rules leave open.
+            // Cases that the rules do not specify.
             (
                 "on again while it is being deleted",
                 ON,
-                &|f| f.shows.deleting = Some("HelmChart kube-system/x".into()),
+                &|f| f.cluster_state.deleting = Some("HelmChart kube-system/x".into()),
                 "pending: waiting for the deletion of HelmChart kube-system/x",
                 Nothing,
             ),
             (
                 "a release that is stuck",
                 ON,
-                &|f| f.shows.failed_release = Some(("x".into(), "timeout".into())),
+                &|f| f.cluster_state.failed_release = Some(("x".into(), "timeout".into())),
                 "failed: release x is failed, needs retry: timeout",
                 Nothing,
             ),
@@ -601,63 +605,71 @@ mod tests {
             (
                 "named twice",
                 ON,
-                &|f| f.is_doubled = true,
+                &|f| f.is_duplicate = true,
                 "failed: the document names it twice",
                 Nothing,
             ),
         ];
-        for (row, facts, change, expected, act) in rows {
+        for (row, facts, change, expected, action) in rows {
             let mut facts = facts();
             change(&mut facts);
-            let verdict = decide(&facts);
-            let said = match &verdict.message {
-                Some(message) => format!("{}: {message}", verdict.state),
-                None => verdict.state.to_string(),
+            let decision = decide(&facts);
+            let actual = match &decision.message {
+                Some(message) => format!("{}: {message}", decision.state),
+                None => decision.state.to_string(),
             };
-            assert_eq!((said.as_str(), verdict.act), (*expected, *act), "{row}");
-            // rule ADD-12: what waits is looked at again at every cycle.
-            let waits = verdict.state == AddonState::Pending;
-            assert!(!waits || verdict.again, "{row}");
+            assert_eq!(
+                (actual.as_str(), decision.action),
+                (*expected, *action),
+                "{row}"
+            );
+            // rule ADD-12: a pending add-on is checked again in every cycle.
+            let is_pending = decision.state == AddonState::Pending;
+            assert!(!is_pending || decision.recheck, "{row}");
         }
     }
 
-    // rule ADD-7: each has one of four states, and whatever is not `applied` or `removed` says why.
+    // rule ADD-7: every add-on has one of four states, with a message unless it is `applied` or
+    // `removed`.
     #[test]
-    fn add_7_every_combination_of_facts_has_one_state_and_says_why() {
+    fn add_7_every_combination_has_a_state_and_message() {
         let bits = 12;
-        for at in 0..1_u32 << bits {
-            let bit = |of: u32| at & (1 << of) != 0;
+        for combination in 0..1_u32 << bits {
+            let bit = |index: u32| combination & (1 << index) != 0;
             let facts = Facts {
-                is_on: bit(0),
+                is_enabled: bit(0),
                 is_in_release: bit(1),
-                requires: vec![other("r", bit(2), bit(3), bit(4))],
-                conflicts: vec![other("c", bit(5), bit(6), false)],
-                required_by: vec![other("x", bit(7), bit(8), false)],
-                form: match (bit(9), bit(10)) {
-                    (false, false) => Form::Unknown,
-                    (false, true) => Form::Refused("no".into()),
-                    (true, false) => Form::Differs,
-                    (true, true) => Form::Same,
+                requires: vec![related("r", bit(2), bit(3), bit(4))],
+                conflicts: vec![related("c", bit(5), bit(6), false)],
+                required_by: vec![related("x", bit(7), bit(8), false)],
+                comparison: match (bit(9), bit(10)) {
+                    (false, false) => Comparison::Unknown,
+                    (false, true) => Comparison::Invalid("no".into()),
+                    (true, false) => Comparison::Differs,
+                    (true, true) => Comparison::Same,
                 },
-                shows: Shows {
-                    is_there: bit(11),
-                    ..Shows::default()
+                cluster_state: ClusterState {
+                    is_present: bit(11),
+                    ..ClusterState::default()
                 },
-                ..well()
+                ..healthy()
             };
-            let verdict = decide(&facts);
-            let (is_on, says) = (facts.is_on, verdict.message.is_some());
-            match verdict.state {
-                AddonState::Applied => assert!(is_on && !says),
-                AddonState::Removed => assert!(!is_on && !says),
-                AddonState::Pending | AddonState::Failed => assert!(says, "{facts:?}"),
-                AddonState::Unknown(word) => panic!("{word} is no state"),
+            let decision = decide(&facts);
+            let (is_enabled, has_message) = (facts.is_enabled, decision.message.is_some());
+            match decision.state {
+                AddonState::Applied => assert!(is_enabled && !has_message),
+                AddonState::Removed => assert!(!is_enabled && !has_message),
+                AddonState::Pending | AddonState::Failed => assert!(has_message, "{facts:?}"),
+                AddonState::Unknown(value) => panic!("unknown state {value}"),
             }
-            // rule ADD-6: what is on is never deleted; rule ADD-5: what is off is never applied.
-            match verdict.act {
-                Act::Apply | Act::Compare => assert!(is_on),
-                Act::Delete | Act::EmptyPlatform | Act::LookAgain => assert!(!is_on),
-                Act::Nothing => {}
+            // rule ADD-6: an enabled add-on is never deleted; rule ADD-5: a disabled one is never
+            // applied.
+            match decision.action {
+                AddonAction::Apply | AddonAction::Compare => assert!(is_enabled),
+                AddonAction::Delete | AddonAction::EmptyPlatform | AddonAction::ObserveAgain => {
+                    assert!(!is_enabled)
+                }
+                AddonAction::Nothing => {}
             }
         }
     }

@@ -1,11 +1,11 @@
-//! `access.issue` and `access.revoke`, and what stays revoked when a snapshot brings it back (OP-7, OP-8, R60).
+//! `access.issue` and `access.revoke` (OP-7, OP-8, R60).
 //!
-//! A token is never in clear outside the host: it leaves it sealed to the agent's own key, is kept like that between two
-//! steps, and becomes a kubeconfig that only whoever asked can open.
+//! A token never leaves the host in plaintext. It is sealed to the agent's own key and stored that
+//! way between steps, so a crash neither loses nor exposes it. The resulting kubeconfig can be
+//! decrypted only by the requester.
 //!
-//! Revocations are stored and applied again after a restore, which brings deleted accounts back. Beyond 1,000 subjects the
-//! oldest is widened to everyone, so forgetting never restores access. A token is stored sealed between steps, so a crash
-//! neither loses nor exposes it.
+//! Revocations are stored and applied again after a restore, which brings deleted accounts back.
+//! Beyond 1,000 subjects the oldest is widened to everyone, so forgetting never restores access.
 
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult, OperationResult,
@@ -13,17 +13,20 @@ use protocol::pbx::operation::{
 };
 use protocol::time::Timestamp;
 
-use super::{Doing, Failure, Progress, other_answer};
+use super::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::limits::{ACCESS_SECONDS_MAX, ACCESS_SECONDS_MIN};
 use crate::pbx::durable::{Durable, StepData};
-use crate::pbx::events::End;
-use crate::pbx::task::{Account, AccountName, Done, SubjectHash, Task};
+use crate::pbx::events::OperationOutcome;
+use crate::pbx::task::{Account, AccountName, SubjectHash, Task, TaskOutput};
 
-/// rule KEY-1: what is sealed to a weak key is open to everybody.
-pub(super) fn begin(params: &AccessIssueParams, time: Timestamp) -> Result<StepData, End> {
+/// Rejects a weak recipient key, since anyone could decrypt a value sealed to it (rule KEY-1).
+pub(super) fn begin(
+    params: &AccessIssueParams,
+    time: Timestamp,
+) -> Result<StepData, OperationOutcome> {
     if let Err(weak) = params.recipient_key.checked() {
-        let why = format!("recipient_key: {weak}; send another key");
-        return Err(End::refused(why, Reason::InvalidKey));
+        let message = format!("recipient_key: {weak}; send another key");
+        return Err(OperationOutcome::refused(message, Reason::InvalidKey));
     }
     Ok(StepData::AccessIssue {
         asked_at: time,
@@ -33,12 +36,12 @@ pub(super) fn begin(params: &AccessIssueParams, time: Timestamp) -> Result<StepD
     })
 }
 
-pub(super) fn issuing(
+pub(super) fn next_issue_action(
     durable: &Durable,
     step: Step,
     params: &AccessIssueParams,
     data: &StepData,
-) -> Option<Doing> {
+) -> Option<StepAction> {
     let StepData::AccessIssue {
         asked_at, token, ..
     } = data
@@ -49,7 +52,7 @@ pub(super) fn issuing(
         subject: SubjectHash::canonical(&params.subject),
         role: params.role,
     };
-    Some(Doing::Task(match (step, token) {
+    Some(StepAction::Task(match (step, token) {
         (Step::EnsureSa, _) => Task::EnsureAccount(Account {
             name,
             asked_at: *asked_at,
@@ -69,12 +72,12 @@ pub(super) fn issuing(
     }))
 }
 
-pub(super) fn issued(
+pub(super) fn handle_issue_output(
     step: Step,
     data: &mut StepData,
-    done: Done,
+    output: TaskOutput,
     time: Timestamp,
-) -> Result<Progress, Failure> {
+) -> Result<Progress, StepFailure> {
     let StepData::AccessIssue {
         token,
         expires_at,
@@ -82,13 +85,13 @@ pub(super) fn issued(
         ..
     } = data
     else {
-        return Err(other_answer(&done));
+        return Err(unexpected_output(&output));
     };
-    match (step, done) {
-        (Step::EnsureSa, Done::Plain) => {}
+    match (step, output) {
+        (Step::EnsureSa, TaskOutput::Plain) => {}
         (
             Step::Token,
-            Done::TokenIssued {
+            TaskOutput::TokenIssued {
                 token: issued,
                 lifetime_seconds,
             },
@@ -100,13 +103,13 @@ pub(super) fn issued(
             *token = Some(issued);
             *expires_at = Some(Timestamp::from_unix_ms(ends_ms));
         }
-        (Step::Seal, Done::KubeconfigSealed(sealed)) => *kubeconfig = Some(sealed),
-        (_, done) => return Err(other_answer(&done)),
+        (Step::Seal, TaskOutput::KubeconfigSealed(sealed)) => *kubeconfig = Some(sealed),
+        (_, output) => return Err(unexpected_output(&output)),
     }
-    Ok(Progress::Over)
+    Ok(Progress::Complete)
 }
 
-pub(super) fn result(data: &StepData) -> Option<OperationResult> {
+pub(super) fn issue_result(data: &StepData) -> Option<OperationResult> {
     let StepData::AccessIssue {
         expires_at,
         kubeconfig,
@@ -121,9 +124,13 @@ pub(super) fn result(data: &StepData) -> Option<OperationResult> {
     }))
 }
 
-/// A revocation counts from the moment at which the operation is written down, not from its end: one that dies half-way
-/// is still meant (R60).
-pub(super) fn remember(durable: &mut Durable, params: &AccessRevokeParams, time: Timestamp) {
+/// Records a revocation when the operation is accepted, not when it ends, so that it stays in
+/// effect if the operation fails halfway (R60).
+pub(super) fn record_revocation(
+    durable: &mut Durable,
+    params: &AccessRevokeParams,
+    time: Timestamp,
+) {
     let revocations = durable.revocations.get_or_insert_default();
     match params {
         AccessRevokeParams::Subject(subject) => {
@@ -135,44 +142,44 @@ pub(super) fn remember(durable: &mut Durable, params: &AccessRevokeParams, time:
     }
 }
 
-/// Looks first and deletes then, so that what was deleted is told whole after a crash.
-pub(super) fn revoking(step: Step, data: &StepData) -> Option<Doing> {
+/// Lists the accounts before deleting them, so that the result is complete even after a crash.
+pub(super) fn next_revoke_action(step: Step, data: &StepData) -> Option<StepAction> {
     match (step, data) {
         (Step::DeleteSa, StepData::AccessRevoke { accounts: None }) => {
-            Some(Doing::Task(Task::ListAccounts))
+            Some(StepAction::Task(Task::ListAccounts))
         }
         (
             Step::DeleteSa,
             StepData::AccessRevoke {
                 accounts: Some(accounts),
             },
-        ) => Some(Doing::Task(Task::DeleteAccounts(accounts.clone()))),
+        ) => Some(StepAction::Task(Task::DeleteAccounts(accounts.clone()))),
         _ => None,
     }
 }
 
-pub(super) fn revoked(
+pub(super) fn handle_revoke_output(
     accounts: &mut Option<Vec<AccountName>>,
     params: Result<Params, ParamsError>,
-    done: Done,
-) -> Result<Progress, Failure> {
-    match (&*accounts, params, done) {
-        (None, Ok(Params::AccessRevoke(params)), Done::Accounts(found)) => {
-            let whose = match params {
+    output: TaskOutput,
+) -> Result<Progress, StepFailure> {
+    match (&*accounts, params, output) {
+        (None, Ok(Params::AccessRevoke(params)), TaskOutput::Accounts(listed)) => {
+            let subjects = match params {
                 AccessRevokeParams::Subject(subject) => Some(hashes(&subject)),
                 AccessRevokeParams::Everyone => None,
             };
-            let found = found.into_iter().map(|account| account.name);
-            let is_meant = |name: &AccountName| {
-                whose
+            let listed_names = listed.into_iter().map(|account| account.name);
+            let is_target = |name: &AccountName| {
+                subjects
                     .as_ref()
-                    .is_none_or(|whose| whose.contains(&name.subject))
+                    .is_none_or(|subjects| subjects.contains(&name.subject))
             };
-            *accounts = Some(found.filter(is_meant).collect());
-            Ok(Progress::More)
+            *accounts = Some(listed_names.filter(is_target).collect());
+            Ok(Progress::Continue)
         }
-        (Some(_), _, Done::Plain) => Ok(Progress::Over),
-        (_, _, done) => Err(other_answer(&done)),
+        (Some(_), _, TaskOutput::Plain) => Ok(Progress::Complete),
+        (_, _, output) => Err(unexpected_output(&output)),
     }
 }
 
@@ -182,7 +189,7 @@ pub(super) fn revoke_result(accounts: &[AccountName]) -> OperationResult {
     })
 }
 
-/// Of these, the accounts that were revoked: a snapshot has brought them back (R60).
+/// Selects the revoked accounts, which a restored snapshot has brought back (R60).
 pub(super) fn still_revoked(durable: &Durable, accounts: Vec<Account>) -> Vec<AccountName> {
     let revocations = durable.revocations.as_deref();
     let is_revoked = |account: &Account| {

@@ -1,21 +1,24 @@
-//! `s3.verify`: keys to the bucket are tried before they are used (OP-10).
+//! `s3.verify`: tests bucket credentials before they are used (OP-10).
 
 use protocol::pbx::enroll::S3Access;
 use protocol::pbx::operation::{OperationResult, S3VerifyResult, Step};
 
-use super::{Doing, Failure, Progress, other_answer};
-use crate::pbx::task::{Done, Task};
+use super::{Progress, StepAction, StepFailure, unexpected_output};
+use crate::pbx::task::{Task, TaskOutput};
 
-pub(super) fn doing(step: Step, s3: S3Access) -> Option<Doing> {
-    (step == Step::ListBucket).then(|| Doing::Task(Task::ListBucket(Box::new(s3))))
+pub(super) fn next_action(step: Step, s3: S3Access) -> Option<StepAction> {
+    (step == Step::ListBucket).then(|| StepAction::Task(Task::ListBucket(Box::new(s3))))
 }
 
-pub(super) fn done(objects_seen: &mut Option<u64>, done: Done) -> Result<Progress, Failure> {
-    match done {
-        Done::BucketListed { objects } => *objects_seen = Some(objects),
-        done => return Err(other_answer(&done)),
+pub(super) fn handle_output(
+    objects_seen: &mut Option<u64>,
+    output: TaskOutput,
+) -> Result<Progress, StepFailure> {
+    match output {
+        TaskOutput::BucketListed { objects } => *objects_seen = Some(objects),
+        output => return Err(unexpected_output(&output)),
     }
-    Ok(Progress::Over)
+    Ok(Progress::Complete)
 }
 
 pub(super) fn result(objects_seen: u64) -> OperationResult {

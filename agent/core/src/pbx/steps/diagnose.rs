@@ -1,34 +1,34 @@
-//! `diag.collect`: what helps to find a fault, if somebody has agreed to this very request (OP-11). What may be in it is
-//! [`diagnostics`](crate::pbx::diagnostics)'.
+//! `diag.collect`: collects a diagnostic bundle if the request carries consent (OP-11).
+//! [`diagnostics`](crate::pbx::diagnostics) defines its content.
 
 use protocol::pbx::operation::{DiagCollectResult, OperationOffer, Reason, Step};
 
-use super::{Doing, Failure, Progress, other_answer};
+use super::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::pbx::durable::StepData;
-use crate::pbx::events::End;
-use crate::pbx::task::{Done, Task};
+use crate::pbx::events::OperationOutcome;
+use crate::pbx::task::{Task, TaskOutput};
 
-pub(super) fn begin(offer: &OperationOffer) -> Result<StepData, End> {
+pub(super) fn begin(offer: &OperationOffer) -> Result<StepData, OperationOutcome> {
     match offer.consent {
         Some(_) => Ok(StepData::DiagCollect { collected: None }),
         None => {
-            let why = "this request requires consent".to_owned();
-            Err(End::refused(why, Reason::NoConsent))
+            let message = "this request requires consent".to_owned();
+            Err(OperationOutcome::refused(message, Reason::NoConsent))
         }
     }
 }
 
-pub(super) fn doing(step: Step) -> Option<Doing> {
-    (step == Step::Collect).then_some(Doing::Task(Task::CollectDiagnostics))
+pub(super) fn next_action(step: Step) -> Option<StepAction> {
+    (step == Step::Collect).then_some(StepAction::Task(Task::CollectDiagnostics))
 }
 
-pub(super) fn done(
+pub(super) fn handle_output(
     collected: &mut Option<DiagCollectResult>,
-    done: Done,
-) -> Result<Progress, Failure> {
-    match done {
-        Done::Collected(result) => *collected = Some(result),
-        done => return Err(other_answer(&done)),
+    output: TaskOutput,
+) -> Result<Progress, StepFailure> {
+    match output {
+        TaskOutput::Collected(result) => *collected = Some(result),
+        output => return Err(unexpected_output(&output)),
     }
-    Ok(Progress::Over)
+    Ok(Progress::Complete)
 }

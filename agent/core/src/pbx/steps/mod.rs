@@ -1,16 +1,17 @@
-//! What each step of an operation does, what it finds out, and what an operation comes to; a file a family (OP-1 to OP-12).
+//! The actions, intermediate data and results of operation steps, with one module per family (OP-1
+//! to OP-12).
 //!
 //! | Module | Kinds |
 //! |---|---|
 //! | [`snapshot`], [`restore`] | `snapshot.save`, `cluster.restore` |
-//! | [`access`] | `access.issue`, `access.revoke`; what stays revoked after a restore |
+//! | [`access`] | `access.issue`, `access.revoke`; revocations after a restore |
 //! | [`bucket`], [`diagnose`] | `s3.verify`, `diag.collect` |
 //! | [`upgrade`] | `cluster.upgrade` |
 //! | [`servers`] | `server.rejoin`, `node.drain`, `node.forget` |
 //! | [`rotate`] | `agent.rotate_key` |
 //!
-//! A step is one task of the host after the other, or a call, made again each time from what is on disk: so a crash
-//! anywhere in it is the same case as none. When a step may begin is not decided here.
+//! A step is a sequence of host tasks or a portal request. The next action is always derived from
+//! persisted state, so a crash needs no special handling. The caller decides when a step may start.
 
 mod access;
 mod bucket;
@@ -26,61 +27,62 @@ use protocol::pbx::sync::DesiredState;
 use protocol::time::Timestamp;
 
 use super::durable::{Durable, RunningOperation, StepData};
-use super::events::End;
+use super::events::OperationOutcome;
 use super::facts::BootFacts;
 use super::rotate;
-use super::task::{Bucket, Done, Task};
+use super::task::{Bucket, Task, TaskOutput};
 use crate::limits::Limits;
 
-/// What a step does.
+/// The next action of a step.
 #[derive(Debug, PartialEq)]
-pub(super) enum Doing {
-    /// A task of the host.
+pub(super) enum StepAction {
+    /// Run a host task.
     Task(Task),
-    /// A call of the portal.
+    /// Send a request to the portal.
     Call(Request),
-    /// Nothing by itself: it is over with what other lanes bring.
+    /// Wait for another sub-state machine to complete the step.
     Wait,
-    /// Nothing: all is known already.
+    /// The step has nothing to do.
     Nothing,
 }
 
-/// How far a step is after one of its tasks.
+/// The state of a step after one of its tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// It is over.
-    Over,
-    /// It has another task.
-    More,
-    /// It has another task, after so many milliseconds.
-    MoreAfter(u64),
+    Complete,
+    /// The step has another task.
+    Continue,
+    /// The step has another task after this many milliseconds.
+    ContinueAfter(u64),
 }
 
-/// Why a step has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Failure {
-    pub(super) why: String,
+pub(super) struct StepFailure {
+    pub(super) message: String,
     pub(super) reason: Option<Reason>,
 }
 
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self { why, reason: None }
+impl From<String> for StepFailure {
+    fn from(message: String) -> Self {
+        Self {
+            message,
+            reason: None,
+        }
     }
 }
 
-/// The host has answered with what is no answer to the task.
-fn other_answer(done: &Done) -> Failure {
-    format!("unexpected task result: {}", done.name()).into()
+/// The error for an output that does not belong to the task.
+fn unexpected_output(output: &TaskOutput) -> StepFailure {
+    format!("unexpected task result: {}", output.name()).into()
 }
 
-/// What the steps of a kind begin with, or how the operation is answered instead of being begun.
+/// Returns an operation's initial data, or the outcome to report instead of starting it.
 pub(super) fn begin(
     offer: &OperationOffer,
     params: &Params,
     facts: &BootFacts,
     time: Timestamp,
-) -> Result<StepData, End> {
+) -> Result<StepData, OperationOutcome> {
     match params {
         Params::SnapshotSave(_) => Ok(StepData::SnapshotSave {
             saved: None,
@@ -99,81 +101,90 @@ pub(super) fn begin(
         Params::S3Verify(_) => Ok(StepData::S3Verify { objects_seen: None }),
         Params::DiagCollect(_) => diagnose::begin(offer),
         Params::ServerRejoin(_) => Ok(StepData::ServerRejoin),
-        Params::NodeDrain(_) => servers::begin_draining(offer),
-        Params::NodeForget(params) => servers::begin_forgetting(params, facts),
+        Params::NodeDrain(_) => servers::begin_drain(offer),
+        Params::NodeForget(params) => servers::begin_forget(params, facts),
         Params::ClusterUpgrade(_) => upgrade::begin(facts),
     }
 }
 
-/// What is written down with the operation, before its first step.
-pub(super) fn begun(durable: &mut Durable, params: &Params, time: Timestamp) {
+/// Records the state that is persisted with the operation, before its first step.
+pub(super) fn record_acceptance(durable: &mut Durable, params: &Params, time: Timestamp) {
     if let Params::AccessRevoke(params) = params {
-        access::remember(durable, params, time);
+        access::record_revocation(durable, params, time);
     }
 }
 
-/// What the step does that the running operation is at. Its parameters were read when it was begun, and at each start.
-pub(super) fn doing(durable: &Durable, running: &RunningOperation, limits: &Limits) -> Doing {
+/// The next action of the running operation. Its parameters were validated when it was accepted and
+/// at each startup.
+pub(super) fn next_action(
+    durable: &Durable,
+    running: &RunningOperation,
+    limits: &Limits,
+) -> StepAction {
     let Ok(params) = running.offer.params() else {
-        return Doing::Wait;
+        return StepAction::Wait;
     };
     let (step, data) = (running.step, &running.data);
-    let doing = match params {
-        Params::SnapshotSave(params) => snapshot::doing(durable, step, params, data),
-        Params::ClusterRestore(params) => restore::doing(durable, step, params, data, limits),
-        Params::AccessIssue(params) => access::issuing(durable, step, &params, data),
-        Params::AccessRevoke(_) => access::revoking(step, data),
-        Params::AgentRotateKey(_) => rotate::doing(durable, step, data),
-        Params::S3Verify(s3) => bucket::doing(step, s3),
-        Params::DiagCollect(_) => diagnose::doing(step),
-        Params::ServerRejoin(params) => servers::rejoining(step, params),
-        Params::NodeDrain(params) => servers::draining(step, params, &running.offer),
-        Params::NodeForget(params) => servers::forgetting(step, params, data, limits),
-        Params::ClusterUpgrade(params) => upgrade::doing(durable, step, params, data, limits),
+    let action = match params {
+        Params::SnapshotSave(params) => snapshot::next_action(durable, step, params, data),
+        Params::ClusterRestore(params) => restore::next_action(durable, step, params, data, limits),
+        Params::AccessIssue(params) => access::next_issue_action(durable, step, &params, data),
+        Params::AccessRevoke(_) => access::next_revoke_action(step, data),
+        Params::AgentRotateKey(_) => rotate::next_action(durable, step, data),
+        Params::S3Verify(s3) => bucket::next_action(step, s3),
+        Params::DiagCollect(_) => diagnose::next_action(step),
+        Params::ServerRejoin(params) => servers::next_rejoin_action(step, params),
+        Params::NodeDrain(params) => servers::next_drain_action(step, params, &running.offer),
+        Params::NodeForget(params) => servers::next_forget_action(step, params, data, limits),
+        Params::ClusterUpgrade(params) => upgrade::next_action(durable, step, params, data, limits),
     };
-    doing.unwrap_or(Doing::Wait)
+    action.unwrap_or(StepAction::Wait)
 }
 
-/// Keeps what a task of the step has found out; an answer that is not this task's is told.
-pub(super) fn done(
+/// Records a task's output. An output that does not belong to the task is an error.
+pub(super) fn handle_output(
     durable: &mut Durable,
-    done: Done,
+    output: TaskOutput,
     time: Timestamp,
     limits: &Limits,
-) -> Result<Progress, Failure> {
+) -> Result<Progress, StepFailure> {
     let Some(mut running) = durable.operation.take() else {
-        return Ok(Progress::More);
+        return Ok(Progress::Continue);
     };
     let step = running.step;
     let progress = match &mut running.data {
-        data @ StepData::SnapshotSave { .. } => snapshot::done(step, data, done),
-        data @ StepData::ClusterRestore { .. } => restore::done(durable, step, data, done),
-        data @ StepData::AccessIssue { .. } => access::issued(step, data, done, time),
+        data @ StepData::SnapshotSave { .. } => snapshot::handle_output(step, data, output),
+        data @ StepData::ClusterRestore { .. } => {
+            restore::handle_output(durable, step, data, output)
+        }
+        data @ StepData::AccessIssue { .. } => {
+            access::handle_issue_output(step, data, output, time)
+        }
         StepData::AccessRevoke { accounts } => {
-            access::revoked(accounts, running.offer.params(), done)
+            access::handle_revoke_output(accounts, running.offer.params(), output)
         }
         StepData::AgentRotateKey { new, .. } => {
-            rotate::done(&mut durable.identity, step, new, done, time)
+            rotate::handle_output(&mut durable.identity, step, new, output, time)
         }
-        StepData::ClusterUpgrade(data) => upgrade::done(step, data, done, limits),
-        StepData::S3Verify { objects_seen } => bucket::done(objects_seen, done),
-        StepData::DiagCollect { collected } => diagnose::done(collected, done),
-        StepData::ServerRejoin => servers::rejoined(done),
-        data @ StepData::NodeDrain { .. } => servers::drained(step, data, done),
-        StepData::NodeForget { gone } => servers::forgotten(step, gone, done),
+        StepData::ClusterUpgrade(data) => upgrade::handle_output(step, data, output, limits),
+        StepData::S3Verify { objects_seen } => bucket::handle_output(objects_seen, output),
+        StepData::DiagCollect { collected } => diagnose::handle_output(collected, output),
+        StepData::ServerRejoin => servers::handle_rejoin_output(output),
+        data @ StepData::NodeDrain { .. } => servers::handle_drain_output(step, data, output),
+        StepData::NodeForget { gone } => servers::handle_forget_output(step, gone, output),
     };
     durable.operation = Some(running);
     progress
 }
 
-/// What an operation comes to whose steps are all over.
+/// The result of an operation whose steps have all completed.
 pub(super) fn result(running: &RunningOperation, facts: &BootFacts) -> Option<OperationResult> {
     match &running.data {
         StepData::SnapshotSave { confirmed, .. } => {
             confirmed.clone().map(OperationResult::SnapshotSave)
         }
         data @ StepData::ClusterRestore { .. } => restore::result(running.offer.params(), data),
-        data @ StepData::AccessIssue { .. } => access::result(data),
+        data @ StepData::AccessIssue { .. } => access::issue_result(data),
         StepData::AccessRevoke { accounts } => accounts.as_deref().map(access::revoke_result),
         StepData::AgentRotateKey { new, .. } => new.as_ref().map(rotate::result),
         StepData::ClusterUpgrade(data) => upgrade::result(running.offer.params(), data),
@@ -192,10 +203,11 @@ pub(super) fn remark(offer: &OperationOffer) -> Option<String> {
     })
 }
 
-/// Access to the bucket: of the document that was taken last, or of the enrollment before the first.
+/// The bucket credentials from the last accepted document, or from the enrollment if there is none
+/// yet.
 fn bucket(durable: &Durable) -> Bucket {
-    let taken = durable.document.as_ref();
-    match taken.and_then(|taken| DesiredState::read(&taken.raw).ok()) {
+    let document = durable.document.as_ref();
+    match document.and_then(|document| DesiredState::read(&document.raw).ok()) {
         Some(desired) => Bucket::Document(Box::new(desired.secrets.s3)),
         None => Bucket::Bootstrap,
     }

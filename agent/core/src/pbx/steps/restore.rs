@@ -1,22 +1,23 @@
-//! `cluster.restore`: the cluster as a snapshot has it (OP-2, OP-4), without the access that was revoked since (R60).
+//! `cluster.restore`: restores the cluster from a snapshot (OP-2, OP-4), and removes access that
+//! was revoked since (R60).
 
 use protocol::pbx::operation::{
     ClusterRestoreParams, ClusterRestoreResult, OperationResult, Params, ParamsError,
     SnapshotSource, Step,
 };
 
-use super::{Doing, Failure, Progress, access, bucket, other_answer};
+use super::{Progress, StepAction, StepFailure, access, bucket, unexpected_output};
 use crate::limits::Limits;
-use crate::pbx::durable::{Again, Durable, StepData};
-use crate::pbx::task::{Done, RestoreSource, StopFor, Task};
+use crate::pbx::durable::{Durable, RestoredAccounts, StepData};
+use crate::pbx::task::{RestoreSource, StopReason, Task, TaskOutput};
 
-pub(super) fn doing(
+pub(super) fn next_action(
     durable: &Durable,
     step: Step,
     params: ClusterRestoreParams,
     data: &StepData,
     limits: &Limits,
-) -> Option<Doing> {
+) -> Option<StepAction> {
     let StepData::ClusterRestore { revoked, .. } = data else {
         return None;
     };
@@ -29,8 +30,8 @@ pub(super) fn doing(
         SnapshotSource::Local => RestoreSource::Local,
         SnapshotSource::S3 => RestoreSource::S3(bucket(durable)),
     };
-    Some(Doing::Task(match step {
-        Step::StopK3s => Task::StopK3s(StopFor::Restore {
+    Some(StepAction::Task(match step {
+        Step::StopK3s => Task::StopK3s(StopReason::Restore {
             snapshot,
             source: source(),
             token_hash,
@@ -41,11 +42,11 @@ pub(super) fn doing(
         },
         Step::StartK3s => Task::StartK3s,
         Step::WaitApi => Task::WaitApi,
-        // What the snapshot has brought back goes first: a token that was revoked works until then.
+        // Delete restored accounts first, because their revoked tokens work until then.
         Step::ForgetStaleNodes => match revoked {
             None if durable.revocations.is_some() => Task::ListAccounts,
-            Some(Again::Found(accounts)) => Task::DeleteAccounts(accounts.clone()),
-            None | Some(Again::Deleted(_)) => Task::ForgetStaleNodes {
+            Some(RestoredAccounts::Found(accounts)) => Task::DeleteAccounts(accounts.clone()),
+            None | Some(RestoredAccounts::Deleted(_)) => Task::ForgetStaleNodes {
                 grace_ms: limits.restore_grace_ms,
             },
         },
@@ -53,38 +54,42 @@ pub(super) fn doing(
     }))
 }
 
-pub(super) fn done(
+pub(super) fn handle_output(
     durable: &Durable,
     step: Step,
     data: &mut StepData,
-    done: Done,
-) -> Result<Progress, Failure> {
+    output: TaskOutput,
+) -> Result<Progress, StepFailure> {
     let StepData::ClusterRestore {
         revoked,
         forgotten_nodes,
     } = data
     else {
-        return Err(other_answer(&done));
+        return Err(unexpected_output(&output));
     };
-    match (step, revoked, done) {
-        (Step::StopK3s | Step::ResetRestore | Step::StartK3s | Step::WaitApi, _, Done::Plain) => {
-            Ok(Progress::Over)
+    match (step, revoked, output) {
+        (
+            Step::StopK3s | Step::ResetRestore | Step::StartK3s | Step::WaitApi,
+            _,
+            TaskOutput::Plain,
+        ) => Ok(Progress::Complete),
+        (Step::ForgetStaleNodes, revoked @ None, TaskOutput::Accounts(accounts)) => {
+            *revoked = Some(RestoredAccounts::Found(access::still_revoked(
+                durable, accounts,
+            )));
+            Ok(Progress::Continue)
         }
-        (Step::ForgetStaleNodes, revoked @ None, Done::Accounts(accounts)) => {
-            *revoked = Some(Again::Found(access::still_revoked(durable, accounts)));
-            Ok(Progress::More)
-        }
-        (Step::ForgetStaleNodes, Some(revoked), Done::Plain) => {
-            if let Again::Found(accounts) = revoked {
-                *revoked = Again::Deleted(std::mem::take(accounts));
+        (Step::ForgetStaleNodes, Some(revoked), TaskOutput::Plain) => {
+            if let RestoredAccounts::Found(accounts) = revoked {
+                *revoked = RestoredAccounts::Deleted(std::mem::take(accounts));
             }
-            Ok(Progress::More)
+            Ok(Progress::Continue)
         }
-        (Step::ForgetStaleNodes, _, Done::NodesForgotten(nodes)) => {
+        (Step::ForgetStaleNodes, _, TaskOutput::NodesForgotten(nodes)) => {
             *forgotten_nodes = Some(nodes);
-            Ok(Progress::Over)
+            Ok(Progress::Complete)
         }
-        (_, _, done) => Err(other_answer(&done)),
+        (_, _, output) => Err(unexpected_output(&output)),
     }
 }
 
@@ -103,7 +108,9 @@ pub(super) fn result(
         return None;
     };
     let revoked = match revoked {
-        Some(Again::Found(accounts) | Again::Deleted(accounts)) => access::names(accounts),
+        Some(RestoredAccounts::Found(accounts) | RestoredAccounts::Deleted(accounts)) => {
+            access::names(accounts)
+        }
         None => Vec::new(),
     };
     Some(OperationResult::ClusterRestore(ClusterRestoreResult {

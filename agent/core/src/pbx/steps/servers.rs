@@ -1,4 +1,4 @@
-//! `server.rejoin`, `node.drain` and `node.forget`: clusters of several servers (OP-12).
+//! `server.rejoin`, `node.drain` and `node.forget`, for clusters with several servers (OP-12).
 //!
 //! A rejoin writes the join configuration before moving the datastore, so that a power cut cannot found a second cluster. A
 //! Node is deleted by UID, so that one that registered again survives.
@@ -8,17 +8,17 @@ use protocol::pbx::operation::{
     OperationResult, Reason, ServerRejoinParams, ServerRejoinResult, Step,
 };
 
-use super::{Doing, Failure, Progress, other_answer};
+use super::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::limits::Limits;
-use crate::pbx::durable::{Gone, StepData};
-use crate::pbx::events::{End, listed};
+use crate::pbx::durable::{GoneNode, StepData};
+use crate::pbx::events::{OperationOutcome, join_truncated};
 use crate::pbx::facts::BootFacts;
-use crate::pbx::task::{Done, StopFor, Task};
+use crate::pbx::task::{StopReason, Task, TaskOutput};
 
-pub(super) fn rejoining(step: Step, params: ServerRejoinParams) -> Option<Doing> {
+pub(super) fn next_rejoin_action(step: Step, params: ServerRejoinParams) -> Option<StepAction> {
     let params = Box::new(params);
-    Some(Doing::Task(match step {
-        Step::StopK3s => Task::StopK3s(StopFor::Rejoin(params)),
+    Some(StepAction::Task(match step {
+        Step::StopK3s => Task::StopK3s(StopReason::Rejoin(params)),
         Step::ClearDatastore => Task::ClearDatastore(params),
         Step::StartK3s => Task::StartK3s,
         Step::WaitApi => Task::WaitApi,
@@ -26,10 +26,10 @@ pub(super) fn rejoining(step: Step, params: ServerRejoinParams) -> Option<Doing>
     }))
 }
 
-pub(super) fn rejoined(done: Done) -> Result<Progress, Failure> {
-    match done {
-        Done::Plain => Ok(Progress::Over),
-        done => Err(other_answer(&done)),
+pub(super) fn handle_rejoin_output(output: TaskOutput) -> Result<Progress, StepFailure> {
+    match output {
+        TaskOutput::Plain => Ok(Progress::Complete),
+        output => Err(unexpected_output(&output)),
     }
 }
 
@@ -43,10 +43,10 @@ pub(super) fn is_dry_run(offer: &OperationOffer) -> bool {
     offer.kind == OperationKind::NodeDrain && offer.eviction_options().is_ok_and(|it| it.dry_run)
 }
 
-pub(super) fn begin_draining(offer: &OperationOffer) -> Result<StepData, End> {
+pub(super) fn begin_drain(offer: &OperationOffer) -> Result<StepData, OperationOutcome> {
     if is_dry_run(offer) && offer.drain_options().is_ok_and(|it| it.uncordon) {
-        let why = "invalid parameters: dry_run cannot be combined with uncordon";
-        return Err(End::failed(why.to_owned(), None));
+        let message = "invalid parameters: dry_run cannot be combined with uncordon";
+        return Err(OperationOutcome::failed(message.to_owned(), None));
     }
     Ok(StepData::NodeDrain {
         pods: None,
@@ -54,7 +54,11 @@ pub(super) fn begin_draining(offer: &OperationOffer) -> Result<StepData, End> {
     })
 }
 
-pub(super) fn draining(step: Step, params: NodeParams, offer: &OperationOffer) -> Option<Doing> {
+pub(super) fn next_drain_action(
+    step: Step,
+    params: NodeParams,
+    offer: &OperationOffer,
+) -> Option<StepAction> {
     let (node, options) = (params.node, offer.drain_options().ok()?);
     match step {
         Step::Cordon if is_dry_run(offer) => {
@@ -62,52 +66,59 @@ pub(super) fn draining(step: Step, params: NodeParams, offer: &OperationOffer) -
                 uncordon: true,
                 ..options
             };
-            Some(Doing::Task(Task::Drain(node, evict_nothing)))
+            Some(StepAction::Task(Task::Drain(node, evict_nothing)))
         }
-        Step::Cordon if options.uncordon => Some(Doing::Task(Task::Uncordon(node))),
-        Step::Evict if options.uncordon || is_dry_run(offer) => Some(Doing::Nothing),
-        Step::Cordon => Some(Doing::Task(Task::Cordon(node))),
-        Step::Evict => Some(Doing::Task(Task::Drain(node, options))),
-        Step::Report => Some(Doing::Nothing),
+        Step::Cordon if options.uncordon => Some(StepAction::Task(Task::Uncordon(node))),
+        Step::Evict if options.uncordon || is_dry_run(offer) => Some(StepAction::Nothing),
+        Step::Cordon => Some(StepAction::Task(Task::Cordon(node))),
+        Step::Evict => Some(StepAction::Task(Task::Drain(node, options))),
+        Step::Report => Some(StepAction::Nothing),
         _ => None,
     }
 }
 
-pub(super) fn drained(step: Step, data: &mut StepData, done: Done) -> Result<Progress, Failure> {
+pub(super) fn handle_drain_output(
+    step: Step,
+    data: &mut StepData,
+    output: TaskOutput,
+) -> Result<Progress, StepFailure> {
     let StepData::NodeDrain { pods, left } = data else {
-        return Err(other_answer(&done));
+        return Err(unexpected_output(&output));
     };
-    match (step, done) {
-        (Step::Cordon, Done::Cordoned { pods: found }) => *pods = Some(found),
-        (Step::Cordon, Done::Plain) => (*pods, *left) = (Some(Vec::new()), Some(Vec::new())),
-        (Step::Cordon, Done::Evicted { left }) => {
-            let (count, named) = (left.len(), listed(&left, "; "));
-            let why = format!("dry run: nothing was changed; {count} pod(s) would remain: {named}");
-            return Err(why.into());
+    match (step, output) {
+        (Step::Cordon, TaskOutput::Cordoned { pods: running_pods }) => *pods = Some(running_pods),
+        (Step::Cordon, TaskOutput::Plain) => (*pods, *left) = (Some(Vec::new()), Some(Vec::new())),
+        (Step::Cordon, TaskOutput::Evicted { left }) => {
+            let (count, named) = (left.len(), join_truncated(&left, "; "));
+            let message =
+                format!("dry run: nothing was changed; {count} pod(s) would remain: {named}");
+            return Err(message.into());
         }
-        (Step::Evict, Done::Evicted { left }) if !left.is_empty() => {
-            return Err(incomplete(pods.as_deref().unwrap_or_default(), &left).into());
+        (Step::Evict, TaskOutput::Evicted { left }) if !left.is_empty() => {
+            return Err(
+                incomplete_drain_message(pods.as_deref().unwrap_or_default(), &left).into(),
+            );
         }
-        (Step::Evict, Done::Evicted { left: stayed }) => *left = Some(stayed),
-        (_, done) => return Err(other_answer(&done)),
+        (Step::Evict, TaskOutput::Evicted { left: remaining }) => *left = Some(remaining),
+        (_, output) => return Err(unexpected_output(&output)),
     }
-    Ok(Progress::Over)
+    Ok(Progress::Complete)
 }
 
 /// Names the pods that a failed drain evicted, and those that remain. An entry of `left` may end with a reason.
-fn incomplete(pods: &[String], left: &[String]) -> String {
+fn incomplete_drain_message(pods: &[String], left: &[String]) -> String {
     let remains = |pod: &String| left.iter().any(|it| it.split(' ').next() == Some(pod));
     let evicted: Vec<String> = pods.iter().filter(|pod| !remains(pod)).cloned().collect();
     let remaining = format!(
         "{} pod(s) remain, and the node stays cordoned: {}",
         left.len(),
-        listed(left, "; ")
+        join_truncated(left, "; ")
     );
     match evicted.len() {
         0 => remaining,
         count => format!(
             "{remaining}; evicted {count} pod(s): {}",
-            listed(&evicted, ", ")
+            join_truncated(&evicted, ", ")
         ),
     }
 }
@@ -129,32 +140,35 @@ pub(super) fn drain_result(data: &StepData) -> Option<OperationResult> {
     }))
 }
 
-/// An agent's own Node is never forgotten.
-pub(super) fn begin_forgetting(params: &NodeParams, facts: &BootFacts) -> Result<StepData, End> {
+/// Rejects a request to forget the agent's own Node.
+pub(super) fn begin_forget(
+    params: &NodeParams,
+    facts: &BootFacts,
+) -> Result<StepData, OperationOutcome> {
     if params.node == facts.config.node_name {
-        let why = format!(
+        let message = format!(
             "{} is this agent's own node; ask another server",
             params.node
         );
-        return Err(End::refused(why, Reason::OwnNode));
+        return Err(OperationOutcome::refused(message, Reason::OwnNode));
     }
     Ok(StepData::NodeForget { gone: None })
 }
 
-pub(super) fn forgetting(
+pub(super) fn next_forget_action(
     step: Step,
     params: NodeParams,
     data: &StepData,
     limits: &Limits,
-) -> Option<Doing> {
+) -> Option<StepAction> {
     match (step, data) {
-        (Step::ConfirmGone, _) => Some(Doing::Task(Task::ConfirmGone {
+        (Step::ConfirmGone, _) => Some(StepAction::Task(Task::ConfirmGone {
             node: params.node,
             silent_ms: limits.restore_grace_ms,
         })),
         (Step::DeleteNode, StepData::NodeForget { gone: Some(gone) }) => {
-            Some(gone.uid.as_ref().map_or(Doing::Nothing, |uid| {
-                Doing::Task(Task::DeleteNode {
+            Some(gone.uid.as_ref().map_or(StepAction::Nothing, |uid| {
+                StepAction::Task(Task::DeleteNode {
                     node: params.node,
                     uid: uid.clone(),
                 })
@@ -164,20 +178,20 @@ pub(super) fn forgetting(
     }
 }
 
-pub(super) fn forgotten(
+pub(super) fn handle_forget_output(
     step: Step,
-    gone: &mut Option<Gone>,
-    done: Done,
-) -> Result<Progress, Failure> {
-    match (step, done) {
-        (Step::ConfirmGone, Done::Gone { uid }) => *gone = Some(Gone { uid }),
-        (Step::DeleteNode, Done::Plain) => {}
-        (_, done) => return Err(other_answer(&done)),
+    gone: &mut Option<GoneNode>,
+    output: TaskOutput,
+) -> Result<Progress, StepFailure> {
+    match (step, output) {
+        (Step::ConfirmGone, TaskOutput::Gone { uid }) => *gone = Some(GoneNode { uid }),
+        (Step::DeleteNode, TaskOutput::Plain) => {}
+        (_, output) => return Err(unexpected_output(&output)),
     }
-    Ok(Progress::Over)
+    Ok(Progress::Complete)
 }
 
-pub(super) fn forget_result(gone: &Gone) -> OperationResult {
+pub(super) fn forget_result(gone: &GoneNode) -> OperationResult {
     OperationResult::NodeForget(NodeForgetResult {
         deleted: gone.uid.is_some(),
     })

@@ -1,55 +1,61 @@
-//! `snapshot.save`: a snapshot, and the proof that it is in the bucket (OP-1).
+//! `snapshot.save`: takes a snapshot and confirms that it is in the bucket (OP-1).
 
 use protocol::pbx::operation::{SnapshotSaveParams, SnapshotSaveResult, Step};
 
-use super::{Doing, Failure, Progress, bucket, other_answer};
+use super::{Progress, StepAction, StepFailure, bucket, unexpected_output};
 use crate::pbx::durable::{Durable, StepData};
-use crate::pbx::task::{Done, Task};
+use crate::pbx::task::{Task, TaskOutput};
 
-pub(super) fn doing(
+pub(super) fn next_action(
     durable: &Durable,
     step: Step,
     params: SnapshotSaveParams,
     data: &StepData,
-) -> Option<Doing> {
+) -> Option<StepAction> {
     let StepData::SnapshotSave { saved, .. } = data else {
         return None;
     };
     match (step, saved) {
-        (Step::Save, _) => Some(Doing::Task(Task::SaveSnapshot { name: params.name })),
-        (Step::ConfirmS3, Some(name)) => Some(Doing::Task(Task::ConfirmSnapshot {
+        (Step::Save, _) => Some(StepAction::Task(Task::SaveSnapshot { name: params.name })),
+        (Step::ConfirmS3, Some(name)) => Some(StepAction::Task(Task::ConfirmSnapshot {
             name: name.clone(),
             s3: bucket(durable),
         })),
-        (Step::Report, _) => Some(Doing::Nothing),
+        (Step::Report, _) => Some(StepAction::Nothing),
         _ => None,
     }
 }
 
-pub(super) fn done(step: Step, data: &mut StepData, done: Done) -> Result<Progress, Failure> {
+pub(super) fn handle_output(
+    step: Step,
+    data: &mut StepData,
+    output: TaskOutput,
+) -> Result<Progress, StepFailure> {
     let StepData::SnapshotSave { saved, confirmed } = data else {
-        return Err(other_answer(&done));
+        return Err(unexpected_output(&output));
     };
-    match (step, saved, done) {
-        (Step::Save, saved, Done::SnapshotSaved { name }) => *saved = Some(name),
-        (Step::ConfirmS3, Some(name), done) => *confirmed = Some(confirmation(name.clone(), done)?),
-        (_, _, done) => return Err(other_answer(&done)),
+    match (step, saved, output) {
+        (Step::Save, saved, TaskOutput::SnapshotSaved { name }) => *saved = Some(name),
+        (Step::ConfirmS3, Some(name), output) => {
+            *confirmed = Some(confirmation(name.clone(), output)?)
+        }
+        (_, _, output) => return Err(unexpected_output(&output)),
     }
-    Ok(Progress::Over)
+    Ok(Progress::Complete)
 }
 
-/// What the bucket says of a snapshot; an object without content is none (R46).
+/// Converts the bucket's confirmation into a result. An empty object is an error (R46).
 pub(super) fn confirmation(
     name: protocol::id::SnapshotName,
-    done: Done,
-) -> Result<SnapshotSaveResult, Failure> {
-    let Done::SnapshotConfirmed {
+    output: TaskOutput,
+) -> Result<SnapshotSaveResult, StepFailure> {
+    let TaskOutput::SnapshotConfirmed {
         size,
         sha256,
         location,
-    } = done
+    } = output
     else {
-        return Err(other_answer(&done));
+        return Err(unexpected_output(&output));
     };
     if size == 0 {
         return Err(format!("{location} is empty").into());

@@ -1,9 +1,10 @@
-//! `cluster.upgrade`: another image in the node's second slot, tried for one boot, kept only if the node is well on it
-//! (OP-5, OP-6).
+//! `cluster.upgrade`: installs an image in the node's second slot, boots it once, and commits it
+//! only if the node is healthy (OP-5, OP-6).
 //!
-//! The default entry stays the old one until `commit`, so the way back is a reboot, and that is the node's own affair: a
-//! timer that is armed before the reboot takes it if nobody commits within 20 minutes of the boot. The agent then finds
-//! the old entry running and fails, with `returned`; it never tries again by itself.
+//! The old entry stays the default until `commit`, so a reboot rolls back. The node does this
+//! without the agent: a timer that is armed before the reboot triggers it unless the upgrade is
+//! committed within 20 minutes of the boot. The agent then finds the old entry running, fails the
+//! operation with `returned`, and never retries automatically.
 //!
 //! An upgrade starts only from the default entry, so that an unverified image never becomes the fallback. The reboot is
 //! recorded before the one-shot entry is set: a power cut may fail an untried upgrade, but never repeats one. A return across a
@@ -18,39 +19,39 @@ use protocol::pbx::release::Manifest;
 use protocol::pbx::sync::BootReport;
 use protocol::verified::ManifestRejected;
 
-use super::{Doing, Failure, Progress, bucket, other_answer, snapshot};
+use super::{Progress, StepAction, StepFailure, bucket, snapshot, unexpected_output};
 use crate::limits::{HEALTH_PASSES, Limits, PREFLIGHT_LOOKS_MAX};
 use crate::pbx::boot::{Booted, Health, Image, NodeFacts, UNKNOWN_ENTRY};
-use crate::pbx::durable::{CameFrom, Durable, RunningOperation, StepData, Upgrade};
-use crate::pbx::events::End;
+use crate::pbx::durable::{Durable, PreUpgradeState, RunningOperation, StepData, Upgrade};
+use crate::pbx::events::OperationOutcome;
 use crate::pbx::facts::BootFacts;
-use crate::pbx::task::{Done, Task};
+use crate::pbx::task::{Task, TaskOutput};
 
-/// rule UPD-4: without release keys nothing is ever verified.
-pub(super) fn begin(facts: &BootFacts) -> Result<StepData, End> {
+/// Rejects the upgrade if there are no release keys, since nothing could be verified (rule UPD-4).
+pub(super) fn begin(facts: &BootFacts) -> Result<StepData, OperationOutcome> {
     if facts.release_keys.is_empty() {
-        let why = ManifestRejected::NoReleaseKeys.to_string();
-        return Err(End::refused(why, Reason::ManifestRejected));
+        let message = ManifestRejected::NoReleaseKeys.to_string();
+        return Err(OperationOutcome::refused(message, Reason::ManifestRejected));
     }
     Ok(StepData::ClusterUpgrade(Box::default()))
 }
 
-pub(super) fn doing(
+pub(super) fn next_action(
     durable: &Durable,
     step: Step,
     params: ClusterUpgradeParams,
     data: &StepData,
     limits: &Limits,
-) -> Option<Doing> {
+) -> Option<StepAction> {
     let StepData::ClusterUpgrade(upgrade) = data else {
         return None;
     };
     let image = match &upgrade.image {
         Some(image) => image,
-        None => return Some(Doing::Call(Request::Manifest(params.release))),
+        None => return Some(StepAction::Call(Request::Manifest(params.release))),
     };
     let entry = image.entry.clone();
-    Some(Doing::Task(match step {
+    Some(StepAction::Task(match step {
         Step::Preflight => Task::InspectNode,
         Step::PreSnapshot => match &upgrade.saved {
             None => Task::SaveSnapshot {
@@ -76,12 +77,12 @@ pub(super) fn doing(
     }))
 }
 
-/// The name of the snapshot to go back to.
+/// The name of the pre-upgrade snapshot.
 fn snapshot_name(release: &ReleaseVersion) -> Option<SnapshotName> {
     SnapshotName::new(format!("pbx-pre-upgrade-{release}")).ok()
 }
 
-/// The release whose manifest the running operation needs and has not got.
+/// The release whose manifest the running operation still needs.
 pub(in crate::pbx) fn wants_manifest(running: &RunningOperation) -> Option<ReleaseVersion> {
     match (&running.data, running.offer.params()) {
         (StepData::ClusterUpgrade(upgrade), Ok(Params::ClusterUpgrade(params)))
@@ -93,8 +94,8 @@ pub(in crate::pbx) fn wants_manifest(running: &RunningOperation) -> Option<Relea
     }
 }
 
-/// The image of a verified manifest for this node.
-pub(in crate::pbx) fn image_of(manifest: &Manifest, arch: Arch) -> Result<Image, Failure> {
+/// Selects this node's image from a verified manifest.
+pub(in crate::pbx) fn image_of(manifest: &Manifest, arch: Arch) -> Result<Image, StepFailure> {
     let release = &manifest.version;
     let artifacts = &mut manifest.image.artifacts.iter();
     let Some(artifact) = artifacts.find(|artifact| artifact.arch == arch) else {
@@ -104,8 +105,8 @@ pub(in crate::pbx) fn image_of(manifest: &Manifest, arch: Arch) -> Result<Image,
     };
     let expected = format!("pbx-{release}-{arch}.efi");
     if artifact.entry.as_str() != expected {
-        let why = format!("its boot entry is {}, not {expected}", artifact.entry);
-        return Err(rejected(why));
+        let message = format!("its boot entry is {}, not {expected}", artifact.entry);
+        return Err(rejected(message));
     }
     Ok(Image {
         entry: artifact.entry.clone(),
@@ -117,61 +118,64 @@ pub(in crate::pbx) fn image_of(manifest: &Manifest, arch: Arch) -> Result<Image,
     })
 }
 
-pub(in crate::pbx) fn rejected(why: String) -> Failure {
-    Failure {
-        why,
+pub(in crate::pbx) fn rejected(message: String) -> StepFailure {
+    StepFailure {
+        message,
         reason: Some(Reason::ManifestRejected),
     }
 }
 
-pub(super) fn done(
+pub(super) fn handle_output(
     step: Step,
     upgrade: &mut Upgrade,
-    done: Done,
+    output: TaskOutput,
     limits: &Limits,
-) -> Result<Progress, Failure> {
+) -> Result<Progress, StepFailure> {
     let Some(image) = &upgrade.image else {
-        return Err(other_answer(&done));
+        return Err(unexpected_output(&output));
     };
-    match (step, done) {
-        (Step::Preflight, Done::Inspected(facts)) => {
-            can_be(&facts, image)?;
-            if let Some(what) = not_yet(&facts) {
+    match (step, output) {
+        (Step::Preflight, TaskOutput::Inspected(facts)) => {
+            check_preconditions(&facts, image)?;
+            if let Some(problem) = temporary_blocker(&facts) {
                 upgrade.looks += 1;
                 return match upgrade.looks {
-                    PREFLIGHT_LOOKS_MAX.. => Err(what.into()),
-                    _ => Ok(Progress::MoreAfter(limits.health_look_ms)),
+                    PREFLIGHT_LOOKS_MAX.. => Err(problem.into()),
+                    _ => Ok(Progress::ContinueAfter(limits.health_look_ms)),
                 };
             }
             let deployments = facts.deployments.into_iter().map(|it| it.name);
-            upgrade.from = Some(CameFrom {
+            upgrade.from = Some(PreUpgradeState {
                 booted: facts.booted,
                 k3s_version: facts.k3s_version,
                 deployments: deployments.collect(),
             });
-            Ok(Progress::Over)
+            Ok(Progress::Complete)
         }
-        (Step::PreSnapshot, Done::SnapshotSaved { name }) if upgrade.saved.is_none() => {
+        (Step::PreSnapshot, TaskOutput::SnapshotSaved { name }) if upgrade.saved.is_none() => {
             upgrade.saved = Some(name);
-            Ok(Progress::More)
+            Ok(Progress::Continue)
         }
-        (Step::PreSnapshot, done) => {
-            let name = upgrade.saved.clone().ok_or_else(|| other_answer(&done))?;
-            snapshot::confirmation(name, done).map(|_| Progress::Over)
+        (Step::PreSnapshot, output) => {
+            let name = upgrade
+                .saved
+                .clone()
+                .ok_or_else(|| unexpected_output(&output))?;
+            snapshot::confirmation(name, output).map(|_| Progress::Complete)
         }
-        (Step::FetchImage | Step::StageSlot, Done::Plain) => Ok(Progress::Over),
-        (Step::Reboot | Step::Commit, Done::Booted(booted)) => {
-            is_new(&booted, upgrade).map(|()| Progress::Over)
+        (Step::FetchImage | Step::StageSlot, TaskOutput::Plain) => Ok(Progress::Complete),
+        (Step::Reboot | Step::Commit, TaskOutput::Booted(booted)) => {
+            check_new_entry(&booted, upgrade).map(|()| Progress::Complete)
         }
-        (Step::HealthGate, Done::Health(health)) => {
-            is_new(&health.booted, upgrade)?;
-            gate(&health, upgrade);
+        (Step::HealthGate, TaskOutput::Health(health)) => {
+            check_new_entry(&health.booted, upgrade)?;
+            record_health_check(&health, upgrade);
             match upgrade.passes {
-                HEALTH_PASSES.. => Ok(Progress::Over),
-                _ => Ok(Progress::MoreAfter(limits.health_look_ms)),
+                HEALTH_PASSES.. => Ok(Progress::Complete),
+                _ => Ok(Progress::ContinueAfter(limits.health_look_ms)),
             }
         }
-        (_, done) => Err(other_answer(&done)),
+        (_, output) => Err(unexpected_output(&output)),
     }
 }
 
@@ -187,48 +191,49 @@ pub(in crate::pbx) fn is_wrong_image(durable: &Durable, boot: &BootReport) -> bo
         .is_some_and(|image| image.entry == boot.entry && image.image_sha256 != boot.image_sha256)
 }
 
-/// Fails unless the new entry runs. Only the entry from before the upgrade means that the node returned (OP-6).
-fn is_new(booted: &Booted, upgrade: &Upgrade) -> Result<(), Failure> {
+/// Fails unless the new entry is running. Only the entry from before the upgrade counts as a
+/// rollback (OP-6).
+fn check_new_entry(booted: &Booted, upgrade: &Upgrade) -> Result<(), StepFailure> {
     let (Some(image), Some(from)) = (&upgrade.image, &upgrade.from) else {
         return Ok(());
     };
     if booted.entry == image.entry {
         return Ok(());
     }
-    let mut why = format!("the node runs {}, not {}", booted.entry, image.entry);
+    let mut message = format!("the node runs {}, not {}", booted.entry, image.entry);
     if booted.entry != from.booted.entry {
-        return Err(Failure {
-            why: format!(
-                "{why} or {}; the default entry is unchanged, and an uncommitted image reboots at its deadline",
+        return Err(StepFailure {
+            message: format!(
+                "{message} or {}; the default entry is unchanged, and an uncommitted image reboots at its deadline",
                 from.booted.entry
             ),
             reason: Some(Reason::Unclear),
         });
     }
-    if let Some(unwell) = &upgrade.unwell {
-        why = format!("{why}; last health check: {unwell}");
+    if let Some(problem) = &upgrade.unwell {
+        message = format!("{message}; last health check: {problem}");
     }
-    let is_minor_kept = minor_of(&image.k3s_version) == minor_of(&from.k3s_version);
-    let reason = match is_minor_kept {
+    let is_same_minor = minor_of(&image.k3s_version) == minor_of(&from.k3s_version);
+    let reason = match is_same_minor {
         true => Reason::Returned,
         false => Reason::ReturnedMinorChanged,
     };
-    Err(Failure {
-        why,
+    Err(StepFailure {
+        message,
         reason: Some(reason),
     })
 }
 
-/// Whether an upgrade of this node can be (OP-5).
-fn can_be(facts: &NodeFacts, image: &Image) -> Result<(), Failure> {
+/// Checks the preconditions that waiting cannot fix (OP-5).
+fn check_preconditions(facts: &NodeFacts, image: &Image) -> Result<(), StepFailure> {
     if !facts.variables_persist {
-        return Err(Failure {
-            why: "the firmware does not persist EFI variables".to_owned(),
+        return Err(StepFailure {
+            message: "the firmware does not persist EFI variables".to_owned(),
             reason: Some(Reason::NoPersistentEfiVariables),
         });
     }
     let needed = image.size.saturating_add(image.size / 10);
-    let why = if !facts.knows_one_shot {
+    let message = if !facts.knows_one_shot {
         "the boot loader does not support one-shot entries".to_owned()
     } else if facts.booted.entry.as_str() == UNKNOWN_ENTRY {
         "cannot identify the booted image, so there is none to return to; see the node's problems"
@@ -239,17 +244,19 @@ fn can_be(facts: &NodeFacts, image: &Image) -> Result<(), Failure> {
         let free = facts.boot_bytes_free;
         format!("the boot partition has {free} bytes free, and the image needs {needed}")
     } else {
-        return may_step(&facts.k3s_version, &image.k3s_version).map_err(Failure::from);
+        return check_version_step(&facts.k3s_version, &image.k3s_version)
+            .map_err(StepFailure::from);
     };
-    Err(why.into())
+    Err(message.into())
 }
 
-/// What an upgrade of this node waits for, since it passes by itself: a node that was just started becomes Ready.
-fn not_yet(facts: &NodeFacts) -> Option<String> {
+/// Returns a temporary condition that the upgrade waits for, such as a recently started node that
+/// is not Ready yet.
+fn temporary_blocker(facts: &NodeFacts) -> Option<String> {
     let missing = facts.deployments.iter().filter(|it| !it.available);
     let missing: Vec<&str> = missing.map(|it| it.name.as_str()).collect();
     if facts.default_entry != facts.booted.entry {
-        // It would become the entry that is gone back to, and nobody has seen it well.
+        // The running entry would become the fallback, although it never passed a health check.
         Some(format!(
             "{} runs for this boot only, because an earlier upgrade was not committed; the default is {}",
             facts.booted.entry, facts.default_entry
@@ -268,8 +275,9 @@ fn not_yet(facts: &NodeFacts) -> Option<String> {
     }
 }
 
-/// k3s goes to the same minor version or the next one; nothing else can be undone or is supported.
-fn may_step(from: &str, to: &str) -> Result<(), String> {
+/// Allows only the same or the next k3s minor version. Other changes are unsupported and cannot be
+/// undone.
+fn check_version_step(from: &str, to: &str) -> Result<(), String> {
     match (minor_of(from), minor_of(to)) {
         (Some((major, minor)), Some(next))
             if next == (major, minor) || next == (major, minor + 1) =>
@@ -282,7 +290,7 @@ fn may_step(from: &str, to: &str) -> Result<(), String> {
     }
 }
 
-/// Major and minor of `v1.34.1+k3s1`.
+/// The major and minor numbers of a version such as `v1.34.1+k3s1`.
 fn minor_of(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.strip_prefix('v')?.split('.');
     let major = numbers.next()?.parse().ok()?;
@@ -290,22 +298,22 @@ fn minor_of(version: &str) -> Option<(u32, u32)> {
     Some((major, minor))
 }
 
-/// One look through the gate: it counts if all is well, and all counting begins anew if not (OP-6).
-fn gate(health: &Health, upgrade: &mut Upgrade) {
-    match unwell(health, upgrade) {
+/// Counts a passed health check, or resets the count after a failed one (OP-6).
+fn record_health_check(health: &Health, upgrade: &mut Upgrade) {
+    match health_problem(health, upgrade) {
         None => {
             upgrade.passes += 1;
             upgrade.unwell = None;
         }
-        Some(what) => {
+        Some(problem) => {
             upgrade.passes = 0;
-            upgrade.unwell = Some(what);
+            upgrade.unwell = Some(problem);
         }
     }
 }
 
-/// What is not well, if anything.
-fn unwell(health: &Health, upgrade: &Upgrade) -> Option<String> {
+/// The first failing health condition, if any.
+fn health_problem(health: &Health, upgrade: &Upgrade) -> Option<String> {
     let (image, from) = (upgrade.image.as_ref()?, upgrade.from.as_ref()?);
     if !health.api_ready {
         return Some("the Kubernetes API is not ready".to_owned());
@@ -326,13 +334,13 @@ fn unwell(health: &Health, upgrade: &Upgrade) -> Option<String> {
     if !health.etcd_healthy {
         return Some("etcd is not healthy".to_owned());
     }
-    let is_well = |name: &String| {
-        let mut now = health.deployments.iter();
-        now.any(|it| it.name == *name && it.available && it.of_this_boot)
+    let is_healthy = |name: &String| {
+        let mut current = health.deployments.iter();
+        current.any(|it| it.name == *name && it.available && it.of_this_boot)
     };
     let known = health.deployments.iter().map(|it| &it.name);
     let mut expected = from.deployments.iter().chain(known);
-    let missing = expected.find(|name| !is_well(name))?;
+    let missing = expected.find(|name| !is_healthy(name))?;
     Some(format!("Deployment {missing} is not available"))
 }
 
@@ -400,10 +408,10 @@ mod tests {
         }
     }
 
-    // rule OP-5: each thing that must be so before anything is changed.
+    // rule OP-5: each precondition is checked before anything changes.
     // case T42, T46
     #[test]
-    fn op_5_an_upgrade_begins_only_on_a_node_that_can_come_back() {
+    fn op_5_upgrade_requires_a_node_that_can_roll_back() {
         type Row = (fn(&mut NodeFacts), Option<&'static str>);
         let rows: [Row; 10] = [
             (|_| (), None),
@@ -432,13 +440,15 @@ mod tests {
         for (change, expected) in rows {
             let mut facts = facts();
             change(&mut facts);
-            match (can_be(&facts, &image()), expected) {
+            match (check_preconditions(&facts, &image()), expected) {
                 (Ok(()), None) => {}
-                (Err(failure), Some(part)) => assert!(failure.why.contains(part), "{failure:?}"),
-                (came, _) => panic!("{came:?}, expected {expected:?}: {facts:?}"),
+                (Err(failure), Some(part)) => {
+                    assert!(failure.message.contains(part), "{failure:?}")
+                }
+                (actual, _) => panic!("{actual:?}, expected {expected:?}: {facts:?}"),
             }
         }
-        let failure = can_be(
+        let failure = check_preconditions(
             &NodeFacts {
                 variables_persist: false,
                 ..facts()
@@ -449,16 +459,16 @@ mod tests {
         assert_eq!(reason, Some(Reason::NoPersistentEfiVariables));
     }
 
-    // rule OP-5: what passes by itself is waited for, but not for ever.
+    // rule OP-5: temporary conditions are waited for, up to a limit.
     #[test]
-    fn op_5_a_node_that_is_coming_up_gets_five_minutes() {
+    fn op_5_starting_node_gets_five_minutes() {
         type Row = (fn(&mut NodeFacts), &'static str);
         let rows: [Row; 5] = [
             (
                 |it| it.default_entry = entry("pbx-2026.10.9-amd64.efi"),
                 "for this boot only",
             ),
-            // Of an upgrade that was given up: it will be gone back from, so that this one can be.
+            // An abandoned upgrade is still running. This one can start once that has rolled back.
             (|it| it.booted.entry = image().entry, "for this boot only"),
             (
                 |it| it.helm_jobs = vec!["helm-install-x".into()],
@@ -474,22 +484,22 @@ mod tests {
                 image: Some(image()),
                 ..Upgrade::default()
             };
-            let mut look = || {
-                let came = Done::Inspected(Box::new(facts.clone()));
-                done(Step::Preflight, &mut upgrade, came, &Limits::REAL)
+            let mut check = || {
+                let output = TaskOutput::Inspected(Box::new(facts.clone()));
+                handle_output(Step::Preflight, &mut upgrade, output, &Limits::REAL)
             };
             for _ in 1..PREFLIGHT_LOOKS_MAX {
-                assert_eq!(look(), Ok(Progress::MoreAfter(10_000)));
+                assert_eq!(check(), Ok(Progress::ContinueAfter(10_000)));
             }
-            let failure = look().unwrap_err();
-            assert!(failure.why.contains(expected), "{failure:?}");
+            let failure = check().unwrap_err();
+            assert!(failure.message.contains(expected), "{failure:?}");
         }
     }
 
     fn upgrade() -> Upgrade {
         Upgrade {
             image: Some(image()),
-            from: Some(CameFrom {
+            from: Some(PreUpgradeState {
                 booted: facts().booted,
                 k3s_version: facts().k3s_version,
                 deployments: vec!["coredns".into(), "metrics-server".into()],
@@ -514,9 +524,9 @@ mod tests {
         }
     }
 
-    // rule OP-6: three looks in a row at which everything is well; one at which something is not begins the count anew.
+    // rule OP-6: three consecutive checks must pass, and a failed one resets the count.
     #[test]
-    fn op_6_the_gate_opens_after_three_good_looks_in_a_row() {
+    fn op_6_health_gate_needs_three_consecutive_passes() {
         type Row = (fn(&mut Health), &'static str);
         let rows: [Row; 9] = [
             (|it| it.api_ready = false, "API"),
@@ -538,57 +548,58 @@ mod tests {
             ),
             (|it| drop(it.deployments.pop()), "metrics-server"),
         ];
-        let look = |upgrade: &mut Upgrade, health: Health| {
-            let done_ = Done::Health(Box::new(health));
-            done(Step::HealthGate, upgrade, done_, &Limits::REAL).unwrap()
+        let check = |upgrade: &mut Upgrade, health: Health| {
+            let output = TaskOutput::Health(Box::new(health));
+            handle_output(Step::HealthGate, upgrade, output, &Limits::REAL).unwrap()
         };
-        let later = Progress::MoreAfter(10_000);
+        let retry = Progress::ContinueAfter(10_000);
         for (change, expected) in rows {
             let mut upgrade = upgrade();
-            assert_eq!(look(&mut upgrade, health()), later);
-            assert_eq!(look(&mut upgrade, health()), later);
-            let mut sick = health();
-            change(&mut sick);
-            assert_eq!(look(&mut upgrade, sick), later);
+            assert_eq!(check(&mut upgrade, health()), retry);
+            assert_eq!(check(&mut upgrade, health()), retry);
+            let mut unhealthy = health();
+            change(&mut unhealthy);
+            assert_eq!(check(&mut upgrade, unhealthy), retry);
             assert!(
                 upgrade.unwell.as_deref().unwrap().contains(expected),
                 "{upgrade:?}"
             );
-            assert_eq!(look(&mut upgrade, health()), later);
-            assert_eq!(look(&mut upgrade, health()), later);
-            assert_eq!(look(&mut upgrade, health()), Progress::Over);
+            assert_eq!(check(&mut upgrade, health()), retry);
+            assert_eq!(check(&mut upgrade, health()), retry);
+            assert_eq!(check(&mut upgrade, health()), Progress::Complete);
         }
     }
 
     // rule OP-6
     #[test]
-    fn an_unknown_entry_is_not_a_return() {
+    fn unknown_entry_is_not_a_rollback() {
         for name in [UNKNOWN_ENTRY, "debian.efi"] {
-            let booted = Done::Booted(Booted {
+            let booted = TaskOutput::Booted(Booted {
                 entry: entry(name),
                 ..health().booted
             });
-            let failure = done(Step::Reboot, &mut upgrade(), booted, &Limits::REAL).unwrap_err();
+            let failure =
+                handle_output(Step::Reboot, &mut upgrade(), booted, &Limits::REAL).unwrap_err();
             assert_eq!(failure.reason, Some(Reason::Unclear), "{name}");
         }
     }
 
-    // rule OP-6: the old entry runs: the node went back, at whichever step that is found.
+    // rule OP-6: finding the old entry at any step means that the node rolled back.
     #[test]
-    fn op_6_a_node_that_went_back_fails_the_upgrade() {
+    fn op_6_rollback_fails_the_upgrade() {
         let old = || facts().booted;
-        let sick = || {
+        let unhealthy = || {
             Box::new(Health {
                 booted: old(),
                 ..health()
             })
         };
         let rows = [
-            (Step::Reboot, Done::Booted(old())),
-            (Step::HealthGate, Done::Health(sick())),
-            (Step::Commit, Done::Booted(old())),
+            (Step::Reboot, TaskOutput::Booted(old())),
+            (Step::HealthGate, TaskOutput::Health(unhealthy())),
+            (Step::Commit, TaskOutput::Booted(old())),
         ];
-        for (step, came) in rows {
+        for (step, output) in rows {
             for (k3s, reason) in [
                 ("v1.35.0+k3s2", Reason::Returned),
                 ("v1.34.1+k3s1", Reason::ReturnedMinorChanged),
@@ -596,9 +607,10 @@ mod tests {
                 let mut upgrade = upgrade();
                 upgrade.unwell = Some("coredns".to_owned());
                 upgrade.from.as_mut().unwrap().k3s_version = k3s.to_owned();
-                let failure = done(step, &mut upgrade, came.clone(), &Limits::REAL).unwrap_err();
+                let failure =
+                    handle_output(step, &mut upgrade, output.clone(), &Limits::REAL).unwrap_err();
                 assert_eq!(failure.reason, Some(reason), "{step}");
-                assert!(failure.why.contains("coredns"), "{failure:?}");
+                assert!(failure.message.contains("coredns"), "{failure:?}");
             }
         }
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_core::checkin::nginx::{PATH, top_level_directives};
-use agent_core::checkin::task::{Look, Seen};
+use agent_core::checkin::task::{HostState, InspectRequest};
 use futures_util::future::join_all;
 
 use super::{Host, plain, ports};
@@ -19,7 +19,7 @@ const PROBES_AT_ONCE: usize = 32;
 const INCLUDE_DEPTH_MAX: u32 = 3;
 
 impl Host<'_> {
-    pub(super) async fn inspect_nginx(&self, look: &Look, seen: &mut Seen) {
+    pub(super) async fn inspect_nginx(&self, look: &InspectRequest, seen: &mut HostState) {
         self.read_tuning("conf.d/*.conf", INCLUDE_DEPTH_MAX, &mut seen.nginx_tuning);
         if self.0.root.is_of_node() && !look.ports.is_empty() {
             seen.busy_ports = ports::busy(&look.ports, seen.nginx_runs);

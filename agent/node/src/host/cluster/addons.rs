@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use agent_core::pbx::addon::object::{
     ADDON_LABEL, Content, MANAGED_LABEL, Object, ObjectId, ObjectKind,
 };
-use agent_core::pbx::addon::seen::{AddonsSeen, AppliedObject, Look, Release, SeenObject, Status};
-use agent_core::pbx::task::Doomed;
+use agent_core::pbx::addon::observed::{
+    AddonQuery, AppliedObject, ObservedAddons, ObservedObject, Release, Status,
+};
+use agent_core::pbx::task::DeletionTarget;
 use agent_drive::crash_point;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -23,13 +25,16 @@ use crate::host::now;
 
 impl Cluster {
     /// Reads everything that the add-on planner needs.
-    pub(in crate::host) async fn look_at_addons(&self, look: &Look) -> Result<AddonsSeen> {
+    pub(in crate::host) async fn look_at_addons(
+        &self,
+        look: &AddonQuery,
+    ) -> Result<ObservedAddons> {
         let objects = self.addon_objects().await?;
         let jobs = self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
         let revisions = self.revisions().await?;
-        let mut seen: Vec<SeenObject> = objects
+        let mut seen: Vec<ObservedObject> = objects
             .into_iter()
-            .map(|(id, object)| SeenObject {
+            .map(|(id, object)| ObservedObject {
                 addon: object
                     .labels()
                     .get(ADDON_LABEL)
@@ -60,7 +65,7 @@ impl Cluster {
                 unavailable.push(deployment.clone());
             }
         }
-        Ok(AddonsSeen {
+        Ok(ObservedAddons {
             objects: seen,
             releases: self.orphaned(&look.releases, &revisions).await?,
             unavailable,
@@ -177,7 +182,7 @@ impl Cluster {
     }
 
     /// Deletes an object, unless it has been replaced (ADD-5).
-    pub(in crate::host) async fn delete_object(&self, doomed: &Doomed) -> Result<()> {
+    pub(in crate::host) async fn delete_object(&self, doomed: &DeletionTarget) -> Result<()> {
         self.delete(
             &self.api_of(doomed.id.kind()).await?,
             doomed.id.name(),

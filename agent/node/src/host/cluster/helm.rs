@@ -1,6 +1,6 @@
 //! The state of a chart, read from its HelmChart, helm-controller's Job and Helm's release Secrets.
 
-use agent_core::pbx::addon::seen::{Release, Status};
+use agent_core::pbx::addon::observed::{Release, Status};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Secret;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use agent_core::pbx::addon::object::ObjectKind;
-use agent_core::pbx::addon::seen::Fingerprint;
-use agent_core::pbx::k3s::{SecretOf, Value as SecretValue};
+use agent_core::pbx::addon::observed::Fingerprint;
+use agent_core::pbx::k3s::{SecretSpec, Value as SecretValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use jiff::Timestamp;
@@ -34,7 +34,7 @@ impl Cluster {
     /// Writes one of the cluster's own Secrets (FILE-17).
     pub(in crate::host) async fn write_secret(
         &self,
-        secret: &SecretOf<'_>,
+        secret: &SecretSpec<'_>,
         open: impl Fn(&Sealed) -> Option<Secret>,
     ) -> Result<()> {
         let mut data = BTreeMap::new();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use agent_core::checkin::Agent;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
-use agent_core::checkin::task::{Done, Task};
+use agent_core::checkin::task::{Task, TaskOutput};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
     Evidence, FieldPath, LeaseFailure, LogLine, StoreFailure, TaskFailure, Unopenable,
@@ -148,7 +148,7 @@ impl port::Host<Agent> for Host {
         &self,
         task: &Recorded<Task, Work>,
         _: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<Done, TaskFailure> {
+    ) -> Result<TaskOutput, TaskFailure> {
         let cost_ms = (SimSite::cost_ms(task) as f64 * self.0.tempo).round() as u64;
         let clock = self.0.clock;
         clock
@@ -157,7 +157,7 @@ impl port::Host<Agent> for Host {
         Ok(lock(&self.0.site).perform(task))
     }
 
-    async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<Done> {
+    async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {
         Evidence::NotStarted
     }
 

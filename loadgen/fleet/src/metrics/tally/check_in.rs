@@ -1,7 +1,7 @@
 //! Events of agents that check in with a Manager.
 
 use agent_core::checkin;
-use agent_core::checkin::note::Ending;
+use agent_core::checkin::log_event::RunOutcome;
 use protocol::checkin::EntityTag;
 use record::Micros;
 use record::series::Gauge;
@@ -21,8 +21,8 @@ impl Tally {
     }
 
     /// A run has ended: the Manager knows how the host is, or it does not.
-    pub(super) fn ran(&mut self, member: usize, ending: &Ending, at: Micros) {
-        if *ending != Ending::Finished {
+    pub(super) fn ran(&mut self, member: usize, ending: &RunOutcome, at: Micros) {
+        if *ending != RunOutcome::Finished {
             self.moved(member, Gauge::BackingOff, at);
             return;
         }
@@ -43,9 +43,14 @@ impl Tally {
         }
     }
 
-    pub(super) fn noted_on_host(&mut self, member: usize, note: &checkin::note::Note, at: Micros) {
+    pub(super) fn noted_on_host(
+        &mut self,
+        member: usize,
+        note: &checkin::log_event::LogEvent,
+        at: Micros,
+    ) {
         self.event(member, at, || note.to_string());
-        if let checkin::note::Note::Leaves(ending) = note {
+        if let checkin::log_event::LogEvent::Leaves(ending) = note {
             self.ran(member, ending, at);
         }
     }

@@ -1,6 +1,6 @@
 //! Cumulative metrics for Prometheus. Unlike the result's histograms, they include the warm-up.
 
-use agent_core::note::Note;
+use agent_core::log_event::LogEvent;
 use record::catalogue::Type;
 use record::exposition::Exposition;
 use record::fleet::Kind;
@@ -55,14 +55,16 @@ impl Tally {
         }
     }
 
-    pub(super) fn export_event(&mut self, event: &Note) {
+    pub(super) fn export_event(&mut self, event: &LogEvent) {
         let (Some(exported), Some(metric)) = (&mut self.exported, event.metric()) else {
             return;
         };
         let labels: &[&str] = match event {
-            Note::Document { result, .. } => &[result.as_str()],
-            Note::OperationEnded { kind, state, .. } => &[Kind::from(kind).label(), state.as_str()],
-            Note::StepEnded {
+            LogEvent::Document { result, .. } => &[result.as_str()],
+            LogEvent::OperationEnded { kind, state, .. } => {
+                &[Kind::from(kind).label(), state.as_str()]
+            }
+            LogEvent::StepEnded {
                 step, succeeded, ..
             } => &[
                 step.as_str(),

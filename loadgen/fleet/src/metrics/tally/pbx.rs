@@ -1,7 +1,7 @@
 //! Events of the pbx-agent engine.
 
+use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Wake, WakeReason};
-use agent_core::note::Note;
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::{Durable, IdleReason};
 use agent_core::time::{Monotonic, Now};
@@ -138,11 +138,11 @@ impl Tally {
         }
     }
 
-    pub(super) fn noted(&mut self, member: usize, note: &Note, at: Micros) {
+    pub(super) fn noted(&mut self, member: usize, note: &LogEvent, at: Micros) {
         self.event(member, at, || note.to_string());
         self.export_event(note);
         match note {
-            Note::UpdateBegun { wanted } => {
+            LogEvent::UpdateBegun { wanted } => {
                 self.fleet.update_attempts += 1;
                 self.fleet.updated.entry(wanted.to_string()).or_default();
                 self.fleet
@@ -151,7 +151,7 @@ impl Tally {
                     .or_default();
                 self.updates(member, true, at);
             }
-            Note::Updated { version } => {
+            LogEvent::Updated { version } => {
                 let before = self.standings[member].updated.replace(version.clone());
                 let left = before.and_then(|it| self.fleet.updated.get_mut(it.as_str()));
                 if let Some(agents) = left {
@@ -160,20 +160,20 @@ impl Tally {
                 *self.fleet.updated.entry(version.to_string()).or_default() += 1;
                 self.updates(member, false, at);
             }
-            Note::UpdateFailed { .. } => self.updates(member, false, at),
-            Note::Enrolled { .. } => {
+            LogEvent::UpdateFailed { .. } => self.updates(member, false, at),
+            LogEvent::Enrolled { .. } => {
                 let standing = &mut self.standings[member];
                 (standing.set_up, standing.waited_since) = (true, Some(at));
                 self.moved(member, Gauge::Healthy, at);
             }
-            Note::BootstrapUnopenable { field } => self.unopenable(member, &field.to_string()),
-            Note::Document {
+            LogEvent::BootstrapUnopenable { field } => self.unopenable(member, &field.to_string()),
+            LogEvent::Document {
                 result: DocumentResult::UnopenableSecret,
                 message: Some(message),
                 ..
             } => self.unopenable(member, message),
-            Note::RevocationLifted => self.moved(member, Gauge::Healthy, at),
-            Note::BackedOff {
+            LogEvent::RevocationLifted => self.moved(member, Gauge::Healthy, at),
+            LogEvent::BackedOff {
                 endpoint, status, ..
             } => {
                 self.moved(member, Gauge::BackingOff, at);
@@ -182,11 +182,11 @@ impl Tally {
                     self.set_enrolled(member, false);
                 }
             }
-            Note::PortalWait { .. } => self.moved(member, Gauge::ToldToWait, at),
-            Note::Revoked { .. } => self.idles(member, IdleWhy::Revoked, at),
-            Note::EnrollmentGivenUp { reason } => self.idles(member, why(reason), at),
-            Note::NoToken => self.idles(member, IdleWhy::NoToken, at),
-            Note::OperationAccepted { operation, kind } => {
+            LogEvent::PortalWait { .. } => self.moved(member, Gauge::ToldToWait, at),
+            LogEvent::Revoked { .. } => self.idles(member, IdleWhy::Revoked, at),
+            LogEvent::EnrollmentGivenUp { reason } => self.idles(member, why(reason), at),
+            LogEvent::NoToken => self.idles(member, IdleWhy::NoToken, at),
+            LogEvent::OperationAccepted { operation, kind } => {
                 let taken = TakenOperation {
                     kind: kind.clone(),
                     end: OperationEnd::Unfinished,
@@ -196,7 +196,7 @@ impl Tally {
                 self.operations.insert(operation.clone(), taken);
                 self.set_operating(member, true);
             }
-            Note::OperationEnded {
+            LogEvent::OperationEnded {
                 operation,
                 kind,
                 state,

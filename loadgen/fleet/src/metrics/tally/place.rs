@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use agent_core::checkin;
+use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::note::Note;
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
@@ -147,7 +147,7 @@ impl Watch<checkin::Agent> for Place {
                 self.tally()
                     .has_applied(self.member, durable.applied.as_ref());
             }
-            Action::Note(Note::CheckIn(note)) => {
+            Action::Note(LogEvent::CheckIn(note)) => {
                 let at = moment(now.monotonic);
                 self.tally().noted_on_host(self.member, note, at);
             }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use agent_core::limits::Limits;
+use agent_core::log_event::LogEvent;
 use agent_core::machine::Action;
-use agent_core::note::Note;
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::referee::Context;
 use protocol::endpoint::Endpoint;
@@ -79,14 +79,14 @@ fn who_falls_short_is_named() {
         tally.moved(agent, Gauge::Healthy, seconds(0));
         tally.document_set(agent, Generation(1), seconds(5));
         let wanted = version.clone();
-        tally.noted(agent, &Note::UpdateBegun { wanted }, seconds(6));
+        tally.noted(agent, &LogEvent::UpdateBegun { wanted }, seconds(6));
     }
     for second in [10, 40, 70, 100] {
         tally.standings[1].reporting = Generation(1);
         tally.synced(1, seconds(second));
     }
-    tally.noted(1, &Note::Updated { version }, seconds(20));
-    let accepted = Note::OperationAccepted {
+    tally.noted(1, &LogEvent::Updated { version }, seconds(20));
+    let accepted = LogEvent::OperationAccepted {
         operation: "op_1".parse().unwrap(),
         kind: OperationKind::SnapshotSave,
     };
@@ -127,7 +127,7 @@ fn a_program_that_ends_by_itself_has_not_crashed() {
 fn who_is_told_to_wait_owes_no_sync_until_it_goes_on() {
     let mut tally = tally(1);
     tally.intent.waits = true;
-    let enrolled = Note::Enrolled {
+    let enrolled = LogEvent::Enrolled {
         agent: "agt_1".parse().unwrap(),
     };
     tally.noted(0, &enrolled, seconds(0));
@@ -212,7 +212,7 @@ fn who_never_synced_is_without_since_it_began() {
     for agent in 0..3 {
         tally.moved(agent, Gauge::Enrolling, seconds(10));
     }
-    let enrolled = Note::Enrolled {
+    let enrolled = LogEvent::Enrolled {
         agent: "agt_1".parse().unwrap(),
     };
     for agent in 0..2 {
@@ -235,7 +235,7 @@ fn who_cannot_use_what_it_was_given_is_not_enrolled() {
     let mut tally = tally(1);
     tally.moved(0, Gauge::Enrolling, seconds(1));
     tally.identified(0, &"agt_1".parse().unwrap(), seconds(2));
-    let backed_off = Note::BackedOff {
+    let backed_off = LogEvent::BackedOff {
         endpoint: Endpoint::Enroll,
         status: Some(200),
         why: "a secret in the response cannot be decrypted".into(),
@@ -253,7 +253,7 @@ fn a_program_that_makes_room_for_its_successor_is_updating_and_no_crash() {
     let mut tally = tally(1);
     tally.moved(0, Gauge::Healthy, seconds(1));
     let wanted = "1.5.0".parse().unwrap();
-    tally.noted(0, &Note::UpdateBegun { wanted }, seconds(2));
+    tally.noted(0, &LogEvent::UpdateBegun { wanted }, seconds(2));
     tally.standings[0].exits = true;
     tally.moved(0, Gauge::Down, seconds(3));
     assert_eq!(
@@ -352,7 +352,7 @@ fn rate_limiting_that_no_fault_injected_adds_to_the_deficit() {
     let mut tally = tally(1);
     tally.noted(
         0,
-        &Note::Enrolled {
+        &LogEvent::Enrolled {
             agent: "agt_1".parse().unwrap(),
         },
         seconds(0),

@@ -1,9 +1,9 @@
-//! The table of answers (ANS-1 to ANS-11), seen from the sync.
+//! The handling of each kind of response (ANS-1 to ANS-11), tested through the sync.
 
 use std::sync::Arc;
 
+use agent_core::log_event::LogEvent;
 use agent_core::machine::{Unreachable, WakeReason};
-use agent_core::note::Note;
 use agent_core::pbx::durable::IdleReason;
 use protocol::endpoint::Endpoint;
 use protocol::pbx::call::{ErrorResponse, Reply, ResponseBody, RetryAfter};
@@ -13,61 +13,61 @@ use protocol::problem::ProblemCode;
 use protocol::sign::SigningKey;
 use protocol::time::Timestamp;
 
-use crate::operate::save;
+use crate::operations::save;
 use crate::world::{
-    START_MS, World, broken, document, enroll_answer, enrolled, key_pairs, keys, manifest, offer,
-    page, refusal, refusal_with, signed_by,
+    START_MS, World, broken_reply, document, enroll_response, enrolled, error_response,
+    error_with_status, key_pairs, keys, manifest, offer, proxy_page, signed_by,
 };
 
-type Answer = Result<Reply, Unreachable>;
+type CallResult = Result<Reply, Unreachable>;
 
-fn refused(refusal: ErrorResponse) -> Answer {
-    Ok(Reply::Refused(refusal))
+fn rejected(error: ErrorResponse) -> CallResult {
+    Ok(Reply::Refused(error))
 }
 
-fn unreachable() -> Answer {
+fn unreachable() -> CallResult {
     Err(Unreachable {
         why: "no route to host".into(),
     })
 }
 
-fn told_to_wait(status: u16, retry_after: RetryAfter) -> Answer {
-    refused(ErrorResponse {
+fn with_retry_after(status: u16, retry_after: RetryAfter) -> CallResult {
+    rejected(ErrorResponse {
         retry_after,
-        ..refusal_with(status, None)
+        ..error_with_status(status, None)
     })
 }
 
-/// What an agent does after an answer to a sync.
+/// The agent's expected reaction to a sync response.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Then {
-    /// The same report, byte for byte, after a wait in these bounds.
-    Same(u64, u64),
-    /// A new report, after a wait in these bounds.
-    Anew(u64, u64),
-    /// Nothing any more.
+enum Reaction {
+    /// It resends the identical report after a delay in this range of milliseconds.
+    Resend(u64, u64),
+    /// It sends a new report after a delay in this range of milliseconds.
+    NewReport(u64, u64),
+    /// It sends nothing more.
     Idle,
 }
 
-fn check(case: &str, answer: Answer, then: Then, why: Option<WakeReason>) {
+fn check(case: &str, response: CallResult, reaction: Reaction, wake_reason: Option<WakeReason>) {
     for seed in 1..=20 {
         let mut world = World::with(enrolled(), seed);
         let first = world.sync();
         let before = world.now.monotonic;
-        world.reply(answer.clone());
-        if then == Then::Idle {
+        world.reply(response.clone());
+        if reaction == Reaction::Idle {
             assert!(world.is_silent_for_a_day(), "{case}");
             assert!(world.agent.is_idle(), "{case}");
             continue;
         }
-        assert_eq!(world.wake().map(|wake| wake.why), why, "{case}");
+        assert_eq!(world.wake().map(|wake| wake.why), wake_reason, "{case}");
         let second = world.call();
         let waited = u64::try_from(second.at.monotonic.since(before).as_millis()).unwrap();
         assert_eq!(second.endpoint(), Endpoint::Sync, "{case}");
-        let (same, low, high) = match then {
-            Then::Same(low, high) => (true, low, high),
-            Then::Anew(low, high) => (false, low, high),
-            Then::Idle => unreachable!("handled above"),
+        let (same, low, high) = match reaction {
+            Reaction::Resend(low, high) => (true, low, high),
+            Reaction::NewReport(low, high) => (false, low, high),
+            Reaction::Idle => unreachable!("handled above"),
         };
         assert!(
             (low..=high).contains(&waited),
@@ -81,7 +81,7 @@ fn check(case: &str, answer: Answer, then: Then, why: Option<WakeReason>) {
 const BACKOFF: Option<WakeReason> = Some(WakeReason::Backoff { failures: 1 });
 const SIGN_AGAIN: Option<WakeReason> = Some(WakeReason::SignAgain);
 
-fn word(seconds: u64) -> Option<WakeReason> {
+fn retry_after_wake(seconds: u64) -> Option<WakeReason> {
     Some(WakeReason::PortalsWord { seconds })
 }
 
@@ -89,83 +89,93 @@ fn portal_time_in(seconds: i64) -> ErrorResponse {
     let portal_time = Some(Timestamp::from_unix_ms(START_MS + seconds * 1_000));
     ErrorResponse {
         portal_time,
-        ..refusal(ProblemCode::ClockSkew)
+        ..error_response(ProblemCode::ClockSkew)
     }
 }
 
-// rules ANS-1 to ANS-9: one row an answer.
+// rules ANS-1 to ANS-9: one row for each kind of response.
 #[test]
-fn ans_every_row_of_the_table() {
+fn ans_handles_every_kind_of_response() {
     use ProblemCode as Code;
-    let code = |code| refused(refusal(code));
-    let status = |status| refused(refusal_with(status, None));
+    let code = |code| rejected(error_response(code));
+    let status = |status| rejected(error_with_status(status, None));
     let empty = |status| {
-        refused(ErrorResponse {
+        rejected(ErrorResponse {
             is_empty: true,
             is_json: false,
-            ..refusal_with(status, None)
+            ..error_with_status(status, None)
         })
     };
-    let backs_off = Then::Anew(5_000, 10_000);
+    let backs_off = Reaction::NewReport(5_000, 10_000);
     let date = Some(Timestamp::from_unix_ms(START_MS + 3_600_000));
     let dated = |has_age| {
-        refused(ErrorResponse {
+        rejected(ErrorResponse {
             date,
             has_age,
-            ..refusal(Code::ClockSkew)
+            ..error_response(Code::ClockSkew)
         })
     };
-    let done = Reply::Done(ResponseBody::Sync(Arc::new(SyncResponse {
+    let success = Reply::Done(ResponseBody::Sync(Arc::new(SyncResponse {
         portal_time: Timestamp::from_unix_ms(START_MS),
         desired: None,
         operation: None,
     })));
-    let rows: Vec<(&str, Answer, Then, Option<WakeReason>)> = vec![
+    let rows: Vec<(&str, CallResult, Reaction, Option<WakeReason>)> = vec![
         (
             "ans_1: 200",
-            Ok(done),
-            Then::Anew(25_000, 35_000),
+            Ok(success),
+            Reaction::NewReport(25_000, 35_000),
             Some(WakeReason::SyncDue),
         ),
         (
             "ans_2: 400",
             code(Code::InvalidRequest),
-            Then::Same(5_000, 10_000),
+            Reaction::Resend(5_000, 10_000),
             BACKOFF,
         ),
         (
             "ans_2: 400 of a proxy",
-            refused(page(400)),
-            Then::Same(5_000, 10_000),
+            rejected(proxy_page(400)),
+            Reaction::Resend(5_000, 10_000),
             BACKOFF,
         ),
         (
             "ans_3: 400 replayed",
             code(Code::Replayed),
-            Then::Same(1_000, 1_000),
+            Reaction::Resend(1_000, 1_000),
             SIGN_AGAIN,
         ),
-        ("ans_4: 401 revoked", code(Code::Revoked), Then::Idle, None),
+        (
+            "ans_4: 401 revoked",
+            code(Code::Revoked),
+            Reaction::Idle,
+            None,
+        ),
         (
             "ans_4: 401 unknown agent",
             code(Code::UnknownAgent),
-            Then::Idle,
+            Reaction::Idle,
             None,
         ),
         (
             "ans_4: 401 bad signature",
             code(Code::BadSignature),
-            Then::Idle,
+            Reaction::Idle,
             None,
         ),
         (
             "ans_4: 401 with another known code",
-            refused(refusal_with(401, Some(Code::Internal))),
-            Then::Idle,
+            rejected(error_with_status(401, Some(Code::Internal))),
+            Reaction::Idle,
             None,
         ),
-        ("ans_4: 401 empty", empty(401), Then::Idle, None),
-        ("ans_4: 401 page", refused(page(401)), backs_off, BACKOFF),
+        ("ans_4: 401 empty", empty(401), Reaction::Idle, None),
+        (
+            "ans_4: 401 page",
+            rejected(proxy_page(401)),
+            backs_off,
+            BACKOFF,
+        ),
         (
             "ans_4: 401 json without a known code",
             status(401),
@@ -174,14 +184,14 @@ fn ans_every_row_of_the_table() {
         ),
         (
             "ans_5: 409 clock skew",
-            refused(portal_time_in(3_600)),
-            Then::Anew(1_000, 1_000),
+            rejected(portal_time_in(3_600)),
+            Reaction::NewReport(1_000, 1_000),
             SIGN_AGAIN,
         ),
         (
             "ans_5: 409 with a date",
             dated(false),
-            Then::Anew(1_000, 1_000),
+            Reaction::NewReport(1_000, 1_000),
             SIGN_AGAIN,
         ),
         (
@@ -199,46 +209,51 @@ fn ans_every_row_of_the_table() {
         ("ans_6: 426", code(Code::ProtocolTooOld), backs_off, BACKOFF),
         (
             "ans_7: 429",
-            told_to_wait(429, RetryAfter::Seconds(60)),
-            Then::Anew(60_000, 75_000),
-            word(60),
+            with_retry_after(429, RetryAfter::Seconds(60)),
+            Reaction::NewReport(60_000, 75_000),
+            retry_after_wake(60),
         ),
         (
-            "ans_7: 429, nothing",
-            told_to_wait(429, RetryAfter::Seconds(0)),
-            Then::Anew(1_000, 16_000),
-            word(1),
+            "ans_7: 429, zero Retry-After",
+            with_retry_after(429, RetryAfter::Seconds(0)),
+            Reaction::NewReport(1_000, 16_000),
+            retry_after_wake(1),
         ),
-        ("ans_7: 429 without a word", status(429), backs_off, BACKOFF),
+        (
+            "ans_7: 429 without Retry-After",
+            status(429),
+            backs_off,
+            BACKOFF,
+        ),
         (
             "ans_7: 429, unreadable",
-            told_to_wait(429, RetryAfter::Unreadable("1.5".into())),
+            with_retry_after(429, RetryAfter::Unreadable("1.5".into())),
             backs_off,
             BACKOFF,
         ),
         (
-            "ans_7: 503, longer word",
-            told_to_wait(503, RetryAfter::Seconds(60)),
-            Then::Anew(60_000, 75_000),
-            word(60),
+            "ans_7: 503, Retry-After above the backoff",
+            with_retry_after(503, RetryAfter::Seconds(60)),
+            Reaction::NewReport(60_000, 75_000),
+            retry_after_wake(60),
         ),
         (
-            "ans_7: 503, shorter word",
-            told_to_wait(503, RetryAfter::Seconds(1)),
+            "ans_7: 503, Retry-After below the backoff",
+            with_retry_after(503, RetryAfter::Seconds(1)),
             backs_off,
             BACKOFF,
         ),
         (
-            "ans_7: 500 has no word",
-            told_to_wait(500, RetryAfter::Seconds(60)),
+            "ans_7: 500 ignores Retry-After",
+            with_retry_after(500, RetryAfter::Seconds(60)),
             backs_off,
             BACKOFF,
         ),
         ("ans_8: 503", code(Code::Internal), backs_off, BACKOFF),
         ("ans_8: 500", status(500), backs_off, BACKOFF),
-        ("ans_8: 599", refused(page(599)), backs_off, BACKOFF),
+        ("ans_8: 599", rejected(proxy_page(599)), backs_off, BACKOFF),
         ("ans_8: no network", unreachable(), backs_off, BACKOFF),
-        ("ans_9: 302", refused(page(302)), backs_off, BACKOFF),
+        ("ans_9: 302", rejected(proxy_page(302)), backs_off, BACKOFF),
         ("ans_9: 204", empty(204), backs_off, BACKOFF),
         ("ans_9: 404", code(Code::NotFound), backs_off, BACKOFF),
         (
@@ -249,32 +264,34 @@ fn ans_every_row_of_the_table() {
         ),
         ("ans_9: 413", code(Code::BodyTooLarge), backs_off, BACKOFF),
         (
-            "ans_9: a 200 that is none",
-            Ok(broken()),
+            "ans_9: a 200 with an invalid body",
+            Ok(broken_reply()),
             backs_off,
             BACKOFF,
         ),
         (
             "ans_9: a 200 of another endpoint",
-            Ok(Reply::Done(ResponseBody::Enroll(Arc::new(enroll_answer())))),
+            Ok(Reply::Done(ResponseBody::Enroll(Arc::new(
+                enroll_response(),
+            )))),
             backs_off,
             BACKOFF,
         ),
     ];
-    for (case, answer, then, why) in rows {
-        check(case, answer, then, why);
+    for (case, response, reaction, wake_reason) in rows {
+        check(case, response, reaction, wake_reason);
     }
 }
 
-// rule ANS-1: what a 200 holds is applied, the document and the operation alike, and each once.
+// rule ANS-1: the document and the operation in a 200 response are each applied once.
 #[test]
-fn ans_1_what_a_200_holds_is_applied() {
+fn ans_1_applies_content_of_200_response() {
     let mut world = World::enrolled();
     let save = Params::SnapshotSave(SnapshotSaveParams {
         name: "nightly".parse().unwrap(),
     });
     world.sync();
-    world.answer_sync(Some(&document(1)), Some(offer("op_1", &save)));
+    world.respond_to_sync(Some(&document(1)), Some(offer("op_1", &save)));
     let after = world.sync();
     assert_eq!(after.report().document.applied_generation.0, 1);
     let mut tasks = world.tasks();
@@ -291,14 +308,14 @@ fn ans_1_what_a_200_holds_is_applied() {
     );
 }
 
-// rule ANS-2: three times, then another request that says so.
+// rule ANS-2: after three attempts, the agent sends a different request that reports the error.
 #[test]
-fn ans_2_the_same_request_goes_out_three_times_at_most() {
+fn ans_2_sends_same_request_at_most_three_times() {
     let mut world = World::enrolled();
     let first = world.sync();
     for _ in 0..3 {
         assert_eq!(world.sync().body(), first.body());
-        world.refuse(ProblemCode::InvalidRequest);
+        world.reject(ProblemCode::InvalidRequest);
     }
     let other = world.sync();
     assert_ne!(other.body(), first.body());
@@ -310,36 +327,37 @@ fn ans_2_the_same_request_goes_out_three_times_at_most() {
 
     for _ in 0..3 {
         world.sync();
-        world.refuse(ProblemCode::InvalidRequest);
+        world.reject(ProblemCode::InvalidRequest);
     }
     assert_eq!(world.sync().report().last_error.as_ref().unwrap().count, 6);
-    world.answer_well();
+    world.respond_ok();
     assert_eq!(world.sync().report().last_error, None);
 }
 
-// rule ANS-2: a backoff lies between the tries, and grows with them.
+// rule ANS-2: the backoff between attempts grows with each one.
 #[test]
-fn ans_2_tries_back_off() {
+fn ans_2_retries_back_off() {
     let mut world = World::enrolled();
     for failures in 1..=5 {
         world.sync();
-        world.refuse(ProblemCode::InvalidRequest);
+        world.reject(ProblemCode::InvalidRequest);
         assert_eq!(world.wake().unwrap().why, WakeReason::Backoff { failures });
     }
 }
 
-// rules ANS-2, ANS-3: once, with the next second; it is one of the three.
+// rules ANS-2, ANS-3: the request is signed again once, with the next second. That counts as one of
+// the three attempts.
 #[test]
-fn ans_3_a_replayed_request_is_signed_once_more() {
+fn ans_3_replayed_request_is_signed_again_once() {
     let mut world = World::enrolled();
     let first = world.sync();
-    world.refuse(ProblemCode::Replayed);
+    world.reject(ProblemCode::Replayed);
     assert_eq!(world.wake().unwrap().why, WakeReason::SignAgain);
 
     let second = world.sync();
     assert_eq!(second.body(), first.body());
     assert!(second.stamp() > first.stamp());
-    world.refuse(ProblemCode::Replayed);
+    world.reject(ProblemCode::Replayed);
     assert_eq!(
         world.wake().unwrap().why,
         WakeReason::Backoff { failures: 1 }
@@ -347,13 +365,13 @@ fn ans_3_a_replayed_request_is_signed_once_more() {
 
     let third = world.sync();
     assert_eq!(third.body(), first.body());
-    world.refuse(ProblemCode::Replayed);
+    world.reject(ProblemCode::Replayed);
     assert_ne!(world.sync().body(), first.body());
 }
 
-// rules ANS-2, ANS-3: the third refusal is the last, also when it says replayed for the first time.
+// rules ANS-2, ANS-3: the third rejection is final, even if it is the first `replayed`.
 #[test]
-fn ans_3_a_third_refusal_is_not_signed_once_more() {
+fn ans_3_third_rejection_is_not_signed_again() {
     let mut world = World::enrolled();
     let first = world.sync();
     for code in [
@@ -362,28 +380,29 @@ fn ans_3_a_third_refusal_is_not_signed_once_more() {
         ProblemCode::Replayed,
     ] {
         assert_eq!(world.sync().body(), first.body());
-        world.refuse(code);
+        world.reject(code);
     }
     assert_ne!(world.sync().body(), first.body());
 }
 
-// rule ANS-3: the next second, even if the node's clock is set back meanwhile.
+// rule ANS-3: the next second is used even if the node's clock was set back in the meantime.
 #[test]
-fn ans_3_the_next_second_is_later_whatever_the_clock_says() {
+fn ans_3_timestamp_advances_when_clock_goes_back() {
     let mut world = World::enrolled();
     let first = world.sync();
-    world.refuse(ProblemCode::Replayed);
-    world.set_clock(-20_000);
+    world.reject(ProblemCode::Replayed);
+    world.shift_wall_clock(-20_000);
     let second = world.sync();
     assert_eq!(second.stamp(), first.stamp() + 1);
 }
 
-// rules ANS-4, FAIL-6: recorded, keys kept, and asked once again at each start.
+// rules ANS-4, FAIL-6: the revocation is stored, the keys are retained, and the agent retries once
+// at each start.
 #[test]
-fn ans_4_a_revoked_agent_asks_once_at_each_start() {
+fn ans_4_revoked_agent_retries_once_per_start() {
     let mut world = World::enrolled();
     world.sync();
-    world.refuse(ProblemCode::Revoked);
+    world.reject(ProblemCode::Revoked);
     assert!(world.is_silent_for_a_day());
     assert_eq!(
         world.disk.idle,
@@ -393,59 +412,63 @@ fn ans_4_a_revoked_agent_asks_once_at_each_start() {
     );
     assert_eq!(world.disk.identity, enrolled().identity);
 
-    let answers = [
-        refused(refusal(ProblemCode::Revoked)),
-        refused(refusal(ProblemCode::Internal)),
-        refused(page(401)),
+    let responses = [
+        rejected(error_response(ProblemCode::Revoked)),
+        rejected(error_response(ProblemCode::Internal)),
+        rejected(proxy_page(401)),
         unreachable(),
-        Ok(broken()),
+        Ok(broken_reply()),
     ];
-    for answer in answers {
+    for response in responses {
         world.crash();
         assert_eq!(world.call().endpoint(), Endpoint::Sync);
-        world.reply(answer.clone());
-        assert!(world.is_silent_for_a_day(), "after {answer:?}");
-        assert!(world.disk.idle.is_some(), "after {answer:?}");
+        world.reply(response.clone());
+        assert!(world.is_silent_for_a_day(), "after {response:?}");
+        assert!(world.disk.idle.is_some(), "after {response:?}");
     }
 
     world.crash();
     world.call();
-    world.answer_well();
-    assert!(world.notes.contains(&Note::RevocationLifted));
+    world.respond_ok();
+    assert!(world.log_events.contains(&LogEvent::RevocationLifted));
     assert_eq!(world.sync().endpoint(), Endpoint::Sync);
     assert_eq!(world.disk.idle, None);
 }
 
-// rules ANS-4, SIGN-6: what the portal looks at only after the revocation lifts it, and is answered as always.
+// rules ANS-4, SIGN-6: an error that the portal only returns after its revocation check lifts the
+// revocation, and is handled normally.
 #[test]
-fn ans_4_a_refusal_that_no_revoked_agent_gets_lifts_the_revocation() {
-    for answer in [
+fn ans_4_error_from_later_check_lifts_revocation() {
+    for response in [
         portal_time_in(3_600),
-        refusal(ProblemCode::Replayed),
-        refusal(ProblemCode::TooManyRequests),
-        refusal(ProblemCode::InvalidRequest),
-        refusal(ProblemCode::ProtocolTooOld),
+        error_response(ProblemCode::Replayed),
+        error_response(ProblemCode::TooManyRequests),
+        error_response(ProblemCode::InvalidRequest),
+        error_response(ProblemCode::ProtocolTooOld),
     ] {
         let mut world = World::enrolled();
         world.sync();
-        world.refuse(ProblemCode::Revoked);
+        world.reject(ProblemCode::Revoked);
         world.crash();
         world.call();
-        world.reply(refused(answer.clone()));
-        assert!(world.notes.contains(&Note::RevocationLifted), "{answer:?}");
-        assert_eq!(world.sync().endpoint(), Endpoint::Sync, "{answer:?}");
-        assert_eq!(world.disk.idle, None, "{answer:?}");
+        world.reply(rejected(response.clone()));
+        assert!(
+            world.log_events.contains(&LogEvent::RevocationLifted),
+            "{response:?}"
+        );
+        assert_eq!(world.sync().endpoint(), Endpoint::Sync, "{response:?}");
+        assert_eq!(world.disk.idle, None, "{response:?}");
     }
 }
 
-// rules ANS-4, FAIL-6: nothing is done to the node any more, either.
+// rules ANS-4, FAIL-6: a revoked agent also stops changing the node.
 #[test]
-fn fail_6_a_revoked_agent_leaves_the_node_alone() {
+fn fail_6_revoked_agent_does_not_change_node() {
     let mut world = World::enrolled();
-    world.take(&document(1));
+    world.apply_document(&document(1));
     world.tasks();
     world.sync();
-    world.refuse(ProblemCode::Revoked);
+    world.reject(ProblemCode::Revoked);
     assert!(world.is_silent_for_a_day());
     assert_eq!(
         world.tasks(),
@@ -455,9 +478,13 @@ fn fail_6_a_revoked_agent_leaves_the_node_alone() {
 
     world.crash();
     world.call();
-    world.refuse(ProblemCode::Revoked);
+    world.reject(ProblemCode::Revoked);
     assert!(world.is_silent_for_a_day());
-    assert_eq!(world.tasks(), [""; 0], "nor after a start that asked");
+    assert_eq!(
+        world.tasks(),
+        [""; 0],
+        "also not after a restart and its retry"
+    );
 }
 
 fn with_two_keys() -> World {
@@ -466,22 +493,22 @@ fn with_two_keys() -> World {
     World::with(durable, 1)
 }
 
-// rule ANS-4: only a 401 to both keys is a revocation.
+// rule ANS-4: only a 401 for both keys counts as a revocation.
 #[test]
-fn ans_4_with_two_keys_on_disk_the_other_one_is_tried_first() {
+fn ans_4_tries_other_key_before_treating_401_as_revocation() {
     let mut world = with_two_keys();
     assert_eq!(world.sync().key(), keys(1));
-    world.refuse(ProblemCode::BadSignature);
+    world.reject(ProblemCode::BadSignature);
     assert_eq!(world.wake().unwrap().why, WakeReason::SignAgain);
     assert_eq!(world.sync().key(), keys(2));
-    world.refuse(ProblemCode::BadSignature);
+    world.reject(ProblemCode::BadSignature);
     assert!(world.is_silent_for_a_day());
 
     let mut world = with_two_keys();
     world.sync();
-    world.refuse(ProblemCode::BadSignature);
+    world.reject(ProblemCode::BadSignature);
     world.sync();
-    world.answer_well();
+    world.respond_ok();
     assert_eq!(world.sync().key(), keys(2));
     let identity = world.disk.identity.clone().unwrap();
     assert_eq!(
@@ -490,74 +517,81 @@ fn ans_4_with_two_keys_on_disk_the_other_one_is_tried_first() {
     );
 }
 
-// rule ANS-4: a failure in between is no answer to the question whether the other key counts.
+// rule ANS-4: an unrelated failure does not show whether the other key is valid.
 #[test]
-fn ans_4_the_other_key_stays_on_trial_through_an_outage() {
+fn ans_4_keeps_trying_other_key_during_outage() {
     let mut world = with_two_keys();
     world.sync();
-    world.refuse(ProblemCode::BadSignature);
+    world.reject(ProblemCode::BadSignature);
     assert_eq!(world.sync().key(), keys(2));
     world.unreachable();
     assert_eq!(world.sync().key(), keys(2));
 }
 
-// rule ANS-5: corrected from the raw clock, never summed up; at most two in a row.
+// rule ANS-5: the offset is computed from the raw clock and never accumulates. At most two
+// consecutive corrections retry immediately.
 #[test]
-fn ans_5_the_offset_is_the_portals_time_minus_the_raw_clock() {
+fn ans_5_offset_is_portal_time_minus_raw_clock() {
     let mut world = World::enrolled();
-    world.set_clock(-1_795_996_800_000); // the node thinks that it is 1970
-    let wrong = world.sync();
-    assert!(wrong.stamp() < 100_000);
-    let refuse = |world: &mut World, seconds: i64| {
+    world.shift_wall_clock(-1_795_996_800_000); // The node's clock now reads 1970.
+    let skewed = world.sync();
+    assert!(skewed.stamp() < 100_000);
+    let reject_with_skew = |world: &mut World, seconds: i64| {
         let elapsed_ms = i64::try_from(world.now.monotonic.as_ms()).unwrap() - 1_000;
         let portal_time = Some(Timestamp::from_unix_ms(
             START_MS + elapsed_ms + seconds * 1_000,
         ));
-        world.reply(refused(ErrorResponse {
+        world.reply(rejected(ErrorResponse {
             portal_time,
-            ..refusal(ProblemCode::ClockSkew)
+            ..error_response(ProblemCode::ClockSkew)
         }));
     };
-    refuse(&mut world, 0);
-    let right = world.sync();
-    let due = u64::try_from(START_MS / 1_000).unwrap() + right.at.monotonic.as_ms() / 1_000 - 1;
-    assert!(right.stamp().abs_diff(due) <= 1, "{} {due}", right.stamp());
-    assert_eq!(right.report().clock_offset_ms, START_MS);
-    world.answer_well();
+    reject_with_skew(&mut world, 0);
+    let corrected = world.sync();
+    let expected =
+        u64::try_from(START_MS / 1_000).unwrap() + corrected.at.monotonic.as_ms() / 1_000 - 1;
+    assert!(
+        corrected.stamp().abs_diff(expected) <= 1,
+        "{} {expected}",
+        corrected.stamp()
+    );
+    assert_eq!(corrected.report().clock_offset_ms, START_MS);
+    world.respond_ok();
 
-    // NTP sets the node's clock: the next refusal heals the offset.
+    // NTP sets the node's clock, and the next rejection corrects the offset.
     world.sync();
-    world.set_clock(1_795_996_800_000);
-    world.answer_well();
+    world.shift_wall_clock(1_795_996_800_000);
+    world.respond_ok();
     world.sync();
-    refuse(&mut world, 0);
+    reject_with_skew(&mut world, 0);
     assert_eq!(world.agent.clock_offset_ms(), 0);
 
-    // The first two in a row are tried at once, the third waits; and still it learns.
+    // The first two consecutive corrections retry immediately. The third backs off, but still
+    // updates the offset.
     assert_eq!(world.wake().unwrap().why, WakeReason::SignAgain);
     world.sync();
-    refuse(&mut world, 500);
+    reject_with_skew(&mut world, 500);
     assert_eq!(world.wake().unwrap().why, WakeReason::SignAgain);
     world.sync();
-    refuse(&mut world, 900);
+    reject_with_skew(&mut world, 900);
     assert_eq!(
         world.wake().unwrap().why,
         WakeReason::Backoff { failures: 1 }
     );
     assert_eq!(world.agent.clock_offset_ms(), 900_000);
     world.sync();
-    world.answer_well();
+    world.respond_ok();
     world.sync();
-    refuse(&mut world, 0);
+    reject_with_skew(&mut world, 0);
     assert_eq!(world.wake().unwrap().why, WakeReason::SignAgain);
 }
 
-// rule ANS-5: after a correction a request goes out again under a second that it has not had yet, unless it was signed so
-// far ahead that the portal takes nothing later.
+// rule ANS-5: after a correction, a request is resent with a timestamp that it has not used yet,
+// unless it was signed so far ahead that the portal would accept no later one.
 #[test]
-fn ans_5_a_correction_signs_no_second_twice() {
-    // By how much the node's clock is ahead, how much of that the portal takes back, and how many seconds later than before
-    // the same events are signed, a second after they were.
+fn ans_5_correction_never_reuses_timestamp() {
+    // Columns: how far the node's clock is ahead, how far the portal corrects it back, and the
+    // expected change in the timestamp when the same events are resent a second later.
     let rows = [
         (0, 187, 1),
         (0, 1_000, 1),
@@ -567,34 +601,36 @@ fn ans_5_a_correction_signs_no_second_twice() {
     ];
     for (ahead_ms, back_ms, later_seconds) in rows {
         let mut world = World::enrolled();
-        world.set_clock(ahead_ms);
+        world.shift_wall_clock(ahead_ms);
         world.offer(&save("op_1"));
         let first = world.call_of(Endpoint::Events);
         let portal_time = Timestamp::from_unix_ms(world.now.wall.unix_ms() - back_ms);
-        world.reply(refused(ErrorResponse {
+        world.reply(rejected(ErrorResponse {
             portal_time: Some(portal_time),
-            ..refusal(ProblemCode::ClockSkew)
+            ..error_response(ProblemCode::ClockSkew)
         }));
         let second = world.call_of(Endpoint::Events);
         assert_eq!(second.body(), first.body());
         let later = second.stamp().cast_signed() - first.stamp().cast_signed();
-        assert_eq!(later, later_seconds, "put back by {back_ms} ms");
+        assert_eq!(later, later_seconds, "corrected by {back_ms} ms");
     }
 }
 
-// rule ANS-5: nor after a word that led the clock far away and another one that leads it back.
+// rule ANS-5: this also applies when one correction moves the clock far away and another moves it
+// back.
 #[test]
-fn ans_5_a_clock_that_was_led_away_comes_back_to_another_second() {
+fn ans_5_timestamp_is_not_reused_after_opposite_corrections() {
     let mut world = World::enrolled();
     world.offer(&save("op_1"));
     let first = world.call_of(Endpoint::Events);
-    // A request goes out again a second after such a word: by the last one in the second of the first time.
+    // A request is resent one second after a correction, so the last correction would land on the
+    // original timestamp.
     let second = first.stamp().cast_signed();
     for portal_time in [second + 10 * 365 * 86_400, second - 1] {
         let portal_time = Timestamp::from_unix_ms(portal_time * 1_000);
-        world.reply(refused(ErrorResponse {
+        world.reply(rejected(ErrorResponse {
             portal_time: Some(portal_time),
-            ..refusal(ProblemCode::ClockSkew)
+            ..error_response(ProblemCode::ClockSkew)
         }));
         let next = world.call_of(Endpoint::Events);
         assert_eq!(next.body(), first.body());
@@ -602,68 +638,71 @@ fn ans_5_a_clock_that_was_led_away_comes_back_to_another_second() {
     }
 }
 
-// rule KEY-2: ten digits, whatever the node's clock says and however often the request goes out.
+// rule KEY-2: a timestamp has at most ten digits, regardless of the node's clock and the number of
+// retries.
 #[test]
-fn key_2_a_timestamp_never_has_eleven_digits() {
+fn key_2_timestamp_never_has_eleven_digits() {
     let mut world = World::enrolled();
-    world.set_clock(9_999_999_999_000 - START_MS);
+    world.shift_wall_clock(9_999_999_999_000 - START_MS);
     for _ in 0..3 {
-        let sent = world.sync();
-        assert!(sent.stamp() <= 9_999_999_999, "{}", sent.stamp());
-        world.refuse(ProblemCode::InvalidRequest);
+        let request = world.sync();
+        assert!(request.stamp() <= 9_999_999_999, "{}", request.stamp());
+        world.reject(ProblemCode::InvalidRequest);
     }
 }
 
-// rule ANS-5: portal_time counts before a date.
+// rule ANS-5: `portal_time` takes precedence over the `Date` header.
 #[test]
-fn ans_5_portal_time_counts_before_a_date() {
+fn ans_5_portal_time_overrides_date_header() {
     let mut world = World::enrolled();
     world.sync();
     let raw_ms = world.now.wall.unix_ms();
-    world.reply(refused(ErrorResponse {
+    world.reply(rejected(ErrorResponse {
         portal_time: Some(Timestamp::from_unix_ms(raw_ms + 70_000)),
         date: Some(Timestamp::from_unix_ms(raw_ms + 999_000)),
-        ..refusal(ProblemCode::ClockSkew)
+        ..error_response(ProblemCode::ClockSkew)
     }));
     assert_eq!(world.agent.clock_offset_ms(), 70_000);
 }
 
-// rule ANS-6: reported, with the release that the portal names; what follows is the update lane's.
+// rule ANS-6: the error is logged with the release that the portal names. The `update` tests cover
+// the rest.
 #[test]
-fn ans_6_a_protocol_that_is_too_old_is_reported() {
+fn ans_6_reports_outdated_protocol() {
     let mut world = World::enrolled();
     world.sync();
     let release = Some("2026.12.1".parse().unwrap());
-    world.reply(refused(ErrorResponse {
+    world.reply(rejected(ErrorResponse {
         release: release.clone(),
-        ..refusal(ProblemCode::ProtocolTooOld)
+        ..error_response(ProblemCode::ProtocolTooOld)
     }));
     world.settle();
-    assert!(world.notes.contains(&Note::ProtocolTooOld {
+    assert!(world.log_events.contains(&LogEvent::ProtocolTooOld {
         endpoint: Endpoint::Sync,
         release
     }));
 }
 
-fn waited_for(seed: u64, refusal: ErrorResponse) -> (u64, World) {
+fn delay_after(seed: u64, error: ErrorResponse) -> (u64, World) {
     let mut world = World::with(enrolled(), seed);
     world.sync();
-    world.reply(refused(refusal));
+    world.reply(rejected(error));
     let before = world.now.monotonic;
     let waited = world.sync().at.monotonic.since(before).as_millis();
     (u64::try_from(waited).unwrap(), world)
 }
 
-// rule ANS-7: never below the portal's word, a day at most, the raw value in a note, and spread.
+// rule ANS-7: the delay is at least `Retry-After`, is capped at a day and has jitter. The raw value
+// is logged.
 #[test]
-fn ans_7_the_portals_word_is_kept_up_to_a_day_and_spread() {
+fn ans_7_honours_retry_after_with_cap_and_jitter() {
     let mut waits = Vec::new();
     for seed in 1..=50 {
-        let said = ErrorResponse {
+        let throttled = ErrorResponse {
             retry_after: RetryAfter::Seconds(40),
-            ..refusal(ProblemCode::TooManyRequests)
+            ..error_response(ProblemCode::TooManyRequests)
         };
-        let (waited, _) = waited_for(seed, said);
+        let (waited, _) = delay_after(seed, throttled);
         assert!((40_000..=55_000).contains(&waited), "{waited}");
         waits.push(waited / 1_000);
     }
@@ -671,37 +710,42 @@ fn ans_7_the_portals_word_is_kept_up_to_a_day_and_spread() {
     waits.dedup();
     assert!(waits.len() > 8, "spread over seconds: {waits:?}");
 
-    let said = ErrorResponse {
+    let throttled = ErrorResponse {
         retry_after: RetryAfter::Seconds(9_999_999_999),
-        ..refusal(ProblemCode::TooManyRequests)
+        ..error_response(ProblemCode::TooManyRequests)
     };
-    let (waited, world) = waited_for(1, said);
+    let (waited, world) = delay_after(1, throttled);
     assert!((86_400_000..=86_415_000).contains(&waited), "{waited}");
-    let has_raw = |note: &Note| {
+    let has_raw = |event: &LogEvent| {
         matches!(
-            note,
-            Note::PortalWait {
+            event,
+            LogEvent::PortalWait {
                 raw_seconds: 9_999_999_999,
                 ..
             }
         )
     };
-    assert!(world.notes.iter().any(has_raw), "{:?}", world.notes);
+    assert!(
+        world.log_events.iter().any(has_raw),
+        "{:?}",
+        world.log_events
+    );
 }
 
-// rule ANS-7: a date is held against the portal's own clock, not against a node's that may be decades off.
+// rule ANS-7: a date is compared with the portal's clock, because the node's may be wrong by
+// decades.
 #[test]
-fn ans_7_a_date_is_held_against_the_portals_clock() {
+fn ans_7_retry_after_date_uses_portal_clock() {
     for (portal_time, date) in [(Some(0), None), (None, Some(0))] {
         let at = |ms: Option<i64>| ms.map(|ms| Timestamp::from_unix_ms(START_MS + ms));
         let mut world = World::enrolled();
-        world.set_clock(-START_MS);
+        world.shift_wall_clock(-START_MS);
         world.sync();
-        world.reply(refused(ErrorResponse {
+        world.reply(rejected(ErrorResponse {
             retry_after: RetryAfter::At(Timestamp::from_unix_ms(START_MS + 30_000)),
             portal_time: at(portal_time),
             date: at(date),
-            ..refusal(ProblemCode::TooManyRequests)
+            ..error_response(ProblemCode::TooManyRequests)
         }));
         let before = world.now.monotonic;
         let waited = world.sync().at.monotonic.since(before).as_millis();
@@ -709,9 +753,10 @@ fn ans_7_a_date_is_held_against_the_portals_clock() {
     }
 }
 
-// rules ANS-8, ANS-10, FAIL-1: the base never shrinks while calls fail, and one success ends the row.
+// rules ANS-8, ANS-10, FAIL-1: the base delay never shrinks while requests fail, and one success
+// resets it.
 #[test]
-fn ans_8_the_backoff_grows_to_five_minutes_and_ends_with_a_success() {
+fn ans_8_backoff_grows_to_five_minutes_and_resets_on_success() {
     let mut world = World::enrolled();
     let mut bases = [
         10_000, 20_000, 40_000, 80_000, 160_000, 300_000, 300_000, 300_000,
@@ -723,7 +768,7 @@ fn ans_8_the_backoff_grows_to_five_minutes_and_ends_with_a_success() {
         if failures % 2 == 0 {
             world.unreachable();
         } else {
-            world.refuse(ProblemCode::Internal);
+            world.reject(ProblemCode::Internal);
         }
         let wake = world.wake().unwrap();
         let waited = u64::try_from(wake.at.since(before).as_millis()).unwrap();
@@ -735,7 +780,7 @@ fn ans_8_the_backoff_grows_to_five_minutes_and_ends_with_a_success() {
         );
     }
     world.sync();
-    world.answer_well();
+    world.respond_ok();
     world.sync();
     world.unreachable();
     assert_eq!(
@@ -744,16 +789,17 @@ fn ans_8_the_backoff_grows_to_five_minutes_and_ends_with_a_success() {
     );
 }
 
-// rule ANS-11: agents that lose the portal in the same second come back over seconds, each by its own seed.
+// rule ANS-11: agents that lose the portal in the same second retry over several seconds, according
+// to their seeds.
 #[test]
-fn ans_11_agents_that_fail_together_do_not_come_back_together() {
+fn ans_11_simultaneous_failures_retry_at_different_times() {
     let mut by_second = [0; 11];
     for seed in 1..=300 {
         let mut world = World::with(enrolled(), seed);
         world.sync();
         world.unreachable();
-        let lost = world.now.monotonic;
-        let waited = world.sync().at.monotonic.since(lost).as_secs();
+        let failed_at = world.now.monotonic;
+        let waited = world.sync().at.monotonic.since(failed_at).as_secs();
         by_second[usize::try_from(waited).unwrap()] += 1;
     }
     assert!(
@@ -762,19 +808,19 @@ fn ans_11_agents_that_fail_together_do_not_come_back_together() {
     );
 }
 
-// rule ANS-10: one pace gates every call, whichever lane wants it.
+// rule ANS-10: one schedule limits the requests of all sub-state machines.
 #[test]
-fn ans_10_what_one_lane_was_told_holds_for_all() {
+fn ans_10_retry_after_applies_to_all_requests() {
     let mut world = World::enrolled();
     let save = Params::SnapshotSave(SnapshotSaveParams {
         name: "nightly".parse().unwrap(),
     });
     world.sync();
-    world.answer_sync(Some(&document(1)), Some(offer("op_1", &save)));
-    // Manifest and events both want to go out now; the first is told to wait.
+    world.respond_to_sync(Some(&document(1)), Some(offer("op_1", &save)));
+    // Both the manifest and the events are due now. The first request gets a `Retry-After`.
     assert_eq!(world.call().endpoint(), Endpoint::Manifest);
     let before = world.now.monotonic;
-    world.reply(told_to_wait(429, RetryAfter::Seconds(100)));
+    world.reply(with_retry_after(429, RetryAfter::Seconds(100)));
     assert_eq!(
         world.wake().unwrap().why,
         WakeReason::PortalsWord { seconds: 100 }
@@ -784,19 +830,20 @@ fn ans_10_what_one_lane_was_told_holds_for_all() {
     assert_eq!(next.call.intended, next.at.monotonic);
 }
 
-// A sync that could not go out, and then had to let another call go first, was not due before calls could go out again.
+// If a sync is blocked and then yields to another request, its intended time is no earlier than the
+// end of the block.
 #[test]
-fn nothing_is_due_while_nothing_may_be_sent() {
+fn request_is_not_due_while_sending_is_blocked() {
     let mut world = World::enrolled();
     world.sync();
-    let mut too_old = refusal(ProblemCode::ProtocolTooOld);
+    let mut too_old = error_response(ProblemCode::ProtocolTooOld);
     too_old.release = Some("2026.12.1".parse().unwrap());
     world.reply(Ok(Reply::Refused(too_old)));
-    let asked = world.call();
-    assert_eq!(asked.endpoint(), Endpoint::Manifest);
-    let stranger = SigningKey::from_seed([77; 32]);
-    let signed = signed_by(&stranger, &manifest("2026.12.1", 1, "1.5.0"));
-    world.answer(ResponseBody::Manifest(signed));
+    let manifest_request = world.call();
+    assert_eq!(manifest_request.endpoint(), Endpoint::Manifest);
+    let unknown_key = SigningKey::from_seed([77; 32]);
+    let signed = signed_by(&unknown_key, &manifest("2026.12.1", 1, "1.5.0"));
+    world.respond(ResponseBody::Manifest(signed));
     let sync = world.sync();
-    assert!(sync.call.intended >= asked.call.intended);
+    assert!(sync.call.intended >= manifest_request.call.intended);
 }

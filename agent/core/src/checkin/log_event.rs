@@ -1,4 +1,4 @@
-//! What is worth knowing of a run.
+//! The check-in agent's log events.
 
 use std::fmt;
 
@@ -6,93 +6,64 @@ use protocol::checkin::{
     CheckInErrorResponse, EntityTag, LastApply, MailStatus, Service, VolumeId,
 };
 
-use crate::note::Severity;
+use crate::log_event::Severity;
 
-/// Something worth knowing.
+/// A log event of the check-in agent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Note {
-    /// There is another snapshot than before.
-    NewSnapshot {
-        /// Its tag.
-        tag: Option<EntityTag>,
-    },
-    /// An apply was cut off in the last run, and is taken back.
-    TakesBack {
-        /// The service.
-        service: Service,
-    },
-    /// A service's files were replaced, and it has taken them.
+pub enum LogEvent {
+    /// The Manager sent a changed snapshot.
+    NewSnapshot { tag: Option<EntityTag> },
+    /// The previous run was interrupted during an apply, which is now rolled back.
+    TakesBack { service: Service },
+    /// A service's files were replaced and loaded.
     Applied {
-        /// The service.
         service: Service,
-        /// The files.
         files: Vec<String>,
     },
-    /// There is nothing to do for a service.
+    /// A service is left unchanged.
     Idle {
-        /// The service.
         service: Service,
-        /// What the site would have to say.
+        /// The settings that the site lacks.
         why: String,
     },
-    /// Something stands in the way of a service's configuration.
+    /// A service's configuration was not applied, or only in part.
     NotApplied {
-        /// The service.
         service: Service,
-        /// What was reported.
+        /// The reported status.
         last: LastApply,
-        /// Why.
         why: String,
     },
-    /// The mail is not this host's, although it would look after it (MAIL-2).
-    NoMail {
-        /// Why not.
-        status: MailStatus,
-    },
-    /// A service has ended with the claim (MAIL-3).
-    Ended {
-        /// The service.
-        service: Service,
-    },
-    /// The mailbox of a deleted account is gone (MAIL-4).
-    MailboxRemoved {
-        /// Its name.
-        name: String,
-    },
-    /// Nobody knows which mailboxes are of no use, or they cannot be removed.
-    Mailboxes {
-        /// Why.
-        why: String,
-    },
-    /// A volume's directory is not as it should be.
-    NoVolume {
-        /// The volume.
-        volume: VolumeId,
-        /// Why.
-        why: String,
-    },
-    /// The record cannot be written: what needs it is left for later.
+    /// The mail group is enabled, but this host does not hold the claim (MAIL-2).
+    NoMail { status: MailStatus },
+    /// A service was stopped because the mail claim was lost (MAIL-3).
+    Ended { service: Service },
+    /// The mailbox of a deleted account was removed (MAIL-4).
+    MailboxRemoved { name: String },
+    /// Scanning or removing mailboxes failed.
+    Mailboxes { why: String },
+    /// A volume's directory could not be set up.
+    NoVolume { volume: VolumeId, why: String },
+    /// The state could not be persisted. Work that depends on it is postponed.
     StoreFailed {
-        /// Which file and why.
+        /// The file and the error.
         message: String,
     },
-    /// The run ends.
-    Leaves(Ending),
+    /// The run has ended.
+    Leaves(RunOutcome),
 }
 
-/// How a run ends (CHK-9).
+/// The outcome of a run (CHK-9).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Ending {
-    /// The Manager knows how the host is.
+pub enum RunOutcome {
+    /// The Manager has received the host's current state.
     Finished,
-    /// The Manager did not answer.
+    /// The Manager did not respond.
     Unreachable(String),
-    /// The Manager answered that it will not.
+    /// The Manager rejected the check-in.
     Refused(CheckInErrorResponse),
 }
 
-impl Note {
-    /// How much it matters.
+impl LogEvent {
     pub fn severity(&self) -> Severity {
         match self {
             Self::NewSnapshot { .. }
@@ -106,14 +77,14 @@ impl Note {
             | Self::NoVolume { .. }
             | Self::Mailboxes { .. }
             | Self::StoreFailed { .. } => Severity::Warn,
-            Self::Leaves(Ending::Finished) => Severity::Debug,
-            Self::Leaves(Ending::Unreachable(_) | Ending::Refused(_)) => Severity::Error,
+            Self::Leaves(RunOutcome::Finished) => Severity::Debug,
+            Self::Leaves(RunOutcome::Unreachable(_) | RunOutcome::Refused(_)) => Severity::Error,
         }
     }
 }
 
-impl fmt::Display for Note {
-    /// As a person reads it in a log: `nginx: in force, /etc/nginx/nginx.conf`.
+impl fmt::Display for LogEvent {
+    /// Formats the event as a log message.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NewSnapshot { tag: Some(tag) } => write!(formatter, "new snapshot {tag}"),
@@ -129,7 +100,7 @@ impl fmt::Display for Note {
                 write!(formatter, "{service}: {why}")
             }
             Self::NoMail { status } => {
-                let why = match status {
+                let reason = match status {
                     MailStatus::Holder => "this host holds the claim",
                     MailStatus::Conflict => "another host holds the claim",
                     MailStatus::Unsupported => {
@@ -139,7 +110,7 @@ impl fmt::Display for Note {
                         "required programs are missing; see the Manager's host list"
                     }
                 };
-                write!(formatter, "mail: {why}")
+                write!(formatter, "mail: {reason}")
             }
             Self::Ended { service } => write!(
                 formatter,
@@ -154,12 +125,12 @@ impl fmt::Display for Note {
             Self::StoreFailed { message } => {
                 write!(formatter, "cannot replace files: {message}")
             }
-            Self::Leaves(Ending::Finished) => formatter.write_str("done"),
-            Self::Leaves(Ending::Unreachable(why)) => {
-                write!(formatter, "cannot reach the Manager: {why}")
+            Self::Leaves(RunOutcome::Finished) => formatter.write_str("done"),
+            Self::Leaves(RunOutcome::Unreachable(error)) => {
+                write!(formatter, "cannot reach the Manager: {error}")
             }
-            Self::Leaves(Ending::Refused(refusal)) => {
-                write!(formatter, "the Manager rejected the check-in: {refusal}")
+            Self::Leaves(RunOutcome::Refused(rejection)) => {
+                write!(formatter, "the Manager rejected the check-in: {rejection}")
             }
         }
     }

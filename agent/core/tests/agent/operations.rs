@@ -1,9 +1,9 @@
-//! The operation lane (OPS-1 to OPS-10, OP-1, OP-2, FAIL-3).
+//! The execution of operations (OPS-1 to OPS-10, OP-1, OP-2, FAIL-3).
 
 use agent_core::journal::Work;
+use agent_core::log_event::LogEvent;
 use agent_core::machine::{Evidence, Input, LogLine, WakeReason};
-use agent_core::note::Note;
-use agent_core::pbx::task::{Bucket, Done, RestoreSource, StopFor, Task};
+use agent_core::pbx::task::{Bucket, RestoreSource, StopReason, Task, TaskOutput};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::pbx::enroll::S3Access;
@@ -38,13 +38,14 @@ pub(crate) fn restore(id: &str, source: SnapshotSource) -> OperationOffer {
 }
 
 impl World {
-    /// Goes on until an operation's final event is delivered; all of its events, each once.
+    /// Runs until an operation's final event is delivered, and returns all its events without
+    /// duplicates.
     pub(crate) fn run_operation(&mut self) -> Vec<OperationEvent> {
         let mut events: Vec<OperationEvent> = Vec::new();
         for _ in 0..200 {
-            let sent = self.call();
-            if sent.endpoint() == Endpoint::Events {
-                let new = sent.events().iter().filter(|event| {
+            let request = self.call();
+            if request.endpoint() == Endpoint::Events {
+                let new = request.events().iter().filter(|event| {
                     events
                         .last()
                         .is_none_or(|last| event.sequence > last.sequence)
@@ -52,31 +53,31 @@ impl World {
                 let new: Vec<_> = new.cloned().collect();
                 events.extend(new);
             }
-            self.answer_well();
+            self.respond_ok();
             if events.last().is_some_and(OperationEvent::is_final) {
                 return events;
             }
         }
-        panic!("no end: {events:?}");
+        panic!("no final event: {events:?}");
     }
 }
 
-fn told(events: &[OperationEvent]) -> Vec<(u64, Option<Step>, EventState)> {
+fn summarize(events: &[OperationEvent]) -> Vec<(u64, Option<Step>, EventState)> {
     events
         .iter()
         .map(|event| (event.sequence, event.step, event.state))
         .collect()
 }
 
-// rules OP-1, OPS-2, OPS-8: each step recorded before it begins, each event numbered.
+// rules OP-1, OPS-2, OPS-8: each step is recorded before it starts, and each event is numbered.
 #[test]
-fn op_1_a_snapshot_is_saved_and_confirmed() {
+fn op_1_saves_and_confirms_snapshot() {
     use EventState::{Started, Succeeded};
     let mut world = World::enrolled();
     world.offer(&save("op_1"));
     let events = world.run_operation();
     assert_eq!(
-        told(&events),
+        summarize(&events),
         [
             (1, Some(Step::Save), Started),
             (2, Some(Step::Save), Succeeded),
@@ -106,18 +107,18 @@ fn op_1_a_snapshot_is_saved_and_confirmed() {
     assert_eq!(
         (name.as_str(), s3),
         ("nightly-fsn1-1", &Bucket::Bootstrap),
-        "the name that it has in truth"
+        "the name that k3s assigned"
     );
     world.settle();
     assert!(world.disk.operation.is_none() && world.disk.outbox.is_empty());
     assert_eq!(world.sync().report().operation, None);
 }
 
-// rule OP-1: the bucket is the document's once there is one.
+// rule OP-1: once there is a document, its bucket is used.
 #[test]
-fn op_1_the_bucket_is_the_documents() {
+fn op_1_uses_bucket_from_document() {
     let mut world = World::enrolled();
-    world.take(&document(1));
+    world.apply_document(&document(1));
     world.tasks();
     world.offer(&save("op_1"));
     world.run_operation();
@@ -130,15 +131,16 @@ fn op_1_the_bucket_is_the_documents() {
     );
 }
 
-// rule OP-1, R46: an object without content is no snapshot, and it is the object of the name that k3s gave.
+// rule OP-1, R46: an empty object does not count as a snapshot. The object is looked up by the name
+// that k3s assigned.
 #[test]
-fn op_1_an_empty_object_confirms_nothing() {
+fn op_1_empty_object_fails_confirmation() {
     for (size, expected) in [(0, EventState::Failed), (1, EventState::Succeeded)] {
         let mut world = World::enrolled();
-        world.node.holds = Some("ConfirmSnapshot");
+        world.node.block_on = Some("ConfirmSnapshot");
         world.offer(&save("op_1"));
         world.settle();
-        world.release(Ok(Done::SnapshotConfirmed {
+        world.unblock(Ok(TaskOutput::SnapshotConfirmed {
             size,
             sha256: Sha256Hex::of(b"object"),
             location: "s3://b/nightly-fsn1-1".into(),
@@ -147,14 +149,15 @@ fn op_1_an_empty_object_confirms_nothing() {
     }
 }
 
-// rules OP-2, OPS-6: with the API down, in the order of its steps, with the token hash compared first.
+// rules OP-2, OPS-6: a restore works with the API down, runs its steps in order, and compares the
+// token hash first.
 #[test]
-fn op_2_a_cluster_is_restored() {
+fn op_2_restores_cluster() {
     let mut world = World::enrolled();
-    world.node.shows = api_down();
+    world.node.observation = api_down();
     world.offer(&restore("op_1", SnapshotSource::S3));
     let events = world.run_operation();
-    let Task::StopK3s(StopFor::Restore {
+    let Task::StopK3s(StopReason::Restore {
         token_hash,
         snapshot,
         ..
@@ -195,9 +198,9 @@ fn op_2_a_cluster_is_restored() {
     assert_eq!(result.forgotten_nodes[0].as_str(), "fsn1-server-9");
 }
 
-// rule OP-4: only what has not reported for two minutes is gone from the cluster.
+// rule OP-4: only nodes without a heartbeat for two minutes are deleted.
 #[test]
-fn op_4_nodes_are_forgotten_after_two_minutes_of_grace() {
+fn op_4_forgets_nodes_after_two_minute_grace() {
     let mut world = World::enrolled();
     world.offer(&restore("op_1", SnapshotSource::Local));
     world.run_operation();
@@ -208,33 +211,34 @@ fn op_4_nodes_are_forgotten_after_two_minutes_of_grace() {
     );
 }
 
-// rules OPS-3, FAIL-3: the step's name, its message and the last 200 lines; nothing after it runs.
+// rules OPS-3, FAIL-3: the report has the step's name, its message and the last 200 log lines. No
+// later step runs.
 #[test]
-fn ops_3_a_failed_step_reports_its_name_and_the_end_of_its_log() {
-    for by_host in [true, false] {
+fn ops_3_failed_step_reports_name_and_log_tail() {
+    for has_host_log in [true, false] {
         let mut world = World::enrolled();
-        world.node.holds = Some("SaveSnapshot");
+        world.node.block_on = Some("SaveSnapshot");
         world.offer(&save("op_1"));
         world.settle();
-        let ticket = world.node.held.as_ref().unwrap().0;
+        let ticket = world.node.blocked.as_ref().unwrap().0;
         for chunk in 0..30 {
             let lines = (0..10)
                 .map(|line| LogLine::new(format!("heard {}", chunk * 10 + line)))
                 .collect();
-            world.tell(Input::Progress(ticket, lines));
+            world.send_input(Input::Progress(ticket, lines));
         }
         let mut failed = failure("etcd is not healthy");
-        failed.log_tail = if by_host {
+        failed.log_tail = if has_host_log {
             (0..300)
                 .map(|at| LogLine::new(format!("kept {at}")))
                 .collect()
         } else {
             Vec::new()
         };
-        world.release(Err(failed));
+        world.unblock(Err(failed));
         let events = world.run_operation();
         assert_eq!(
-            told(&events),
+            summarize(&events),
             [
                 (1, Some(Step::Save), EventState::Started),
                 (2, Some(Step::Save), EventState::Failed),
@@ -242,18 +246,19 @@ fn ops_3_a_failed_step_reports_its_name_and_the_end_of_its_log() {
             ]
         );
         let log = events[1].log_tail.as_ref().unwrap();
-        let word = if by_host { "kept" } else { "heard" };
+        let prefix = if has_host_log { "kept" } else { "heard" };
         assert_eq!(
             (log.len(), &log[0], &log[199]),
-            (200, &format!("{word} 100"), &format!("{word} 299"))
+            (200, &format!("{prefix} 100"), &format!("{prefix} 299"))
         );
         assert_eq!(events[1].message.as_deref(), Some("etcd is not healthy"));
         assert_eq!(world.tasks(), ["SaveSnapshot"]);
     }
 }
 
-/// An operation that is answered without a step: state and reason of its only event.
-fn refused(world: &mut World, offer: &OperationOffer) -> (EventState, Option<Reason>) {
+/// Offers an operation that must end before its first step, and returns the state and reason of its
+/// only event.
+fn run_without_steps(world: &mut World, offer: &OperationOffer) -> (EventState, Option<Reason>) {
     world.tasks();
     world.offer(offer);
     let events = world.run_operation();
@@ -268,24 +273,24 @@ fn refused(world: &mut World, offer: &OperationOffer) -> (EventState, Option<Rea
 
 // rule OPS-5
 #[test]
-fn ops_5_an_unknown_operation_is_unsupported() {
+fn ops_5_unknown_operation_is_unsupported() {
     let mut unknown = save("op_1");
     unknown.kind = OperationKind::Unknown("shell.run".into());
     assert_eq!(
-        refused(&mut World::enrolled(), &unknown),
+        run_without_steps(&mut World::enrolled(), &unknown),
         (EventState::Unsupported, None)
     );
 }
 
 // rules OPS-6, FAIL-2
 #[test]
-fn ops_6_with_the_api_down_only_a_restore_is_begun() {
+fn ops_6_only_restore_starts_while_api_is_down() {
     let mut world = World::enrolled();
-    world.node.shows = api_down();
+    world.node.observation = api_down();
     let down = (EventState::Refused, Some(Reason::ApiDown));
-    assert_eq!(refused(&mut world, &save("op_1")), down);
+    assert_eq!(run_without_steps(&mut world, &save("op_1")), down);
     assert_eq!(
-        refused(
+        run_without_steps(
             &mut world,
             &offer("op_2", &Params::AgentRotateKey(NoParams {}))
         ),
@@ -298,26 +303,26 @@ fn ops_6_with_the_api_down_only_a_restore_is_begun() {
     );
 }
 
-// rule OPS-10: a secret in clear refuses the operation; another node's is not touched.
+// rule OPS-10: an unsealed secret rejects the operation, and another node's operation is ignored.
 #[test]
-fn ops_10_a_secret_in_clear_refuses_it_and_another_nodes_is_left_alone() {
-    let mut clear = offer("op_1", &Params::S3Verify(secrets("x").s3));
-    let json = clear.params.get().replace(
+fn ops_10_rejects_unsealed_secret_and_ignores_other_target() {
+    let mut unsealed = offer("op_1", &Params::S3Verify(secrets("x").s3));
+    let json = unsealed.params.get().replace(
         &serde_json::to_string(&secrets("x").s3.secret_key).unwrap(),
         "\"clear\"",
     );
-    clear.params = serde_json::value::RawValue::from_string(json)
+    unsealed.params = serde_json::value::RawValue::from_string(json)
         .unwrap()
         .into();
     assert_eq!(
-        refused(&mut World::enrolled(), &clear),
+        run_without_steps(&mut World::enrolled(), &unsealed),
         (EventState::Refused, Some(Reason::UnsealedSecret))
     );
 
     let mut world = World::enrolled();
-    let mut others = save("op_2");
-    others.target = "fsn1-server-2".parse().unwrap();
-    world.offer(&others);
+    let mut other_target = save("op_2");
+    other_target.target = "fsn1-server-2".parse().unwrap();
+    world.offer(&other_target);
     assert_eq!(world.call().endpoint(), Endpoint::Sync);
     assert!(world.disk.operation.is_none() && world.disk.finished.is_empty());
     assert_eq!(world.tasks(), [""; 0]);
@@ -328,52 +333,54 @@ fn ops_10_a_secret_in_clear_refuses_it_and_another_nodes_is_left_alone() {
     assert_eq!(
         world.run_operation().last().unwrap().state,
         EventState::Succeeded,
-        "the target runs it, leading or not"
+        "the target runs it even if it is not the leader"
     );
 }
 
 #[test]
-fn parameters_of_the_wrong_shape_fail_it() {
-    let mut wrong = save("op_1");
-    wrong.params = protocol::json::RawJson::of(&serde_json::json!({}));
+fn malformed_parameters_fail_operation() {
+    let mut malformed = save("op_1");
+    malformed.params = protocol::json::RawJson::of(&serde_json::json!({}));
     assert_eq!(
-        refused(&mut World::enrolled(), &wrong),
+        run_without_steps(&mut World::enrolled(), &malformed),
         (EventState::Failed, None)
     );
 }
 
-// rule OPS-7: answered with what was recorded, in every later sync and after a restart, and not run again.
+// rule OPS-7: in every later sync and after a restart, the agent resends the recorded result
+// instead of running the operation again.
 // case T17
 #[test]
-fn ops_7_a_finished_operation_is_answered_again_and_not_run_again() {
+fn ops_7_finished_operation_is_reported_again_without_rerun() {
     let mut world = World::enrolled();
     world.offer(&save("op_1"));
-    let end = world.run_operation().pop().unwrap();
+    let final_event = world.run_operation().pop().unwrap();
     world.tasks();
-    for again in 0..3 {
-        if again == 1 {
+    for round in 0..3 {
+        if round == 1 {
             world.crash();
         }
         world.offer(&save("op_1"));
-        let sent = world.call();
-        assert_eq!(sent.endpoint(), Endpoint::Events);
-        assert_eq!(sent.events(), std::slice::from_ref(&end));
-        world.answer_well();
+        let request = world.call();
+        assert_eq!(request.endpoint(), Endpoint::Events);
+        assert_eq!(request.events(), std::slice::from_ref(&final_event));
+        world.respond_ok();
     }
     assert_eq!(world.tasks(), [""; 0]);
     assert!(
         world
-            .notes
+            .log_events
             .iter()
-            .any(|note| matches!(note, Note::OperationAnsweredAgain { .. }))
+            .any(|event| matches!(event, LogEvent::OperationAnsweredAgain { .. }))
     );
 }
 
-// rules OPS-1, OPS-9: one at a time; what was recorded runs to its end, and the same ID with other content changes nothing.
+// rules OPS-1, OPS-9: operations run one at a time. The recorded one runs to completion, even if
+// its ID is offered with other content.
 #[test]
-fn ops_9_what_was_recorded_counts_whatever_is_offered_later() {
+fn ops_9_recorded_operation_ignores_later_offers() {
     let mut world = World::enrolled();
-    world.node.holds = Some("SaveSnapshot");
+    world.node.block_on = Some("SaveSnapshot");
     world.offer(&save("op_1"));
     let mut other_content = save("op_1");
     other_content.kind = OperationKind::ClusterRestore;
@@ -391,17 +398,17 @@ fn ops_9_what_was_recorded_counts_whatever_is_offered_later() {
         (Some(other_content.clone()), true),
         (Some(save("op_1")), false),
     ] {
-        let sent = world.sync();
-        let running = sent.report().operation.clone().unwrap();
+        let request = world.sync();
+        let running = request.report().operation.clone().unwrap();
         assert_eq!(
             (running.id.as_str(), running.step, running.state),
             ("op_1", Some(Step::Save), OperationState::Running)
         );
-        world.answer_sync(None, offered.clone());
+        world.respond_to_sync(None, offered.clone());
         assert_eq!(changed(&mut world), is_changed, "{offered:?}");
     }
-    world.answer_well();
-    world.release_well();
+    world.respond_ok();
+    world.unblock_ok();
     assert_eq!(
         world.run_operation().last().unwrap().state,
         EventState::Succeeded
@@ -409,69 +416,77 @@ fn ops_9_what_was_recorded_counts_whatever_is_offered_later() {
     assert_eq!(world.tasks(), ["SaveSnapshot", "ConfirmSnapshot"]);
 
     world.offer(&other_content);
-    assert!(changed(&mut world), "of a finished one, too");
+    assert!(changed(&mut world), "also for a finished operation");
     assert_eq!(world.tasks(), [""; 0]);
 }
 
-// rule OPS-2: a crash in any write of the record ends with every step done and every event told once, in order.
+// rule OPS-2: after a crash during any write, every step completes and every event is delivered
+// once, in order.
 #[test]
-fn ops_2_a_crash_in_any_write_ends_with_the_operation_done() {
-    let mut died = 0;
-    for (at, is_kept) in (1..=20).flat_map(|at| [(at, true), (at, false)]) {
+fn ops_2_operation_completes_despite_crash_in_any_write() {
+    let mut crashes = 0;
+    for (at, is_persisted) in (1..=20).flat_map(|at| [(at, true), (at, false)]) {
         let mut world = World::enrolled();
-        world.dies_in_store = Some((at, is_kept));
+        world.crash_in_store = Some((at, is_persisted));
         let mut events: Vec<OperationEvent> = Vec::new();
         for _ in 0..60 {
-            let Some(sent) = world.next_call() else {
-                died += 1;
+            let Some(request) = world.next_call() else {
+                crashes += 1;
                 world.crash();
                 continue;
             };
-            match sent.endpoint() {
+            match request.endpoint() {
                 Endpoint::Sync if events.last().is_some_and(OperationEvent::is_final) => break,
-                Endpoint::Sync => world.answer_sync(None, Some(save("op_1"))),
+                Endpoint::Sync => world.respond_to_sync(None, Some(save("op_1"))),
                 Endpoint::Events => {
-                    for event in sent.events() {
+                    for event in request.events() {
                         match events.iter().find(|known| known.sequence == event.sequence) {
                             Some(known) => {
-                                assert_eq!(known, event, "a number's content never changes");
+                                assert_eq!(
+                                    known, event,
+                                    "the event for a sequence number never changes"
+                                );
                             }
                             None => events.push(event.clone()),
                         }
                     }
-                    world.answer_well();
+                    world.respond_ok();
                 }
-                _ => world.answer_well(),
+                _ => world.respond_ok(),
             }
         }
-        let numbers: Vec<u64> = events.iter().map(|event| event.sequence).collect();
-        assert_eq!(numbers, [1, 2, 3, 4, 5, 6, 7], "write {at}, {is_kept}");
+        let sequences: Vec<u64> = events.iter().map(|event| event.sequence).collect();
+        assert_eq!(
+            sequences,
+            [1, 2, 3, 4, 5, 6, 7],
+            "write {at}, {is_persisted}"
+        );
         assert_eq!(events[6].state, EventState::Succeeded);
     }
-    assert!(died >= 10, "{died}");
+    assert!(crashes >= 10, "{crashes}");
 }
 
-/// A restore that died inside its destructive step, and what the node then shows of it.
-fn died_inside_reset(evidence: Evidence<Done>) -> World {
+/// A restore that crashed during its destructive step, on a node whose probe returns `evidence`.
+fn crashed_in_reset(evidence: Evidence<TaskOutput>) -> World {
     let mut world = World::enrolled();
-    world.node.holds = Some("ResetRestore");
+    world.node.block_on = Some("ResetRestore");
     world.offer(&restore("op_1", SnapshotSource::Local));
     world.settle();
-    assert!(world.node.held.is_some());
+    assert!(world.node.blocked.is_some());
     world.tasks();
-    world.node.holds = None;
+    world.node.block_on = None;
     world.node.evidence = Some(evidence);
     world.crash();
     world.settle();
     world
 }
 
-// rule OPS-4: a destructive step is looked at, and run again only if nothing of it has happened.
+// rule OPS-4: a destructive step is probed, and repeated only if it had not started.
 #[test]
-fn ops_4_a_destructive_step_is_probed_after_a_crash() {
+fn ops_4_destructive_step_is_probed_after_crash() {
     let rest = ["StartK3s", "WaitApi", "ForgetStaleNodes"];
 
-    let mut world = died_inside_reset(Evidence::NotStarted);
+    let mut world = crashed_in_reset(Evidence::NotStarted);
     assert_eq!(
         world.run_operation().last().unwrap().state,
         EventState::Succeeded
@@ -479,14 +494,14 @@ fn ops_4_a_destructive_step_is_probed_after_a_crash() {
     assert_eq!(world.tasks(), ["ResetRestore", rest[0], rest[1], rest[2]]);
     assert!(world.node.probed[0].record().work.is_destructive());
 
-    let mut world = died_inside_reset(Evidence::Completed(Done::Plain));
+    let mut world = crashed_in_reset(Evidence::Completed(TaskOutput::Plain));
     assert_eq!(
         world.run_operation().last().unwrap().state,
         EventState::Succeeded
     );
     assert_eq!(world.tasks(), rest);
 
-    let mut world = died_inside_reset(Evidence::Unclear("half a datastore".into()));
+    let mut world = crashed_in_reset(Evidence::Unclear("half a datastore".into()));
     let events = world.run_operation();
     let failed = &events[events.len() - 2];
     assert_eq!(
@@ -504,77 +519,82 @@ fn ops_4_a_destructive_step_is_probed_after_a_crash() {
             .unwrap()
             .contains("half a datastore")
     );
-    assert_eq!(world.tasks(), [""; 0], "never again by itself");
+    assert_eq!(world.tasks(), [""; 0], "it is not repeated automatically");
     world.crash();
     world.offer(&restore("op_1", SnapshotSource::Local));
     world.call();
-    assert_eq!(world.tasks(), [""; 0], "nor when it is asked for again");
+    assert_eq!(
+        world.tasks(),
+        [""; 0],
+        "it is not repeated when offered again"
+    );
 }
 
 // rule OPS-4: a repeatable step is simply run again, without a probe.
 #[test]
-fn ops_4_a_repeatable_step_is_run_again() {
+fn ops_4_repeatable_step_is_run_again() {
     let mut world = World::enrolled();
-    world.node.holds = Some("StopK3s");
+    world.node.block_on = Some("StopK3s");
     world.offer(&restore("op_1", SnapshotSource::Local));
     world.settle();
-    world.node.holds = None;
+    world.node.block_on = None;
     world.crash();
     world.run_operation();
     assert_eq!(world.tasks()[0], "StopK3s");
     assert!(world.node.probed.is_empty());
-    let again = world.node.performed.first();
-    assert!(again.is_none_or(|task| matches!(task.record().work, Work::Operation { .. })));
+    let repeated = world.node.performed.first();
+    assert!(repeated.is_none_or(|task| matches!(task.record().work, Work::Operation { .. })));
 }
 
-// rule OPS-2: after a power cut k3s comes up later than the agent; what is resumed waits for it, but not for ever.
+// rule OPS-2: after a power loss, k3s starts later than the agent. A resumed step waits for it, up
+// to a limit.
 #[test]
-fn ops_2_a_step_found_begun_waits_for_the_api() {
-    let died_in_save = || {
+fn ops_2_resumed_step_waits_for_api() {
+    let crashed_in_save = || {
         let mut world = World::enrolled();
-        world.node.holds = Some("SaveSnapshot");
+        world.node.block_on = Some("SaveSnapshot");
         world.offer(&save("op_1"));
         world.settle();
-        world.node.holds = None;
-        world.node.shows = api_down();
+        world.node.block_on = None;
+        world.node.observation = api_down();
         world.crash();
         for _ in 0..3 {
             world.call();
-            world.answer_well();
+            world.respond_ok();
             assert_eq!(world.tasks(), [""; 0]);
         }
         world
     };
-    let mut world = died_in_save();
-    world.node.shows = healthy();
+    let mut world = crashed_in_save();
+    world.node.observation = healthy();
     assert_eq!(
         world.run_operation().last().unwrap().state,
         EventState::Succeeded
     );
 
-    let mut world = died_in_save();
+    let mut world = crashed_in_save();
     world.node.failures = vec![("SaveSnapshot", failure("the API does not answer"))];
-    let began = world.now.monotonic;
+    let started_at = world.now.monotonic;
     assert_eq!(
         world.run_operation().last().unwrap().state,
         EventState::Failed
     );
-    let waited = world.now.monotonic.since(began).as_secs();
+    let waited = world.now.monotonic.since(started_at).as_secs();
     assert!((1_700..1_900).contains(&waited), "{waited}");
 }
 
-// The eleventh start in the middle of an operation fails it.
+// The eleventh restart during an operation fails it.
 // case T18
 #[test]
-fn ops_2_ten_starts_in_the_middle_are_enough() {
+fn ops_2_operation_resumes_at_most_ten_times() {
     let mut world = World::enrolled();
-    world.node.holds = Some("SaveSnapshot");
+    world.node.block_on = Some("SaveSnapshot");
     world.offer(&save("op_1"));
     world.settle();
     for start in 1..=10 {
         world.crash();
         world.sync();
-        assert!(world.node.held.is_some(), "start {start}");
+        assert!(world.node.blocked.is_some(), "start {start}");
         assert_eq!(world.disk.operation.as_ref().unwrap().resumes, start);
     }
     world.tasks();
@@ -584,11 +604,12 @@ fn ops_2_ten_starts_in_the_middle_are_enough() {
     assert_eq!(world.tasks(), [""; 0]);
 }
 
-// Sync goes on while a step runs; a task that has not ended by its deadline is told of, and waited for.
+// Syncs continue while a step runs. A task that misses its deadline is reported, but the agent
+// keeps waiting for it.
 #[test]
-fn a_task_is_never_cancelled_and_sync_goes_on_beside_it() {
+fn overdue_task_is_not_cancelled_and_syncs_continue() {
     let mut world = World::enrolled();
-    world.node.holds = Some("SaveSnapshot");
+    world.node.block_on = Some("SaveSnapshot");
     world.offer(&save("op_1"));
     let started = world.now.monotonic;
     let mut overdue = None;
@@ -599,7 +620,7 @@ fn a_task_is_never_cancelled_and_sync_goes_on_beside_it() {
             overdue = Some(world.now.monotonic);
         } else {
             world.call();
-            world.answer_well();
+            world.respond_ok();
         }
     }
     assert_eq!(overdue.unwrap().since(started).as_secs(), 1_800);
@@ -610,22 +631,22 @@ fn a_task_is_never_cancelled_and_sync_goes_on_beside_it() {
             .problems
             .contains(&"task_overdue: operation op_1 save".to_owned())
     );
-    world.answer_well();
-    world.release_well();
+    world.respond_ok();
+    world.unblock_ok();
     assert_eq!(
         world.run_operation().last().unwrap().state,
         EventState::Succeeded
     );
 }
 
-// rule SYNC-2: the document before the operation that came with it.
+// rule SYNC-2: a document is applied before an operation from the same response.
 #[test]
-fn sync_2_the_document_goes_before_the_operation() {
+fn sync_2_document_precedes_operation() {
     let mut world = World::enrolled();
-    world.take(&document(1));
+    world.apply_document(&document(1));
     world.tasks();
     world.sync();
-    world.answer_sync(Some(&document(2)), Some(save("op_1")));
+    world.respond_to_sync(Some(&document(2)), Some(save("op_1")));
     world.run_operation();
     assert_eq!(
         world.tasks(),

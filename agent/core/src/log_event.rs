@@ -1,7 +1,8 @@
-//! Things worth knowing, in a closed enum: a world turns each into a log event with fields and into a counter of the
-//! metric that it names, so that logs, metrics and dashboards cannot disagree.
+//! The agents' log events. A driver turns each into a structured log entry and increments its
+//! metric, so that logs, metrics and dashboards always agree.
 //!
-//! No note holds a secret. Calls and their outcomes are counted by the postman, which sees them whole.
+//! No event contains a secret. Requests and their outcomes are counted by the driver, which sees
+//! the whole exchange.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -20,260 +21,190 @@ use crate::journal::Work;
 use crate::machine::FieldPath;
 use crate::reason::{BanReason, IdleReason, unauthorized};
 
-/// Something worth knowing.
+/// An event for the log and the metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Note {
-    /// A start, with what it found.
+pub enum LogEvent {
+    /// The agent has started.
     Booted {
         /// Whether an identity was on disk.
         enrolled: bool,
-        /// The operation that was found running.
+        /// The operation that was in progress.
         operation: Option<OperationId>,
-        /// Why it will do nothing, if it had given up before.
+        /// The reason why the agent stays idle, if it had given up earlier.
         idle: Option<IdleReason>,
     },
-    /// A call failed, and the agent waits (ANS-8, and all that backs off like it).
+    /// A request failed and the agent backs off (ANS-8, and the rules that back off in the same
+    /// way).
     BackedOff {
-        /// The call.
         endpoint: Endpoint,
-        /// The status; none where nothing came back.
+        /// The HTTP status; `None` if no response arrived.
         status: Option<u16>,
-        /// What was wrong: the code, the detail, the transport's words.
+        /// The problem code and detail, or the transport error.
         why: Cow<'static, str>,
-        /// Failures in a row.
+        /// Consecutive failures.
         failures: u32,
-        /// The wait, in milliseconds.
         wait_ms: u64,
     },
-    /// The portal said how long to wait (ANS-7).
+    /// The portal sent `Retry-After` (ANS-7).
     PortalWait {
-        /// The call.
         endpoint: Endpoint,
-        /// The status.
         status: u16,
-        /// What it asked for in seconds, before any bound.
+        /// The requested delay before clamping.
         raw_seconds: u64,
-        /// The wait, in milliseconds.
         wait_ms: u64,
     },
-    /// The portal asked for a wait in words that cannot be read (ANS-7).
+    /// The `Retry-After` header cannot be parsed (ANS-7).
     UnreadableRetryAfter {
-        /// The words.
+        /// The header's value.
         raw: String,
     },
-    /// A request was refused with 400 (ANS-2).
+    /// A request was rejected with 400 (ANS-2).
     RequestRefused {
-        /// The call.
         endpoint: Endpoint,
-        /// The code, or the status where there was none.
+        /// The problem code, or the HTTP status if there was none.
         code: String,
-        /// The portal's explanation.
         detail: Option<String>,
-        /// How often this same request was refused.
+        /// How often this request has been rejected.
         times: u32,
     },
-    /// A request is signed once more, with the next second (ANS-3).
-    SignedAgain {
-        /// The call.
-        endpoint: Endpoint,
-    },
+    /// A request is signed again with the next timestamp (ANS-3).
+    SignedAgain { endpoint: Endpoint },
     /// The clock offset was corrected (ANS-5).
     ClockCorrected {
         /// The offset from the raw clock, in milliseconds.
         offset_ms: i64,
     },
-    /// The key in use was refused while another is on disk, which is tried (ANS-4).
+    /// The current key was rejected, so the other stored key is tried (ANS-4).
     OtherKeyTried,
-    /// The identity is taken as revoked (ANS-4).
+    /// The agent considers its identity revoked (ANS-4).
     Revoked {
         /// The portal's code, if it gave one.
         code: Option<ProblemCode>,
     },
-    /// A revoked agent asked at its start, and the portal knows it again (ANS-4).
+    /// The portal accepted a revoked agent's startup request (ANS-4).
     RevocationLifted,
-    /// The portal finds the protocol too old (ANS-6).
+    /// The portal rejects the protocol version as too old (ANS-6).
     ProtocolTooOld {
-        /// The call.
         endpoint: Endpoint,
-        /// The release to go to, if it named one.
+        /// The release to update to, if the portal named one.
         release: Option<ReleaseVersion>,
     },
     /// The agent is enrolled, and its node is set up.
-    Enrolled {
-        /// Its ID.
-        agent: AgentId,
-    },
-    /// The enrollment is given up (ENR-7, ENR-8, ANS-2).
-    EnrollmentGivenUp {
-        /// Why.
-        reason: IdleReason,
-    },
-    /// There is neither an identity nor a token to get one with.
+    Enrolled { agent: AgentId },
+    /// The agent has abandoned its enrollment (ENR-7, ENR-8, ANS-2).
+    EnrollmentGivenUp { reason: IdleReason },
+    /// The agent has neither an identity nor an enrollment token.
     NoToken,
-    /// A secret in the answer to the enrollment does not open; the portal is asked again.
-    BootstrapUnopenable {
-        /// Its member.
-        field: FieldPath,
-    },
-    /// What became of a document.
+    /// A secret in the enrollment response cannot be decrypted. The request is retried.
+    BootstrapUnopenable { field: FieldPath },
+    /// The result of processing a desired-state document.
     Document {
-        /// The document; none where it could not be read.
+        /// `None` if the document could not be parsed.
         generation: Option<Generation>,
-        /// What became of it.
         result: DocumentResult,
-        /// Why.
         message: Option<String>,
     },
-    /// The document names another agent program than the one that runs.
-    AgentVersionWanted {
-        /// The one named.
-        wanted: AgentVersion,
-    },
-    /// The state of an add-on is another one (ADD-7).
+    /// The document requires a different agent version.
+    AgentVersionWanted { wanted: AgentVersion },
+    /// An add-on's state has changed (ADD-7).
     Addon(AddonReport),
-    /// An operation was taken.
+    /// An operation was accepted.
     OperationAccepted {
-        /// Its ID.
         operation: OperationId,
-        /// Its kind.
         kind: OperationKind,
     },
-    /// An operation has ended, or was not begun.
+    /// An operation has ended, or was rejected before it started.
     OperationEnded {
-        /// Its ID.
         operation: OperationId,
-        /// Its kind.
         kind: OperationKind,
-        /// How.
         state: OperationState,
-        /// Why.
         reason: Option<Reason>,
-        /// Why, in words.
         message: Option<String>,
     },
-    /// An operation that has ended was asked for again and is answered with what was recorded (OPS-7).
-    OperationAnsweredAgain {
-        /// Its ID.
-        operation: OperationId,
-    },
-    /// An operation came again with other content; what was recorded counts (OPS-9).
-    OperationChanged {
-        /// Its ID.
-        operation: OperationId,
-    },
-    /// An operation came that is another node's (OPS-10).
+    /// A finished operation was requested again, so its stored result is resent (OPS-7).
+    OperationAnsweredAgain { operation: OperationId },
+    /// An operation was resent with different content. The stored version is used (OPS-9).
+    OperationChanged { operation: OperationId },
+    /// An operation for another node was received (OPS-10).
     OperationForAnother {
-        /// Its ID.
         operation: OperationId,
-        /// The node that it names.
+        /// The node that the operation targets.
         target: NodeName,
     },
-    /// A step has ended.
+    /// An operation step has ended.
     StepEnded {
-        /// The operation.
         operation: OperationId,
-        /// The step.
         step: Step,
-        /// Whether it succeeded.
         succeeded: bool,
     },
     /// The keys were rotated (OP-9).
     KeysRotated {
-        /// The signing key in use.
+        /// The new signing key.
         key: KeyId,
     },
-    /// The portal does not know an operation whose events it was sent; they are dropped (OPS-8).
-    EventsDropped {
-        /// The operation.
-        operation: OperationId,
-        /// How many.
-        count: u64,
-    },
-    /// The portal does not take an event; it is given up (ANS-2).
+    /// The portal does not know the operation, so its events are dropped (OPS-8).
+    EventsDropped { operation: OperationId, count: u64 },
+    /// The portal rejected an event, which is dropped (ANS-2).
     EventUndeliverable {
-        /// The operation.
         operation: OperationId,
-        /// The event.
         sequence: u64,
     },
-    /// The record could not be written (FAIL-7).
+    /// The state could not be persisted (FAIL-7).
     StoreFailed {
-        /// Which file and why.
+        /// The file and the error.
         message: String,
-        /// Failures in a row.
+        /// Consecutive failures.
         failures: u32,
-        /// The wait before the next try, in milliseconds.
         wait_ms: u64,
     },
-    /// The record can be written again (FAIL-7).
+    /// The state can be persisted again (FAIL-7).
     StoreRecovered,
-    /// The agent's own update begins (UPD-1).
-    UpdateBegun {
-        /// The version that it goes to.
-        wanted: AgentVersion,
-    },
-    /// The new program stays (UPD-2).
-    Updated {
-        /// Its version.
-        version: AgentVersion,
-    },
-    /// The agent's own update came to nothing, and that version is left alone (UPD-3).
+    /// A self-update has started (UPD-1).
+    UpdateBegun { wanted: AgentVersion },
+    /// A self-update was committed (UPD-2).
+    Updated { version: AgentVersion },
+    /// A self-update failed, and the version is banned (UPD-3).
     UpdateFailed {
-        /// The version.
         version: AgentVersion,
-        /// Why.
         reason: BanReason,
     },
-    /// A release that a 426 has named is not taken (ANS-6).
+    /// The release named by a 426 response cannot be used (ANS-6).
     UpdateRefused {
-        /// The release.
         release: ReleaseVersion,
-        /// Why.
         why: String,
     },
-    /// This agent leads its cluster from now on, or no longer does (SYNC-6).
-    Leadership {
-        /// Whether it leads.
-        leads: bool,
-    },
-    /// k3s was restarted in the maintenance window, for a drop-in (SYNC-5).
+    /// This agent gained or lost the cluster leadership (SYNC-6).
+    Leadership { leads: bool },
+    /// k3s was restarted in the maintenance window to apply a drop-in (SYNC-5).
     K3sRestarted,
-    /// A task of the host failed.
-    TaskFailed {
-        /// What it was a step of.
-        work: Work,
-        /// Why.
-        message: String,
-    },
-    /// A task of the host has not ended by its deadline; it is waited for.
-    TaskOverdue {
-        /// What it is a step of.
-        work: Work,
-    },
-    /// Of the agent that checks in.
-    CheckIn(checkin::note::Note),
+    /// A host task failed.
+    TaskFailed { work: Work, message: String },
+    /// A host task is past its deadline. The agent keeps waiting for it.
+    TaskOverdue { work: Work },
+    /// An event of the check-in agent.
+    CheckIn(checkin::log_event::LogEvent),
 }
 
-/// How much a note matters to whoever reads the log.
+/// The log level of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// For whoever looks for a fault.
+    /// Detail for troubleshooting.
     Debug,
     /// A change that a user would notice.
     Info,
-    /// Somebody should look, during the day.
+    /// A problem that needs attention, but not urgently.
     Warn,
-    /// It stops the agent.
+    /// A problem that stops the agent.
     Error,
 }
 
-/// What follows a note's first words, where somebody said more.
-struct Why<'a>(Option<&'a str>);
+/// Formats an optional detail as a suffix of a message.
+struct DetailSuffix<'a>(Option<&'a str>);
 
-impl fmt::Display for Why<'_> {
+impl fmt::Display for DetailSuffix<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(why) => write!(formatter, ": {why}"),
+            Some(detail) => write!(formatter, ": {detail}"),
             None => Ok(()),
         }
     }
@@ -283,10 +214,10 @@ fn seconds(ms: u64) -> f64 {
     ms as f64 / 1_000.0
 }
 
-impl fmt::Display for Note {
-    /// As a person reads it in a log: `operation op_1 is taken: snapshot.save`.
+impl fmt::Display for LogEvent {
+    /// Formats the event as a log message.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = |text: &Option<String>| Why(text.as_deref()).to_string();
+        let suffix = |text: &Option<String>| DetailSuffix(text.as_deref()).to_string();
         let text = match self {
             Self::Booted {
                 enrolled,
@@ -299,7 +230,7 @@ impl fmt::Display for Note {
                     "not enrolled yet"
                 };
                 match (idle, operation) {
-                    (Some(why), _) => format!("starting idle: {why}"),
+                    (Some(reason), _) => format!("starting idle: {reason}"),
                     (None, Some(operation)) => {
                         format!("starting, {identity}, resuming operation {operation}")
                     }
@@ -339,7 +270,7 @@ impl fmt::Display for Note {
                 detail,
                 times,
             } => {
-                let detail = why(detail);
+                let detail = suffix(detail);
                 format!("{endpoint} was rejected (attempt {times}): {code}{detail}")
             }
             Self::SignedAgain { endpoint } => {
@@ -380,11 +311,11 @@ impl fmt::Display for Note {
                 result,
                 message,
             } => {
-                let which = generation.map(|generation| format!(" {generation}"));
+                let generation_text = generation.map(|generation| format!(" {generation}"));
                 format!(
                     "document{}: {result}{}",
-                    which.unwrap_or_default(),
-                    why(message)
+                    generation_text.unwrap_or_default(),
+                    suffix(message)
                 )
             }
             Self::AgentVersionWanted { wanted } => {
@@ -395,7 +326,7 @@ impl fmt::Display for Note {
                 state,
                 message,
             }) => {
-                format!("add-on {name}: {state}{}", why(message))
+                format!("add-on {name}: {state}{}", suffix(message))
             }
             Self::OperationAccepted { operation, kind } => {
                 format!("operation {operation} accepted: {kind}")
@@ -411,7 +342,7 @@ impl fmt::Display for Note {
                 let reason = reason.unwrap_or_default();
                 format!(
                     "operation {operation}, {kind}: {state}{reason}{}",
-                    why(message)
+                    suffix(message)
                 )
             }
             Self::OperationAnsweredAgain { operation } => {
@@ -430,8 +361,8 @@ impl fmt::Display for Note {
                 step,
                 succeeded,
             } => {
-                let how = if *succeeded { "succeeded" } else { "failed" };
-                format!("operation {operation}: step {step} {how}")
+                let outcome = if *succeeded { "succeeded" } else { "failed" };
+                format!("operation {operation}: step {step} {outcome}")
             }
             Self::KeysRotated { key } => format!("keys rotated; now signing with {key}"),
             Self::EventsDropped { operation, count } => {
@@ -469,14 +400,14 @@ impl fmt::Display for Note {
             Self::K3sRestarted => "k3s was restarted, in the maintenance window".into(),
             Self::TaskFailed { work, message } => format!("{work} failed: {message}"),
             Self::TaskOverdue { work } => format!("{work} is past its deadline; still waiting"),
-            Self::CheckIn(note) => note.to_string(),
+            Self::CheckIn(event) => event.to_string(),
         };
         formatter.write_str(&text)
     }
 }
 
-impl Note {
-    /// The metric that counts it, if one does.
+impl LogEvent {
+    /// The metric that counts this event, if any.
     pub fn metric(&self) -> Option<Metric> {
         match self {
             Self::Booted { .. } => Some(Metric::AgentBoots),
@@ -520,7 +451,6 @@ impl Note {
         }
     }
 
-    /// How much it matters.
     pub fn severity(&self) -> Severity {
         match self {
             Self::Revoked { .. } | Self::EnrollmentGivenUp { .. } | Self::NoToken => {
@@ -546,7 +476,7 @@ impl Note {
                     Severity::Warn
                 }
             },
-            Self::CheckIn(note) => note.severity(),
+            Self::CheckIn(event) => event.severity(),
             Self::Booted { .. }
             | Self::RevocationLifted
             | Self::Enrolled { .. }
@@ -586,11 +516,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_reads_as_a_sentence() {
+    fn events_format_as_log_messages() {
         let operation = OperationId::new("op_1").unwrap();
         let rows = [
             (
-                Note::Booted {
+                LogEvent::Booted {
                     enrolled: true,
                     operation: Some(operation.clone()),
                     idle: None,
@@ -598,7 +528,7 @@ mod tests {
                 "starting, enrolled, resuming operation op_1",
             ),
             (
-                Note::Booted {
+                LogEvent::Booted {
                     enrolled: false,
                     operation: None,
                     idle: Some(IdleReason::TokenRefused { code: None }),
@@ -606,7 +536,7 @@ mod tests {
                 "starting idle: its token was refused three times",
             ),
             (
-                Note::BackedOff {
+                LogEvent::BackedOff {
                     endpoint: Endpoint::Sync,
                     status: Some(503),
                     why: "unavailable".into(),
@@ -616,7 +546,7 @@ mod tests {
                 "sync failed 503: unavailable; retrying in 4.5 s (consecutive failures: 2)",
             ),
             (
-                Note::Document {
+                LogEvent::Document {
                     generation: Some(Generation(18)),
                     result: DocumentResult::Failed,
                     message: Some("no room".to_owned()),
@@ -624,7 +554,7 @@ mod tests {
                 "document 18: failed: no room",
             ),
             (
-                Note::OperationEnded {
+                LogEvent::OperationEnded {
                     operation,
                     kind: OperationKind::SnapshotSave,
                     state: OperationState::Succeeded,
@@ -634,14 +564,14 @@ mod tests {
                 "operation op_1, snapshot.save: succeeded",
             ),
             (
-                Note::EnrollmentGivenUp {
+                LogEvent::EnrollmentGivenUp {
                     reason: IdleReason::TokenRefused { code: None },
                 },
                 "enrollment abandoned: its token was refused three times; idle",
             ),
         ];
-        for (note, text) in rows {
-            assert_eq!(note.to_string(), text);
+        for (event, text) in rows {
+            assert_eq!(event.to_string(), text);
         }
     }
 }

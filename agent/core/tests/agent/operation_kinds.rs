@@ -1,12 +1,12 @@
-//! Each kind of operation, from its offer to its result (OP-7 to OP-12, R60); how any of them is carried out is
-//! [`operate`](crate::operate)'s.
+//! Each kind of operation, from its offer to its result (OP-7 to OP-12, R60). The `operations`
+//! module tests the behaviour that all kinds share.
 
 use std::sync::Arc;
 
 use agent_core::limits::{FINISHED_RESULT_BYTES_MAX, Limits};
 use agent_core::machine::{Evidence, LogLine};
 use agent_core::pbx::diagnostics::{Section, bundle};
-use agent_core::pbx::task::{Account, AccountName, Done, StopFor, SubjectHash, Task, Uid};
+use agent_core::pbx::task::{Account, AccountName, StopReason, SubjectHash, Task, TaskOutput, Uid};
 use protocol::id::OperationId;
 use protocol::pbx::operation::{
     AccessIssueParams, AccessRevokeParams, ClusterRestoreParams, Consent, EventState, NoParams,
@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 
 use crate::world::{START_MS, World, api_down, failure, keys, offer, sealed, secrets};
 
-/// Runs an operation that ends well: what it came to, as it is reported.
-fn result(world: &mut World, offer: &OperationOffer) -> Value {
+/// Runs an operation that must succeed, and returns its reported result.
+fn run_to_result(world: &mut World, offer: &OperationOffer) -> Value {
     world.tasks();
     world.offer(offer);
     let events = world.run_operation();
@@ -32,8 +32,8 @@ fn result(world: &mut World, offer: &OperationOffer) -> Value {
     serde_json::from_str(raw.get()).unwrap()
 }
 
-/// Offers an operation that ends without a step.
-fn unbegun(world: &mut World, offer: &OperationOffer) -> (EventState, Option<Reason>) {
+/// Offers an operation that must end before its first step, and returns its state and reason.
+fn run_without_steps(world: &mut World, offer: &OperationOffer) -> (EventState, Option<Reason>) {
     world.offer(offer);
     let events = world.run_operation();
     assert_eq!((events.len(), events[0].step), (1, None), "{events:?}");
@@ -51,27 +51,28 @@ fn issue(recipient_key: SealingPublicKey, lifetime_seconds: u64) -> OperationOff
     offer("op_1", &Params::AccessIssue(params))
 }
 
-fn asker() -> SealingPublicKey {
+fn requester_key() -> SealingPublicKey {
     SealingSecretKey::from_seed([5; 32]).public()
 }
 
-fn account(subject: &str, role: Role, asked_seconds: i64) -> Account {
+fn account(subject: &str, role: Role, requested_seconds: i64) -> Account {
     Account {
         name: AccountName {
             subject: SubjectHash::of(subject),
             role,
         },
-        asked_at: Timestamp::from_unix_ms(START_MS + asked_seconds * 1000),
+        asked_at: Timestamp::from_unix_ms(START_MS + requested_seconds * 1000),
     }
 }
 
-// rule OP-7: the token leaves the host sealed to the agent's own key, the kubeconfig to whoever asked.
+// rule OP-7: the token leaves the host sealed to the agent's own key, and the kubeconfig sealed to
+// the requester.
 #[test]
-fn op_7_access_is_issued_sealed_to_whoever_asked() {
+fn op_7_issued_access_is_sealed_to_requester() {
     let mut world = World::enrolled();
-    let came_to = result(&mut world, &issue(asker(), 3_600));
+    let output = run_to_result(&mut world, &issue(requester_key(), 3_600));
     assert_eq!(
-        came_to["sealed_kubeconfig"],
+        output["sealed_kubeconfig"],
         json!({"sealed": "a3ViZWNvbmZpZw=="})
     );
     let [
@@ -86,7 +87,7 @@ fn op_7_access_is_issued_sealed_to_whoever_asked() {
     else {
         panic!("{:?}", world.node.performed)
     };
-    assert_eq!((&ensured.name, *recipient), (name, asker()));
+    assert_eq!((&ensured.name, *recipient), (name, requester_key()));
     assert_eq!((*seal_to, token), (keys(1).sealing, &sealed("a token")));
     let text = name.to_string();
     let hash = text
@@ -94,7 +95,7 @@ fn op_7_access_is_issued_sealed_to_whoever_asked() {
         .unwrap()
         .strip_suffix("-edit");
     assert_eq!(hash.unwrap().len(), 16, "{text}");
-    let expires: Timestamp = serde_json::from_value(came_to["expires_at"].clone()).unwrap();
+    let expires: Timestamp = serde_json::from_value(output["expires_at"].clone()).unwrap();
     let from_start_ms = expires.unix_ms() - ensured.asked_at.unix_ms();
     assert!(
         (3_600_000..3_660_000).contains(&from_start_ms),
@@ -102,12 +103,12 @@ fn op_7_access_is_issued_sealed_to_whoever_asked() {
     );
 }
 
-// R61: no longer than a day, no shorter than the API grants.
+// R61: the lifetime is at most a day, and at least the API's minimum.
 #[test]
-fn op_7_a_lifetime_has_bounds() {
-    for (asked, expected) in [(0, 600), (600, 600), (86_400, 86_400), (u64::MAX, 86_400)] {
+fn op_7_lifetime_is_clamped() {
+    for (requested, expected) in [(0, 600), (600, 600), (86_400, 86_400), (u64::MAX, 86_400)] {
         let mut world = World::enrolled();
-        result(&mut world, &issue(asker(), asked));
+        run_to_result(&mut world, &issue(requester_key(), requested));
         let Task::RequestToken {
             lifetime_seconds, ..
         } = &*world.node.performed[1]
@@ -118,19 +119,19 @@ fn op_7_a_lifetime_has_bounds() {
     }
 }
 
-// rule KEY-1: nothing is sealed to a key that everybody can open.
+// rule KEY-1: nothing is sealed to a weak key, which anyone could decrypt with.
 #[test]
-fn key_1_nothing_is_sealed_to_a_weak_key() {
+fn key_1_rejects_weak_recipient_key() {
     for weak in [[0; 32], [0xff; 32]] {
         let offer = issue(SealingPublicKey(weak), 600);
         let expected = (EventState::Refused, Some(Reason::InvalidKey));
-        assert_eq!(unbegun(&mut World::enrolled(), &offer), expected);
+        assert_eq!(run_without_steps(&mut World::enrolled(), &offer), expected);
     }
 }
 
-// rule OP-8: one person's ServiceAccounts, or everyone's.
+// rule OP-8: a revocation deletes the ServiceAccounts of one subject or of all.
 #[test]
-fn op_8_access_is_revoked_for_one_person_or_for_everyone() {
+fn op_8_revokes_access_for_one_subject_or_all() {
     let ann = |role| account("ann", role, 0);
     let (one, two, other) = (
         ann(Role::Admin),
@@ -145,10 +146,10 @@ fn op_8_access_is_revoked_for_one_person_or_for_everyone() {
     for (params, expected) in rows {
         let mut world = World::enrolled();
         world.node.accounts = [&one, &two, &other].map(Clone::clone).into();
-        let came_to = result(&mut world, &offer("op_1", &Params::AccessRevoke(params)));
+        let output = run_to_result(&mut world, &offer("op_1", &Params::AccessRevoke(params)));
         let names: Vec<AccountName> = expected.iter().map(|it| it.name.clone()).collect();
         let texts: Vec<String> = names.iter().map(AccountName::to_string).collect();
-        assert_eq!(came_to, json!({"deleted": texts}));
+        assert_eq!(output, json!({"deleted": texts}));
         let Task::DeleteAccounts(deleted) = &*world.node.performed[1] else {
             panic!("{:?}", world.node.performed)
         };
@@ -156,16 +157,17 @@ fn op_8_access_is_revoked_for_one_person_or_for_everyone() {
     }
 }
 
-// rule OP-8: what a first try has deleted is told, though a second one does not find it.
+// rule OP-8: accounts that the first attempt deleted are reported, even though the second attempt
+// does not find them.
 #[test]
-fn op_8_a_crash_while_accounts_are_deleted_loses_none_of_their_names() {
+fn op_8_reports_accounts_deleted_before_crash() {
     let mut world = World::enrolled();
     world.node.accounts = vec![account("ann", Role::Admin, 0)];
-    world.node.holds = Some("DeleteAccounts");
+    world.node.block_on = Some("DeleteAccounts");
     let revoke = offer("op_1", &Params::AccessRevoke(AccessRevokeParams::Everyone));
     world.offer(&revoke);
     world.settle();
-    world.node.holds = None;
+    world.node.block_on = None;
     world.node.accounts.clear();
     world.crash();
     let events = world.run_operation();
@@ -184,15 +186,16 @@ fn restore(id: &str) -> OperationOffer {
     )
 }
 
-// R60: what was revoked stays revoked, also when a snapshot brings it back; what was given since stays.
+// R60: revoked access stays revoked even if a snapshot brings it back. Access that was issued later
+// is unaffected.
 #[test]
-fn r_60_a_restore_takes_revoked_access_away_again() {
+fn r_60_restore_revokes_access_again() {
     let mut world = World::enrolled();
     let revoke = offer(
         "op_1",
         &Params::AccessRevoke(AccessRevokeParams::Subject("ann".into())),
     );
-    result(&mut world, &revoke);
+    run_to_result(&mut world, &revoke);
     let (old, new, other) = (
         account("ann", Role::Admin, 0),
         account("ann", Role::View, 86_400),
@@ -200,8 +203,8 @@ fn r_60_a_restore_takes_revoked_access_away_again() {
     );
     world.crash();
     world.node.accounts = vec![old.clone(), new, other];
-    let came_to = result(&mut world, &restore("op_2"));
-    assert_eq!(came_to["revoked"], json!([old.name.to_string()]));
+    let output = run_to_result(&mut world, &restore("op_2"));
+    assert_eq!(output["revoked"], json!([old.name.to_string()]));
     let names: Vec<&str> = world.tasks();
     assert_eq!(
         names[3..],
@@ -214,17 +217,17 @@ fn r_60_a_restore_takes_revoked_access_away_again() {
     );
 
     let mut world = World::enrolled();
-    let came_to = result(&mut world, &restore("op_1"));
-    assert_eq!(came_to["revoked"], json!([]));
+    let output = run_to_result(&mut world, &restore("op_1"));
+    assert_eq!(output["revoked"], json!([]));
     assert!(
         !world.tasks().contains(&"ListAccounts"),
         "nothing was revoked here"
     );
 }
 
-// R60: it counts from the moment at which it is written down, whatever becomes of the operation.
+// R60: a revocation counts as soon as it is stored, regardless of the operation's outcome.
 #[test]
-fn r_60_a_revocation_that_fails_is_remembered() {
+fn r_60_failed_revocation_is_remembered() {
     let mut world = World::enrolled();
     world.node.failures = vec![("ListAccounts", failure("the API hangs"))];
     world.offer(&offer(
@@ -237,17 +240,17 @@ fn r_60_a_revocation_that_fails_is_remembered() {
     );
     let ann = account("ann", Role::Admin, 0);
     world.node.accounts = vec![ann.clone()];
-    let came_to = result(&mut world, &restore("op_2"));
-    assert_eq!(came_to["revoked"], json!([ann.name.to_string()]));
+    let output = run_to_result(&mut world, &restore("op_2"));
+    assert_eq!(output["revoked"], json!([ann.name.to_string()]));
 }
 
-// rule OP-10: with the keys that are to be tried, not with those in use.
+// rule OP-10: the bucket is listed with the credentials under test, not the ones in use.
 #[test]
-fn op_10_a_bucket_is_listed_with_the_keys_that_are_to_be_tried() {
+fn op_10_lists_bucket_with_supplied_credentials() {
     let mut world = World::enrolled();
     let new = secrets("new").s3;
-    let came_to = result(&mut world, &offer("op_1", &Params::S3Verify(new.clone())));
-    assert_eq!(came_to, json!({"objects_seen": 7}));
+    let output = run_to_result(&mut world, &offer("op_1", &Params::S3Verify(new.clone())));
+    assert_eq!(output, json!({"objects_seen": 7}));
     let Task::ListBucket(s3) = &*world.node.performed[0] else {
         panic!("{:?}", world.node.performed)
     };
@@ -269,24 +272,26 @@ fn consent() -> Option<Consent> {
     })
 }
 
-// rules OP-11, OPS-6: only with consent to this very request, and with the API down as well.
+// rules OP-11, OPS-6: diagnostics need consent for this specific request, and work while the API is
+// down.
 #[test]
-fn op_11_diagnostics_are_collected_with_consent_only() {
+fn op_11_diagnostics_require_consent() {
     let expected = (EventState::Refused, Some(Reason::NoConsent));
     assert_eq!(
-        unbegun(&mut World::enrolled(), &collect("op_1", None)),
+        run_without_steps(&mut World::enrolled(), &collect("op_1", None)),
         expected
     );
     let mut world = World::enrolled();
-    world.node.shows = api_down();
-    let came_to = result(&mut world, &collect("op_2", consent()));
-    assert_eq!(came_to["truncated"], json!(false));
+    world.node.observation = api_down();
+    let output = run_to_result(&mut world, &collect("op_2", consent()));
+    assert_eq!(output["truncated"], json!(false));
     assert_eq!(world.tasks(), ["CollectDiagnostics"]);
 }
 
-// rule OPS-7: results are kept up to a number of bytes; what an operation came to is known all the same.
+// rule OPS-7: results are retained up to a byte limit, but an operation's final state is always
+// retained.
 #[test]
-fn ops_7_large_results_are_forgotten_before_what_they_came_to() {
+fn ops_7_evicts_large_results_but_retains_outcomes() {
     let noise = |at: u64| {
         let line: String = (0..60)
             .map(|n| {
@@ -301,19 +306,19 @@ fn ops_7_large_results_are_forgotten_before_what_they_came_to() {
     let large = bundle([(Section::K3sLog, (0..200).map(noise).collect())]);
     let mut world = World::enrolled();
     for number in 0..20 {
-        world.node.holds = Some("CollectDiagnostics");
+        world.node.block_on = Some("CollectDiagnostics");
         world.offer(&collect(&format!("op_{number}"), consent()));
         world.settle();
-        world.release(Ok(Done::Collected(large.clone())));
+        world.unblock(Ok(TaskOutput::Collected(large.clone())));
         world.run_operation();
     }
     world.settle();
     let finished = &world.disk.finished;
     let bytes = |end: &OperationEvent| end.result.as_ref().map_or(0, |it| it.get().len());
-    let kept: usize = finished.iter().map(|finished| bytes(&finished.end)).sum();
+    let retained_bytes: usize = finished.iter().map(|finished| bytes(&finished.end)).sum();
     assert!(
-        (FINISHED_RESULT_BYTES_MAX / 2..=FINISHED_RESULT_BYTES_MAX).contains(&kept),
-        "{kept}"
+        (FINISHED_RESULT_BYTES_MAX / 2..=FINISHED_RESULT_BYTES_MAX).contains(&retained_bytes),
+        "{retained_bytes}"
     );
     assert_eq!(finished.len(), 20);
     assert!(bytes(&finished[19].end) > 0 && bytes(&finished[0].end) == 0);
@@ -328,15 +333,15 @@ fn rejoin() -> OperationOffer {
     offer("op_1", &Params::ServerRejoin(params))
 }
 
-// rule OP-12: what is destructive comes after a look whether the other server stands.
+// rule OP-12: the destructive step runs only after a check that the other server is reachable.
 #[test]
-fn op_12_a_server_joins_its_cluster_again() {
+fn op_12_server_rejoins_cluster() {
     let mut world = World::enrolled();
-    let came_to = result(&mut world, &rejoin());
-    assert_eq!(came_to, json!({"node": "fsn1-server-1"}));
+    let output = run_to_result(&mut world, &rejoin());
+    assert_eq!(output, json!({"node": "fsn1-server-1"}));
     assert!(matches!(
         &*world.node.performed[0],
-        Task::StopK3s(StopFor::Rejoin(_))
+        Task::StopK3s(StopReason::Rejoin(_))
     ));
     assert_eq!(
         world.tasks(),
@@ -344,12 +349,12 @@ fn op_12_a_server_joins_its_cluster_again() {
     );
 }
 
-// rules OP-12, OPS-4: clear_datastore is looked at after a crash.
+// rules OP-12, OPS-4: `clear_datastore` is probed after a crash.
 #[test]
-fn ops_4_a_clearing_is_probed_after_a_crash() {
+fn ops_4_clear_datastore_is_probed_after_crash() {
     let rows = [
         (Evidence::NotStarted, 4, None),
-        (Evidence::Completed(Done::Plain), 3, None),
+        (Evidence::Completed(TaskOutput::Plain), 3, None),
         (
             Evidence::Unclear("neither".into()),
             1,
@@ -358,10 +363,10 @@ fn ops_4_a_clearing_is_probed_after_a_crash() {
     ];
     for (evidence, tasks, reason) in rows {
         let mut world = World::enrolled();
-        world.node.holds = Some("ClearDatastore");
+        world.node.block_on = Some("ClearDatastore");
         world.offer(&rejoin());
         world.settle();
-        world.node.holds = None;
+        world.node.block_on = None;
         world.node.evidence = Some(evidence);
         world.crash();
         let events = world.run_operation();
@@ -370,39 +375,39 @@ fn ops_4_a_clearing_is_probed_after_a_crash() {
     }
 }
 
-fn of_node(id: &str, node: &str, params: fn(NodeParams) -> Params) -> OperationOffer {
+fn node_operation(id: &str, node: &str, params: fn(NodeParams) -> Params) -> OperationOffer {
     let node = node.parse().unwrap();
     offer(id, &params(NodeParams { node }))
 }
 
-// rule OP-12: what was moved is told whole, also after a crash in the middle of it.
+// rule OP-12: all evicted pods are reported, even after a crash during the drain.
 #[test]
-fn op_12_a_node_is_drained() {
+fn op_12_drains_node() {
     for crashes in [false, true] {
         let mut world = World::enrolled();
-        world.node.holds = crashes.then_some("Evict");
-        let drain = of_node("op_1", "fsn1-server-2", Params::NodeDrain);
+        world.node.block_on = crashes.then_some("Evict");
+        let drain = node_operation("op_1", "fsn1-server-2", Params::NodeDrain);
         if crashes {
             world.offer(&drain);
             world.settle();
-            world.node.holds = None;
+            world.node.block_on = None;
             world.crash();
         } else {
             world.offer(&drain);
         }
         let events = world.run_operation();
         let last = events.last().unwrap().result.clone().unwrap();
-        let came_to: Value = serde_json::from_str(last.get()).unwrap();
+        let output: Value = serde_json::from_str(last.get()).unwrap();
         let expected = json!({"evicted": ["a/shop", "a/queue", "a/database"], "left": []});
-        assert_eq!(came_to, expected);
+        assert_eq!(output, expected);
     }
 }
 
 // rules OP-12, WIRE-5
 #[test]
-fn op_12_the_final_event_names_ignored_parameters() {
+fn op_12_final_event_names_ignored_parameters() {
     let mut world = World::enrolled();
-    let mut drain = of_node("op_1", "fsn1-server-2", Params::NodeDrain);
+    let mut drain = node_operation("op_1", "fsn1-server-2", Params::NodeDrain);
     let params = json!({"node": "fsn1-server-2", "grace_period_seconds": 5, "other": null, "dryrun\n": true});
     drain.params = protocol::json::RawJson::of(&params);
     world.offer(&drain);
@@ -411,17 +416,18 @@ fn op_12_the_final_event_names_ignored_parameters() {
     assert_eq!(last.message.unwrap(), "ignored parameters: dryrun\\n");
 }
 
-// rule OP-12: a Node is deleted only after it was silent, only if it is still the one that was, and never the agent's own.
+// rule OP-12: a Node is deleted only after a period without heartbeats, only if its UID is
+// unchanged, and never if it is the agent's own.
 #[test]
-fn op_12_a_node_is_forgotten_and_never_the_agents_own() {
+fn op_12_forgets_silent_node_but_never_own() {
     let expected = (EventState::Refused, Some(Reason::OwnNode));
-    let own = of_node("op_1", "fsn1-server-1", Params::NodeForget);
-    assert_eq!(unbegun(&mut World::enrolled(), &own), expected);
+    let own = node_operation("op_1", "fsn1-server-1", Params::NodeForget);
+    assert_eq!(run_without_steps(&mut World::enrolled(), &own), expected);
 
-    let gone = of_node("op_2", "fsn1-server-2", Params::NodeForget);
+    let gone = node_operation("op_2", "fsn1-server-2", Params::NodeForget);
     let mut world = World::enrolled();
     world.node.gone_uid = Some(Uid("17".into()));
-    assert_eq!(result(&mut world, &gone), json!({"deleted": true}));
+    assert_eq!(run_to_result(&mut world, &gone), json!({"deleted": true}));
     let [
         Task::ConfirmGone { silent_ms, .. },
         Task::DeleteNode { uid, .. },
@@ -435,7 +441,7 @@ fn op_12_a_node_is_forgotten_and_never_the_agents_own() {
     );
 
     let mut world = World::enrolled();
-    assert_eq!(result(&mut world, &gone), json!({"deleted": false}));
+    assert_eq!(run_to_result(&mut world, &gone), json!({"deleted": false}));
     assert_eq!(world.tasks(), ["ConfirmGone"], "there is no such Node");
 
     let mut world = World::enrolled();
@@ -447,19 +453,22 @@ fn op_12_a_node_is_forgotten_and_never_the_agents_own() {
     assert_eq!(world.tasks(), ["ConfirmGone"]);
 }
 
-// What a record of any of them holds is read again as it was written, and holds no secret.
+// The step data of an operation round-trips through the stored record, and contains no secret.
 #[test]
-fn what_steps_find_out_outlives_a_start() {
+fn step_data_survives_restart() {
     let mut world = World::enrolled();
-    world.node.holds = Some("SealKubeconfig");
-    world.offer(&issue(asker(), 600));
+    world.node.block_on = Some("SealKubeconfig");
+    world.offer(&issue(requester_key(), 600));
     world.settle();
     let json = world.disk.to_json();
-    let read = agent_core::pbx::durable::Durable::read(&json).unwrap();
-    let (read, kept) = (
-        read.operation.unwrap(),
+    let restored = agent_core::pbx::durable::Durable::read(&json).unwrap();
+    let (restored, stored) = (
+        restored.operation.unwrap(),
         world.disk.operation.as_ref().unwrap(),
     );
-    assert_eq!((read.data, read.step), (kept.data.clone(), Step::Seal));
-    let _: (OperationId, Arc<Limits>) = (read.offer.id, Arc::clone(&world.facts.limits));
+    assert_eq!(
+        (restored.data, restored.step),
+        (stored.data.clone(), Step::Seal)
+    );
+    let _: (OperationId, Arc<Limits>) = (restored.offer.id, Arc::clone(&world.facts.limits));
 }

@@ -6,20 +6,20 @@ use std::collections::BTreeSet;
 use protocol::checkin::RawSnapshot;
 
 use crate::checkin::field::{Field, Skipped};
-use crate::checkin::services::Cannot;
-use crate::checkin::values::{address, name, server, word};
+use crate::checkin::services::RenderError;
+use crate::checkin::values::{address, name, one_of, server};
 
 #[derive(Default)]
-pub(super) struct Listed {
-    pub(super) hosts: Vec<ListedHost>,
-    pub(super) streams: Vec<ListedStream>,
+pub(super) struct Entries {
+    pub(super) hosts: Vec<HostEntry>,
+    pub(super) streams: Vec<StreamEntry>,
     pub(super) domains: Vec<String>,
     pub(super) skipped: Skipped,
     /// The site has no HTTP service, not even an invalid one. Only then does the default server lead to the Manager.
     pub(super) is_new: bool,
 }
 
-pub(super) struct ListedHost {
+pub(super) struct HostEntry {
     pub(super) name: String,
     pub(super) domain: String,
     pub(super) backend: String,
@@ -28,59 +28,59 @@ pub(super) struct ListedHost {
 
 pub(super) enum Access {
     Public,
-    /// Through the server at this URL.
+    /// Requests are authenticated by the server at this URL.
     Authenticated(String),
     /// Authentication is required, or might be, but cannot be configured.
     Closed,
 }
 
-pub(super) struct ListedStream {
+pub(super) struct StreamEntry {
     pub(super) field: String,
     pub(super) port: u16,
     pub(super) is_udp: bool,
     pub(super) backend: String,
 }
 
-impl Listed {
+impl Entries {
     /// Fails only if a whole list is missing, which must not be taken for an empty one.
-    pub(super) fn read(snapshot: &RawSnapshot) -> Result<Self, Cannot> {
-        let nginx = Field::part(snapshot, "nginx");
+    pub(super) fn read(snapshot: &RawSnapshot) -> Result<Self, RenderError> {
+        let nginx = Field::section(snapshot, "nginx");
         if nginx.is_null() {
             return Err(nginx.error("it is missing"));
         }
         let services = nginx.get("httpServices").items()?;
-        let mut listed = Self {
+        let mut entries = Self {
             is_new: services.is_empty(),
             ..Self::default()
         };
-        let (skipped, mut names) = (&mut listed.skipped, BTreeSet::new());
+        let (skipped, mut names) = (&mut entries.skipped, BTreeSet::new());
         for service in &services {
             let Some(host) = host(service, skipped) else {
                 continue;
             };
             match names.insert(host.name.clone()) {
-                true => listed.hosts.push(host),
+                true => entries.hosts.push(host),
                 false => skipped.0.push(format!(
                     "{}.externalHostname: another service already uses {}",
                     service.path, host.name
                 )),
             }
         }
-        listed.streams = nginx
+        entries.streams = nginx
             .get("streamServices")
             .items()?
             .iter()
             .filter_map(|it| skipped.ok(stream(it)))
             .collect();
         let mut domains = BTreeSet::new();
-        listed.domains = nginx
+        entries.domains = nginx
             .get("externalDomains")
             .items()?
             .iter()
             .filter_map(|it| skipped.ok(it.get("name").read(name)))
             .filter(|it| domains.insert(it.clone()))
             .collect();
-        Ok(listed)
+        Ok(entries)
     }
 
     pub(super) fn domains_needed(&self) -> BTreeSet<String> {
@@ -93,7 +93,7 @@ impl Listed {
     }
 }
 
-fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<ListedHost> {
+fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<HostEntry> {
     let domain = skipped.ok(service.get("externalDomain").get("name").read(name))?;
     let full_name = service
         .get("externalHostname")
@@ -109,7 +109,7 @@ fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<ListedHost> {
         });
     let name = skipped.ok(full_name)?;
     let scheme = service.get("backendProtocol").read(|field, text| {
-        word(
+        one_of(
             field,
             &text.trim().to_ascii_lowercase(),
             &["http", "https"],
@@ -125,7 +125,7 @@ fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<ListedHost> {
     let access = skipped
         .ok_for(&name, access(service))
         .unwrap_or(Access::Closed);
-    Some(ListedHost {
+    Some(HostEntry {
         name,
         domain,
         backend,
@@ -133,7 +133,7 @@ fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<ListedHost> {
     })
 }
 
-fn access(service: &Field<'_>) -> Result<Access, Cannot> {
+fn access(service: &Field<'_>) -> Result<Access, RenderError> {
     Ok(
         match (
             service.get("authRequired").flag()?,
@@ -146,16 +146,16 @@ fn access(service: &Field<'_>) -> Result<Access, Cannot> {
     )
 }
 
-fn backend(service: &Field<'_>) -> Result<SocketAddr, Cannot> {
+fn backend(service: &Field<'_>) -> Result<SocketAddr, RenderError> {
     Ok(SocketAddr::new(
         service.get("container").get("ipv4Address").read(address)?,
         service.get("internalPort").port()?,
     ))
 }
 
-fn stream(service: &Field<'_>) -> Result<ListedStream, Cannot> {
+fn stream(service: &Field<'_>) -> Result<StreamEntry, RenderError> {
     let port = service.get("externalPort");
-    Ok(ListedStream {
+    Ok(StreamEntry {
         port: port.port()?,
         field: port.path,
         is_udp: service
