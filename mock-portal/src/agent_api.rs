@@ -15,10 +15,10 @@ use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Body as HttpBody;
-use portal_core::manager::{Asked, Place};
+use portal_core::manager::{ManagerRequest, ManagerRoute};
 use portal_core::{
-    Answer, Body, Changes, Content, Encoded, Explanation, Manager, Portal, RawRequest, Refused,
-    Strikes,
+    Body, Changes, Content, EncodedResponse, Explanation, Manager, Portal, PortalResponse,
+    RawRequest, Rejection, RequestFaults,
 };
 use protocol::checkin;
 use protocol::dialect::Dialect;
@@ -187,7 +187,7 @@ impl AgentApi {
         let endpoint = self.endpoint(&head, target);
         // A dialect may give one of the portal's endpoints the Manager's path.
         if endpoint.is_none_or(|it| it == Endpoint::CheckIn)
-            && let Some(place) = Place::of(head.method.as_str(), target)
+            && let Some(place) = ManagerRoute::of(head.method.as_str(), target)
         {
             return self.check_in(place, head, body, begun).await;
         }
@@ -218,7 +218,7 @@ impl AgentApi {
                 .as_ref()
                 .map_or(Body::TooLarge, |body| Body::Complete(body)),
         };
-        let mut strikes = self.portal.strikes(&raw, self.clock.now());
+        let mut strikes = self.portal.select_faults(&raw, self.clock.now());
         if let Some(strikes) = &mut strikes {
             self.waits(strikes).await;
             for changes in strikes.prepare(&self.portal, self.clock.now()) {
@@ -228,10 +228,10 @@ impl AgentApi {
         }
         unanswered.answered();
         let now = self.clock.now();
-        let ask = |now| self.portal.answer(&raw, now);
+        let ask = |now| self.portal.respond(&raw, now);
         let (answer, changes) = match &mut strikes {
             None => ask(now),
-            Some(strikes) => strikes.answer(&self.portal, now, ask),
+            Some(strikes) => strikes.respond(&self.portal, now, ask),
         };
         // What it tells of is kept first.
         let answer = match self.keep(&changes).await {
@@ -241,7 +241,7 @@ impl AgentApi {
         let now = self.clock.now();
         let mut encoded = answer.encode(&self.dialect);
         if let Some(strikes) = &mut strikes {
-            strikes.garble(&self.portal, &mut encoded, now);
+            strikes.corrupt(&self.portal, &mut encoded, now);
         }
         encoded.date(&self.portal, now);
         let latency = self.clock.elapsed().saturating_sub(begun);
@@ -282,11 +282,11 @@ impl AgentApi {
             endpoint: answer.endpoint,
             method: head.method.clone(),
             target: cut(target),
-            status: (answer.done()).map_or(answer.status(), |it| {
+            status: (answer.success_body()).map_or(answer.status(), |it| {
                 self.dialect.success_statuses(it.endpoint())[0]
             }),
             code: answer.code(),
-            lost: strikes.as_ref().is_some_and(Strikes::cut_off),
+            lost: strikes.as_ref().is_some_and(RequestFaults::is_truncated),
             latency_us: micros(latency),
             body: match (answer.endpoint, read.as_deref()) {
                 (Some(Endpoint::Enroll), Some(wire)) => Kept::enrollment(wire, enrolls),
@@ -294,7 +294,7 @@ impl AgentApi {
             },
             agent,
             explanation: answer.into_explanation(),
-            faults: (strikes.iter().flat_map(Strikes::names))
+            faults: (strikes.iter().flat_map(RequestFaults::names))
                 .map(str::to_owned)
                 .collect(),
             flags,
@@ -302,7 +302,7 @@ impl AgentApi {
         });
 
         let mut response = response(encoded);
-        let script = strikes.as_ref().and_then(Strikes::script);
+        let script = strikes.as_ref().and_then(RequestFaults::script);
         if let Some(script) = script {
             response.extensions_mut().insert(script);
         }
@@ -316,7 +316,7 @@ impl AgentApi {
     /// A check-in is the Manager's affair, which is a program of others and takes what HTTP allows.
     async fn check_in<B>(
         &self,
-        place: Place,
+        place: ManagerRoute,
         head: Parts,
         mut body: B,
         begun: Duration,
@@ -341,22 +341,24 @@ impl AgentApi {
             headers: &headers,
             body: (read.as_ref()).map_or(Body::TooLarge, |body| Body::Complete(body)),
         };
-        let mut strikes = self.portal.strikes(&raw, self.clock.now());
+        let mut strikes = self.portal.select_faults(&raw, self.clock.now());
         if let Some(strikes) = &strikes {
             self.waits(strikes).await;
         }
         unanswered.answered();
         let now = self.clock.now();
-        let instead = (strikes.as_ref()).and_then(|it| it.instead(&self.portal, now));
+        let instead = (strikes.as_ref()).and_then(|it| it.intercept(&self.portal, now));
         // Of a snapshot that a fault makes another one the Manager does not know the tag.
-        let is_another = strikes.as_ref().is_some_and(Strikes::wants_snapshot);
+        let is_another = strikes
+            .as_ref()
+            .is_some_and(RequestFaults::has_snapshot_fault);
         let is_tag = |(name, _): &&(&str, &[u8])| is_another && *name == "if-none-match";
         let sent = headers.iter().find(is_tag);
         let sent = sent.and_then(|(_, tag)| std::str::from_utf8(tag).ok());
         let headers: Vec<(&str, &[u8])> = (headers.iter().filter(|header| !is_tag(header)))
             .copied()
             .collect();
-        let asked = Asked {
+        let asked = ManagerRequest {
             place,
             peer: head
                 .extensions
@@ -372,11 +374,11 @@ impl AgentApi {
                 (encoded, answer.code(), answer.into_explanation())
             }
             None => {
-                let mut said = self.manager.answer(&asked, now.wall);
+                let mut said = self.manager.respond(&asked, now.wall);
                 if let Some(strikes) = &mut strikes {
                     let since = u64::try_from(self.clock.elapsed().as_nanos());
-                    strikes.twist_snapshot(&self.portal, |fault| {
-                        said.twist(fault, sent, since.unwrap_or_default())
+                    strikes.tamper_with_snapshot(&self.portal, |fault| {
+                        said.tamper(fault, sent, since.unwrap_or_default())
                     });
                 }
                 self.check_ins.count(said.status);
@@ -388,7 +390,7 @@ impl AgentApi {
                         signature: None,
                     })
                 });
-                let encoded = Encoded {
+                let encoded = EncodedResponse {
                     status: said.status,
                     headers: said.headers,
                     body: said.body,
@@ -397,7 +399,7 @@ impl AgentApi {
             }
         };
         if let Some(strikes) = &mut strikes {
-            strikes.garble(&self.portal, &mut encoded, now);
+            strikes.corrupt(&self.portal, &mut encoded, now);
         }
         let latency = self.clock.elapsed().saturating_sub(begun);
         self.latencies.record(endpoint, latency);
@@ -411,18 +413,18 @@ impl AgentApi {
             target: cut(head.uri.path()),
             status: encoded.status,
             code,
-            lost: strikes.as_ref().is_some_and(Strikes::cut_off),
+            lost: strikes.as_ref().is_some_and(RequestFaults::is_truncated),
             latency_us: micros(latency),
             body: Kept::of(Some(endpoint), read.as_deref()),
             explanation,
-            faults: (strikes.iter().flat_map(Strikes::names))
+            faults: (strikes.iter().flat_map(RequestFaults::names))
                 .map(str::to_owned)
                 .collect(),
             flags: Vec::new(),
             unknown_members: Vec::new(),
         });
         let mut response = response(encoded);
-        let script = strikes.as_ref().and_then(Strikes::script);
+        let script = strikes.as_ref().and_then(RequestFaults::script);
         if let Some(script) = script {
             response.extensions_mut().insert(script);
         }
@@ -433,7 +435,7 @@ impl AgentApi {
     }
 
     /// What strikes a request may keep it waiting.
-    async fn waits(&self, strikes: &Strikes) {
+    async fn waits(&self, strikes: &RequestFaults) {
         let begun = Instant::now();
         while let Some(still) = strikes.next_wait(&self.portal, begun.elapsed(), self.clock.now()) {
             tokio::time::sleep_until(Instant::now() + still).await;
@@ -461,12 +463,12 @@ impl AgentApi {
             "{}: expected {}; got {} (the profile `friendly` allows it)",
             explanation.rule, explanation.expected, explanation.came
         );
-        let refused = Refused {
+        let refused = Rejection {
             problem: Problem::new(ProblemCode::InvalidRequest, detail),
             allow: None,
             explanation,
         };
-        let answer = Answer {
+        let answer = PortalResponse {
             endpoint,
             agent: None,
             content: Content::Refused(Box::new(refused)),
@@ -520,8 +522,8 @@ impl AgentApi {
 }
 
 /// What is answered instead of what the portal decided and could not keep (KEY-4).
-fn not_kept(answer: Answer, why: NotKept) -> Answer {
-    let refused = Refused {
+fn not_kept(answer: PortalResponse, why: NotKept) -> PortalResponse {
+    let refused = Rejection {
         problem: Problem::new(ProblemCode::Internal, why.to_string()),
         allow: None,
         explanation: Explanation {
@@ -531,7 +533,7 @@ fn not_kept(answer: Answer, why: NotKept) -> Answer {
             signature: None,
         },
     };
-    Answer {
+    PortalResponse {
         content: Content::Refused(Box::new(refused)),
         ..answer
     }
@@ -609,7 +611,7 @@ where
     let _ = tokio::time::timeout(DRAIN, rest).await;
 }
 
-pub(crate) fn response(encoded: Encoded) -> Response<Full<Bytes>> {
+pub(crate) fn response(encoded: EncodedResponse) -> Response<Full<Bytes>> {
     let mut response = Response::new(());
     *response.status_mut() =
         StatusCode::from_u16(encoded.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
@@ -642,7 +644,7 @@ mod tests {
     async fn hyper_writes_an_answer_as_its_faults_take_it_to_be() {
         for status in [200, 204, 304, 409, 503, 599] {
             let header = |name, value: &str| (name, value.to_owned());
-            let encoded = Encoded {
+            let encoded = EncodedResponse {
                 status,
                 headers: vec![
                     header("Content-Type", "application/json"),
@@ -652,7 +654,7 @@ mod tests {
                 ],
                 body: b"{}".to_vec(),
             };
-            let due = encoded.written();
+            let due = encoded.to_http1();
             let service = service_fn(move |_| {
                 let answer = response(encoded.clone());
                 async { Ok::<_, Infallible>(answer) }

@@ -69,7 +69,7 @@ impl Doors {
     pub fn tls(&self, right: &Certificate) -> TlsFaults {
         let (portal, clock) = (Arc::clone(&self.portal), self.clock);
         TlsFaults::new(right, move |from| {
-            match portal.strikes_connection(from, clock.now())? {
+            match portal.select_connection_fault(from, clock.now())? {
                 Fault::Tls(fault) => Some(fault),
                 _ => None,
             }

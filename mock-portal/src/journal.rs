@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use http::Method;
 use percent_encoding::percent_decode_str;
-use portal_core::{Explanation, Given};
+use portal_core::{Explanation, KnownSecrets};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, NodeName};
@@ -241,7 +241,7 @@ pub struct Journal {
     capacity: Capacity,
     ring: Mutex<Ring>,
     /// Secrets that are taken out of whatever is shown.
-    secrets: Arc<Given>,
+    secrets: Arc<KnownSecrets>,
     habits: Mutex<Habits>,
 }
 
@@ -377,7 +377,7 @@ impl Journal {
 
     /// The same journal; it shows none of these secrets where agents leak them.
     #[must_use]
-    pub fn without(self, secrets: &Arc<Given>) -> Self {
+    pub fn without(self, secrets: &Arc<KnownSecrets>) -> Self {
         Self {
             secrets: Arc::clone(secrets),
             ..self
@@ -590,7 +590,7 @@ impl Journal {
 
     /// A text without tokens and secrets, wherever they stand in it: in a path, in a message, in a name.
     fn shown(&self, text: &str) -> String {
-        let without = |text: &str| self.secrets.taken_out_of(&without_tokens(text));
+        let without = |text: &str| self.secrets.redact(&without_tokens(text));
         // In a path `%70` is a `p`.
         let decoded = percent_decode_str(text).decode_utf8_lossy();
         match without(&decoded) {

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use portal_core::fault::relay::{Outgoing, Relay};
-use portal_core::{Encoded, Portal};
+use portal_core::{EncodedResponse, Portal};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -140,7 +140,7 @@ fn forwarded(mut headers: HeaderMap, peer: Option<&Peer>) -> HeaderMap {
 }
 
 fn error(status: u16, text: &str) -> Response<Full<Bytes>> {
-    response(Encoded {
+    response(EncodedResponse {
         status,
         headers: vec![("Content-Type", "text/plain; charset=utf-8".to_owned())],
         body: format!("mock-portal proxy: {text}\n").into_bytes(),

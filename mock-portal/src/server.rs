@@ -12,7 +12,7 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use portal_core::control::ReleaseKeyView;
-use portal_core::manager::Manners;
+use portal_core::manager::ManagerSettings;
 use portal_core::{Changes, Control, Manager, Portal, Settings};
 use protocol::endpoint::Endpoint;
 use record::{Outcome, PortalCounters};
@@ -150,17 +150,17 @@ impl Server {
             config.patience.idle = NODE_IDLE;
         }
         let dialect = config.settings.dialect.clone();
-        let manners = Manners {
+        let manners = ManagerSettings {
             trusts_own_machine: !config.check_in_keys,
-            ..Manners::of(config.profile)
+            ..ManagerSettings::of(config.profile)
         };
         let seed = config.settings.seed;
         let (portal, store) = remembering(config.settings, config.data.as_ref())?;
-        let manager = Manager::new(manners, seed, Arc::clone(portal.given()));
+        let manager = Manager::new(manners, seed, Arc::clone(portal.known_secrets()));
         let manager = Arc::new(manager);
         let clock = Clock::start();
         let clock = clock.go_on_from(portal.latest_monotonic_ms(clock.now().wall));
-        let journal = Journal::new(config.journal).without(portal.given());
+        let journal = Journal::new(config.journal).without(portal.known_secrets());
         let journal = Arc::new(journal.at_tempo(config.tempo));
         let latencies = Arc::new(Latencies::default());
         let check_ins = Arc::new(CheckIns::default());
@@ -331,7 +331,7 @@ impl Running {
     /// without a route belong to no endpoint and are not in it.
     pub fn counters(&self) -> PortalCounters {
         let mut counters = PortalCounters {
-            struck: self.control().struck(),
+            struck: self.control().injection_counts(),
             ..PortalCounters::default()
         };
         for (status, count) in self.check_ins.by_status() {

@@ -38,7 +38,7 @@ use agent_core::pbx::lease::{LeaseCall, LeaseReply};
 use agent_core::pbx::task::Task;
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now};
-use portal_core::{Control, LOOKS_AGAIN_AFTER, Portal, PortalNow, Strikes};
+use portal_core::{Control, FAULT_POLL_INTERVAL, Portal, PortalNow, RequestFaults};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::ClusterId;
@@ -250,7 +250,7 @@ struct Sent {
     back_ms: u64,
     fate: Fate,
     /// What strikes it at the portal, once it is there.
-    strikes: Option<Box<Strikes>>,
+    strikes: Option<Box<RequestFaults>>,
     /// How long it has waited there.
     waited_ms: u64,
     /// Whether its connection was there before.
@@ -517,7 +517,7 @@ impl<O: Onlooker> Simulation<O> {
     pub fn let_go(&mut self) {
         let is_over = |held: &Held| {
             let strikes = held.hangs.as_ref();
-            strikes.is_some_and(|strikes| strikes.taken_back().any(ClearedFlag::is_set))
+            strikes.is_some_and(|strikes| strikes.removal_flags().any(ClearedFlag::is_set))
         };
         self.let_go_of(is_over, Outcome::ClosedEarly);
     }
@@ -956,7 +956,7 @@ impl<O: Onlooker> Simulation<O> {
         }
         let from = life.address.into();
         if !has_connection
-            && let Some(Fault::Tls(_)) = self.portal.strikes_connection(from, time_now)
+            && let Some(Fault::Tls(_)) = self.portal.select_connection_fault(from, time_now)
         {
             life.has_connection = false;
             life.last_trouble = life.last_trouble.max(Some(now));
@@ -1021,10 +1021,10 @@ impl<O: Onlooker> Simulation<O> {
             let delay_ms = millis(strikes.delay()).saturating_sub(sent.waited_ms);
             wait_ms = match delay_ms {
                 0 => {
-                    let still = strikes.stands_still(&self.portal, portal_now);
+                    let still = strikes.pause_wait(&self.portal, portal_now);
                     still.map_or(0, millis)
                 }
-                _ => delay_ms.min(millis(LOOKS_AGAIN_AFTER)),
+                _ => delay_ms.min(millis(FAULT_POLL_INTERVAL)),
             };
         }
         if wait_ms == 0 {

@@ -1,8 +1,10 @@
-//! The checks of SIGN-6, in their order: method, size, content type, headers, signature, revocation, skew, replay, and then
-//! the body's syntax, protocol and shape. [`crate::portal`] calls them in that order, with the rate between the two halves.
+//! The request checks of SIGN-6, in order: method, size, content type, headers, signature,
+//! revocation, clock skew, replay, and then the body's syntax, protocol version and shape.
+//! [`crate::portal`] calls them in that order and applies the rate limit before the body checks.
 //!
-//! What comes after the shape is the endpoint's: [`crate::enroll`], [`crate::identities`], [`crate::operations`],
-//! [`crate::releases`]. The checks that need no state take none; [`admit`] is the one that needs the agent's.
+//! Endpoint-specific checks follow in [`crate::enroll`], [`crate::identities`],
+//! [`crate::operations`] and [`crate::releases`]. In this module, only [`admit`] needs the agent's
+//! state.
 
 use std::sync::Arc;
 
@@ -18,48 +20,49 @@ use protocol::problem::ProblemCode;
 use protocol::sign::{Signature, SigningPublicKey};
 use protocol::time::UnixSeconds;
 
-use crate::answer::Refused;
-use crate::clock::Moment;
+use crate::clock::PortalInstant;
 use crate::identities::KeyPair;
 use crate::portal::Settings;
-use crate::replay::{Seen, Verdict};
+use crate::replay::{ReplayKey, ReplayStatus};
 use crate::request::{Body, RawRequest};
-use crate::state::{Change, Work};
+use crate::response::Rejection;
+use crate::state::{Change, Transaction};
 
-/// A request that has a route, a body of a size that is read, and the right content type.
-pub(crate) struct Routed<'a> {
+/// A request with a known route, an acceptable body size and the right content type.
+pub(crate) struct RoutedRequest<'a> {
     pub(crate) route: Route,
     pub(crate) body: &'a [u8],
 }
 
-/// Route 404, method 405, size 413, content type 415. A refusal tells the endpoint, where there is one.
-pub(crate) fn route_of<'a>(
+/// Checks the route (404), method (405), size (413) and content type (415). The error includes the
+/// endpoint if it is known.
+pub(crate) fn check_route<'a>(
     dialect: &Dialect,
     request: &RawRequest<'a>,
-) -> Result<Routed<'a>, (Option<Endpoint>, Box<Refused>)> {
+) -> Result<RoutedRequest<'a>, (Option<Endpoint>, Box<Rejection>)> {
     let route = match route(dialect, request.method, request.target) {
         Ok(route) if route.endpoint != Endpoint::CheckIn => route,
         Ok(_) | Err(RouteError::NotFound) => {
             let expected = format!("a protocol path under {}", dialect.base_path());
             return Err((
                 None,
-                Refused::new(
+                Rejection::new(
                     ProblemCode::NotFound,
                     "SIGN-6",
                     expected,
-                    shown(request.target),
+                    quote_truncated(request.target),
                 ),
             ));
         }
         Err(RouteError::MethodNotAllowed { allow }) => {
-            let mut refused = Refused::new(
+            let mut rejection = Rejection::new(
                 ProblemCode::MethodNotAllowed,
                 "SIGN-6",
                 allow,
-                shown(request.method),
+                quote_truncated(request.method),
             );
-            refused.allow = Some(allow);
-            return Err((None, refused));
+            rejection.allow = Some(allow);
+            return Err((None, rejection));
         }
     };
     let endpoint = Some(route.endpoint);
@@ -69,7 +72,7 @@ pub(crate) fn route_of<'a>(
             let expected = format!("a body of at most {BODY_BYTES_MAX} bytes");
             return Err((
                 endpoint,
-                Refused::new(
+                Rejection::new(
                     ProblemCode::BodyTooLarge,
                     "WIRE-2",
                     expected,
@@ -79,29 +82,30 @@ pub(crate) fn route_of<'a>(
         }
     };
     if request.method == "POST" {
-        content_type(request).map_err(|refused| (endpoint, refused))?;
+        check_content_type(request).map_err(|rejection| (endpoint, rejection))?;
     }
-    Ok(Routed { route, body })
+    Ok(RoutedRequest { route, body })
 }
 
-/// 415: exactly one `Content-Type`, `application/json`, with no parameter but `charset=utf-8`.
-fn content_type(request: &RawRequest<'_>) -> Result<(), Box<Refused>> {
-    let refused = |came: String| {
+/// Requires exactly one `Content-Type` of `application/json`, with no parameter except
+/// `charset=utf-8`. Fails with 415.
+fn check_content_type(request: &RawRequest<'_>) -> Result<(), Box<Rejection>> {
+    let reject = |actual: String| {
         let expected = "exactly one Content-Type of application/json (charset=utf-8 is allowed)";
-        Err(Refused::new(
+        Err(Rejection::new(
             ProblemCode::UnsupportedMediaType,
             "SIGN-6",
             expected,
-            came,
+            actual,
         ))
     };
     let mut lines = header(request, "content-type");
-    let (first, more) = (lines.next(), lines.count());
+    let (first, extra_count) = (lines.next(), lines.count());
     match first {
-        None => refused("no Content-Type".to_owned()),
-        Some(_) if more > 0 => refused(format!("{} Content-Type headers", more + 1)),
+        None => reject("no Content-Type".to_owned()),
+        Some(_) if extra_count > 0 => reject(format!("{} Content-Type headers", extra_count + 1)),
         Some(line) if is_json(line) => Ok(()),
-        Some(line) => refused(shown(&String::from_utf8_lossy(line))),
+        Some(line) => reject(quote_truncated(&String::from_utf8_lossy(line))),
     }
 }
 
@@ -122,8 +126,8 @@ fn is_json(line: &[u8]) -> bool {
     media_type.eq_ignore_ascii_case("application/json") && parts.all(is_utf8)
 }
 
-/// What the three headers say (SIGN-3).
-pub(crate) struct Claim<'a> {
+/// The values of the three signature headers (SIGN-3).
+pub(crate) struct SignatureHeaders<'a> {
     pub(crate) agent: AgentId,
     /// The timestamp as it was sent and signed.
     pub(crate) timestamp: &'a str,
@@ -131,19 +135,20 @@ pub(crate) struct Claim<'a> {
     pub(crate) signature: Signature,
 }
 
-/// The three headers, each exactly once and well-formed (SIGN-3, KEY-2).
-pub(crate) fn claim<'a>(
+/// Parses the three signature headers. Each must be well-formed and occur exactly once (SIGN-3,
+/// KEY-2).
+pub(crate) fn parse_signature_headers<'a>(
     dialect: &Dialect,
     request: &RawRequest<'a>,
-) -> Result<Claim<'a>, Box<Refused>> {
-    let agent = one_header(request, dialect.header_agent_id())?;
-    let at = one_header(request, dialect.header_timestamp())?;
-    let signature = one_header(request, dialect.header_signature())?;
+) -> Result<SignatureHeaders<'a>, Box<Rejection>> {
+    let agent = single_header(request, dialect.header_agent_id())?;
+    let at = single_header(request, dialect.header_timestamp())?;
+    let signature = single_header(request, dialect.header_signature())?;
     let agent = AgentId::new(agent).map_err(|_| {
         malformed(
             dialect.header_agent_id(),
             "1 to 64 of A-Z a-z 0-9 _ -",
-            shown(agent),
+            quote_truncated(agent),
         )
     })?;
     let timestamp = at;
@@ -153,13 +158,13 @@ pub(crate) fn claim<'a>(
             return malformed(
                 dialect.header_timestamp(),
                 &format!("a time in {format}"),
-                shown(at),
+                quote_truncated(at),
             );
         }
         let looks_like_ms = at.len() == 13 && at.bytes().all(|b| b.is_ascii_digit());
-        let came = format!(
+        let actual = format!(
             "{}{}",
-            shown(at),
+            quote_truncated(at),
             if looks_like_ms {
                 ", which looks like milliseconds"
             } else {
@@ -169,11 +174,11 @@ pub(crate) fn claim<'a>(
         malformed(
             dialect.header_timestamp(),
             "Unix seconds in 1 to 10 digits, no sign, no leading zero",
-            came,
+            actual,
         )
     })?;
     let signature = dialect.parse_signature(signature).ok_or_else(|| {
-        let came = format!("{} characters in another format", signature.len());
+        let actual = format!("{} characters in another format", signature.len());
         malformed(
             dialect.header_signature(),
             &match dialect.signature_encoding() {
@@ -181,10 +186,10 @@ pub(crate) fn claim<'a>(
                 "hex" => "64 bytes in lower-case hex".to_owned(),
                 other => format!("64 bytes in canonical {other}"),
             },
-            came,
+            actual,
         )
     })?;
-    Ok(Claim {
+    Ok(SignatureHeaders {
         agent,
         timestamp,
         at,
@@ -192,26 +197,26 @@ pub(crate) fn claim<'a>(
     })
 }
 
-fn one_header<'a>(request: &RawRequest<'a>, name: &str) -> Result<&'a str, Box<Refused>> {
+fn single_header<'a>(request: &RawRequest<'a>, name: &str) -> Result<&'a str, Box<Rejection>> {
     let mut lines = header(request, name);
     match (lines.next(), lines.count()) {
         (Some(line), 0) => std::str::from_utf8(line)
             .map_err(|_| malformed(name, "ASCII", "non-text bytes".to_owned())),
         (None, _) => Err(malformed(name, "exactly one header", "none".to_owned())),
-        (Some(_), more) => Err(malformed(
+        (Some(_), extra_count) => Err(malformed(
             name,
             "exactly one header",
-            format!("{}", more + 1),
+            format!("{}", extra_count + 1),
         )),
     }
 }
 
-fn malformed(name: &str, expected: &str, came: String) -> Box<Refused> {
-    Refused::new(
+fn malformed(name: &str, expected: &str, actual: String) -> Box<Rejection> {
+    Rejection::new(
         ProblemCode::BadSignature,
         "SIGN-3",
         format!("{name}: {expected}"),
-        came,
+        actual,
     )
 }
 
@@ -223,27 +228,30 @@ fn header<'a>(request: &RawRequest<'a>, name: &str) -> impl Iterator<Item = &'a 
         .map(|(_, value)| *value)
 }
 
-/// A request whose signature was found right by somebody: by [`crate::Portal::answer`] over its bytes, or by whoever
-/// vouches for a typed call.
-pub(crate) struct Proven {
+/// A request with a valid signature. [`crate::Portal::respond`] verifies raw requests; for a typed
+/// call, the caller guarantees the signature.
+pub(crate) struct VerifiedRequest {
     pub(crate) agent: AgentId,
     pub(crate) key: SigningPublicKey,
     pub(crate) at: UnixSeconds,
-    pub(crate) seen: Seen,
+    pub(crate) replay_key: ReplayKey,
 }
 
-/// Known agent and its key in force, revoked 401, skew 409, replay 400. What passes is remembered, and the first use of a
-/// new key ends the old one's time, whatever comes after. Returns the pair that verified the request.
+/// Checks that the agent is known and its key is active, then checks revocation (401), clock skew
+/// (409) and replay (400). Returns the key pair that verified the request.
+///
+/// An admitted signature is added to the replay cache, and the first use of a new key retires the
+/// old one, even if a later check fails.
 pub(crate) fn admit(
-    work: &mut Work<'_>,
-    proven: &Proven,
+    tx: &mut Transaction<'_>,
+    verified: &VerifiedRequest,
     replay_capacity: usize,
-    moment: Moment,
-) -> Result<KeyPair, Box<Refused>> {
-    let agent = work
-        .agent(&proven.agent)
-        .ok_or_else(|| unknown_agent(&proven.agent))?;
-    let Some(pair) = agent.keys.pair(&proven.key, moment).cloned() else {
+    now: PortalInstant,
+) -> Result<KeyPair, Box<Rejection>> {
+    let agent = tx
+        .agent(&verified.agent)
+        .ok_or_else(|| unknown_agent(&verified.agent))?;
+    let Some(pair) = agent.keys.pair(&verified.key, now).cloned() else {
         return Err(wrong_signature(
             "a signature by an active key of the agent",
             "a signature by another key",
@@ -253,15 +261,15 @@ pub(crate) fn admit(
         .revoked_at
         .filter(|_| !mutant!("lets-revoked-agents-in"))
     {
-        let came = format!("an agent that was revoked at {revoked_at}");
-        return Err(Refused::new(
+        let actual = format!("an agent that was revoked at {revoked_at}");
+        return Err(Rejection::new(
             ProblemCode::Revoked,
             "SIGN-6",
             "an agent that is not revoked",
-            came,
+            actual,
         ));
     }
-    let ahead = moment.seconds_ahead(proven.at);
+    let ahead = now.seconds_ahead(verified.at);
     let skew_max = CLOCK_SKEW_SECONDS_MAX
         / if mutant!("refuses-half-a-minute") {
             2
@@ -271,38 +279,38 @@ pub(crate) fn admit(
     if ahead.unsigned_abs() > skew_max && !mutant!("takes-any-clock") {
         let expected = format!(
             "a timestamp within {CLOCK_SKEW_SECONDS_MAX} s of {}",
-            moment.time.unix_seconds()
+            now.time.unix_seconds()
         );
-        let came = format!(
+        let actual = format!(
             "{}, {} s {}",
-            proven.at,
+            verified.at,
             ahead.unsigned_abs(),
             if ahead > 0 { "ahead" } else { "behind" }
         );
-        let mut refused = Refused::new(ProblemCode::ClockSkew, "SIGN-4", expected, came);
-        refused.problem.portal_time =
-            Some(moment.time).filter(|_| !mutant!("keeps-its-time-to-itself"));
-        return Err(refused);
+        let mut rejection = Rejection::new(ProblemCode::ClockSkew, "SIGN-4", expected, actual);
+        rejection.problem.portal_time =
+            Some(now.time).filter(|_| !mutant!("keeps-its-time-to-itself"));
+        return Err(rejection);
     }
-    match work
+    match tx
         .state()
         .replay
-        .verdict(proven.seen, replay_capacity, moment)
+        .check(verified.replay_key, replay_capacity, now)
     {
-        Verdict::Fresh => {}
-        Verdict::Replayed => {
+        ReplayStatus::Fresh => {}
+        ReplayStatus::Replayed => {
             let expected = "a signature that was not seen before; sign again with the next second";
-            return Err(Refused::new(
+            return Err(Rejection::new(
                 ProblemCode::Replayed,
                 "SIGN-5",
                 expected,
                 "a replayed signature",
             ));
         }
-        Verdict::Full => {
+        ReplayStatus::Full => {
             let expected =
                 format!("space in the replay cache, which holds {replay_capacity} signatures");
-            return Err(Refused::new(
+            return Err(Rejection::new(
                 ProblemCode::Internal,
                 "SIGN-5",
                 expected,
@@ -311,24 +319,24 @@ pub(crate) fn admit(
         }
     }
     let is_next = agent.keys.next() == Some(&pair);
-    work.change(Change::SignatureSeen {
-        agent: proven.agent.clone(),
-        seen: proven.seen,
-        at: proven.at.0,
-        time: moment.time,
-        monotonic_ms: moment.monotonic_ms,
+    tx.apply(Change::SignatureSeen {
+        agent: verified.agent.clone(),
+        seen: verified.replay_key,
+        at: verified.at.0,
+        time: now.time,
+        monotonic_ms: now.monotonic_ms,
     });
     if is_next {
-        work.change(Change::KeysSwitched {
-            agent: proven.agent.clone(),
+        tx.apply(Change::KeysSwitched {
+            agent: verified.agent.clone(),
         });
     }
     Ok(pair)
 }
 
 /// 401 `unknown_agent`.
-pub(crate) fn unknown_agent(agent: &AgentId) -> Box<Refused> {
-    Refused::new(
+pub(crate) fn unknown_agent(agent: &AgentId) -> Box<Rejection> {
+    Rejection::new(
         ProblemCode::UnknownAgent,
         "SIGN-6",
         "the ID of an agent that enrolled here",
@@ -336,42 +344,44 @@ pub(crate) fn unknown_agent(agent: &AgentId) -> Box<Refused> {
     )
 }
 
-/// 401 `bad_signature`, of a signature that is well-formed.
-pub(crate) fn wrong_signature(expected: &str, came: &str) -> Box<Refused> {
-    Refused::new(ProblemCode::BadSignature, "SIGN-2", expected, came)
+/// 401 `bad_signature`, for a well-formed signature that does not verify.
+pub(crate) fn wrong_signature(expected: &str, actual: &str) -> Box<Rejection> {
+    Rejection::new(ProblemCode::BadSignature, "SIGN-2", expected, actual)
 }
 
 /// 429 with the seconds to wait.
-pub(crate) fn too_many(wait_seconds: u64) -> Box<Refused> {
+pub(crate) fn too_many_requests(wait_seconds: u64) -> Box<Rejection> {
     let expected = format!("the next request in {wait_seconds} s");
-    let mut refused = Refused::new(
+    let mut rejection = Rejection::new(
         ProblemCode::TooManyRequests,
         "ANS-7",
         expected,
         "an earlier request",
     );
-    refused.problem.retry_after_seconds = Some(wait_seconds);
-    refused
+    rejection.problem.retry_after_seconds = Some(wait_seconds);
+    rejection
 }
 
-/// A body that was not read: why, but for the release that a 426 names, which depends on whose request it is.
-pub(crate) enum Unread {
-    Refused(Box<Refused>),
-    ProtocolTooOld(Box<Refused>),
+/// The reason why a body was rejected. A 426 does not name its release yet, because the release
+/// depends on the sender.
+pub(crate) enum BodyError {
+    Rejected(Box<Rejection>),
+    ProtocolTooOld(Box<Rejection>),
 }
 
-/// The body: no query (in the place of the syntax), JSON syntax 400, `protocol` 426, shape 400. A report is read by `report`.
-pub(crate) fn read(
-    routed: &Routed<'_>,
+/// Parses the body. Rejects a query or invalid JSON syntax (400), then an old `protocol` (426),
+/// then a wrong shape (400). Sync reports are parsed by `parse_report`.
+pub(crate) fn parse_body(
+    routed: &RoutedRequest<'_>,
     settings: &Settings,
-    report: impl FnOnce(&[u8]) -> Result<Arc<SyncReport>, JsonError>,
-) -> Result<Request, Unread> {
-    let invalid = |rule, expected: &str, came: String| {
-        Unread::Refused(Refused::new(
+    parse_report: impl FnOnce(&[u8]) -> Result<Arc<SyncReport>, JsonError>,
+) -> Result<Request, BodyError> {
+    let invalid = |rule, expected: &str, actual: String| {
+        BodyError::Rejected(Rejection::new(
             ProblemCode::InvalidRequest,
             rule,
             expected,
-            came,
+            actual,
         ))
     };
     let route = &routed.route;
@@ -402,18 +412,18 @@ pub(crate) fn read(
     let minimum_protocol = settings.minimum_protocol;
     let canonical = (settings.dialect).request_to_canonical(route.endpoint, routed.body);
     let body = canonical.as_deref().unwrap_or(routed.body);
-    let refused = |why: JsonError| match why {
+    let to_body_error = |error: JsonError| match error {
         JsonError::Syntax(syntax) => invalid(
             "KEY-2",
             "JSON: UTF-8, no duplicate field, at most 32 levels",
             syntax.to_string(),
         ),
-        // A protocol that is too old can have other members.
+        // An older protocol version may have different fields, so 426 takes precedence.
         JsonError::Shape { .. }
             if matches!(route.endpoint, Endpoint::Enroll | Endpoint::Sync)
                 && scan(body).is_ok_and(|json| json.protocol_below(minimum_protocol)) =>
         {
-            Unread::ProtocolTooOld(protocol_too_old(minimum_protocol))
+            BodyError::ProtocolTooOld(protocol_too_old(minimum_protocol))
         }
         shape => invalid(
             "SIGN-6",
@@ -421,46 +431,53 @@ pub(crate) fn read(
             shape.to_string(),
         ),
     };
-    canonical.as_ref().map_err(|why| refused(why.clone()))?;
+    canonical
+        .as_ref()
+        .map_err(|error| to_body_error(error.clone()))?;
     let request = match (route.endpoint, &route.operation) {
-        (Endpoint::Enroll, _) => Request::Enroll(Arc::new(parse(body).map_err(refused)?)),
-        (Endpoint::Sync, _) => Request::Sync(report(body).map_err(refused)?),
-        (Endpoint::RotateKey, _) => Request::RotateKey(Arc::new(parse(body).map_err(refused)?)),
+        (Endpoint::Enroll, _) => Request::Enroll(Arc::new(parse(body).map_err(to_body_error)?)),
+        (Endpoint::Sync, _) => Request::Sync(parse_report(body).map_err(to_body_error)?),
+        (Endpoint::RotateKey, _) => {
+            Request::RotateKey(Arc::new(parse(body).map_err(to_body_error)?))
+        }
         (Endpoint::Events, Some(operation)) => Request::Events {
             operation: operation.clone(),
-            body: Arc::new(parse(body).map_err(refused)?),
+            body: Arc::new(parse(body).map_err(to_body_error)?),
         },
         (Endpoint::Events | Endpoint::Manifest | Endpoint::CheckIn, _) => {
-            let refused = Refused::new(
+            let rejection = Rejection::new(
                 ProblemCode::NotFound,
                 "SIGN-6",
                 "a path of the protocol",
                 "another",
             );
-            return Err(Unread::Refused(refused));
+            return Err(BodyError::Rejected(rejection));
         }
     };
-    read_typed(request, minimum_protocol)
+    check_protocol(request, minimum_protocol)
 }
 
-/// What is left to check of a request that has been read, or has no bytes: its protocol.
-pub(crate) fn read_typed(request: Request, minimum_protocol: u32) -> Result<Request, Unread> {
+/// Checks the protocol version of a parsed or typed request.
+pub(crate) fn check_protocol(
+    request: Request,
+    minimum_protocol: u32,
+) -> Result<Request, BodyError> {
     let protocol = match &request {
         Request::Enroll(request) => Some(request.protocol),
         Request::Sync(report) => Some(report.protocol),
         Request::Events { .. } | Request::Manifest(_) | Request::RotateKey(_) => None,
     };
     match protocol {
-        Some(protocol) if protocol.number() < minimum_protocol => {
-            Err(Unread::ProtocolTooOld(protocol_too_old(minimum_protocol)))
-        }
+        Some(protocol) if protocol.number() < minimum_protocol => Err(BodyError::ProtocolTooOld(
+            protocol_too_old(minimum_protocol),
+        )),
         _ => Ok(request),
     }
 }
 
-fn protocol_too_old(minimum_protocol: u32) -> Box<Refused> {
+fn protocol_too_old(minimum_protocol: u32) -> Box<Rejection> {
     let expected = format!("protocol {minimum_protocol} or later");
-    Refused::new(
+    Rejection::new(
         ProblemCode::ProtocolTooOld,
         "SIGN-6",
         expected,
@@ -468,23 +485,23 @@ fn protocol_too_old(minimum_protocol: u32) -> Box<Refused> {
     )
 }
 
-impl Unread {
-    /// The refusal; a 426 names the release to go to.
-    pub(crate) fn refused(
+impl BodyError {
+    /// Converts the error to a rejection. For a 426, `release` supplies the release to upgrade to.
+    pub(crate) fn into_rejection(
         self,
         release: impl FnOnce() -> protocol::id::ReleaseVersion,
-    ) -> Box<Refused> {
+    ) -> Box<Rejection> {
         match self {
-            Self::Refused(refused) => refused,
-            Self::ProtocolTooOld(mut refused) => {
-                refused.problem.release = Some(release());
-                refused
+            Self::Rejected(rejection) => rejection,
+            Self::ProtocolTooOld(mut rejection) => {
+                rejection.problem.release = Some(release());
+                rejection
             }
         }
     }
 }
 
-/// At most 80 characters of something that came, for a text.
-fn shown(text: &str) -> String {
+/// Quotes at most 80 characters of client input for an error message.
+fn quote_truncated(text: &str) -> String {
     format!("{:?}", text.chars().take(80).collect::<String>())
 }

@@ -1,56 +1,58 @@
-//! The portal's own clock: the machine's, set off and drifting as it was told (`PUT /clock`).
+//! The portal's clock: the system clock plus the offset and drift set by `PUT /clock`.
 
 use protocol::time::{Timestamp, UnixSeconds};
 use serde::{Deserialize, Serialize};
 
 use crate::request::PortalNow;
 
-/// How the portal's clock differs from the machine's.
+/// The difference between the portal's clock and the system clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockSetting {
     /// The clock offset in milliseconds.
     pub offset_ms: i64,
     /// The clock drift in parts per million.
     pub drift_ppm: i64,
-    /// When it was set, by the monotonic clock: the drift counts from there.
+    /// The monotonic time at which the clock was set. Drift accumulates from then.
     pub set_at_monotonic_ms: u64,
-    /// When that was by the machine's clock, which goes on while the portal is down; none where nobody has set it.
+    /// The same instant by the system clock, which keeps running while the portal is down. `None`
+    /// if the clock was never set.
     #[serde(default)]
     pub set_at: Option<Timestamp>,
 }
 
-/// A moment as the portal sees it.
+/// A reading of the portal's clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Moment {
-    /// The portal's time.
+pub(crate) struct PortalInstant {
+    /// The wall time, including offset and drift.
     pub(crate) time: Timestamp,
-    /// Milliseconds of a clock that nobody sets.
+    /// The monotonic time, which the clock setting does not affect.
     pub(crate) monotonic_ms: u64,
 }
 
 impl ClockSetting {
-    /// What the monotonic clock says at a time of the machine's: at least as much has passed since it was set.
+    /// Estimates the monotonic time at the system time `wall`, from the time elapsed since the
+    /// clock was set.
     pub(crate) fn monotonic_ms(&self, wall: Timestamp) -> u64 {
         let set_at = self.set_at.unwrap_or(wall);
-        let passed_ms = wall.unix_ms().saturating_sub(set_at.unix_ms());
-        (self.set_at_monotonic_ms).saturating_add(u64::try_from(passed_ms).unwrap_or(0))
+        let elapsed_ms = wall.unix_ms().saturating_sub(set_at.unix_ms());
+        (self.set_at_monotonic_ms).saturating_add(u64::try_from(elapsed_ms).unwrap_or(0))
     }
 
-    /// The moment by the portal's clock.
-    pub(crate) fn moment(&self, now: PortalNow) -> Moment {
+    /// Applies the offset and drift to `now`.
+    pub(crate) fn instant(&self, now: PortalNow) -> PortalInstant {
         let elapsed_ms = i128::from(now.monotonic_ms) - i128::from(self.set_at_monotonic_ms);
         let drifted_ms = elapsed_ms * i128::from(self.drift_ppm) / 1_000_000;
         let time_ms = i128::from(now.wall.unix_ms()) + i128::from(self.offset_ms) + drifted_ms;
         let time_ms =
             i64::try_from(time_ms).unwrap_or(if time_ms < 0 { i64::MIN } else { i64::MAX });
-        Moment {
+        PortalInstant {
             time: Timestamp::from_unix_ms(time_ms),
             monotonic_ms: now.monotonic_ms,
         }
     }
 }
 
-impl Moment {
+impl PortalInstant {
     /// Whole seconds by which a signature's timestamp is ahead of the portal's time; negative when it is behind (SIGN-4).
     pub(crate) fn seconds_ahead(&self, at: UnixSeconds) -> i64 {
         let at = i64::try_from(at.0).unwrap_or(i64::MAX);
@@ -63,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_set_goes_on_while_the_portal_is_down() {
+    fn clock_setting_advances_while_portal_is_down() {
         let at = Timestamp::from_unix_ms;
         for (set_at, wall, monotonic_ms) in [
             (Some(at(1_000_000)), at(1_060_000), 65_000),
@@ -81,7 +83,7 @@ mod tests {
 
     #[test]
     fn offset_and_drift_add_up() {
-        // (offset ms, drift ppm, set at, wall ms, monotonic ms) and the portal's time in ms
+        // (offset ms, drift ppm, set at), (wall ms, monotonic ms), expected portal time in ms
         for (setting, now, time_ms) in [
             ((0, 0, 0), (1_000_000, 5), 1_000_000),
             ((-1500, 0, 0), (1_000_000, 5), 998_500),
@@ -101,15 +103,15 @@ mod tests {
         ] {
             let (offset_ms, drift_ppm, set_at_monotonic_ms) = setting;
             let (wall, monotonic_ms) = (Timestamp::from_unix_ms(now.0), now.1);
-            let moment = ClockSetting {
+            let instant = ClockSetting {
                 offset_ms,
                 drift_ppm,
                 set_at_monotonic_ms,
                 set_at: None,
             }
-            .moment(PortalNow { wall, monotonic_ms });
-            assert_eq!(moment.time.unix_ms(), time_ms, "{setting:?} {now:?}");
-            assert_eq!(moment.monotonic_ms, monotonic_ms);
+            .instant(PortalNow { wall, monotonic_ms });
+            assert_eq!(instant.time.unix_ms(), time_ms, "{setting:?} {now:?}");
+            assert_eq!(instant.monotonic_ms, monotonic_ms);
         }
     }
 }

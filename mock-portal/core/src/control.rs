@@ -1,15 +1,15 @@
-//! The control API's verbs, typed: what whoever runs the portal may ask of it and set.
+//! The typed control API, through which the operator inspects and changes the portal.
 //!
-//! Each verb that changes something returns what it says and the [`Changes`] that it made, as [`Portal::answer`] does.
-//! How a verb is spelled in HTTP, and whether whoever asks may, is the shell's affair.
+//! Like [`Portal::respond`], each mutating call returns its result and the [`Changes`] that it
+//! made. The server handles HTTP routing and authorization.
 
-mod ask;
-mod say;
+mod request;
+mod response;
 
 pub use crate::documents::{AddonInput, DesiredInput, S3Input, SecretsInput};
 pub use crate::hetzner::HetznerServer;
-pub use ask::{AgentsQuery, AgentsState, ClockInput, OperationInput, TokensInput};
-pub use say::{
+pub use request::{AgentsQuery, AgentsState, ClockInput, OperationInput, TokensInput};
+pub use response::{
     AgentDetail, AgentKey, AgentState, AgentSummary, AgentsPage, Census, ClockView, CounterLine,
     Counters, DesiredSet, DesiredView, FaultView, OperationPosted, OperationStatus, OperationView,
     ReleaseKeyView, ReleasePublished, ReleaseView, TokenLine, TokensMade,
@@ -32,21 +32,21 @@ use serde_json::Value;
 
 use crate::clock::ClockSetting;
 use crate::documents::Document;
-use crate::enroll::{TokenBounds, hash_of};
+use crate::enroll::{TokenBinding, hash_token};
 use crate::operations::ClearParams;
 use crate::portal::{Portal, Shard};
 use crate::releases::{self, Releases};
 use crate::request::PortalNow;
-use crate::state::{Change, Changes, Work};
+use crate::state::{Change, Changes, Transaction};
 
-/// The verbs, at one moment.
+/// A handle for making control calls at a given time.
 #[derive(Clone, Copy)]
 pub struct Control<'a> {
     portal: &'a Portal,
     now: PortalNow,
 }
 
-/// Why a verb was refused: what, why and what to do.
+/// The reason why a control call failed. Messages suggest a fix where possible.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
     /// 404.
@@ -61,40 +61,41 @@ pub enum ControlError {
     /// 400.
     #[error("{member}: {why}")]
     Invalid {
-        /// The member of the request.
+        /// The invalid request field.
         member: String,
-        /// What is wrong with it, and what it must be.
+        /// The problem, and the values that are allowed.
         why: String,
     },
     /// 400.
     #[error("invalid manifest: {0}")]
     Manifest(JsonError),
     /// 400.
-    #[error("invalid fault rule: {}", in_a_line(.0))]
+    #[error("invalid fault rule: {}", join_errors(.0))]
     Fault(ValidationErrors),
     /// 404.
     #[error("no fault rule {0}; GET /faults lists them")]
     UnknownFault(String),
 }
 
-/// All mistakes, each by the member that it is about.
-fn in_a_line(mistakes: &ValidationErrors) -> String {
-    let told: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
-    told.join(" | ")
+/// Joins the validation errors into one line. Each error names its field.
+fn join_errors(errors: &ValidationErrors) -> String {
+    let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    messages.join(" | ")
 }
 
-/// A document as it is set, with its secrets in clear: sealed and beside an operation it still fits into an answer (WIRE-2).
+/// The size limit of a document with plaintext secrets. It leaves room for sealing and for an
+/// operation in the same response (WIRE-2).
 const DOCUMENT_BYTES_MAX: usize = 128 * 1024;
-/// An operation as it is posted: its kind, its parameters and the consent to it (WIRE-2).
+/// The size limit of an operation's kind, parameters and consent together (WIRE-2).
 const OPERATION_BYTES_MAX: usize = 32 * 1024;
 
-/// Refuses what no agent would read to its end (WIRE-2).
-fn fits(what: &str, bytes: usize, most: usize) -> Result<(), ControlError> {
-    if bytes <= most {
+/// Rejects input that would exceed the response size that agents accept (WIRE-2).
+fn check_size(field: &str, bytes: usize, max_bytes: usize) -> Result<(), ControlError> {
+    if bytes <= max_bytes {
         return Ok(());
     }
-    let why = format!("it has {bytes} bytes, but agents accept at most {most}");
-    Err(ControlError::invalid(what, why))
+    let message = format!("it has {bytes} bytes, but agents accept at most {max_bytes}");
+    Err(ControlError::invalid(field, message))
 }
 
 fn json_bytes(value: &impl Serialize) -> usize {
@@ -106,46 +107,46 @@ impl<'a> Control<'a> {
         Self { portal, now }
     }
 
-    /// `POST /tokens`. Clusters that the tokens name arise.
+    /// `POST /tokens`. Creates any cluster that the tokens name and that does not exist yet.
     pub fn make_tokens(&self, input: &TokensInput) -> Result<(TokensMade, Changes), ControlError> {
-        let moment = self.portal.moment(self.now);
-        let bounds = input.bounds(moment.time)?;
+        let instant = self.portal.instant(self.now);
+        let bindings = input.bindings(instant.time)?;
         let shards = self.portal.settings().shards;
-        let mut by_shard: BTreeMap<usize, Vec<(usize, TokenBounds)>> = BTreeMap::new();
-        for (at, bound) in bounds.into_iter().enumerate() {
+        let mut by_shard: BTreeMap<usize, Vec<(usize, TokenBinding)>> = BTreeMap::new();
+        for (index, binding) in bindings.into_iter().enumerate() {
             by_shard
-                .entry(shards.of_cluster(&bound.cluster))
+                .entry(shards.of_cluster(&binding.cluster))
                 .or_default()
-                .push((at, bound));
+                .push((index, binding));
         }
         let mut locked: Vec<_> = by_shard
             .keys()
             .map(|index| self.portal.shard(*index))
             .collect();
         let (mut tokens, mut changes) = (Vec::new(), Vec::new());
-        for (shard, bounds) in locked.iter_mut().zip(by_shard.into_values()) {
-            let Shard { state, seals, .. } = &mut **shard;
-            let mut work = Work::new(state);
-            for (at, bound) in bounds {
-                if !work.state().clusters.contains_key(&bound.cluster) {
-                    let secrets = seals.cluster_secrets(&bound.cluster);
-                    work.change(Change::ClusterMade {
-                        cluster: bound.cluster.clone(),
+        for (shard, bindings) in locked.iter_mut().zip(by_shard.into_values()) {
+            let Shard { state, sealer, .. } = &mut **shard;
+            let mut tx = Transaction::new(state);
+            for (index, binding) in bindings {
+                if !tx.state().clusters.contains_key(&binding.cluster) {
+                    let secrets = sealer.cluster_secrets(&binding.cluster);
+                    tx.apply(Change::ClusterMade {
+                        cluster: binding.cluster.clone(),
                         secrets: Box::new(secrets),
                     });
                 }
-                let token = seals.mint_token(work.state());
-                tokens.push((at, TokenLine::of(&token, &bound)));
-                work.change(Change::TokenMade {
-                    token: hash_of(&token),
-                    bound,
+                let token = sealer.mint_token(tx.state());
+                tokens.push((index, TokenLine::of(&token, &binding)));
+                tx.apply(Change::TokenMade {
+                    token: hash_token(&token),
+                    bound: binding,
                 });
             }
-            changes.extend(work.into_changes());
+            changes.extend(tx.into_changes());
         }
-        tokens.sort_by_key(|(at, _)| *at);
+        tokens.sort_by_key(|(index, _)| *index);
         let tokens = tokens.into_iter().map(|(_, line)| line).collect();
-        Ok((TokensMade { tokens }, self.portal.numbered(changes)))
+        Ok((TokensMade { tokens }, self.portal.assign_sequence(changes)))
     }
 
     /// `GET /agents`.
@@ -163,21 +164,22 @@ impl<'a> Control<'a> {
             .cursor
             .as_ref()
             .map_or(0, |cursor| shards.of_agent(cursor));
-        let behind = query
+        let start = query
             .cursor
             .as_ref()
             .map_or(Bound::Unbounded, Bound::Excluded);
         let mut agents = Vec::new();
-        // IDs begin with their shard's number, so the shards in order are the agents in order.
+        // An ID starts with its shard number, so visiting the shards in order yields the agents in
+        // ID order.
         for index in first..shards.count() {
             let shard = self.portal.shard(index);
-            let found = shard
+            let matching = shard
                 .state
                 .agents
-                .range::<AgentId, _>((behind, Bound::Unbounded))
-                .filter(|(_, agent)| query.wants(agent));
+                .range::<AgentId, _>((start, Bound::Unbounded))
+                .filter(|(_, agent)| query.matches(agent));
             agents.extend(
-                found
+                matching
                     .map(|(id, agent)| AgentSummary::of(id, agent))
                     .take(limit + 1 - agents.len()),
             );
@@ -185,9 +187,9 @@ impl<'a> Control<'a> {
                 break;
             }
         }
-        let more = agents.len() > limit;
+        let has_more = agents.len() > limit;
         agents.truncate(limit);
-        let next_cursor = if more {
+        let next_cursor = if has_more {
             agents.last().map(|agent| agent.id.clone())
         } else {
             None
@@ -203,30 +205,30 @@ impl<'a> Control<'a> {
         let shard = self
             .portal
             .shard(self.portal.settings().shards.of_agent(agent));
-        let found = shard
+        let detail = shard
             .state
             .agents
             .get(agent)
-            .map(|found| AgentDetail::of(agent, found));
-        found.ok_or_else(|| ControlError::UnknownAgent(agent.clone()))
+            .map(|stored| AgentDetail::of(agent, stored));
+        detail.ok_or_else(|| ControlError::UnknownAgent(agent.clone()))
     }
 
     /// `POST /agents/{id}/revoke`. Revoking a revoked agent changes nothing.
     pub fn revoke(&self, agent: &AgentId) -> Result<(AgentSummary, Changes), ControlError> {
-        let moment = self.portal.moment(self.now);
+        let instant = self.portal.instant(self.now);
         let mut shard = self
             .portal
             .shard(self.portal.settings().shards.of_agent(agent));
-        let mut work = Work::new(&mut shard.state);
+        let mut tx = Transaction::new(&mut shard.state);
         let unknown = || ControlError::UnknownAgent(agent.clone());
-        if !work.agent(agent).ok_or_else(unknown)?.is_revoked() {
-            work.change(Change::Revoked {
+        if !tx.agent(agent).ok_or_else(unknown)?.is_revoked() {
+            tx.apply(Change::Revoked {
                 agent: agent.clone(),
-                at: moment.time,
+                at: instant.time,
             });
         }
-        let summary = AgentSummary::of(agent, work.agent(agent).ok_or_else(unknown)?);
-        Ok((summary, self.portal.numbered(work.into_changes())))
+        let summary = AgentSummary::of(agent, tx.agent(agent).ok_or_else(unknown)?);
+        Ok((summary, self.portal.assign_sequence(tx.into_changes())))
     }
 
     /// `PUT /clusters/{id}/desired`.
@@ -235,31 +237,31 @@ impl<'a> Control<'a> {
         cluster: &ClusterId,
         input: DesiredInput,
     ) -> Result<(DesiredSet, Changes), ControlError> {
-        fits("document", json_bytes(&input), DOCUMENT_BYTES_MAX)?;
-        let moment = self.portal.moment(self.now);
+        check_size("document", json_bytes(&input), DOCUMENT_BYTES_MAX)?;
+        let instant = self.portal.instant(self.now);
         let mut shard = self
             .portal
             .shard(self.portal.settings().shards.of_cluster(cluster));
-        let mut work = Work::new(&mut shard.state);
-        let found = work
+        let mut tx = Transaction::new(&mut shard.state);
+        let cluster_state = tx
             .state()
             .clusters
             .get(cluster)
             .ok_or_else(|| ControlError::UnknownCluster(cluster.clone()))?;
         let generation = Generation(
-            found
+            cluster_state
                 .document
                 .as_ref()
                 .map_or(0, |document| document.generation.0)
                 + 1,
         );
-        let warnings = warnings(&self.portal.releases(), &input);
+        let warnings = document_warnings(&self.portal.releases(), &input);
         let document = Document {
             generation,
-            set_at: moment.time,
+            set_at: instant.time,
             input,
         };
-        work.change(Change::DocumentSet {
+        tx.apply(Change::DocumentSet {
             cluster: cluster.clone(),
             document: Box::new(document),
         });
@@ -268,7 +270,7 @@ impl<'a> Control<'a> {
                 generation,
                 warnings,
             },
-            self.portal.numbered(work.into_changes()),
+            self.portal.assign_sequence(tx.into_changes()),
         ))
     }
 
@@ -277,12 +279,12 @@ impl<'a> Control<'a> {
         let shard = self
             .portal
             .shard(self.portal.settings().shards.of_cluster(cluster));
-        let found = shard
+        let cluster_state = shard
             .state
             .clusters
             .get(cluster)
             .ok_or_else(|| ControlError::UnknownCluster(cluster.clone()))?;
-        let document = found.document.as_ref();
+        let document = cluster_state.document.as_ref();
         Ok(DesiredView {
             generation: document.map_or(Generation(0), |document| document.generation),
             set_at: document.map(|document| document.set_at),
@@ -290,31 +292,31 @@ impl<'a> Control<'a> {
         })
     }
 
-    /// `POST /clusters/{id}/operations`. Parameters of a kind that is known must be those of that kind.
+    /// `POST /clusters/{id}/operations`. The parameters are validated if the kind is known.
     pub fn post_operation(
         &self,
         cluster: &ClusterId,
         input: OperationInput,
     ) -> Result<(OperationPosted, Changes), ControlError> {
-        let moment = self.portal.moment(self.now);
+        let instant = self.portal.instant(self.now);
         let bytes =
             input.kind.as_str().len() + input.params.get().len() + json_bytes(&input.consent);
-        fits("operation", bytes, OPERATION_BYTES_MAX)?;
+        check_size("operation", bytes, OPERATION_BYTES_MAX)?;
         let params = ClearParams::new(input.params);
         let mut warnings = Vec::new();
         match params.check(&input.kind) {
-            Ok(unknown) => {
-                let told = |name: String| {
+            Ok(unknown_params) => {
+                let warning = |name: String| {
                     format!("{} has no parameter {name:?}; agents ignore it", input.kind)
                 };
-                warnings.extend(unknown.into_iter().map(told));
+                warnings.extend(unknown_params.into_iter().map(warning));
             }
             Err(ParamsError::Unsupported { kind }) => {
                 warnings.push(format!(
                     "unknown operation kind {kind:?}; agents will report unsupported"
                 ));
             }
-            Err(refusal) => return Err(ControlError::invalid("params", refusal.to_string())),
+            Err(error) => return Err(ControlError::invalid("params", error.to_string())),
         }
         if input.kind == OperationKind::DiagCollect && input.consent.is_none() {
             warnings.push("diag.collect without consent will be refused".to_owned());
@@ -329,37 +331,37 @@ impl<'a> Control<'a> {
         let mut shard = self
             .portal
             .shard(self.portal.settings().shards.of_cluster(cluster));
-        let Shard { state, seals, .. } = &mut *shard;
-        let mut work = Work::new(state);
-        let found = work
+        let Shard { state, sealer, .. } = &mut *shard;
+        let mut tx = Transaction::new(state);
+        let cluster_state = tx
             .state()
             .clusters
             .get(cluster)
             .ok_or_else(|| ControlError::UnknownCluster(cluster.clone()))?;
-        let is_of = |node: &NodeName| {
-            found
+        let is_enrolled = |node: &NodeName| {
+            cluster_state
                 .agents
                 .iter()
-                .any(|id| work.agent(id).is_some_and(|agent| agent.node_name == *node))
+                .any(|id| tx.agent(id).is_some_and(|agent| agent.node_name == *node))
         };
-        if let Some(target) = input.target.as_ref().filter(|target| !is_of(target)) {
+        if let Some(target) = input.target.as_ref().filter(|target| !is_enrolled(target)) {
             warnings.push(format!(
                 "no agent of node {target} is enrolled yet; the operation waits for it"
             ));
         }
-        let id = seals.mint_operation(work.state());
-        work.change(Change::OperationMade {
+        let id = sealer.mint_operation(tx.state());
+        tx.apply(Change::OperationMade {
             operation: id.clone(),
             cluster: cluster.clone(),
             kind: input.kind,
             target: input.target,
             params,
             consent: input.consent,
-            at: moment.time,
+            at: instant.time,
         });
         Ok((
             OperationPosted { id, warnings },
-            self.portal.numbered(work.into_changes()),
+            self.portal.assign_sequence(tx.into_changes()),
         ))
     }
 
@@ -368,12 +370,12 @@ impl<'a> Control<'a> {
         let shard = self
             .portal
             .shard(self.portal.settings().shards.of_operation(operation));
-        let found = shard
+        let view = shard
             .state
             .operations
             .get(operation)
-            .map(|found| found.view(operation));
-        found.ok_or_else(|| ControlError::UnknownOperation(operation.clone()))
+            .map(|stored| stored.view(operation));
+        view.ok_or_else(|| ControlError::UnknownOperation(operation.clone()))
     }
 
     /// `GET /releases`.
@@ -381,19 +383,19 @@ impl<'a> Control<'a> {
         self.portal.releases().views()
     }
 
-    /// `POST /releases`: signs a manifest's payload as it stands and publishes it.
+    /// `POST /releases`: signs the manifest payload byte for byte and publishes it.
     pub fn publish_release(
         &self,
         payload: &[u8],
     ) -> Result<(ReleasePublished, Changes), ControlError> {
-        let manifest = releases::read(payload).map_err(ControlError::Manifest)?;
+        let manifest = releases::parse_manifest(payload).map_err(ControlError::Manifest)?;
         let key = &self.portal.settings().release_key;
         let signed = Arc::new(sign_manifest(key, payload));
-        let served =
+        let response_body =
             serde_json::to_vec(&self.portal.sign_in_dialect(payload.to_vec())).unwrap_or_default();
-        let served = (self.portal.settings().dialect)
-            .to_wire(protocol::dialect::Message::ManifestResponse, served);
-        fits("manifest, signed,", served.len(), BODY_BYTES_MAX)?;
+        let response_body = (self.portal.settings().dialect)
+            .to_wire(protocol::dialect::Message::ManifestResponse, response_body);
+        check_size("manifest, signed,", response_body.len(), BODY_BYTES_MAX)?;
         let mut releases = self.portal.releases_mut();
         let mut warnings = Vec::new();
         if releases.manifest(&manifest.version).is_some() {
@@ -411,11 +413,11 @@ impl<'a> Control<'a> {
         Ok((
             published,
             self.portal
-                .numbered(vec![Change::ReleasePublished { signed }]),
+                .assign_sequence(vec![Change::ReleasePublished { signed }]),
         ))
     }
 
-    /// The public halves of the keys that sign releases.
+    /// The public release signing keys.
     pub fn release_keys(&self) -> Vec<ReleaseKeyView> {
         let public = self.portal.settings().release_key.public();
         vec![ReleaseKeyView {
@@ -445,39 +447,40 @@ impl<'a> Control<'a> {
         *clock = setting;
         (
             ClockView::of(setting, self.now),
-            self.portal.numbered(vec![Change::ClockSet { setting }]),
+            self.portal
+                .assign_sequence(vec![Change::ClockSet { setting }]),
         )
     }
 
-    /// `PUT /hetzner/servers/{id}`: what the simulated Hetzner API says of a server from now on (ENR-4).
+    /// `PUT /hetzner/servers/{id}`: sets a server's record in the simulated Hetzner API (ENR-4).
     pub fn put_hetzner_server(
         &self,
         server_id: ServerId,
         server: HetznerServer,
     ) -> Result<(HetznerServer, Changes), ControlError> {
-        for (member, value) in [("label", &server.label), ("name", &server.name)] {
+        for (field, value) in [("label", &server.label), ("name", &server.name)] {
             let length = value.as_ref().map_or(0, String::len);
             if length > HETZNER_TEXT_BYTES_MAX {
-                let why =
+                let message =
                     format!("{length} bytes is too long; the limit is {HETZNER_TEXT_BYTES_MAX}");
-                return Err(ControlError::invalid(member, why));
+                return Err(ControlError::invalid(field, message));
             }
         }
-        let put = Change::HetznerServerPut {
+        let change = Change::HetznerServerPut {
             server_id,
             server: server.clone(),
         };
         let mut hetzner = self.portal.hetzner_mut();
-        hetzner.apply(&put);
-        Ok((server, self.portal.numbered(vec![put])))
+        hetzner.apply(&change);
+        Ok((server, self.portal.assign_sequence(vec![change])))
     }
 
     /// `GET /counters`.
     pub fn counters(&self) -> Counters {
-        self.portal.tally().read()
+        self.portal.counters().read()
     }
 
-    /// How much of everything there is, for `GET /metrics`.
+    /// Counts the stored objects, for `GET /metrics`.
     pub fn census(&self) -> Census {
         let mut census = Census {
             replay_capacity: self.portal.replay_capacity() as u64,
@@ -489,109 +492,119 @@ impl<'a> Control<'a> {
         census
     }
 
-    /// `POST /faults`: brings a rule into force, as JSON of the form that scenarios have. One of its name gives way to it.
-    pub fn add_fault(&self, written: &Value) -> Result<FaultView, ControlError> {
-        let injection = Injection::from_json(written).map_err(ControlError::Fault)?;
+    /// `POST /faults`: activates a rule, given as JSON in the scenario format. It replaces any rule
+    /// of the same name.
+    pub fn add_fault(&self, json: &Value) -> Result<FaultView, ControlError> {
+        let injection = Injection::from_json(json).map_err(ControlError::Fault)?;
         let FaultRule { fault, when, .. } = &injection.rule;
         if fault.site().is_at_node() {
-            let what = format!(
+            let message = format!(
                 "`{}` is a node fault; inject it with `do.inject` in a scenario's timeline",
                 fault.name()
             );
-            return Err(ControlError::invalid("fault", what));
+            return Err(ControlError::invalid("fault", message));
         }
         if when.label.is_some() {
-            let what = "labels exist only in scenarios; select nodes with `when.node`";
-            return Err(ControlError::invalid("when.label", what.to_owned()));
+            let message = "labels exist only in scenarios; select nodes with `when.node`";
+            return Err(ControlError::invalid("when.label", message.to_owned()));
         }
-        let mut board = self.portal.board();
+        let mut rules = self.portal.fault_rules();
         let at_ms = self.now.monotonic_ms;
-        let id = board.add(injection, at_ms);
+        let id = rules.add(injection, at_ms);
         let id = id.map_err(|full| ControlError::invalid("fault", full.to_string()))?;
         self.portal.has_faults.store(true, Ordering::Relaxed);
-        let held = board.rules().iter().find(|held| held.id == id);
-        Ok(FaultView::of(held.expect("it was just added"), at_ms))
+        let active = rules.rules().iter().find(|active| active.id == id);
+        Ok(FaultView::of(
+            active.expect("the rule was just added"),
+            at_ms,
+        ))
     }
 
-    /// `GET /faults`: all rules, also those whose time is over, with how often each has struck.
+    /// `GET /faults`: lists all rules, including expired ones, with their injection counts.
     pub fn faults(&self) -> Vec<FaultView> {
-        let board = self.portal.board();
-        let rules = board.rules().iter();
+        let fault_rules = self.portal.fault_rules();
+        let rules = fault_rules.rules().iter();
         rules
-            .map(|held| FaultView::of(held, self.now.monotonic_ms))
+            .map(|active| FaultView::of(active, self.now.monotonic_ms))
             .collect()
     }
 
-    /// `DELETE /faults/{id}`: takes a rule back, by its name, or by its number where none is called so.
-    pub fn clear_fault(&self, which: &str) -> Result<FaultView, ControlError> {
-        let mut cleared = self.clear(|held| held.rule.name == which);
-        if let (true, Ok(number)) = (cleared.is_empty(), which.parse()) {
-            cleared = self.clear(|held| held.id == FaultId(number));
+    /// `DELETE /faults/{id}`: removes a rule by name, or by number if no rule has that name.
+    pub fn clear_fault(&self, name_or_id: &str) -> Result<FaultView, ControlError> {
+        let mut cleared = self.clear(|active| active.rule.name == name_or_id);
+        if let (true, Ok(number)) = (cleared.is_empty(), name_or_id.parse()) {
+            cleared = self.clear(|active| active.id == FaultId(number));
         }
-        let unknown = || ControlError::UnknownFault(which.to_owned());
+        let unknown = || ControlError::UnknownFault(name_or_id.to_owned());
         cleared.into_iter().next().ok_or_else(unknown)
     }
 
-    /// `DELETE /faults`: takes all rules back.
+    /// `DELETE /faults`: removes all rules.
     pub fn clear_faults(&self) -> Vec<FaultView> {
         self.clear(|_| true)
     }
 
-    /// How often each rule has struck, by its name; those that were taken back as well.
-    pub fn struck(&self) -> BTreeMap<String, u64> {
-        let board = self.portal.board();
-        let mut struck = self.portal.struck_before().clone();
-        count(&mut struck, board.rules());
-        struck
+    /// The injection count of each rule by name, including removed rules.
+    pub fn injection_counts(&self) -> BTreeMap<String, u64> {
+        let rules = self.portal.fault_rules();
+        let mut counts = self.portal.removed_counts().clone();
+        add_injection_counts(&mut counts, rules.rules());
+        counts
     }
 
-    fn clear(&self, is_meant: impl Fn(&ActiveRule) -> bool) -> Vec<FaultView> {
-        let mut board = self.portal.board();
-        let cleared = board.clear(is_meant);
-        count(&mut self.portal.struck_before(), &cleared);
-        let is_empty = board.rules().is_empty();
+    fn clear(&self, predicate: impl Fn(&ActiveRule) -> bool) -> Vec<FaultView> {
+        let mut rules = self.portal.fault_rules();
+        let cleared = rules.clear(predicate);
+        add_injection_counts(&mut self.portal.removed_counts(), &cleared);
+        let is_empty = rules.rules().is_empty();
         self.portal.has_faults.store(!is_empty, Ordering::Relaxed);
         let cleared = cleared.iter();
         cleared
-            .map(|held| FaultView::of(held, self.now.monotonic_ms))
+            .map(|active| FaultView::of(active, self.now.monotonic_ms))
             .collect()
     }
 
-    /// `POST /reset`: forgets everything but settings and release keys, sets the clock right, empties the Hetzner API, and
-    /// returns what was counted until then; every answer is counted either in it or afterwards.
+    /// `POST /reset`: discards all state except the settings and release keys, and resets the clock
+    /// and the Hetzner API. Returns the counters up to the reset. Each response is counted exactly
+    /// once, either there or afterwards.
     pub fn reset(&self) -> (Counters, Changes) {
-        self.portal.begin_faults_anew(self.now.monotonic_ms);
-        self.portal.empty_all(|clock, hetzner| {
+        self.portal.reset_faults(self.now.monotonic_ms);
+        self.portal.clear_all(|clock, hetzner| {
             *clock = ClockSetting::default();
             hetzner.apply(&Change::HetznerForgotten);
-            let set_right = Change::ClockSet { setting: *clock };
+            let clock_reset = Change::ClockSet { setting: *clock };
             (
-                self.portal.tally().take(),
-                self.portal
-                    .numbered(vec![Change::Emptied, Change::HetznerForgotten, set_right]),
+                self.portal.counters().take(),
+                self.portal.assign_sequence(vec![
+                    Change::Emptied,
+                    Change::HetznerForgotten,
+                    clock_reset,
+                ]),
             )
         })
     }
 
-    /// What a restart of a portal without `--data` does: forgets everything but settings, release keys, the clock's
-    /// setting and the Hetzner API. The counters go on, since they are not the portal's memory but an observer's.
+    /// Simulates restarting a portal that runs without `--data`. Only the settings, release keys,
+    /// clock setting and Hetzner API survive. The counters keep running, because they are
+    /// observations and not portal state.
     pub fn restart_without_data(&self) -> Changes {
         self.portal
-            .empty_all(|_, _| self.portal.numbered(vec![Change::Emptied]))
+            .clear_all(|_, _| self.portal.assign_sequence(vec![Change::Emptied]))
     }
 }
 
-fn count(struck: &mut BTreeMap<String, u64>, rules: &[ActiveRule]) {
-    for held in rules {
-        *struck.entry(held.rule.name.clone()).or_default() += held.struck;
+fn add_injection_counts(counts: &mut BTreeMap<String, u64>, rules: &[ActiveRule]) {
+    for active in rules {
+        *counts.entry(active.rule.name.clone()).or_default() += active.struck;
     }
 }
 
-/// Bytes of a label or name at the Hetzner API; its own limit is 63 characters.
+/// The size limit of a label or name in the simulated Hetzner API. The real limit is 63 characters.
 const HETZNER_TEXT_BYTES_MAX: usize = 255;
 
-/// What a document asks for that its release does not have; it is set all the same.
-fn warnings(releases: &Releases, input: &DesiredInput) -> Vec<String> {
+/// Warns about anything in a document that its release does not provide. The document is accepted
+/// regardless.
+fn document_warnings(releases: &Releases, input: &DesiredInput) -> Vec<String> {
     let Some(manifest) = releases.manifest(&input.release) else {
         return vec![format!(
             "no release {} is published; agents will report manifest_rejected",
@@ -600,16 +613,16 @@ fn warnings(releases: &Releases, input: &DesiredInput) -> Vec<String> {
     };
     let mut warnings = Vec::new();
     if manifest.agent.version != input.agent_version {
-        let (release, has) = (&input.release, &manifest.agent.version);
+        let (release, release_agent) = (&input.release, &manifest.agent.version);
         warnings.push(format!(
-            "release {release} has agent {has}, not {}; agents will report manifest_rejected",
+            "release {release} has agent {release_agent}, not {}; agents will report manifest_rejected",
             input.agent_version
         ));
     }
-    for (at, addon) in input.addons.iter().enumerate() {
-        if input.addons[..at]
+    for (index, addon) in input.addons.iter().enumerate() {
+        if input.addons[..index]
             .iter()
-            .any(|before| before.name == addon.name)
+            .any(|earlier| earlier.name == addon.name)
         {
             warnings.push(format!(
                 "add-on {} is listed twice; agents will report it failed",
@@ -631,14 +644,13 @@ fn warnings(releases: &Releases, input: &DesiredInput) -> Vec<String> {
 }
 
 impl ControlError {
-    fn invalid(member: &str, why: String) -> Self {
+    fn invalid(field: &str, message: String) -> Self {
         Self::Invalid {
-            member: member.to_owned(),
-            why,
+            member: field.to_owned(),
+            why: message,
         }
     }
 
-    /// The HTTP status that goes with it.
     pub fn status(&self) -> u16 {
         match self {
             Self::UnknownAgent(_)

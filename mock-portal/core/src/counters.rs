@@ -1,4 +1,5 @@
-//! How each request ended, by endpoint and code. Fixed memory, no lock: every request counts here, once.
+//! Lock-free, fixed-size response counters by endpoint and error code. Each request is counted
+//! exactly once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,37 +7,36 @@ use protocol::endpoint::Endpoint;
 use protocol::mutant;
 use protocol::problem::ProblemCode;
 
-use crate::answer::{Answer, Content};
 use crate::control::{CounterLine, Counters};
+use crate::response::{Content, PortalResponse};
 
-/// One row for each endpoint and one for requests without a route; one column for requests that the portal has not answered,
-/// one for 200 and one for each code.
-pub(crate) struct Tally([[AtomicU64; COLUMNS]; ROWS]);
+/// A table with a row for unrouted requests and one for each endpoint. The columns are: no
+/// response, 200, and one for each error code.
+pub(crate) struct ResponseCounters([[AtomicU64; COLUMNS]; ROWS]);
 
 const ROWS: usize = Endpoint::ALL.len() + 1;
 const COLUMNS: usize = ProblemCode::ALL.len() + 2;
 
-impl Tally {
+impl ResponseCounters {
     pub(crate) fn new() -> Self {
         Self(std::array::from_fn(|_| {
             std::array::from_fn(|_| AtomicU64::new(0))
         }))
     }
 
-    /// Counts an answer.
-    pub(crate) fn count(&self, answer: &Answer) {
-        if mutant!("forgets-to-count") && answer.endpoint == Some(Endpoint::Manifest) {
+    pub(crate) fn count(&self, response: &PortalResponse) {
+        if mutant!("forgets-to-count") && response.endpoint == Some(Endpoint::Manifest) {
             return;
         }
-        let column = match &answer.content {
+        let column = match &response.content {
             Content::Unheard { .. } => 0,
             Content::Done(_) => 1,
-            Content::Refused(refused) => 2 + refused.problem.code as usize,
+            Content::Refused(rejection) => 2 + rejection.problem.code as usize,
         };
-        self.add(answer.endpoint, column);
+        self.add(response.endpoint, column);
     }
 
-    /// Counts a request that nobody has answered.
+    /// Counts a request that received no response.
     pub(crate) fn count_unanswered(&self, endpoint: Option<Endpoint>) {
         self.add(endpoint, 0);
     }
@@ -46,12 +46,12 @@ impl Tally {
         self.0[row][column].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What was counted.
     pub(crate) fn read(&self) -> Counters {
         self.lines(|cell| cell.load(Ordering::Relaxed))
     }
 
-    /// What was counted, and from 0 again: each request is counted in exactly one of two readings.
+    /// Reads and resets the counters. A concurrent request appears in either this reading or the
+    /// next, never both.
     pub(crate) fn take(&self) -> Counters {
         self.lines(|cell| cell.swap(0, Ordering::Relaxed))
     }

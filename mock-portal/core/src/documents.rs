@@ -1,7 +1,8 @@
-//! Desired states: given in clear by whoever runs the portal, sealed for each agent (SEAL-1).
+//! Desired state documents, which the operator supplies in plaintext and the portal seals for each
+//! agent (SEAL-1).
 //!
-//! A document is kept as it was given; what an agent gets is made from it in [`DesiredInput::seal`]. When that happens, and
-//! that it happens once a key and generation, is [`crate::seals`]'s.
+//! A document is stored as supplied, and [`DesiredInput::seal`] derives an agent's copy.
+//! [`crate::seals`] caches that copy, so that a document is sealed once per key and generation.
 
 use std::collections::BTreeMap;
 
@@ -41,17 +42,17 @@ pub struct DesiredInput {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SecretsInput {
-    /// The token of the cloud provider.
+    /// The cloud provider's token.
     #[serde(serialize_with = "in_clear")]
     pub hcloud_token: ClearOrSealed,
     /// Name or ID of the private Hetzner network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hcloud_network: Option<String>,
-    /// Access to the bucket of snapshots.
+    /// Access to the snapshot bucket.
     pub s3: S3Input,
 }
 
-/// A bucket and the keys to it.
+/// An S3 bucket and its credentials.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct S3Input {
@@ -63,10 +64,10 @@ pub struct S3Input {
     pub bucket: String,
     /// The folder in the bucket.
     pub folder: String,
-    /// The key's ID.
+    /// The access key ID.
     #[serde(serialize_with = "in_clear")]
     pub access_key: ClearOrSealed,
-    /// The key.
+    /// The secret key.
     #[serde(serialize_with = "in_clear")]
     pub secret_key: ClearOrSealed,
 }
@@ -77,7 +78,7 @@ pub struct S3Input {
 pub struct AddonInput {
     /// Its name.
     pub name: AddonName,
-    /// Whether it is on.
+    /// Whether it is enabled.
     pub enabled: bool,
     /// Its options.
     #[serde(default)]
@@ -87,27 +88,31 @@ pub struct AddonInput {
     pub secret_options: BTreeMap<String, ClearOrSealed>,
 }
 
-/// A document of a cluster.
+/// A cluster's desired state document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Document {
-    /// Which one; the cluster's documents count from 1.
+    /// The generation, counted from 1 per cluster.
     pub generation: Generation,
     /// When it was set.
     pub set_at: Timestamp,
-    /// What it says.
+    /// The desired state.
     pub input: DesiredInput,
 }
 
 impl DesiredInput {
-    /// The document as an agent gets it; `seal` makes a box of each secret.
+    /// Builds an agent's copy of the document, calling `seal` for each secret.
     pub(crate) fn seal(
         &self,
         generation: Generation,
         seal: &mut impl FnMut(&ClearOrSealed) -> Sealed,
     ) -> DesiredState {
-        let counts = !mutant!("counts-no-generations");
+        let counts_generations = !mutant!("counts-no-generations");
         DesiredState {
-            generation: if counts { generation } else { Generation(1) },
+            generation: if counts_generations {
+                generation
+            } else {
+                Generation(1)
+            },
             release: self.release.clone(),
             agent_version: self.agent_version.clone(),
             host: self.host.clone(),
@@ -117,11 +122,11 @@ impl DesiredInput {
         }
     }
 
-    /// The document for people, without its secrets.
+    /// The document with its secrets redacted, for display.
     pub(crate) fn redacted(&self) -> Value {
-        let mut shown = self.clone();
-        let secrets = &mut shown.secrets;
-        let addons = shown
+        let mut redacted = self.clone();
+        let secrets = &mut redacted.secrets;
+        let addons = redacted
             .addons
             .iter_mut()
             .flat_map(|addon| addon.secret_options.values_mut());
@@ -135,12 +140,12 @@ impl DesiredInput {
         {
             *secret = REDACTED.into();
         }
-        serde_json::to_value(shown).expect("a document is text, numbers and maps by text")
+        serde_json::to_value(redacted).expect("a document always serializes to JSON")
     }
 }
 
 impl SecretsInput {
-    /// The secrets as an agent gets them.
+    /// Builds an agent's copy of the secrets.
     pub(crate) fn seal(&self, seal: &mut impl FnMut(&ClearOrSealed) -> Sealed) -> BootstrapSecrets {
         BootstrapSecrets {
             hcloud_token: seal(&self.hcloud_token),

@@ -1,4 +1,5 @@
-//! `POST /enroll` from its keys on: a token for an identity (ENR-4, ENR-10, and the end of SIGN-6).
+//! `POST /enroll`, from the key checks onwards: exchanges a token for an identity (ENR-4, ENR-10
+//! and the last steps of SIGN-6).
 
 use std::sync::Arc;
 
@@ -11,94 +12,92 @@ use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::answer::Refused;
-use crate::clock::Moment;
-use crate::hetzner::{Asked, Hetzner};
-use crate::identities::{Agent, Enrollment, KeyPair, Registry, strong_keys};
+use crate::clock::PortalInstant;
+use crate::hetzner::{Hetzner, ServerCheck};
+use crate::identities::{Agent, Enrollment, KeyPair, KeyRegistry, parse_strong_keys};
 use crate::releases::Releases;
-use crate::seals::Seals;
-use crate::state::{Change, Cluster, ShardState, Work};
+use crate::response::Rejection;
+use crate::seals::Sealer;
+use crate::state::{Change, Cluster, ShardState, Transaction};
 
-/// A token, whom it is for, and who used it.
+/// A stored enrollment token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Token {
-    pub(crate) bound: TokenBounds,
+    pub(crate) bound: TokenBinding,
     pub(crate) used_by: Option<AgentId>,
 }
 
-/// Whom a token is for.
+/// The constraints that an enrollment token is bound to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct TokenBounds {
-    /// The cluster.
+pub struct TokenBinding {
     pub cluster: ClusterId,
-    /// The node.
     pub node_name: NodeName,
-    /// The server; none for the first that comes.
+    /// `None` accepts the first server that uses the token.
     pub server_id: Option<ServerId>,
-    /// The boot image; none for any.
+    /// `None` accepts any boot image.
     pub boot_image_sha256: Option<Sha256Hex>,
-    /// When it can no longer be used for the first time; none for never.
+    /// The deadline for the first use. `None` never expires.
     pub expires_at: Option<Timestamp>,
 }
 
-/// What a token is kept by.
-pub(crate) fn hash_of(token: &EnrollmentToken) -> Sha256Hex {
+/// The key under which a token is stored.
+pub(crate) fn hash_token(token: &EnrollmentToken) -> Sha256Hex {
     Sha256Hex::of(token.expose().as_bytes())
 }
 
-/// What an enrollment looks at and does not change.
+/// Shared state that an enrollment reads but does not change.
 #[derive(Clone, Copy)]
-pub(crate) struct Outside<'a> {
+pub(crate) struct EnrollContext<'a> {
     pub(crate) releases: &'a Releases,
     pub(crate) hetzner: &'a Hetzner,
 }
 
-/// Whether nobody else is let in: to two mutants a fleet comes too late, or too fast.
-fn is_full(state: &ShardState, moment: Moment) -> bool {
-    let is_of_now =
-        |agent: &&Agent| agent.enrollment.at.unix_seconds() == moment.time.unix_seconds();
+/// Always false, except in two mutants that reject a fleet for enrolling too fast or too late.
+fn is_full(state: &ShardState, now: PortalInstant) -> bool {
+    let enrolled_this_second =
+        |agent: &&Agent| agent.enrollment.at.unix_seconds() == now.time.unix_seconds();
     if mutant!("turns-a-crowd-away") {
-        return state.agents.values().filter(is_of_now).count() >= 6;
+        return state.agents.values().filter(enrolled_this_second).count() >= 6;
     }
-    mutant!("closes-after-two-minutes") && moment.monotonic_ms > 120_000
+    mutant!("closes-after-two-minutes") && now.monotonic_ms > 120_000
 }
 
-/// Decides. In the order of SIGN-6, one refusal a step; nothing changes before the last.
+/// Runs the enrollment checks in the order of SIGN-6. State changes only after all of them pass.
 pub(crate) fn enroll(
-    work: &mut Work<'_>,
-    registry: &mut Registry,
-    outside: Outside<'_>,
-    seals: &mut Seals,
+    tx: &mut Transaction<'_>,
+    registry: &mut KeyRegistry,
+    context: EnrollContext<'_>,
+    sealer: &mut Sealer,
     request: &EnrollRequest,
-    moment: Moment,
-) -> Result<(AgentId, EnrollResponse), Box<Refused>> {
-    let (signing, sealing) = strong_keys(&request.signing_key, &request.sealing_key)?;
+    now: PortalInstant,
+) -> Result<(AgentId, EnrollResponse), Box<Rejection>> {
+    let (signing, sealing) = parse_strong_keys(&request.signing_key, &request.sealing_key)?;
 
-    let token_hash = hash_of(&request.token);
-    let token = work.state().tokens.get(&token_hash);
-    let Some(token) = token.filter(|_| !is_full(work.state(), moment)) else {
-        return Err(Refused::new(
+    let token_hash = hash_token(&request.token);
+    let token = tx.state().tokens.get(&token_hash);
+    let Some(token) = token.filter(|_| !is_full(tx.state(), now)) else {
+        return Err(Rejection::new(
             ProblemCode::InvalidToken,
             "ENR-4",
             "a token issued by this portal",
             "another",
         ));
     };
-    let bound = &token.bound;
-    if (&request.cluster_id, &request.node_name) != (&bound.cluster, &bound.node_name) {
+    let binding = &token.bound;
+    if (&request.cluster_id, &request.node_name) != (&binding.cluster, &binding.node_name) {
         let expected = format!(
             "cluster {} and node {}, which the token is for",
-            bound.cluster, bound.node_name
+            binding.cluster, binding.node_name
         );
-        let came = format!(
+        let actual = format!(
             "cluster {} and node {}",
             request.cluster_id, request.node_name
         );
-        return Err(Refused::new(
+        return Err(Rejection::new(
             ProblemCode::ServerMismatch,
             "ENR-4",
             expected,
-            came,
+            actual,
         ));
     }
     if let Some(agent_id) = token
@@ -106,26 +105,26 @@ pub(crate) fn enroll(
         .as_ref()
         .filter(|_| !mutant!("forgets-whom-it-enrolled"))
     {
-        return again(work, agent_id, request, moment);
+        return repeat_enrollment(tx, agent_id, request, now);
     }
-    if let Some(expires_at) = bound
+    if let Some(expires_at) = binding
         .expires_at
-        .filter(|expires_at| moment.time >= *expires_at)
+        .filter(|expires_at| now.time >= *expires_at)
     {
         let expected = format!("a token before it expires, at {expires_at}");
-        return Err(Refused::new(
+        return Err(Rejection::new(
             ProblemCode::TokenExpired,
             "ENR-4",
             expected,
-            format!("a request at {}", moment.time),
+            format!("a request at {}", now.time),
         ));
     }
-    if let Some(server_id) = bound
+    if let Some(server_id) = binding
         .server_id
         .filter(|server_id| *server_id != request.server_id)
     {
         let expected = format!("server {server_id}, which the token is for");
-        return Err(Refused::new(
+        return Err(Rejection::new(
             ProblemCode::ServerMismatch,
             "ENR-4",
             expected,
@@ -133,36 +132,36 @@ pub(crate) fn enroll(
         ));
     }
     if let Some(owner) = registry.owner_of_signing(&request.signing_key) {
-        let came = format!("the signing key of agent {owner}");
-        return Err(Refused::new(
+        let actual = format!("the signing key of agent {owner}");
+        return Err(Rejection::new(
             ProblemCode::Conflict,
             "SIGN-6",
             "a signing key that no agent has registered",
-            came,
+            actual,
         ));
     }
-    match outside
+    match context
         .hetzner
-        .ask(request.server_id, &bound.cluster, &bound.node_name)
+        .check_server(request.server_id, &binding.cluster, &binding.node_name)
     {
-        Asked::Fits => {}
-        Asked::Differs(carried) => {
+        ServerCheck::Match => {}
+        ServerCheck::Mismatch(metadata) => {
             let expected = format!(
                 "server {} with label {:?} and name {:?} at the Hetzner API",
                 request.server_id,
-                bound.cluster.as_str(),
-                bound.node_name.as_str()
+                binding.cluster.as_str(),
+                binding.node_name.as_str()
             );
-            return Err(Refused::new(
+            return Err(Rejection::new(
                 ProblemCode::ServerMismatch,
                 "ENR-4",
                 expected,
-                format!("one with {carried}"),
+                format!("one with {metadata}"),
             ));
         }
-        Asked::Unreachable => {
+        ServerCheck::Unreachable => {
             let expected = format!("the Hetzner API's record of server {}", request.server_id);
-            return Err(Refused::new(
+            return Err(Rejection::new(
                 ProblemCode::Internal,
                 "ENR-4",
                 expected,
@@ -170,23 +169,23 @@ pub(crate) fn enroll(
             ));
         }
     }
-    if let Some(image) = bound
+    if let Some(image) = binding
         .boot_image_sha256
         .filter(|image| *image != request.boot_image_sha256 && !mutant!("takes-any-image"))
     {
         let expected = format!("boot image {image}, which the token is for");
-        let came = format!("boot image {}", request.boot_image_sha256);
-        return Err(Refused::new(
+        let actual = format!("boot image {}", request.boot_image_sha256);
+        return Err(Rejection::new(
             ProblemCode::ImageMismatch,
             "ENR-4",
             expected,
-            came,
+            actual,
         ));
     }
 
-    let bound = bound.clone();
-    let Some(cluster) = work.state().clusters.get(&bound.cluster) else {
-        return Err(Refused::new(
+    let binding = binding.clone();
+    let Some(cluster) = tx.state().clusters.get(&binding.cluster) else {
+        return Err(Rejection::new(
             ProblemCode::Internal,
             "KEY-4",
             "the token's cluster",
@@ -196,7 +195,7 @@ pub(crate) fn enroll(
     let keys = KeyPair {
         signing,
         sealing,
-        registered_at: moment.time,
+        registered_at: now.time,
         replaces: None,
     };
     let first = cluster
@@ -205,25 +204,25 @@ pub(crate) fn enroll(
         .filter(|_| mutant!("gives-one-identity-to-two"));
     let agent_id = first
         .cloned()
-        .unwrap_or_else(|| seals.mint_agent(work.state()));
-    let answer = bootstrap(
+        .unwrap_or_else(|| sealer.mint_agent(tx.state()));
+    let response = enroll_response(
         cluster,
-        &bound.cluster,
+        &binding.cluster,
         &agent_id,
         &keys,
-        outside.releases,
-        seals,
-        moment,
+        context.releases,
+        sealer,
+        now,
     );
     let enrollment = Enrollment {
-        at: moment.time,
+        at: now.time,
         server_id: request.server_id,
         keys,
         agent_version: request.agent_version.clone(),
         arch: request.arch,
-        answer: Arc::new(answer.clone()),
+        answer: Arc::new(response.clone()),
     };
-    work.change_keys(
+    tx.apply_with_keys(
         Change::Enrolled {
             token: token_hash,
             agent: agent_id.clone(),
@@ -231,64 +230,66 @@ pub(crate) fn enroll(
         },
         registry,
     );
-    Ok((agent_id, answer))
+    Ok((agent_id, response))
 }
 
-/// A token that was used: the same answer to the same two keys and server, also after it expired; nothing to anybody else,
-/// nor to an agent that is revoked (ENR-10).
-fn again(
-    work: &Work<'_>,
+/// Handles a token that was already used (ENR-10). The same keys and server get the original
+/// response, even after the token has expired. Other senders and revoked agents are rejected.
+fn repeat_enrollment(
+    tx: &Transaction<'_>,
     agent_id: &AgentId,
     request: &EnrollRequest,
-    moment: Moment,
-) -> Result<(AgentId, EnrollResponse), Box<Refused>> {
-    let used = |came| {
-        Refused::new(
+    now: PortalInstant,
+) -> Result<(AgentId, EnrollResponse), Box<Rejection>> {
+    let token_used = |actual| {
+        Rejection::new(
             ProblemCode::TokenUsed,
             "ENR-10",
             "the keys and the server that the token was used with",
-            came,
+            actual,
         )
     };
-    let agent = work
+    let agent = tx
         .agent(agent_id)
-        .ok_or_else(|| used("a deleted agent"))?;
-    let with = &agent.enrollment;
+        .ok_or_else(|| token_used("a deleted agent"))?;
+    let original = &agent.enrollment;
     if agent.is_revoked() {
-        return Err(used("the token of a revoked agent"));
+        return Err(token_used("the token of a revoked agent"));
     }
-    if (with.keys.signing.public(), with.keys.sealing) != (request.signing_key, request.sealing_key)
+    if (original.keys.signing.public(), original.keys.sealing)
+        != (request.signing_key, request.sealing_key)
     {
-        return Err(used("other keys"));
+        return Err(token_used("other keys"));
     }
-    if with.server_id != request.server_id {
-        return Err(used("another server"));
+    if original.server_id != request.server_id {
+        return Err(token_used("another server"));
     }
     Ok((
         agent_id.clone(),
         EnrollResponse {
-            portal_time: moment.time,
-            ..EnrollResponse::clone(&with.answer)
+            portal_time: now.time,
+            ..EnrollResponse::clone(&original.answer)
         },
     ))
 }
 
-/// What the node gets: the cluster's document says its release and secrets, if there is one.
-fn bootstrap(
+/// Builds the enrollment response. The release and secrets come from the cluster's document, if
+/// there is one.
+fn enroll_response(
     cluster: &Cluster,
     cluster_id: &ClusterId,
     agent_id: &AgentId,
     keys: &KeyPair,
     releases: &Releases,
-    seals: &mut Seals,
-    moment: Moment,
+    sealer: &mut Sealer,
+    now: PortalInstant,
 ) -> EnrollResponse {
     let document = cluster.document.as_ref().map(|document| &document.input);
     let secrets = document.map_or(&cluster.secrets.bootstrap, |input| &input.secrets);
-    let mut seal = |secret: &_| seals.seal(&keys.sealing, secret);
+    let mut seal = |secret: &_| sealer.seal(&keys.sealing, secret);
     EnrollResponse {
         agent_id: agent_id.clone(),
-        portal_time: moment.time,
+        portal_time: now.time,
         release: document.map_or_else(|| releases.latest().clone(), |input| input.release.clone()),
         k3s: K3sBootstrap {
             config: k3s_config(),
@@ -298,8 +299,7 @@ fn bootstrap(
         secrets: secrets.seal(&mut seal),
         host: document.map(|input| input.host.clone()),
         manifests: vec![FirstManifest {
-            name: ManifestName::new("pbx-hcloud-ccm.yaml")
-                .expect("a name of the protocol's example"),
+            name: ManifestName::new("pbx-hcloud-ccm.yaml").expect("the manifest name is valid"),
             content: format!(
                 "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata:\n  name: hcloud-ccm\n  namespace: kube-system\n  \
                  labels:\n    pbx.io/managed: \"true\"\nspec:\n  chart: hcloud-cloud-controller-manager\n  \
@@ -309,14 +309,15 @@ fn bootstrap(
     }
 }
 
-/// k3s's configuration: the first server of a cluster with snapshots in the bucket that the Secret names (FILE-17).
+/// The k3s configuration for a cluster's first server, with snapshots in the bucket that the Secret
+/// names (FILE-17).
 fn k3s_config() -> Map<String, Value> {
-    let members = [
+    let fields = [
         ("cluster-init", Value::Bool(true)),
         ("etcd-s3", Value::Bool(true)),
         ("etcd-s3-config-secret", Value::from("pbx-etcd-s3")),
     ];
-    members
+    fields
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
         .collect()

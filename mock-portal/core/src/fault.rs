@@ -1,21 +1,28 @@
-//! What goes wrong with a request and its answer, as the rules in force say ([`scenario::fault`]).
+//! Applies the active fault rules ([`scenario::fault`]) to a request and its response.
 //!
-//! A shell asks [`Portal::strikes`] what strikes a request; mostly that is nothing. Else it waits for [`Strikes::delay`] and
-//! for as long as the portal stands still ([`Strikes::stands_still`]), has
-//! [`Strikes::prepare`] do what comes first, gets the answer from [`Strikes::answer`] and has its bytes made wrong by
-//! [`Strikes::garble`]. What becomes of them on the wire is a [`Script`]. On this way a fault that changes nothing drops out: it
-//! has not struck.
+//! The server calls [`Portal::select_faults`] for each request, which usually selects none.
+//! Otherwise the server:
 //!
-//! - `twist`: documents, operations and manifests that are other ones.
-//! - `bytes`: JSON and headers that are wrong.
+//! 1. Waits for [`RequestFaults::delay`], and while the portal is paused
+//!    ([`RequestFaults::pause_wait`]).
+//! 2. Calls [`RequestFaults::prepare`] for faults that change state first.
+//! 3. Gets the response from [`RequestFaults::respond`].
+//! 4. Corrupts the encoded response with [`RequestFaults::corrupt`] and delivers it according to a
+//!    [`Script`].
+//!
+//! A fault that turns out to have no effect is dropped and does not count as injected.
+//!
+//! - `tamper`: wrong documents, operations and manifests.
+//! - `bytes`: corrupt JSON and headers.
 //! - [`relay`]: the same faults in front of an external portal or Manager.
-//! - [`script`]: what is sent of an answer, when, and how its connection ends.
+//! - [`script`]: which bytes of a response are sent, when they are sent, and how the connection
+//!   ends.
 
 mod bytes;
 mod date;
 pub mod relay;
 pub mod script;
-mod twist;
+mod tamper;
 
 use core::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,87 +38,87 @@ use scenario::fault::kind::{Cut, Operation, Problem as ProblemFault, Redirect, S
 use scenario::fault::rules::{AgentIdentifiers, ClearedFlag};
 use scenario::fault::{ActiveRule, Fault, FaultContext, FaultSite, TriggeredFault};
 
-use crate::answer::{Answer, Content, Encoded, Explanation, Refused};
 use crate::portal::Portal;
 use crate::request::{Body, PortalNow, RawRequest};
+use crate::response::{Content, EncodedResponse, Explanation, PortalResponse, Rejection};
 use crate::state::Changes;
 use script::{Script, Step};
 
-/// What a code that owes one says of how long to wait, where the rule does not.
+/// The default `Retry-After` for an error code that requires one.
 const RETRY_AFTER_SECONDS: u64 = 30;
-/// How long whatever a fault holds waits at a time: the rule may be taken back meanwhile.
-pub const LOOKS_AGAIN_AFTER: Duration = Duration::from_millis(250);
+/// How often a request that a fault is blocking checks whether the rule has been removed.
+pub const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The faults that strike one request.
+/// The faults triggered by one request.
 #[derive(Debug, Clone)]
-pub struct Strikes {
-    struck: Vec<TriggeredFault>,
-    whose: Whose,
+pub struct RequestFaults {
+    triggered: Vec<TriggeredFault>,
+    sender: Sender,
     endpoint: Option<Endpoint>,
-    /// The target that was asked; empty where a request has no bytes.
+    /// The request target. Empty for typed requests.
     target: String,
 }
 
-/// Whose request it is, as far as it says so.
+/// The sender that a request claims. It is not authenticated.
 #[derive(Debug, Clone, Default)]
-struct Whose {
+struct Sender {
     agent: Option<AgentId>,
     node: Option<String>,
     cluster: Option<String>,
 }
 
 impl Portal {
-    /// What strikes a request; none almost always.
-    pub fn strikes(&self, request: &RawRequest<'_>, now: PortalNow) -> Option<Strikes> {
+    /// Selects the faults for a request, or returns `None` if no rule triggers.
+    pub fn select_faults(&self, request: &RawRequest<'_>, now: PortalNow) -> Option<RequestFaults> {
         if !self.has_faults.load(Relaxed) {
             return None;
         }
         let dialect = &self.settings().dialect;
         let route = endpoint::route(dialect, request.method, request.target).ok();
         let endpoint = route.map(|route| route.endpoint);
-        let whose = Whose::of(request, endpoint, dialect, |agent| self.whose(agent));
-        let strikes = self.strike(whose, endpoint, now, |fault, whose| {
-            self.can_do(fault, whose)
+        let sender = Sender::of(request, endpoint, dialect, |agent| self.sender_of(agent));
+        let faults = self.trigger_faults(sender, endpoint, now, |fault, sender| {
+            self.is_applicable(fault, sender)
         })?;
-        Some(Strikes {
+        Some(RequestFaults {
             target: request.target.to_owned(),
-            ..strikes
+            ..faults
         })
     }
 
-    /// The same for a request without bytes.
-    pub fn strikes_typed(
+    /// Like [`Self::select_faults`], for a typed request.
+    pub fn select_faults_typed(
         &self,
         agent: Option<&AgentId>,
         request: &Request,
         now: PortalNow,
-    ) -> Option<Strikes> {
+    ) -> Option<RequestFaults> {
         if !self.has_faults.load(Relaxed) {
             return None;
         }
-        let whose = match (request, agent) {
-            (Request::Enroll(request), _) => Whose {
+        let sender = match (request, agent) {
+            (Request::Enroll(request), _) => Sender {
                 agent: None,
                 node: Some(request.node_name.to_string()),
                 cluster: Some(request.cluster_id.to_string()),
             },
-            (_, Some(agent)) => self.whose(agent.clone()),
-            (_, None) => Whose::default(),
+            (_, Some(agent)) => self.sender_of(agent.clone()),
+            (_, None) => Sender::default(),
         };
-        self.strike(whose, Some(request.endpoint()), now, |fault, whose| {
-            self.can_do(fault, whose)
+        self.trigger_faults(sender, Some(request.endpoint()), now, |fault, sender| {
+            self.is_applicable(fault, sender)
         })
     }
 
-    /// What strikes a connection that is made now from there: a fault of TLS, or the address is closed.
-    pub fn strikes_connection(&self, from: IpAddr, now: PortalNow) -> Option<Fault> {
+    /// Selects the fault for a new connection from `from`: a TLS fault or a refused connection.
+    pub fn select_connection_fault(&self, from: IpAddr, now: PortalNow) -> Option<Fault> {
         if !self.has_faults.load(Relaxed) {
             return None;
         }
         let from = from.to_canonical().to_string();
-        let meeting = FaultContext {
+        let context = FaultContext {
             site: FaultSite::Connection,
-            // Before it says who it is, a node is where it calls from.
+            // A node has not identified itself yet, so rules match its source address.
             who: AgentIdentifiers {
                 node: Some(&from),
                 ..AgentIdentifiers::default()
@@ -120,11 +127,11 @@ impl Portal {
             step: None,
             at_ms: now.monotonic_ms,
         };
-        let struck = self.board().trigger_first(&meeting)?;
-        Some(struck.rule.fault.clone())
+        let triggered = self.fault_rules().trigger_first(&context)?;
+        Some(triggered.rule.fault.clone())
     }
 
-    /// Whether the portal's address is closed at a moment of the monotonic clock.
+    /// Whether the portal refuses connections at the given monotonic time.
     pub fn is_closed(&self, at_ms: u64) -> bool {
         self.has_faults.load(Relaxed)
             && self.closed_times().into_iter().any(|(from_ms, until_ms)| {
@@ -132,54 +139,55 @@ impl Portal {
             })
     }
 
-    /// When the portal's address is closed, by the monotonic clock: from then, until then.
+    /// The monotonic time ranges, as start and optional end, in which the portal refuses
+    /// connections.
     pub fn closed_times(&self) -> Vec<(u64, Option<u64>)> {
-        let board = self.board();
-        let closing = board.rules().iter();
-        let closing = closing.filter(|held| held.rule.fault == Fault::Refuse);
+        let rules = self.fault_rules();
+        let closing = rules.rules().iter();
+        let closing = closing.filter(|active| active.rule.fault == Fault::Refuse);
         closing.map(ActiveRule::active_period).collect()
     }
 
-    fn strike(
+    fn trigger_faults(
         &self,
-        whose: Whose,
+        sender: Sender,
         endpoint: Option<Endpoint>,
         now: PortalNow,
-        can_do: impl Fn(&Fault, &Whose) -> bool,
-    ) -> Option<Strikes> {
-        let meeting = FaultContext {
+        is_applicable: impl Fn(&Fault, &Sender) -> bool,
+    ) -> Option<RequestFaults> {
+        let context = FaultContext {
             site: FaultSite::Request,
             who: AgentIdentifiers {
-                agent: whose.agent.as_ref(),
-                node: whose.node.as_deref(),
-                cluster: whose.cluster.as_deref(),
+                agent: sender.agent.as_ref(),
+                node: sender.node.as_deref(),
+                cluster: sender.cluster.as_deref(),
             },
             endpoint,
             step: None,
             at_ms: now.monotonic_ms,
         };
-        let can_do = |fault: &Fault| can_do(fault, &whose);
-        let struck = self.board().trigger(&meeting, can_do);
-        (!struck.is_empty()).then_some(Strikes {
-            struck,
-            whose,
+        let is_applicable = |fault: &Fault| is_applicable(fault, &sender);
+        let triggered = self.fault_rules().trigger(&context, is_applicable);
+        (!triggered.is_empty()).then_some(RequestFaults {
+            triggered,
+            sender,
             endpoint,
             target: String::new(),
         })
     }
 
-    fn whose(&self, agent: AgentId) -> Whose {
+    fn sender_of(&self, agent: AgentId) -> Sender {
         let shard = self.shard(self.settings().shards.of_agent(&agent));
-        let known = shard.state.agents.get(&agent);
-        Whose {
-            node: known.map(|known| known.node_name.to_string()),
-            cluster: known.map(|known| known.cluster.to_string()),
+        let stored = shard.state.agents.get(&agent);
+        Sender {
+            node: stored.map(|stored| stored.node_name.to_string()),
+            cluster: stored.map(|stored| stored.cluster.to_string()),
             agent: Some(agent),
         }
     }
 }
 
-impl Whose {
+impl Sender {
     /// The sender that a request claims; `look_up` finds the node of an enrolled agent.
     fn of(
         request: &RawRequest<'_>,
@@ -188,12 +196,12 @@ impl Whose {
         look_up: impl FnOnce(AgentId) -> Self,
     ) -> Self {
         match (endpoint, request.body) {
-            (Some(Endpoint::Enroll), Body::Complete(body)) => enrolls(
+            (Some(Endpoint::Enroll), Body::Complete(body)) => enroll_sender(
                 &dialect
                     .to_canonical(Message::EnrollRequest, body)
                     .unwrap_or_default(),
             ),
-            (Some(Endpoint::CheckIn), Body::Complete(body)) => checks_in(body),
+            (Some(Endpoint::CheckIn), Body::Complete(body)) => check_in_sender(body),
             _ => header(request, dialect.header_agent_id())
                 .and_then(|agent| agent.parse().ok())
                 .map_or_else(Self::default, look_up),
@@ -205,248 +213,271 @@ fn header<'a>(request: &RawRequest<'a>, name: &str) -> Option<&'a str> {
     let (_, value) = request
         .headers
         .iter()
-        .find(|(given, _)| given.eq_ignore_ascii_case(name))?;
+        .find(|(header_name, _)| header_name.eq_ignore_ascii_case(name))?;
     std::str::from_utf8(value).ok()
 }
 
-/// Whose a check-in is, by what it says: a site is a cluster of its own.
-fn checks_in(body: &[u8]) -> Whose {
+/// The sender that a check-in claims. Each site counts as its own cluster.
+fn check_in_sender(body: &[u8]) -> Sender {
     let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let hostname = body.get("hostname").and_then(serde_json::Value::as_str);
-    Whose {
+    Sender {
         agent: None,
         node: hostname.map(str::to_owned),
         cluster: body.get("siteId").map(|site| format!("site_{site}")),
     }
 }
 
-/// Whose an enrollment is, by what it says.
-fn enrolls(body: &[u8]) -> Whose {
+/// The sender that an enrollment request claims.
+fn enroll_sender(body: &[u8]) -> Sender {
     let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let text = |name: &str| body.get(name)?.as_str().map(str::to_owned);
-    Whose {
+    Sender {
         agent: None,
         node: text("node_name"),
         cluster: text("cluster_id"),
     }
 }
 
-impl Strikes {
+impl RequestFaults {
     /// The faults, in the order of their rules.
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {
-        self.struck.iter().map(|struck| &struck.rule.fault)
+        self.triggered.iter().map(|triggered| &triggered.rule.fault)
     }
 
-    /// The names of their rules.
+    /// The names of the triggered rules.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.struck.iter().map(|struck| struck.rule.name.as_str())
+        self.triggered
+            .iter()
+            .map(|triggered| triggered.rule.name.as_str())
     }
 
-    /// Whether the rules have been taken back that can hold an answer.
-    pub fn taken_back(&self) -> impl Iterator<Item = &ClearedFlag> {
-        let holds = |struck: &&TriggeredFault| {
+    /// The removal flags of the triggered rules that can stall a response.
+    pub fn removal_flags(&self) -> impl Iterator<Item = &ClearedFlag> {
+        let can_stall = |triggered: &&TriggeredFault| {
             matches!(
-                struck.rule.fault,
+                triggered.rule.fault,
                 Fault::Hang(_) | Fault::Slow(_) | Fault::Framing(_)
             )
         };
-        (self.struck.iter().filter(holds)).map(|struck| &struck.taken_back)
+        (self.triggered.iter().filter(can_stall)).map(|triggered| &triggered.taken_back)
     }
 
-    /// How long the request waits before it is looked at: delays add up, those whose rule was taken back count no more.
+    /// The total delay before the request is processed. Rules that have since been removed do not
+    /// count.
     pub fn delay(&self) -> Duration {
-        let delays = (self.struck.iter())
-            .filter(|struck| !struck.taken_back.is_set())
-            .filter_map(|struck| match &struck.rule.fault {
-                Fault::Delay(cost) => Some(cost.at(struck.draw)),
+        let delays = (self.triggered.iter())
+            .filter(|triggered| !triggered.taken_back.is_set())
+            .filter_map(|triggered| match &triggered.rule.fault {
+                Fault::Delay(cost) => Some(cost.at(triggered.draw)),
                 _ => None,
             });
         delays.sum()
     }
 
-    /// How long the request waits at least, from now, since the portal stands still; nothing once it does no more. Whoever
-    /// waits asks again then: the rule may be taken back at any time.
-    pub fn stands_still(&self, portal: &Portal, now: PortalNow) -> Option<Duration> {
-        let mut pauses = (self.struck.iter()).filter(|struck| struck.rule.fault == Fault::Pause);
-        let board = pauses.clone().next().is_some().then(|| portal.board())?;
-        let left = pauses.find_map(|struck| board.remaining(struck, now.monotonic_ms))?;
-        Some(left.min(LOOKS_AGAIN_AFTER))
+    /// How long to wait before checking again whether the portal is paused, or `None` if it is not
+    /// paused. The caller must poll, because the rule can be removed at any time.
+    pub fn pause_wait(&self, portal: &Portal, now: PortalNow) -> Option<Duration> {
+        let mut pauses =
+            (self.triggered.iter()).filter(|triggered| triggered.rule.fault == Fault::Pause);
+        let rules = pauses
+            .clone()
+            .next()
+            .is_some()
+            .then(|| portal.fault_rules())?;
+        let remaining =
+            pauses.find_map(|triggered| rules.remaining(triggered, now.monotonic_ms))?;
+        Some(remaining.min(FAULT_POLL_INTERVAL))
     }
 
     /// How long to wait before checking again whether a request that has `waited` is still delayed or paused; none once it
     /// may proceed.
     pub fn next_wait(&self, portal: &Portal, waited: Duration, now: PortalNow) -> Option<Duration> {
         match self.delay().saturating_sub(waited) {
-            Duration::ZERO => self.stands_still(portal, now),
-            left => Some(left.min(LOOKS_AGAIN_AFTER)),
+            Duration::ZERO => self.pause_wait(portal, now),
+            remaining => Some(remaining.min(FAULT_POLL_INTERVAL)),
         }
     }
 
-    /// Whether not all of an answer arrives that was [garbled](Self::garble), since a fault ends the connection before.
-    pub fn cut_off(&self) -> bool {
+    /// Whether a fault ends the connection before the whole response is sent. Call this after
+    /// [`Self::corrupt`].
+    pub fn is_truncated(&self) -> bool {
         self.faults().any(|fault| fault.cut().is_some())
     }
 
-    /// What happens at the portal before it looks at the request.
+    /// Applies the faults that change the portal's state before it processes the request.
     pub fn prepare(&mut self, portal: &Portal, now: PortalNow) -> Vec<Changes> {
         let mut prepared = Vec::new();
-        keep(&mut self.struck, portal, |struck| {
-            let changes = match &struck.rule.fault {
-                Fault::Revoke => self.whose.revoke(portal, now),
+        retain_effective(&mut self.triggered, portal, |triggered| {
+            let changes = match &triggered.rule.fault {
+                Fault::Revoke => self.sender.revoke(portal, now),
                 Fault::Operation(Operation::Second) => {
-                    prepared.extend(self.whose.hand_out_next(portal, now));
+                    prepared.extend(self.sender.hand_out_next(portal, now));
                     return true;
                 }
-                Fault::Operation(new @ (Operation::Unknown | Operation::WeakKey)) => {
-                    self.whose.post(*new, portal, now)
+                Fault::Operation(kind @ (Operation::Unknown | Operation::WeakKey)) => {
+                    self.sender.post_operation(*kind, portal, now)
                 }
                 _ => return true,
             };
-            let is_done = changes.is_some();
+            let had_effect = changes.is_some();
             prepared.extend(changes);
-            is_done
+            had_effect
         });
         prepared
     }
 
-    /// The answer; `ask` asks the portal, at the moment that its clock is to show.
-    pub fn answer(
+    /// Produces the response. Unless a fault intercepts the request, `handle` is called with the
+    /// time shifted by any clock faults.
+    pub fn respond(
         &mut self,
         portal: &Portal,
         now: PortalNow,
-        ask: impl FnOnce(PortalNow) -> (Answer, Changes),
-    ) -> (Answer, Changes) {
-        if let Some(instead) = self.instead(portal, now) {
-            return instead;
+        handle: impl FnOnce(PortalNow) -> (PortalResponse, Changes),
+    ) -> (PortalResponse, Changes) {
+        if let Some(intercepted) = self.intercept(portal, now) {
+            return intercepted;
         }
-        let (mut answer, changes) = ask(self.clocked(now));
-        keep(&mut self.struck, portal, |struck| {
-            self.whose.twist(&struck.rule.fault, portal, &mut answer)
+        let (mut response, changes) = handle(self.shifted_now(now));
+        retain_effective(&mut self.triggered, portal, |triggered| {
+            self.sender
+                .tamper(&triggered.rule.fault, portal, &mut response)
         });
-        (answer, changes)
+        (response, changes)
     }
 
-    /// What is answered in the place of whoever was asked, the portal or the Manager beside it; none if they answer.
-    pub fn instead(&self, portal: &Portal, now: PortalNow) -> Option<(Answer, Changes)> {
-        let unheard = |status| Content::Unheard {
+    /// The response that a fault sends instead of the portal or the Manager. `None` if the request
+    /// should reach them.
+    pub fn intercept(&self, portal: &Portal, now: PortalNow) -> Option<(PortalResponse, Changes)> {
+        let intercepted = |status| Content::Unheard {
             status,
             explanation: Box::new(self.explanation()),
         };
-        // They hide each other, so there is one at most.
+        // These faults are mutually exclusive, so at most one matches.
         let content = self.faults().find_map(|fault| match fault {
             Fault::Problem(problem) => {
                 let latest = || portal.releases().latest().clone();
-                let time = portal.moment(self.clocked(now)).time;
-                Some(self.refused(refusal(problem, latest, time)))
+                let time = portal.instant(self.shifted_now(now)).time;
+                Some(self.rejection(injected_problem(problem, latest, time)))
             }
             Fault::Page(status) | Fault::Redirect(Redirect { status, .. }) => {
-                u16::try_from(*status).ok().map(unheard)
+                u16::try_from(*status).ok().map(intercepted)
             }
-            _ => (fault.cut() == Some(Cut::Before)).then(|| unheard(0)),
+            _ => (fault.cut() == Some(Cut::Before)).then(|| intercepted(0)),
         })?;
-        let answer = Answer {
+        let response = PortalResponse {
             endpoint: self.endpoint,
             agent: None,
             content,
         };
-        Some(portal.counted((answer, Changes::default())))
+        Some(portal.count_response((response, Changes::default())))
     }
 
-    /// Whether the Manager's snapshot is to be another one.
-    pub fn wants_snapshot(&self) -> bool {
+    /// Whether a fault will tamper with the Manager's snapshot.
+    pub fn has_snapshot_fault(&self) -> bool {
         self.faults()
             .any(|fault| matches!(fault, Fault::Snapshot(_)))
     }
 
-    /// Has `twists` make it another one, if a fault wants that; it tells whether it did.
-    pub fn twist_snapshot(&mut self, portal: &Portal, mut twists: impl FnMut(Snapshot) -> bool) {
-        keep(&mut self.struck, portal, |struck| {
-            match &struck.rule.fault {
-                Fault::Snapshot(snapshot) => twists(*snapshot),
+    /// Calls `tamper` for each snapshot fault. The callback returns whether it changed the
+    /// response.
+    pub fn tamper_with_snapshot(
+        &mut self,
+        portal: &Portal,
+        mut tamper: impl FnMut(Snapshot) -> bool,
+    ) {
+        retain_effective(&mut self.triggered, portal, |triggered| {
+            match &triggered.rule.fault {
+                Fault::Snapshot(snapshot) => tamper(*snapshot),
                 _ => true,
             }
         });
     }
 
-    /// Makes an answer's bytes wrong. After that it is known which of the faults have struck.
-    pub fn garble(&mut self, portal: &Portal, encoded: &mut Encoded, now: PortalNow) {
-        let shown = self.clocked(now).wall;
-        let date = self.faults().fold(shown, |date, fault| match fault {
-            Fault::DateOffsetMs(off_ms) => {
-                Timestamp::from_unix_ms(shown.unix_ms().saturating_add(*off_ms))
+    /// Corrupts the encoded response. Afterwards, only the faults that had an effect remain.
+    pub fn corrupt(&mut self, portal: &Portal, encoded: &mut EncodedResponse, now: PortalNow) {
+        let portal_time = self.shifted_now(now).wall;
+        let date = self.faults().fold(portal_time, |date, fault| match fault {
+            Fault::DateOffsetMs(offset_ms) => {
+                Timestamp::from_unix_ms(portal_time.unix_ms().saturating_add(*offset_ms))
             }
             _ => date,
         });
-        keep(&mut self.struck, portal, |struck| {
-            let age_ms = now.monotonic_ms.saturating_sub(struck.since_ms);
-            let began_ms = (shown.unix_ms()).saturating_sub_unsigned(age_ms);
-            let occasion = bytes::Occasion {
-                time: shown,
+        retain_effective(&mut self.triggered, portal, |triggered| {
+            let age_ms = now.monotonic_ms.saturating_sub(triggered.since_ms);
+            let activated_ms = (portal_time.unix_ms()).saturating_sub_unsigned(age_ms);
+            let context = bytes::FaultContext {
+                time: portal_time,
                 date,
-                began: Timestamp::from_unix_ms(began_ms),
-                draw: struck.draw,
+                activated_at: Timestamp::from_unix_ms(activated_ms),
+                random: triggered.draw,
                 target: &self.target,
             };
             let before = encoded.clone();
-            bytes::garble_in(
+            bytes::corrupt_in_dialect(
                 &portal.settings().dialect,
                 self.endpoint,
-                &struck.rule.fault,
+                &triggered.rule.fault,
                 encoded,
-                &occasion,
+                &context,
             );
-            match &struck.rule.fault {
+            match &triggered.rule.fault {
                 Fault::ContentType(_) | Fault::Json(_) => *encoded != before,
                 Fault::Clock(clock) => clock.total_offset_ms(age_ms) != 0,
                 _ => true,
             }
         });
-        self.keep_seen(portal, encoded);
+        self.drop_invisible_faults(portal, encoded);
     }
 
-    /// Lets go of what makes no difference on the wire: a cut or a bit behind the answer's end, an empty body in pieces.
-    fn keep_seen(&mut self, portal: &Portal, encoded: &Encoded) {
+    /// Drops faults that make no difference on the wire, such as a cut or bit flip past the end of
+    /// the response, or chunking of an empty body.
+    fn drop_invisible_faults(&mut self, portal: &Portal, encoded: &EncodedResponse) {
         let Some(script) = Script::of(self.faults()) else {
             return;
         };
-        let written = encoded.written();
-        let all = script.steps(written.clone());
-        if all.is_endless() {
+        let bytes = encoded.to_http1();
+        let steps = script.steps(bytes.clone());
+        if steps.is_endless() {
             return;
         }
-        let all: Vec<Step> = all.collect();
-        let mut at = 0;
-        while let Some(struck) = self.struck.get(at) {
+        let steps: Vec<Step> = steps.collect();
+        let mut index = 0;
+        while let Some(triggered) = self.triggered.get(index) {
             let others = self.faults().enumerate();
-            let others = others.filter_map(|(number, it)| (number != at).then_some(it));
+            let others =
+                others.filter_map(|(other_index, it)| (other_index != index).then_some(it));
             let others = Script::of(others).unwrap_or_default();
-            let is_unseen = Script::of([&struck.rule.fault]).is_some()
-                && others.steps(written.clone()).eq(all.iter().cloned());
-            match is_unseen {
-                true => portal.spare(&self.struck.remove(at)),
-                false => at += 1,
+            let is_invisible = Script::of([&triggered.rule.fault]).is_some()
+                && others.steps(bytes.clone()).eq(steps.iter().cloned());
+            match is_invisible {
+                true => portal.revert_injection(&self.triggered.remove(index)),
+                false => index += 1,
             }
         }
     }
 
-    /// The moment by the clock that the portal has for this request.
-    fn clocked(&self, now: PortalNow) -> PortalNow {
-        let off = self.struck.iter().map(|struck| match &struck.rule.fault {
-            Fault::Clock(clock) => {
-                clock.total_offset_ms(now.monotonic_ms.saturating_sub(struck.since_ms))
-            }
-            _ => 0,
-        });
-        let time_ms = off.fold(now.wall.unix_ms(), i64::saturating_add);
+    /// `now`, shifted by this request's clock faults.
+    fn shifted_now(&self, now: PortalNow) -> PortalNow {
+        let offsets = self
+            .triggered
+            .iter()
+            .map(|triggered| match &triggered.rule.fault {
+                Fault::Clock(clock) => {
+                    clock.total_offset_ms(now.monotonic_ms.saturating_sub(triggered.since_ms))
+                }
+                _ => 0,
+            });
+        let time_ms = offsets.fold(now.wall.unix_ms(), i64::saturating_add);
         PortalNow {
             wall: Timestamp::from_unix_ms(time_ms),
             ..now
         }
     }
 
-    fn refused(&self, problem: Problem) -> Content {
+    fn rejection(&self, problem: Problem) -> Content {
         let allow = self.endpoint.map(Endpoint::method);
-        Content::Refused(Box::new(Refused {
+        Content::Refused(Box::new(Rejection {
             allow: allow.filter(|_| problem.code == ProblemCode::MethodNotAllowed),
             explanation: self.explanation(),
             problem,
@@ -467,26 +498,27 @@ impl Strikes {
     }
 }
 
-/// Does each fault in its turn, and lets go of those that `does` nothing with: they have not struck.
-fn keep(
-    struck: &mut Vec<TriggeredFault>,
+/// Calls `apply` for each fault in order. If it returns false, the fault had no effect, so it is
+/// dropped and its injection is not counted.
+fn retain_effective(
+    triggered: &mut Vec<TriggeredFault>,
     portal: &Portal,
-    mut does: impl FnMut(&TriggeredFault) -> bool,
+    mut apply: impl FnMut(&TriggeredFault) -> bool,
 ) {
-    let idle = struck.extract_if(.., |struck| !does(struck));
-    idle.for_each(|struck| portal.spare(&struck));
+    let ineffective = triggered.extract_if(.., |triggered| !apply(triggered));
+    ineffective.for_each(|triggered| portal.revert_injection(&triggered));
 }
 
-/// A refusal of the table, with all that belongs to its code.
-fn refusal(
+/// Builds an injected error response with the extra fields that its code requires.
+fn injected_problem(
     fault: &ProblemFault,
     latest: impl FnOnce() -> ReleaseVersion,
     time: Timestamp,
 ) -> Problem {
     let mut problem = Problem::new(fault.code, "rejected by an injected fault");
-    let told_ms = time.unix_ms().saturating_add(fault.portal_time_offset_ms);
+    let reported_ms = time.unix_ms().saturating_add(fault.portal_time_offset_ms);
     match fault.code {
-        ProblemCode::ClockSkew => problem.portal_time = Some(Timestamp::from_unix_ms(told_ms)),
+        ProblemCode::ClockSkew => problem.portal_time = Some(Timestamp::from_unix_ms(reported_ms)),
         ProblemCode::ProtocolTooOld => {
             problem.release = Some(fault.release.clone().unwrap_or_else(latest));
         }

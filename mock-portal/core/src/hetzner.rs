@@ -1,7 +1,7 @@
-//! The simulated Hetzner API, which an enrollment asks about its server (ENR-4).
+//! The simulated Hetzner API, which the portal queries about an enrolling server (ENR-4).
 //!
-//! It is a part of the world around the portal and not of its memory: a portal that loses its data asks the same API
-//! afterwards. What it says of a server is what somebody has put; of one that nobody has put it says whatever is right.
+//! The API is external to the portal, so its records survive when the portal loses its data. A
+//! server without a record always matches.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,54 +33,53 @@ fn yes() -> bool {
     true
 }
 
-/// The servers that somebody has put.
+/// The server records set through the control API.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Hetzner(BTreeMap<ServerId, HetznerServer>);
 
-/// Whether a server may be enrolled as a node.
+/// The result of checking a server against its token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Asked<'a> {
-    /// It carries the cluster's label and the node's name.
-    Fits,
-    /// It carries others.
-    Differs(Carried<'a>),
-    /// The API gave no answer.
+pub(crate) enum ServerCheck<'a> {
+    /// The server has the cluster's label and the node's name.
+    Match,
+    /// The label or the name differs.
+    Mismatch(ServerMetadata<'a>),
+    /// The API did not respond.
     Unreachable,
 }
 
-/// What a server carries, for people.
+/// A server's label and name, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Carried<'a> {
+pub(crate) struct ServerMetadata<'a> {
     label: &'a str,
     name: &'a str,
 }
 
 impl Hetzner {
-    /// Asks about the server of a node.
-    pub(crate) fn ask<'a>(
+    pub(crate) fn check_server<'a>(
         &'a self,
         server: ServerId,
         cluster: &'a ClusterId,
         node: &'a NodeName,
-    ) -> Asked<'a> {
-        let Some(put) = self.0.get(&server) else {
-            return Asked::Fits;
+    ) -> ServerCheck<'a> {
+        let Some(record) = self.0.get(&server) else {
+            return ServerCheck::Match;
         };
-        if !put.reachable {
-            return Asked::Unreachable;
+        if !record.reachable {
+            return ServerCheck::Unreachable;
         }
-        let carried = Carried {
-            label: put.label.as_deref().unwrap_or(cluster.as_str()),
-            name: put.name.as_deref().unwrap_or(node.as_str()),
+        let metadata = ServerMetadata {
+            label: record.label.as_deref().unwrap_or(cluster.as_str()),
+            name: record.name.as_deref().unwrap_or(node.as_str()),
         };
-        if (carried.label, carried.name) == (cluster.as_str(), node.as_str()) {
-            Asked::Fits
+        if (metadata.label, metadata.name) == (cluster.as_str(), node.as_str()) {
+            ServerCheck::Match
         } else {
-            Asked::Differs(carried)
+            ServerCheck::Mismatch(metadata)
         }
     }
 
-    /// Makes a change, as far as it is about servers.
+    /// Applies a change if it concerns server records.
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::HetznerServerPut { server_id, server } => {
@@ -92,7 +91,7 @@ impl Hetzner {
     }
 }
 
-impl fmt::Display for Carried<'_> {
+impl fmt::Display for ServerMetadata<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "label {:?} and name {:?}", self.label, self.name)
     }

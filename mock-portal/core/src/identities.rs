@@ -1,8 +1,8 @@
-//! Agents and their keys: which key of an agent is in force, and how one replaces another.
+//! Agents, their active keys, and key rotation.
 //!
-//! A rotation registers a second pair beside the first. The first stays in force until the second is used for the first
-//! time, at most 24 hours. Secrets are sealed to the sealing key that was registered with the signing key that verified the
-//! request (SEAL-1). How an agent comes to be is [`crate::enroll`]'s.
+//! A rotation registers a second key pair. The first pair stays active until the second is first
+//! used, for at most 24 hours. Secrets are sealed to the sealing key that is paired with the
+//! signing key that verified the request (SEAL-1). Agents are created in [`crate::enroll`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use protocol::sign::{SigningPublicKey, VerifyingKey, WeakKey, rotation_proof_byt
 use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::answer::Refused;
-use crate::clock::Moment;
+use crate::clock::PortalInstant;
 use crate::operations::ClearParams;
-use crate::seals::Seals;
-use crate::state::{Change, ShardState, Work};
+use crate::response::Rejection;
+use crate::seals::Sealer;
+use crate::state::{Change, ShardState, Transaction};
 
-/// An agent.
+/// An enrolled agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Agent {
     pub(crate) cluster: ClusterId,
@@ -35,151 +35,146 @@ pub(crate) struct Agent {
     pub(crate) keys: Keys,
     pub(crate) revoked_at: Option<Timestamp>,
     pub(crate) last_report: Option<ReceivedReport>,
-    /// The report, in the cluster's count, that last said `leader: true` (OPS-10).
+    /// The cluster-wide number of this agent's last report with `leader: true` (OPS-10).
     pub(crate) last_led: Option<u64>,
     pub(crate) reports: u64,
-    /// The signing key that it was last asked to replace, and by which operation (OP-9).
+    /// The signing key that the agent was last asked to replace, and the operation that requested
+    /// it (OP-9).
     pub(crate) rotation_asked_for: Option<(SigningPublicKey, OperationId)>,
 }
 
-/// What an agent was enrolled with, and what it was answered: the same again for the same (ENR-10).
+/// An agent's enrollment, stored so that a repeated request gets the same response (ENR-10).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Enrollment {
-    /// When.
     pub at: Timestamp,
-    /// Its server.
     pub server_id: ServerId,
-    /// Its keys of that time.
+    /// The keys at enrollment.
     pub keys: KeyPair,
-    /// Its program of that time.
+    /// The agent version at enrollment.
     pub agent_version: AgentVersion,
-    /// The CPU architecture.
     pub arch: Arch,
-    /// What it was answered, sealed to its key of that time.
+    /// The original response, sealed to the enrollment key.
     pub answer: Arc<EnrollResponse>,
 }
 
-/// A report as it came.
+/// A sync report and its arrival time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ReceivedReport {
     pub(crate) at: Timestamp,
-    /// Its place in the cluster's count of reports.
+    /// The cluster-wide sequence number of the report.
     pub(crate) order: u64,
     pub(crate) report: Arc<SyncReport>,
 }
 
-/// The keys of an agent: one pair, or two while a rotation lasts.
+/// An agent's keys: one pair, or two during a rotation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Keys {
     current: KeyPair,
     next: Option<Box<KeyPair>>,
 }
 
-/// A signing key and the sealing key that was registered with it. Both were found strong (KEY-1).
+/// A signing key and the sealing key that was registered with it. Both passed the weak key check
+/// (KEY-1).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyPair {
-    /// Verifies.
     #[serde(with = "verifying_key")]
     pub signing: VerifyingKey,
-    /// Secrets are sealed to it.
+    /// The recipient key for secrets.
     pub sealing: SealingPublicKey,
-    /// When they were registered.
     pub registered_at: Timestamp,
-    /// The signing key that it replaces, of a pair that came by rotation.
+    /// The signing key that this pair replaces, if it was registered by a rotation.
     pub replaces: Option<SigningPublicKey>,
 }
 
 impl Keys {
-    /// One pair.
-    pub(crate) fn one(current: KeyPair) -> Self {
+    pub(crate) fn new(current: KeyPair) -> Self {
         Self {
             current,
             next: None,
         }
     }
 
-    /// Registers a second pair beside the first; one that was there before is gone.
+    /// Registers a second pair, replacing any pending one.
     pub(crate) fn register(&mut self, next: Box<KeyPair>) {
         self.next = Some(next);
     }
 
-    /// The second pair was used: it is alone from now on.
+    /// Makes the pending pair the only pair. Called on its first use.
     pub(crate) fn switch(&mut self) {
         if let Some(next) = self.next.take() {
             self.current = *next;
         }
     }
 
-    /// The pair that was registered first of those that are there.
+    /// The older of the stored pairs.
     pub(crate) fn current(&self) -> &KeyPair {
         &self.current
     }
 
-    /// The pairs that a signature may be of: the one before first, while the overlap lasts.
-    pub(crate) fn in_force(&self, moment: Moment) -> impl Iterator<Item = &KeyPair> {
-        let is_over = self.next().is_some_and(|next| is_over(next, moment));
-        self.all().skip(usize::from(is_over))
+    /// The pairs that may sign a request, oldest first. The old pair is omitted once the overlap
+    /// has expired.
+    pub(crate) fn active(&self, now: PortalInstant) -> impl Iterator<Item = &KeyPair> {
+        let is_expired = self.next().is_some_and(|next| overlap_expired(next, now));
+        self.all().skip(usize::from(is_expired))
     }
 
-    /// The pair that verified a request, if it is in force.
-    pub(crate) fn pair(&self, key: &SigningPublicKey, moment: Moment) -> Option<&KeyPair> {
-        self.in_force(moment)
-            .find(|pair| pair.signing.public() == *key)
+    /// The active pair with the given signing key.
+    pub(crate) fn pair(&self, key: &SigningPublicKey, now: PortalInstant) -> Option<&KeyPair> {
+        self.active(now).find(|pair| pair.signing.public() == *key)
     }
 
-    /// The pair that is alone in force from its first use on.
+    /// The pending pair, which replaces the current one on first use.
     pub(crate) fn next(&self) -> Option<&KeyPair> {
         self.next.as_deref()
     }
 
-    /// Every pair that is kept, in force or not; the one before first.
+    /// All stored pairs, active or not, oldest first.
     pub(crate) fn all(&self) -> impl Iterator<Item = &KeyPair> {
         std::iter::once(&self.current).chain(self.next())
     }
 }
 
-/// Whether the overlap that began with this pair is over: 24 hours by the portal's clock.
-fn is_over(next: &KeyPair, moment: Moment) -> bool {
-    let passed_ms = moment
+/// Whether more than 24 hours have passed on the portal's clock since `next` was registered.
+fn overlap_expired(next: &KeyPair, now: PortalInstant) -> bool {
+    let elapsed_ms = now
         .time
         .unix_ms()
         .saturating_sub(next.registered_at.unix_ms());
-    u64::try_from(passed_ms).is_ok_and(|passed_ms| passed_ms > KEY_OVERLAP_SECONDS_MAX * 1000)
+    u64::try_from(elapsed_ms).is_ok_and(|elapsed_ms| elapsed_ms > KEY_OVERLAP_SECONDS_MAX * 1000)
 }
 
 impl Agent {
-    /// Whether it is revoked.
     pub(crate) fn is_revoked(&self) -> bool {
         self.revoked_at.is_some()
     }
 
-    /// Whether its last report said that it leads.
-    pub(crate) fn leads(&self) -> bool {
+    /// Whether the agent's last report said that it is the leader.
+    pub(crate) fn is_leader(&self) -> bool {
         self.last_report
             .as_ref()
             .is_some_and(|received| received.report.leader)
     }
 }
 
-/// Every key that any agent has registered, with its agent (KEY-1). A key that was replaced, or whose agent is revoked,
-/// stays.
+/// Every key ever registered, with its agent (KEY-1). Replaced keys and the keys of revoked agents
+/// are retained.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Registry {
+pub(crate) struct KeyRegistry {
     signing: BTreeMap<SigningPublicKey, AgentId>,
     sealing: BTreeMap<SealingPublicKey, AgentId>,
 }
 
-impl Registry {
+impl KeyRegistry {
     /// The agent that registered a signing key.
     pub(crate) fn owner_of_signing(&self, key: &SigningPublicKey) -> Option<&AgentId> {
         self.signing.get(key)
     }
 
-    fn knows(&self, signing: &SigningPublicKey, sealing: &SealingPublicKey) -> bool {
+    fn contains(&self, signing: &SigningPublicKey, sealing: &SealingPublicKey) -> bool {
         self.signing.contains_key(signing) || self.sealing.contains_key(sealing)
     }
 
-    /// Makes a change, as far as it is about keys.
+    /// Applies a change if it concerns keys.
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::Enrolled {
@@ -197,55 +192,59 @@ impl Registry {
     }
 }
 
-/// Both keys, if neither is weak (KEY-1).
-pub(crate) fn strong_keys(
+/// Parses both keys and rejects weak ones (KEY-1).
+pub(crate) fn parse_strong_keys(
     signing: &SigningPublicKey,
     sealing: &SealingPublicKey,
-) -> Result<(VerifyingKey, SealingPublicKey), Box<Refused>> {
-    let weak = |member, why: WeakKey| {
-        let came = format!("{member}: {why}");
-        Refused::new(
+) -> Result<(VerifyingKey, SealingPublicKey), Box<Rejection>> {
+    let weak = |field, error: WeakKey| {
+        let actual = format!("{field}: {error}");
+        Rejection::new(
             ProblemCode::InvalidKey,
             "KEY-1",
             "strong keys in their canonical encoding",
-            came,
+            actual,
         )
     };
-    let signing = VerifyingKey::parse(signing).map_err(|why| weak("signing_key", why))?;
-    let sealing = sealing.checked().map_err(|why| weak("sealing_key", why))?;
+    let signing = VerifyingKey::parse(signing).map_err(|error| weak("signing_key", error))?;
+    let sealing = sealing
+        .checked()
+        .map_err(|error| weak("sealing_key", error))?;
     Ok((signing, sealing))
 }
 
-/// `POST /rotate-key`, from its shape on. `verified_by` is the pair that verified the request.
+/// Handles a parsed `POST /rotate-key`. `verified_by` is the pair that verified the request.
 pub(crate) fn rotate(
-    work: &mut Work<'_>,
-    registry: &mut Registry,
+    tx: &mut Transaction<'_>,
+    registry: &mut KeyRegistry,
     agent_id: &AgentId,
     verified_by: &KeyPair,
     request: &RotateKeyRequest,
-    moment: Moment,
-) -> Result<RotateKeyResponse, Box<Refused>> {
-    let refused =
-        |expected: &str, came: &str| Refused::new(ProblemCode::InvalidKey, "KEY-1", expected, came);
-    let (signing, sealing) = strong_keys(&request.signing_key, &request.sealing_key)?;
-    let answer = RotateKeyResponse {
+    now: PortalInstant,
+) -> Result<RotateKeyResponse, Box<Rejection>> {
+    let invalid_key = |expected: &str, actual: &str| {
+        Rejection::new(ProblemCode::InvalidKey, "KEY-1", expected, actual)
+    };
+    let (signing, sealing) = parse_strong_keys(&request.signing_key, &request.sealing_key)?;
+    let response = RotateKeyResponse {
         active_key_id: signing.key_id(),
     };
 
-    let agent = work
+    let agent = tx
         .agent(agent_id)
-        .ok_or_else(|| refused("a known agent", "a deleted one"))?;
-    // The same rotation again, after a lost answer: signed with the old key, or after the switch with the new one.
-    let again = agent
+        .ok_or_else(|| invalid_key("a known agent", "a deleted one"))?;
+    // A retry after a lost response is signed with the old key, or with the new one after the
+    // switch.
+    let existing = agent
         .keys
         .all()
         .find(|pair| pair.signing == signing && pair.sealing == sealing);
-    let replaced = match again {
+    let replaced = match existing {
         Some(pair) => pair.replaces,
         None => Some(verified_by.signing.public()),
     };
     let Some(replaced) = replaced else {
-        return Err(refused(
+        return Err(invalid_key(
             "new keys",
             "the keys that the agent was enrolled with",
         ));
@@ -254,16 +253,16 @@ pub(crate) fn rotate(
         &rotation_proof_bytes(&replaced, &request.signing_key),
         &request.proof,
     ) {
-        return Err(refused(
+        return Err(invalid_key(
             "proof: the new signing key's signature over the old signing key's 32 bytes and then the new one's",
             "a proof that does not verify",
         ));
     }
-    if again.is_some() || mutant!("registers-no-keys") {
-        return Ok(answer);
+    if existing.is_some() || mutant!("registers-no-keys") {
+        return Ok(response);
     }
-    if registry.knows(&request.signing_key, &request.sealing_key) {
-        return Err(refused(
+    if registry.contains(&request.signing_key, &request.sealing_key) {
+        return Err(invalid_key(
             "keys that no agent has registered",
             "a key that is registered",
         ));
@@ -271,10 +270,10 @@ pub(crate) fn rotate(
     let keys = KeyPair {
         signing,
         sealing,
-        registered_at: moment.time,
+        registered_at: now.time,
         replaces: Some(replaced),
     };
-    work.change_keys(
+    tx.apply_with_keys(
         Change::KeysRegistered {
             agent: agent_id.clone(),
             keys: Box::new(keys),
@@ -283,36 +282,37 @@ pub(crate) fn rotate(
     );
     if mutant!("drops-old-keys-at-once") {
         let agent = agent_id.clone();
-        work.change_keys(Change::KeysSwitched { agent }, registry);
+        tx.apply_with_keys(Change::KeysSwitched { agent }, registry);
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Age at which an agent is asked to replace its keys (OP-9).
+/// The key age at which an agent is asked to rotate (OP-9).
 const KEY_AGE_MS_MAX: i64 = 90 * 24 * 60 * 60 * 1000;
 
-/// After the end of a rotation that has not replaced the keys, they are asked for again.
-const ASK_AGAIN_MS: i64 = 24 * 60 * 60 * 1000;
+/// The delay before a new request, after a rotation operation ended without replacing the keys.
+const ROTATION_RETRY_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// Makes an operation `agent.rotate_key` for an agent whose keys were registered 90 days ago by the portal's clock
-/// (OP-9), and another one a day after that has ended in vain: one at a time, wherever the clock is set. It waits in the
-/// cluster's queue like every other.
-pub(crate) fn ask_for_rotation(
-    work: &mut Work<'_>,
-    seals: &mut Seals,
+/// Queues an `agent.rotate_key` operation if the agent's keys are 90 days old by the portal's clock
+/// (OP-9). If it ends without replacing the keys, another is queued a day later. At most one is
+/// pending, even if the clock jumps. It waits in the cluster's queue like any other operation.
+pub(crate) fn request_rotation_if_due(
+    tx: &mut Transaction<'_>,
+    sealer: &mut Sealer,
     agent_id: &AgentId,
     signed_with: &KeyPair,
-    moment: Moment,
+    now: PortalInstant,
 ) {
     let is_old = |keys: &KeyPair| {
-        let age_ms = (moment.time.unix_ms()).saturating_sub(keys.registered_at.unix_ms());
+        let age_ms = (now.time.unix_ms()).saturating_sub(keys.registered_at.unix_ms());
         age_ms >= KEY_AGE_MS_MAX
     };
-    // Nobody signs with younger keys than those in question, and most sign with young ones.
+    // Fast path: most agents sign with recent keys, and the keys checked below are never older than
+    // the signing pair.
     if !is_old(signed_with) {
         return;
     }
-    let Some(agent) = work.agent(agent_id) else {
+    let Some(agent) = tx.agent(agent_id) else {
         return;
     };
     let Keys {
@@ -323,44 +323,47 @@ pub(crate) fn ask_for_rotation(
         return;
     };
     let key = keys.signing.public();
-    let was_asked_lately = agent
-        .rotation_asked_for
-        .as_ref()
-        .is_some_and(|(of, by)| *of == key && !has_ended_long_ago(work.state(), by, moment));
-    if !is_old(keys) || was_asked_lately {
+    let recently_requested =
+        agent
+            .rotation_asked_for
+            .as_ref()
+            .is_some_and(|(requested_key, operation)| {
+                *requested_key == key && !is_retry_due(tx.state(), operation, now)
+            });
+    if !is_old(keys) || recently_requested {
         return;
     }
     let (cluster, target) = (agent.cluster.clone(), Some(agent.node_name.clone()));
-    let operation = seals.mint_operation(work.state());
+    let operation = sealer.mint_operation(tx.state());
     let params = ClearParams::none();
     let kind = OperationKind::AgentRotateKey;
-    work.change(Change::RotationAsked {
+    tx.apply(Change::RotationAsked {
         agent: agent_id.clone(),
         key,
         operation: operation.clone(),
     });
-    work.change(Change::OperationMade {
+    tx.apply(Change::OperationMade {
         operation,
         cluster,
         kind,
         target,
         params,
         consent: None,
-        at: moment.time,
+        at: now.time,
     });
 }
 
-/// Whether an operation has ended, and a day has passed since; so has one that nobody knows any more.
-fn has_ended_long_ago(state: &ShardState, operation: &OperationId, moment: Moment) -> bool {
+/// Whether the operation ended at least a day ago or no longer exists.
+fn is_retry_due(state: &ShardState, operation: &OperationId, now: PortalInstant) -> bool {
     let Some(operation) = state.operations.get(operation) else {
         return true;
     };
     operation
         .ended_at
-        .is_some_and(|at| moment.time.unix_ms().saturating_sub(at.unix_ms()) >= ASK_AGAIN_MS)
+        .is_some_and(|at| now.time.unix_ms().saturating_sub(at.unix_ms()) >= ROTATION_RETRY_MS)
 }
 
-/// A verifying key by its 32 bytes; a weak one is not read.
+/// Serializes a verifying key as its 32 bytes. Deserialization rejects weak keys.
 mod verifying_key {
     use serde::{Deserializer, Serializer, de::Error as _};
 

@@ -4,14 +4,14 @@
 //! changes before it responds. [`control`] is the interface for tests, [`fault`] applies fault rules, and [`manager`] serves
 //! check-ins. This crate shares only `protocol` with the agent.
 
-pub mod answer;
 pub mod clock;
 pub mod control;
 pub mod fault;
-pub mod given;
+pub mod known_secrets;
 pub mod manager;
 pub mod portal;
 pub mod request;
+pub mod response;
 pub mod snapshot;
 pub mod state;
 
@@ -30,15 +30,18 @@ mod seals;
 mod secret;
 mod shard;
 
-pub use answer::{Answer, Content, Encoded, Explanation, NearMiss, Refused, SignatureExplanation};
 pub use control::{Control, ControlError};
-pub use fault::{LOOKS_AGAIN_AFTER, Strikes};
-pub use given::Given;
+pub use fault::{FAULT_POLL_INTERVAL, RequestFaults};
+pub use known_secrets::KnownSecrets;
 pub use manager::Manager;
 pub use portal::{Portal, RateLimit, RateLimits, Settings};
 pub use releases::first_release;
 pub use request::{Body, PortalNow, RawRequest, TypedCall};
+pub use response::{
+    Content, EncodedResponse, Explanation, NearMiss, PortalResponse, Rejection,
+    SignatureExplanation,
+};
 pub use secret::{ClearOrSealed, ClearSecret};
 pub use shard::Shards;
-pub use snapshot::{OtherShards, Snapshot};
+pub use snapshot::{ShardCountMismatch, Snapshot};
 pub use state::{Change, Changes};

@@ -1,8 +1,8 @@
-//! 429: so many requests within so many seconds. Forgotten when the portal ends; not part of its state.
+//! A fixed-window rate limiter (429). Its windows are not persisted.
 
 use crate::portal::RateLimit;
 
-/// What one caller has used up.
+/// One caller's current window.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Window {
     since_monotonic_ms: u64,
@@ -10,11 +10,12 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Counts a request; the seconds to wait, at least 1, if it is one too many.
-    pub(crate) fn take(&mut self, limit: RateLimit, monotonic_ms: u64) -> Result<(), u64> {
+    /// Counts a request. If it exceeds the limit, returns the number of seconds to wait, at least
+    /// 1.
+    pub(crate) fn try_acquire(&mut self, limit: RateLimit, monotonic_ms: u64) -> Result<(), u64> {
         let length_ms = u64::from(limit.seconds) * 1000;
-        let passed_ms = monotonic_ms.saturating_sub(self.since_monotonic_ms);
-        if self.requests == 0 || passed_ms >= length_ms {
+        let elapsed_ms = monotonic_ms.saturating_sub(self.since_monotonic_ms);
+        if self.requests == 0 || elapsed_ms >= length_ms {
             *self = Self {
                 since_monotonic_ms: monotonic_ms,
                 requests: 0,
@@ -37,13 +38,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_pass_and_the_next_waits_for_the_end_of_the_window() {
+    fn rejects_excess_requests_until_window_ends() {
         let limit = RateLimit {
             requests: 2,
             seconds: 10,
         };
         let mut window = Window::default();
-        for (monotonic_ms, says) in [
+        for (monotonic_ms, expected) in [
             (5_000, Ok(())),
             (6_000, Ok(())),
             (6_001, Err(9)),
@@ -52,10 +53,14 @@ mod tests {
             (15_000, Ok(())),
             (15_000, Err(10)),
         ] {
-            assert_eq!(window.take(limit, monotonic_ms), says, "{monotonic_ms}");
+            assert_eq!(
+                window.try_acquire(limit, monotonic_ms),
+                expected,
+                "{monotonic_ms}"
+            );
         }
         assert_eq!(
-            Window::default().take(
+            Window::default().try_acquire(
                 RateLimit {
                     requests: 0,
                     seconds: 0

@@ -1,12 +1,14 @@
-//! The Manager of the check-in protocol: sites, what their hosts should have, and what these say of themselves.
+//! The mock Manager for the check-in protocol: sites, the desired state of their hosts, and the
+//! hosts' reports.
 //!
-//! It is the double of a program of others, and its checks come in that program's order with that program's codes (MGR-3). What that
-//! one does by accident (a header that says where a request comes from, a tag that is compared byte by byte) is a switch of
-//! [`Manners`], so that an agent can be tried against what is and against what should be.
+//! It imitates a third-party program, and runs its checks in the original's order with the
+//! original's error codes (MGR-3). The original's accidental behaviours, such as trusting
+//! forwarding headers and comparing entity tags byte for byte, are switches in [`ManagerSettings`].
+//! An agent can therefore be tested against both the actual and the correct behaviour.
 //!
-//! - [`site`]: a site as somebody describes it, and the snapshot that becomes of it.
-//! - [`mail`]: the mail, and the one host that has it.
-//! - `checks`: a check-in, from its bytes to its answer.
+//! - [`site`]: site definitions and the snapshots built from them.
+//! - [`mail`]: the mail configuration and the single mail host.
+//! - `checks`: check-in request handling.
 
 mod checks;
 pub mod mail;
@@ -24,33 +26,37 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::given::Given;
-pub use checks::{Asked, Place, Said};
+use crate::known_secrets::KnownSecrets;
+pub use checks::{ManagerRequest, ManagerResponse, ManagerRoute};
 use mail::MailInput;
-use site::{SiteInput, SiteMistake};
+use site::{InvalidSite, SiteInput};
 
-/// Characters of a volume's message that fit into the original's table.
+/// The length limit of a volume's message in the original's database.
 const MESSAGE_CHARS_MAX: usize = 2_000;
 
-/// A Manager's habits.
+/// Switches for the Manager's behaviour.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Manners {
-    /// `X-Forwarded-For` and `X-Real-IP` say who asks: whoever can reach the Manager can say that it is its own machine.
+pub struct ManagerSettings {
+    /// Trust `X-Forwarded-For` and `X-Real-IP` for the client address. Any client can then claim to
+    /// be local.
     pub believes_forwarded: bool,
-    /// `If-None-Match` must be the tag's own bytes; else it is read as RFC 9110 says, with lists, weak tags and `*`.
+    /// Compare `If-None-Match` byte for byte. Otherwise it is parsed as in RFC 9110, with lists,
+    /// weak tags and `*`.
     pub compares_bytes: bool,
-    /// Refusals within five minutes from one address, after which its next ones are answered 429.
+    /// The number of rejections of one address within five minutes, after which further rejections
+    /// become 429.
     pub refusals_max: Option<u32>,
-    /// After so many refusals requests that are right are answered 429 as well: whoever shares the address is locked out.
+    /// Beyond that limit, return 429 for valid requests too, which locks out every client that
+    /// shares the address.
     pub locks_out_addresses: bool,
-    /// Whoever asks from the Manager's own machine needs no key.
+    /// Accept check-ins from the Manager's own machine without a key.
     pub trusts_own_machine: bool,
-    /// An agent is known by the first key that it has shown, and refused with another.
+    /// Pin each agent to the first key that it presents, and reject other keys.
     pub pins_keys: bool,
 }
 
-impl Manners {
-    /// Those of a profile: as the original, or as it should be.
+impl ManagerSettings {
+    /// The settings of a profile, which either imitates the original or corrects it.
     pub fn of(profile: Profile) -> Self {
         let is_faithful = profile == Profile::Faithful;
         Self {
@@ -63,9 +69,9 @@ impl Manners {
         }
     }
 
-    /// What it does that another Manager may not do, a line each.
-    pub fn told(&self) -> Vec<String> {
-        let refusals_max = self.refusals_max.unwrap_or_default();
+    /// Describes the enabled behaviours that another Manager might not share, one per line.
+    pub fn describe(&self) -> Vec<String> {
+        let rejections_max = self.refusals_max.unwrap_or_default();
         let lines = [
             (
                 self.believes_forwarded,
@@ -77,46 +83,45 @@ impl Manners {
             ),
             (
                 self.refusals_max.is_some() && !self.locks_out_addresses,
-                format!("the Manager returns 429 for a wrong key after {refusals_max} rejections of that address in 5 minutes"),
+                format!("the Manager returns 429 for a wrong key after {rejections_max} rejections of that address in 5 minutes"),
             ),
             (
                 self.refusals_max.is_some() && self.locks_out_addresses,
-                format!("the Manager returns 429 to an address, even with a valid key, after {refusals_max} rejections in 5 minutes"),
+                format!("the Manager returns 429 to an address, even with a valid key, after {rejections_max} rejections in 5 minutes"),
             ),
         ];
-        let does = lines.into_iter().filter(|(does, _)| *does);
-        does.map(|(_, line)| line).collect()
+        let enabled = lines.into_iter().filter(|(enabled, _)| *enabled);
+        enabled.map(|(_, line)| line).collect()
     }
 }
 
-/// A Manager. Shared by reference between threads.
+/// The mock Manager. It can be shared by reference between threads.
 #[derive(Debug)]
 pub struct Manager {
-    manners: Manners,
-    /// What keys are made of.
+    settings: ManagerSettings,
+    /// The seed from which keys are derived.
     seed: [u8; 32],
-    /// The secrets that hosts get.
-    given: Arc<Given>,
-    memory: Mutex<Memory>,
+    /// Tracks the secrets that are sent to hosts.
+    known_secrets: Arc<KnownSecrets>,
+    state: Mutex<ManagerState>,
 }
 
-/// All that it remembers.
 #[derive(Debug, Default)]
-struct Memory {
+struct ManagerState {
     sites: BTreeMap<SiteId, Site>,
     agents: BTreeMap<(SiteId, String), Host>,
-    keys: Vec<Arc<Key>>,
-    refusals: BTreeMap<IpAddr, Refusals>,
+    keys: Vec<Arc<ApiKey>>,
+    rejections: BTreeMap<IpAddr, RejectionWindow>,
     mail: Option<MailInput>,
 }
 
 #[derive(Debug)]
 struct Site {
     input: SiteInput,
-    /// What its hosts should have, but for the mail.
-    whole: Snapshot,
-    /// The same as bytes.
-    snapshot: Arc<[u8]>,
+    /// The desired state of the site's hosts, without the mail section.
+    snapshot: Snapshot,
+    /// The serialized form of `snapshot`.
+    snapshot_json: Arc<[u8]>,
     tag: EntityTag,
     volumes: BTreeMap<VolumeId, VolumeState>,
 }
@@ -125,7 +130,7 @@ struct Site {
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Host {
-    /// Its number.
+    /// Its ID.
     pub id: u64,
     /// Its site.
     pub site_id: u64,
@@ -152,17 +157,17 @@ pub struct Host {
 }
 
 #[derive(Debug)]
-struct Key {
+struct ApiKey {
     id: u64,
     sha256: Sha256Hex,
     is_admin: bool,
-    /// The session that whoever shows it gets.
+    /// The session ID issued to clients that present this key.
     session: Sha256Hex,
 }
 
-/// Refusals of one address since a moment.
+/// The number of rejections of one address in the current window.
 #[derive(Debug, Clone, Copy)]
-struct Refusals {
+struct RejectionWindow {
     since: Timestamp,
     count: u32,
 }
@@ -175,7 +180,7 @@ pub enum VolumeState {
     Pending,
     /// Its directory exists, so its container can start.
     Ready,
-    /// It is not.
+    /// The host could not create it.
     Failed {
         /// The host's error message.
         message: String,
@@ -185,13 +190,13 @@ pub enum VolumeState {
 /// A site and its state.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub struct SiteView {
-    /// Its number.
+    /// Its ID.
     pub id: u64,
     /// The site's definition.
     pub site: SiteInput,
     /// The tag of its snapshot.
     pub tag: String,
-    /// Its volumes, by number.
+    /// Its volumes, by ID.
     pub volumes: BTreeMap<u64, VolumeState>,
     /// The hosts that have checked in.
     pub agents: Vec<Host>,
@@ -210,67 +215,73 @@ fn yes() -> bool {
     true
 }
 
-/// A key, shown once.
+/// A new API key, which is shown only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct KeyMade {
-    /// Its number.
+    /// Its ID.
     pub id: u64,
     /// The value for the agent's `API_KEY`.
     pub key: String,
 }
 
 impl Manager {
-    /// One that knows nothing yet. The same seed makes the same keys. What it gives away is `given` from then on.
-    pub fn new(manners: Manners, seed: [u8; 32], given: Arc<Given>) -> Self {
+    /// Creates an empty Manager. The same seed yields the same keys. Every secret that it issues is
+    /// recorded in `known_secrets`.
+    pub fn new(
+        settings: ManagerSettings,
+        seed: [u8; 32],
+        known_secrets: Arc<KnownSecrets>,
+    ) -> Self {
         Self {
-            manners,
+            settings,
             seed,
-            given,
-            memory: Mutex::default(),
+            known_secrets,
+            state: Mutex::default(),
         }
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, ManagerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Describes a site, in the place of what was said of it before. What is known of its volumes stays.
+    /// Creates or replaces a site's definition. Existing volumes keep their state.
     ///
     /// # Errors
-    /// When the description does not hold together; nothing is changed then.
-    pub fn put_site(&self, id: SiteId, input: SiteInput) -> Result<SiteView, SiteMistake> {
-        let whole = input.snapshot(id)?;
-        let snapshot = whole.to_json();
-        let mut memory = self.memory();
-        let before = memory.sites.remove(&id);
-        let before = before.map(|site| site.volumes).unwrap_or_default();
-        let state = |id| before.get(&id).cloned().unwrap_or(VolumeState::Pending);
-        let volumes = input.volumes().map(|volume| (volume.id, state(volume.id)));
+    /// Fails without changing anything if the definition is inconsistent.
+    pub fn put_site(&self, id: SiteId, input: SiteInput) -> Result<SiteView, InvalidSite> {
+        let snapshot = input.snapshot(id)?;
+        let snapshot_json = snapshot.to_json();
+        let mut state = self.state();
+        let previous = state.sites.remove(&id);
+        let previous = previous.map(|site| site.volumes).unwrap_or_default();
+        let volume_state = |id| previous.get(&id).cloned().unwrap_or(VolumeState::Pending);
+        let volumes = input
+            .volumes()
+            .map(|volume| (volume.id, volume_state(volume.id)));
         let site = Site {
             volumes: volumes.collect(),
-            tag: EntityTag::of(&snapshot),
-            snapshot: snapshot.into(),
-            whole,
+            tag: EntityTag::of(&snapshot_json),
+            snapshot_json: snapshot_json.into(),
+            snapshot,
             input,
         };
-        memory.sites.insert(id, site);
-        Ok(memory.view(id).expect("it was put there just now"))
+        state.sites.insert(id, site);
+        Ok(state.view(id).expect("the site was just inserted"))
     }
 
-    /// Shows a site.
     pub fn site(&self, id: SiteId) -> Option<SiteView> {
-        self.memory().view(id)
+        self.state().view(id)
     }
 
-    /// Makes a key.
+    /// Creates an API key.
     pub fn make_key(&self, input: KeyInput) -> KeyMade {
-        let mut memory = self.memory();
-        let id = memory.keys.len() as u64 + 1;
+        let mut state = self.state();
+        let id = state.keys.len() as u64 + 1;
         let text = Sha256Hex::of(&[&self.seed[..], &id.to_be_bytes()].concat()).to_string();
-        // As long as the original's.
+        // The original's keys have 43 characters.
         let key = text[..43].to_owned();
-        self.given.learn_text(&key);
-        memory.keys.push(Arc::new(Key {
+        self.known_secrets.record_text(&key);
+        state.keys.push(Arc::new(ApiKey {
             id,
             sha256: Sha256Hex::of(key.as_bytes()),
             is_admin: input.admin,
@@ -279,17 +290,20 @@ impl Manager {
         KeyMade { id, key }
     }
 
-    /// Forgets everything.
+    /// Discards all state.
     pub fn reset(&self) {
-        *self.memory() = Memory::default();
+        *self.state() = ManagerState::default();
     }
 }
 
-impl Memory {
+impl ManagerState {
     fn view(&self, id: SiteId) -> Option<SiteView> {
         let site = self.sites.get(&id)?;
         let volumes = site.volumes.iter();
-        let agents = self.agents.iter().filter(|((of, _), _)| *of == id);
+        let agents = self
+            .agents
+            .iter()
+            .filter(|((site_id, _), _)| *site_id == id);
         Some(SiteView {
             id: id.0,
             site: site.input.clone(),
@@ -299,8 +313,9 @@ impl Memory {
         })
     }
 
-    /// What a host has said of its volumes, each read on its own; what it cannot know is not listened to.
-    fn hear(&mut self, site: SiteId, results: &Value) {
+    /// Records a host's volume results. Each is parsed independently, and results for volumes
+    /// outside the site are ignored.
+    fn record_volume_results(&mut self, site: SiteId, results: &Value) {
         let site = self.sites.get_mut(&site);
         for (id, state) in site.into_iter().flat_map(|site| &mut site.volumes) {
             let Some(result) = results.get(id.0.to_string()) else {

@@ -1,7 +1,8 @@
-//! What a wrong signature was probably made over: the mistakes that clients make, tried one by one.
+//! Diagnoses a wrong signature by trying common client mistakes.
 //!
-//! A signature cannot be read backwards, so each mistake is made on purpose and verified. That costs about 30 µs a try; a
-//! [`Budget`] keeps a flood of wrong signatures from buying the portal's time with it.
+//! The signed bytes cannot be recovered from a signature, so each mistake is reproduced and
+//! verified, at about 30 µs per attempt. A [`SearchBudget`] stops a flood of wrong signatures from
+//! exhausting the portal's CPU time.
 
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::hash::Sha256Hex;
@@ -10,92 +11,91 @@ use protocol::sign::{Signature, SigningPublicKey, VerifyingKey};
 use protocol::time::UnixSeconds;
 use serde_json::Value;
 
-use crate::answer::{NearMiss, SignatureExplanation};
 use crate::identities::Keys;
+use crate::response::{NearMiss, SignatureExplanation};
 
-/// How many searches there are within a minute.
 const SEARCHES_PER_MINUTE_MAX: u32 = 100;
-/// Bodies larger than this are not written anew in other spellings.
-const RESPELLED_BYTES_MAX: usize = BODY_BYTES_MAX / 4;
+/// Larger bodies are not tried with other JSON formatting.
+const REFORMAT_BYTES_MAX: usize = BODY_BYTES_MAX / 4;
 
-/// So much of what was signed is shown.
+/// The maximum number of signed bytes in an explanation.
 const SHOWN_BYTES_MAX: usize = 1024;
 
-/// What is left of a minute's searches.
+/// Limits the number of searches per minute.
 #[derive(Debug, Default)]
-pub(crate) struct Budget {
+pub(crate) struct SearchBudget {
     minute: u64,
     used: u32,
 }
 
-impl Budget {
-    /// Takes one search, if one is left.
-    pub(crate) fn take(&mut self, monotonic_ms: u64) -> bool {
+impl SearchBudget {
+    /// Uses up one search, or returns false if none is left.
+    pub(crate) fn try_acquire(&mut self, monotonic_ms: u64) -> bool {
         let minute = monotonic_ms / 60_000;
         if minute != self.minute {
             *self = Self { minute, used: 0 };
         }
-        let left = self.used < SEARCHES_PER_MINUTE_MAX;
-        self.used += u32::from(left);
-        left
+        let is_available = self.used < SEARCHES_PER_MINUTE_MAX;
+        self.used += u32::from(is_available);
+        is_available
     }
 }
 
 /// A request whose signature is wrong.
-pub(crate) struct Wrong<'a> {
+pub(crate) struct WrongSignature<'a> {
     pub(crate) dialect: &'a Dialect,
     pub(crate) request: SignedRequest<'a>,
     pub(crate) host: Option<&'a str>,
     pub(crate) at: UnixSeconds,
     pub(crate) signature: &'a Signature,
-    /// The agent's keys, in force or not.
+    /// The agent's keys, including inactive ones.
     pub(crate) keys: &'a Keys,
 }
 
-impl Wrong<'_> {
-    /// What was to be signed, and what probably was.
+impl WrongSignature<'_> {
+    /// Reports the expected signed bytes and, if `search` is set, the likely mistake.
     pub(crate) fn explain(&self, search: bool) -> SignatureExplanation {
-        let due = self.dialect.signed_bytes(&self.request);
+        let canonical = self.dialect.signed_bytes(&self.request);
         let near_miss = if search {
-            self.search(&due)
+            self.search(&canonical)
         } else {
             NearMiss::NotSearched
         };
         SignatureExplanation {
             canonical: match self.dialect.signed_string().contains("{body}") {
-                true => text(&due[..due.len().min(SHOWN_BYTES_MAX)]),
-                false => text(&due),
+                true => text(&canonical[..canonical.len().min(SHOWN_BYTES_MAX)]),
+                false => text(&canonical),
             },
             near_miss,
         }
     }
 
-    fn search(&self, due: &[u8]) -> NearMiss {
-        if let Some(mistake) = self.other_key(due) {
+    fn search(&self, canonical: &[u8]) -> NearMiss {
+        if let Some(mistake) = self.find_inactive_key(canonical) {
             return NearMiss::OtherKey { mistake };
         }
         let keys: Vec<&VerifyingKey> = self.keys.all().map(|pair| &pair.signing).collect();
         let mut tried = 0;
-        for (mistake, signed) in self.mistakes(due) {
+        for (mistake, signed) in self.mistakes(canonical) {
             tried += 1;
             if keys.iter().any(|key| key.verify(&signed, self.signature)) {
-                let (offset, expected, came) = first_difference(due, &signed);
+                let (offset, expected, actual) = first_difference(canonical, &signed);
                 return NearMiss::Found {
                     mistake,
                     signed: text(&signed[..signed.len().min(SHOWN_BYTES_MAX)]),
                     offset,
                     expected,
-                    came,
+                    came: actual,
                 };
             }
         }
         NearMiss::NotFound { tried }
     }
 
-    /// The right bytes, signed with a key that was in force once.
-    fn other_key(&self, due: &[u8]) -> Option<String> {
+    /// Checks whether the right bytes were signed with a replaced or expired key.
+    fn find_inactive_key(&self, canonical: &[u8]) -> Option<String> {
         let verifies = |key: &SigningPublicKey| {
-            VerifyingKey::parse(key).is_ok_and(|key| key.verify(due, self.signature))
+            VerifyingKey::parse(key).is_ok_and(|key| key.verify(canonical, self.signature))
         };
         self.keys.all().find_map(|pair| {
             let replaced = pair
@@ -114,12 +114,12 @@ impl Wrong<'_> {
         })
     }
 
-    /// Every mistake with the bytes that it would have signed.
-    fn mistakes(&self, due: &[u8]) -> Vec<(String, Vec<u8>)> {
-        let mut all = Vec::new();
+    /// Each known mistake, with the bytes that a client making it would have signed.
+    fn mistakes(&self, canonical: &[u8]) -> Vec<(String, Vec<u8>)> {
+        let mut candidates = Vec::new();
         let mut add = |mistake: &str, signed: Vec<u8>| {
-            if signed != due {
-                all.push((mistake.to_owned(), signed));
+            if signed != canonical {
+                candidates.push((mistake.to_owned(), signed));
             }
         };
         let SignedRequest {
@@ -129,7 +129,7 @@ impl Wrong<'_> {
             timestamp,
             body,
         } = self.request;
-        let with = |method: &str, path: &str, body: &[u8]| {
+        let signed_with = |method: &str, path: &str, body: &[u8]| {
             self.dialect.signed_bytes(&SignedRequest {
                 method,
                 path,
@@ -138,36 +138,48 @@ impl Wrong<'_> {
             })
         };
 
-        // The end and the separators.
-        add("a newline at the end", [due, b"\n"].concat());
-        add("CR LF at the end", [due, b"\r\n"].concat());
-        add("CR LF between the parts", replace(due, "\r\n"));
-        add("nothing between the parts", replace(due, ""));
-        add("spaces between the parts", replace(due, " "));
+        // Terminators and separators.
+        add("a newline at the end", [canonical, b"\n"].concat());
+        add("CR LF at the end", [canonical, b"\r\n"].concat());
+        add(
+            "CR LF between the parts",
+            replace_separator(canonical, "\r\n"),
+        );
+        add(
+            "nothing between the parts",
+            replace_separator(canonical, ""),
+        );
+        add(
+            "spaces between the parts",
+            replace_separator(canonical, " "),
+        );
 
         // The path.
         let base = self.dialect.base_path();
         let path = target.split_once('?').map_or(target, |(path, _)| path);
-        let below = path.strip_prefix(base).unwrap_or(path);
-        add("a path without its query", with(method, path, body));
-        add("a path without the base path", with(method, below, body));
+        let relative = path.strip_prefix(base).unwrap_or(path);
+        add("a path without its query", signed_with(method, path, body));
+        add(
+            "a path without the base path",
+            signed_with(method, relative, body),
+        );
         add(
             "a path with the base path twice",
-            with(method, &format!("{base}{path}"), body),
+            signed_with(method, &format!("{base}{path}"), body),
         );
         add(
             "a path with a slash at the end",
-            with(method, &format!("{path}/"), body),
+            signed_with(method, &format!("{path}/"), body),
         );
         add(
             "a path without its first slash",
-            with(method, path.trim_start_matches('/'), body),
+            signed_with(method, path.trim_start_matches('/'), body),
         );
         if let Some(host) = self.host {
             for scheme in ["https://", "http://", ""] {
                 add(
                     "a whole URL instead of the path",
-                    with(method, &format!("{scheme}{host}{path}"), body),
+                    signed_with(method, &format!("{scheme}{host}{path}"), body),
                 );
             }
         }
@@ -175,7 +187,7 @@ impl Wrong<'_> {
         // The method.
         add(
             "the method in lower case",
-            with(&method.to_lowercase(), target, body),
+            signed_with(&method.to_lowercase(), target, body),
         );
 
         // The timestamp.
@@ -195,20 +207,24 @@ impl Wrong<'_> {
 
         // The hash of the body.
         let hash_text = Sha256Hex::of(body).to_string();
-        if let Some(at) = due.windows(64).rposition(|it| it == hash_text.as_bytes()) {
-            let instead = |other: &[u8]| [&due[..at], other, &due[at + 64..]].concat();
+        if let Some(at) = canonical
+            .windows(64)
+            .rposition(|it| it == hash_text.as_bytes())
+        {
+            let replace_hash =
+                |other: &[u8]| [&canonical[..at], other, &canonical[at + 64..]].concat();
             add(
                 "the hash in upper case",
-                instead(hash_text.to_uppercase().as_bytes()),
+                replace_hash(hash_text.to_uppercase().as_bytes()),
             );
-            add("the body itself instead of its hash", instead(body));
-            add("no hash", instead(b""));
+            add("the body itself instead of its hash", replace_hash(body));
+            add("no hash", replace_hash(b""));
         }
-        for (mistake, body) in respelled(body) {
-            add(mistake, with(method, target, &body));
+        for (mistake, body) in reformatted_bodies(body) {
+            add(mistake, signed_with(method, target, &body));
         }
 
-        // The order, and what does not belong there.
+        // Wrong order and extra parts.
         let prefix = self.dialect.signed_prefix();
         let parts = |parts: &[&str]| format!("{prefix}{}", parts.join("\n")).into_bytes();
         add(
@@ -237,79 +253,80 @@ impl Wrong<'_> {
         );
         add(
             "without the dialect's prefix",
-            due[prefix.len().min(due.len())..].to_vec(),
+            canonical[prefix.len().min(canonical.len())..].to_vec(),
         );
 
-        // A hash of the whole.
-        let whole = Sha256Hex::of(due);
-        add("the SHA-256 of the bytes, raw", whole.as_bytes().to_vec());
+        // Signing a hash of the bytes.
+        let digest = Sha256Hex::of(canonical);
+        add("the SHA-256 of the bytes, raw", digest.as_bytes().to_vec());
         add(
             "the SHA-256 of the bytes, in hex",
-            whole.to_string().into_bytes(),
+            digest.to_string().into_bytes(),
         );
-        all
+        candidates
     }
 }
 
-/// The body in other spellings: hashed before it was written anew on the way out, or the other way round.
-fn respelled(body: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
-    let mut all = vec![
+/// Other formattings of the body, for clients that hash one serialization and send another.
+fn reformatted_bodies(body: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
+    let mut candidates = vec![
         ("the hash of an empty body", Vec::new()),
         ("the hash of the body and a newline", [body, b"\n"].concat()),
     ];
-    let Some(json) = (body.len() <= RESPELLED_BYTES_MAX)
+    let Some(json) = (body.len() <= REFORMAT_BYTES_MAX)
         .then(|| std::str::from_utf8(body).ok())
         .flatten()
     else {
-        return all;
+        return candidates;
     };
     let Ok(value) = serde_json::from_str::<Value>(json) else {
-        return all;
+        return candidates;
     };
     let sorted = sorted(value).to_string();
-    all.push((
+    candidates.push((
         "the hash of the trimmed body",
         json.trim().as_bytes().to_vec(),
     ));
-    let spellings = [
+    let styles = [
         (
-            Spelling::Compact,
+            JsonStyle::Compact,
             "the hash of the body without whitespace",
             "the hash of the body with its fields sorted",
         ),
         (
-            Spelling::Blanks,
+            JsonStyle::Spaced,
             "the hash of the body with a space after each comma and colon",
             "the hash of the body with its fields sorted and a space after each comma and colon",
         ),
         (
-            Spelling::Indented(2),
+            JsonStyle::Indented(2),
             "the hash of the body indented by 2",
             "the hash of the body with its fields sorted, indented by 2",
         ),
         (
-            Spelling::Indented(4),
+            JsonStyle::Indented(4),
             "the hash of the body indented by 4",
             "the hash of the body with its fields sorted, indented by 4",
         ),
     ];
-    for (spelling, as_it_is, with_sorted_members) in spellings {
-        all.push((as_it_is, respell(json, spelling)));
-        all.push((with_sorted_members, respell(&sorted, spelling)));
+    for (style, unsorted_label, sorted_label) in styles {
+        candidates.push((unsorted_label, reformat(json, style)));
+        candidates.push((sorted_label, reformat(&sorted, style)));
     }
-    all
+    candidates
 }
 
-/// With the members of every object in the order of their names, whatever map serde_json was built with.
+/// Sorts the fields of every object by name, regardless of which map type serde_json was built
+/// with.
 fn sorted(value: Value) -> Value {
     match value {
-        Value::Object(members) => {
-            let mut members: Vec<_> = members
+        Value::Object(fields) => {
+            let mut fields: Vec<_> = fields
                 .into_iter()
                 .map(|(name, value)| (name, sorted(value)))
                 .collect();
-            members.sort_by(|(one, _), (other, _)| one.cmp(other));
-            Value::Object(members.into_iter().collect())
+            fields.sort_by(|(one, _), (other, _)| one.cmp(other));
+            Value::Object(fields.into_iter().collect())
         }
         Value::Array(items) => Value::Array(items.into_iter().map(sorted).collect()),
         other => other,
@@ -317,27 +334,28 @@ fn sorted(value: Value) -> Value {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Spelling {
+enum JsonStyle {
     Compact,
-    Blanks,
+    Spaced,
     Indented(usize),
 }
 
-/// JSON with other blanks; members keep their order, and values their spelling. `json` must be JSON.
-fn respell(json: &str, spelling: Spelling) -> Vec<u8> {
+/// Changes only the whitespace of `json`, which must be valid JSON. Field order and literals are
+/// preserved.
+fn reformat(json: &str, style: JsonStyle) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.len() * 2);
-    let (mut depth, mut in_text, mut escaped) = (0_usize, false, false);
-    let line = |out: &mut Vec<u8>, depth: usize| {
-        if let Spelling::Indented(width) = spelling {
+    let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+    let newline = |out: &mut Vec<u8>, depth: usize| {
+        if let JsonStyle::Indented(width) = style {
             out.push(b'\n');
             out.resize(out.len() + depth * width, b' ');
         }
     };
     let mut bytes = json.bytes().peekable();
     while let Some(byte) = bytes.next() {
-        if in_text {
+        if in_string {
             out.push(byte);
-            in_text = byte != b'"' || escaped;
+            in_string = byte != b'"' || escaped;
             escaped = byte == b'\\' && !escaped;
             continue;
         }
@@ -350,25 +368,25 @@ fn respell(json: &str, spelling: Spelling) -> Vec<u8> {
                     out.extend(bytes.next());
                 } else {
                     depth += 1;
-                    line(&mut out, depth);
+                    newline(&mut out, depth);
                 }
             }
             b'}' | b']' => {
                 depth = depth.saturating_sub(1);
-                line(&mut out, depth);
+                newline(&mut out, depth);
                 out.push(byte);
             }
             b',' => {
                 out.push(byte);
-                line(&mut out, depth);
-                out.extend((spelling == Spelling::Blanks).then_some(b' '));
+                newline(&mut out, depth);
+                out.extend((style == JsonStyle::Spaced).then_some(b' '));
             }
             b':' => {
                 out.push(byte);
-                out.extend((spelling != Spelling::Compact).then_some(b' '));
+                out.extend((style != JsonStyle::Compact).then_some(b' '));
             }
             _ => {
-                in_text = byte == b'"';
+                in_string = byte == b'"';
                 out.push(byte);
             }
         }
@@ -376,20 +394,20 @@ fn respell(json: &str, spelling: Spelling) -> Vec<u8> {
     out
 }
 
-/// The signed bytes with another separator.
-fn replace(due: &[u8], separator: &str) -> Vec<u8> {
-    text(due).replace('\n', separator).into_bytes()
+/// Replaces the separator in the signed bytes.
+fn replace_separator(canonical: &[u8], separator: &str) -> Vec<u8> {
+    text(canonical).replace('\n', separator).into_bytes()
 }
 
-fn first_difference(due: &[u8], signed: &[u8]) -> (usize, Option<u8>, Option<u8>) {
-    let offset = due
+fn first_difference(canonical: &[u8], signed: &[u8]) -> (usize, Option<u8>, Option<u8>) {
+    let offset = canonical
         .iter()
         .zip(signed)
         .take_while(|(one, other)| one == other)
         .count();
     (
         offset,
-        due.get(offset).copied(),
+        canonical.get(offset).copied(),
         signed.get(offset).copied(),
     )
 }

@@ -1,6 +1,8 @@
-//! Operations of a cluster: one at a time, to its target, until its final event is here (OPS-1, OPS-8, OPS-9, OPS-10).
+//! A cluster's operation queue. One operation at a time is offered to its target until its final
+//! event arrives (OPS-1, OPS-8, OPS-9, OPS-10).
 //!
-//! What an operation does on a node is the agent's; here it is a kind, parameters and the events that came back.
+//! The portal does not model the effect of an operation on a node. It stores only the kind, the
+//! parameters and the received events.
 
 use std::fmt;
 
@@ -17,15 +19,14 @@ use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::answer::Refused;
-use crate::clock::Moment;
+use crate::clock::PortalInstant;
 use crate::control::{OperationStatus, OperationView};
 use crate::identities::Agent;
-use crate::seals::Seals;
+use crate::response::Rejection;
+use crate::seals::Sealer;
 use crate::secret::ClearOrSealed;
-use crate::state::{Change, Cluster, ShardState, Work};
+use crate::state::{Change, Cluster, ShardState, Transaction};
 
-/// An operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Operation {
     pub(crate) cluster: ClusterId,
@@ -34,26 +35,26 @@ pub(crate) struct Operation {
     pub(crate) params: ClearParams,
     pub(crate) consent: Option<Consent>,
     pub(crate) made_at: Timestamp,
-    /// The agent that has it in hand; only that one's events count.
+    /// The agent that the operation was delivered to. Only that agent's events are accepted.
     pub(crate) handed_to: Option<AgentId>,
     pub(crate) handed_out_at: Option<Timestamp>,
     pub(crate) events: Vec<OperationEvent>,
-    pub(crate) not_stored: NotStored,
+    pub(crate) not_stored: DiscardedEvents,
     pub(crate) ended_at: Option<Timestamp>,
 }
 
-/// Events that came and were not stored (OPS-8).
+/// Counts of events that were received but not stored (OPS-8).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NotStored {
-    /// Equal to what was stored under their number.
+pub struct DiscardedEvents {
+    /// Duplicates that equal the stored event with the same sequence number.
     pub repeats: u64,
-    /// Different from what was stored under their number.
+    /// Duplicates that differ from the stored event with the same sequence number.
     pub different_repeats: u64,
-    /// Before others that were missing.
+    /// Events that arrived while earlier ones were missing.
     pub beyond_a_gap: u64,
 }
 
-/// Parameters as they were given, secrets in clear. `Debug` shows nothing of them.
+/// Operation parameters as supplied, with plaintext secrets. The `Debug` output is redacted.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClearParams(RawJson);
@@ -63,31 +64,31 @@ impl ClearParams {
         Self(raw)
     }
 
-    /// None: `{}`.
+    /// Empty parameters: `{}`.
     pub(crate) fn none() -> Self {
         Self(Params::AgentRotateKey(NoParams {}).to_raw())
     }
 
-    /// As they were given, for a kind without secrets.
+    /// The parameters as supplied. Use this only for kinds without secrets.
     pub(crate) fn raw(&self) -> RawJson {
         self.0.clone()
     }
 
-    /// Whether they are those of the kind, once they are sealed; the members that it does not have, which agents ignore
-    /// (WIRE-5).
+    /// Validates the sealed form of the parameters against `kind`. Returns the unknown fields,
+    /// which agents ignore (WIRE-5).
     pub(crate) fn check(&self, kind: &OperationKind) -> Result<Vec<String>, ParamsError> {
-        let any = Sealed::from_bytes([0; OVERHEAD_BYTES]);
+        let dummy = Sealed::from_bytes([0; OVERHEAD_BYTES]);
         let offer = OperationOffer {
-            id: OperationId::new("op_checked").expect("an ID of the alphabet"),
+            id: OperationId::new("op_checked").expect("the operation ID is valid"),
             kind: kind.clone(),
-            target: NodeName::new("checked").expect("a name of the alphabet"),
-            params: self.seal(kind, &mut |_| any.clone()),
+            target: NodeName::new("checked").expect("the node name is valid"),
+            params: self.seal(kind, &mut |_| dummy.clone()),
             consent: None,
         };
         offer.ignored_params()
     }
 
-    /// The release that an operation of this kind goes to, if it is one that does.
+    /// The target release, if `kind` is a cluster upgrade.
     pub(crate) fn release(&self, kind: &OperationKind) -> Option<ReleaseVersion> {
         let params: Value = serde_json::from_str(self.0.get()).ok()?;
         let release = params
@@ -96,22 +97,22 @@ impl ClearParams {
         release?.as_str()?.parse().ok()
     }
 
-    /// With each secret of the kind that is a text replaced by its box.
+    /// Replaces each of the kind's secret parameters that is a string with a sealed box.
     pub(crate) fn seal(
         &self,
         kind: &OperationKind,
         seal: &mut impl FnMut(&ClearOrSealed) -> Sealed,
     ) -> RawJson {
         let mut params: Value = serde_json::from_str(self.0.get()).unwrap_or_default();
-        for place in kind.secrets() {
-            let secret = place
+        for path in kind.secrets() {
+            let secret = path
                 .iter()
                 .try_fold(&mut params, |value, name| value.get_mut(*name));
             if let Some(secret) = secret
                 && let Value::String(clear) = secret
             {
                 let sealed = seal(&ClearOrSealed::from(clear.as_str()));
-                *secret = serde_json::to_value(sealed).expect("a box is an object with a text");
+                *secret = serde_json::to_value(sealed).expect("a sealed box always serializes");
             }
         }
         RawJson::of(&params)
@@ -130,55 +131,55 @@ impl fmt::Debug for ClearParams {
     }
 }
 
-/// The operation that an agent is to have in its sync's answer: the cluster's first unfinished one, if it is this agent's
-/// (OPS-9). One without a target gets it here (OPS-10).
-pub(crate) fn hand_out(
-    work: &mut Work<'_>,
-    seals: &mut Seals,
+/// The operation to offer in an agent's sync response: the cluster's first unfinished one, if it
+/// targets this agent (OPS-9). An operation without a target is assigned one here (OPS-10).
+pub(crate) fn next_offer(
+    tx: &mut Transaction<'_>,
+    sealer: &mut Sealer,
     agent_id: &AgentId,
     recipient: &SealingPublicKey,
-    moment: Moment,
+    now: PortalInstant,
 ) -> Option<OperationOffer> {
-    let agent = work.agent(agent_id)?;
-    let cluster = work.state().clusters.get(&agent.cluster)?;
-    let is_its_own = |id: &&OperationId| {
-        let operation = work.state().operations.get(*id);
+    let agent = tx.agent(agent_id)?;
+    let cluster = tx.state().clusters.get(&agent.cluster)?;
+    let targets_agent = |id: &&OperationId| {
+        let operation = tx.state().operations.get(*id);
         operation.is_some_and(|operation| operation.target.as_ref() == Some(&agent.node_name))
     };
     let id = match mutant!("hands-out-two-at-once") {
-        true => cluster.queue.iter().find(is_its_own),
+        true => cluster.queue.iter().find(targets_agent),
         false => cluster.queue.front(),
     };
     let id = id?.clone();
-    let target = match &work.state().operations.get(&id)?.target {
+    let target = match &tx.state().operations.get(&id)?.target {
         Some(target) => target.clone(),
         None => {
-            let chosen = choose_target(work.state(), cluster)?;
+            let chosen = choose_target(tx.state(), cluster)?;
             if chosen != agent.node_name {
                 return None;
             }
-            work.change(Change::OperationTargeted {
+            tx.apply(Change::OperationTargeted {
                 operation: id.clone(),
                 target: chosen.clone(),
             });
             chosen
         }
     };
-    let agent = work.agent(agent_id)?;
-    let cluster = work.state().clusters.get(&agent.cluster)?;
-    let is_its = agent_of_node(work.state(), cluster, &target) == Some(agent_id);
-    if !is_its && !mutant!("hands-one-out-to-all") {
+    let agent = tx.agent(agent_id)?;
+    let cluster = tx.state().clusters.get(&agent.cluster)?;
+    let is_target = agent_of_node(tx.state(), cluster, &target) == Some(agent_id);
+    if !is_target && !mutant!("hands-one-out-to-all") {
         return None;
     }
-    if work.state().operations.get(&id)?.handed_to.as_ref() != Some(agent_id) {
-        work.change(Change::OperationHandedOut {
+    if tx.state().operations.get(&id)?.handed_to.as_ref() != Some(agent_id) {
+        tx.apply(Change::OperationHandedOut {
             operation: id.clone(),
             agent: agent_id.clone(),
-            at: moment.time,
+            at: now.time,
         });
     }
-    let operation = work.state().operations.get(&id)?;
-    let params = seals.params(agent_id, recipient, &id, operation);
+    let operation = tx.state().operations.get(&id)?;
+    let params = sealer.params(agent_id, recipient, &id, operation);
     Some(OperationOffer {
         id,
         kind: operation.kind.clone(),
@@ -188,8 +189,13 @@ pub(crate) fn hand_out(
     })
 }
 
-/// OPS-10: the node whose last report says that it leads (of two the one that reported last); with none, the one that last
-/// did; with none so far, the one enrolled first. A revoked one is no candidate.
+/// Chooses the target of an untargeted operation (OPS-10). Revoked agents are excluded. In order of
+/// preference:
+///
+/// 1. The node whose last report says that it is the leader, or of several the one that reported
+///    last.
+/// 2. The most recent former leader.
+/// 3. The node that enrolled first.
 fn choose_target(state: &ShardState, cluster: &Cluster) -> Option<NodeName> {
     let agents = || {
         cluster
@@ -198,18 +204,21 @@ fn choose_target(state: &ShardState, cluster: &Cluster) -> Option<NodeName> {
             .filter_map(|id| state.agents.get(id))
             .filter(|agent| !agent.is_revoked())
     };
-    let reported = |agent: &&Agent| agent.last_report.as_ref().map(|received| received.order);
-    let leads = agents().filter(|agent| agent.leads()).max_by_key(reported);
-    let led = || {
+    let report_order = |agent: &&Agent| agent.last_report.as_ref().map(|received| received.order);
+    let leader = agents()
+        .filter(|agent| agent.is_leader())
+        .max_by_key(report_order);
+    let former_leader = || {
         agents()
             .filter(|agent| agent.last_led.is_some())
             .max_by_key(|agent| agent.last_led)
     };
-    let chosen = leads.or_else(led).or_else(|| agents().next());
+    let chosen = leader.or_else(former_leader).or_else(|| agents().next());
     chosen.map(|agent| agent.node_name.clone())
 }
 
-/// The agent of a node: of several the one enrolled last, since a new token means a new server.
+/// The node's most recently enrolled, unrevoked agent. A new token means that the server was
+/// replaced.
 fn agent_of_node<'a>(
     state: &ShardState,
     cluster: &'a Cluster,
@@ -223,75 +232,78 @@ fn agent_of_node<'a>(
     })
 }
 
-/// `POST /operations/{id}/events`, from its shape on (OPS-8).
-pub(crate) fn take_events(
-    work: &mut Work<'_>,
+/// Handles a parsed `POST /operations/{id}/events` (OPS-8).
+pub(crate) fn accept_events(
+    tx: &mut Transaction<'_>,
     agent_id: &AgentId,
     id: &OperationId,
     events: &OperationEvents,
-    moment: Moment,
-) -> Result<EventsResponse, Box<Refused>> {
-    let operation = work
+    now: PortalInstant,
+) -> Result<EventsResponse, Box<Rejection>> {
+    let operation = tx
         .state()
         .operations
         .get(id)
         .filter(|operation| operation.handed_to.as_ref() == Some(agent_id));
     let Some(operation) = operation else {
         let expected = "an operation assigned to this agent";
-        return Err(Refused::new(
+        return Err(Rejection::new(
             ProblemCode::NotFound,
             "SIGN-6",
             expected,
             format!("operation {id}"),
         ));
     };
-    let (mut stored, not_stored) = sort(operation, events.events());
+    let (mut stored, discarded) = classify_events(operation, events.events());
     let accepted_sequence = (operation.events.len() + stored.len()) as u64;
     stored.retain(|event| !event.is_final() || !mutant!("loses-a-result"));
-    if !stored.is_empty() || not_stored != NotStored::default() {
-        work.change(Change::EventsTaken {
+    if !stored.is_empty() || discarded != DiscardedEvents::default() {
+        tx.apply(Change::EventsTaken {
             operation: id.clone(),
-            at: moment.time,
+            at: now.time,
             stored,
-            not_stored,
+            not_stored: discarded,
         });
     }
     Ok(EventsResponse { accepted_sequence })
 }
 
-/// Which events go on where the stored ones end, and what the others are. Events are stored without a gap from 1, so what
-/// is stored is what is acknowledged.
-fn sort(operation: &Operation, events: &[OperationEvent]) -> (Vec<OperationEvent>, NotStored) {
+/// Separates the events that continue the stored sequence from duplicates and events after a gap.
+/// Stored events are numbered from 1 without gaps, so their count is the acknowledged sequence
+/// number.
+fn classify_events(
+    operation: &Operation,
+    events: &[OperationEvent],
+) -> (Vec<OperationEvent>, DiscardedEvents) {
     let mut stored: Vec<OperationEvent> = Vec::new();
-    let mut not_stored = NotStored::default();
+    let mut discarded = DiscardedEvents::default();
     for event in events {
-        let have = (operation.events.len() + stored.len()) as u64;
-        if event.sequence > have + 1 {
-            not_stored.beyond_a_gap += 1;
-        } else if event.sequence == have + 1 || mutant!("stores-what-came-before") {
+        let stored_count = (operation.events.len() + stored.len()) as u64;
+        if event.sequence > stored_count + 1 {
+            discarded.beyond_a_gap += 1;
+        } else if event.sequence == stored_count + 1 || mutant!("stores-what-came-before") {
             stored.push(event.clone());
         } else {
-            let at = (event.sequence - 1) as usize;
+            let index = (event.sequence - 1) as usize;
             let first = operation
                 .events
-                .get(at)
-                .or_else(|| stored.get(at - operation.events.len()));
+                .get(index)
+                .or_else(|| stored.get(index - operation.events.len()));
             match first == Some(event) {
-                true => not_stored.repeats += 1,
-                false => not_stored.different_repeats += 1,
+                true => discarded.repeats += 1,
+                false => discarded.different_repeats += 1,
             }
         }
     }
-    (stored, not_stored)
+    (stored, discarded)
 }
 
 impl Operation {
-    /// The event that ended it: the first of the whole operation.
+    /// The first operation-level final event, which ended the operation.
     pub(crate) fn final_event(&self) -> Option<&OperationEvent> {
         self.events.iter().find(|event| event.is_final())
     }
 
-    /// The current state.
     pub(crate) fn status(&self) -> OperationStatus {
         match self.final_event().map(|event| event.state) {
             Some(EventState::Succeeded) => OperationStatus::Succeeded,
@@ -304,7 +316,7 @@ impl Operation {
         }
     }
 
-    /// What the control API shows.
+    /// The operation's representation in the control API.
     pub(crate) fn view(&self, id: &OperationId) -> OperationView {
         let last = self.final_event();
         OperationView {

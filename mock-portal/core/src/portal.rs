@@ -1,8 +1,9 @@
-//! The machine: a request and a moment go in, an answer and the changes to the state come out.
+//! The portal state machine: a request and the time go in, and a response and the state changes
+//! come out.
 //!
-//! A request finds its shard by the agent's ID or by its token, and waits for nobody else's. Its signature is verified
-//! outside the lock, which is where a request spends most of its time; whatever depends on the agent's state is decided
-//! under the lock, once, in the order of SIGN-6.
+//! A request is routed to a shard by its agent ID or token, and does not contend with other shards.
+//! Signature verification, the most expensive step, runs outside the lock. Everything that depends
+//! on the agent's state is decided in a single critical section, in the order of SIGN-6.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,103 +27,106 @@ use protocol::time::Timestamp;
 use rand_chacha::ChaCha20Rng;
 use scenario::fault::{FaultRules, Injection, TriggeredFault};
 
-use crate::answer::{Answer, Content, Refused};
-use crate::checks::{self, Claim, Proven, Routed, Unread};
-use crate::clock::{ClockSetting, Moment};
+use crate::checks::{self, BodyError, RoutedRequest, SignatureHeaders, VerifiedRequest};
+use crate::clock::{ClockSetting, PortalInstant};
 use crate::control::Control;
-use crate::counters::Tally;
-use crate::enroll::Outside;
-use crate::given::Given;
+use crate::counters::ResponseCounters;
+use crate::enroll::EnrollContext;
 use crate::hetzner::Hetzner;
 use crate::identities::{self, KeyPair};
+use crate::known_secrets::KnownSecrets;
 use crate::limiter::Window;
-use crate::near_miss::{Budget, Wrong};
+use crate::near_miss::{SearchBudget, WrongSignature};
 use crate::operations;
 use crate::releases::Releases;
-use crate::replay::Seen;
+use crate::replay::ReplayKey;
 use crate::request::{PortalNow, RawRequest, TypedCall};
-use crate::seals::Seals;
+use crate::response::{Content, PortalResponse, Rejection};
+use crate::seals::Sealer;
 use crate::shard::Shards;
-use crate::snapshot::{OtherShards, ShardMemory, SharedMemory, Snapshot};
-use crate::state::{Change, Changes, ShardState, Shared, Work};
+use crate::snapshot::{ShardCountMismatch, ShardSnapshot, SharedSnapshot, Snapshot};
+use crate::state::{Change, Changes, ShardState, SharedState, Transaction};
 
-/// What a portal is made with.
+/// The configuration of a [`Portal`].
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The names that it speaks by.
+    /// The paths, header names and field names that the portal uses.
     pub dialect: Dialect,
     /// The key that signs releases.
     pub release_key: SigningKey,
-    /// Where its chance comes from: the same seed and the same calls give the same IDs, tokens and boxes.
+    /// The random seed. The same seed and the same calls yield the same IDs, tokens and sealed
+    /// boxes.
     pub seed: [u8; 32],
-    /// How it seals a secret to a key: [`seal`], unless nobody but simulated nodes is to open it.
+    /// The sealing function. Use [`seal`] unless only simulated nodes will open the boxes.
     pub seal: Seal,
-    /// How many signatures it remembers at most, over all shards (SIGN-5). At least one a shard.
+    /// The capacity of the replay cache across all shards (SIGN-5). Each shard holds at least one
+    /// signature.
     pub replay_capacity: usize,
-    /// The lowest protocol that it speaks; a lower one is 426.
+    /// The lowest supported protocol version. Lower versions get 426.
     pub minimum_protocol: u32,
-    /// Whether texts may hold U+0000, which some databases cannot keep.
+    /// Whether strings may contain U+0000, which some databases cannot store.
     pub takes_nul: bool,
-    /// When it answers 429.
     pub rate_limits: RateLimits,
-    /// Into how many parts its clusters are divided.
     pub shards: Shards,
-    /// The fault rules that it begins with, also after a reset.
+    /// The initial fault rules, which a reset restores.
     pub faults: Vec<Injection>,
-    /// Where the chance of faults comes from; without, from its own seed. Portals of one fleet have one in common, so that whom a
-    /// rule strikes does not depend on how the fleet is split.
+    /// The random seed for faults, derived from `seed` by default. The portals of one fleet share
+    /// it, so that the agents affected by a rule do not depend on how the fleet is split.
     pub fault_seed: Option<u64>,
 }
 
-/// Seals secret bytes to a public key that was checked.
+/// Seals a secret to a validated public key.
 pub type Seal = fn(&SealingPublicKey, &[u8], &mut ChaCha20Rng) -> Sealed;
 
-/// When a portal answers 429; by default never.
+/// The limits beyond which the portal returns 429. There are none by default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RateLimits {
-    /// For the signed requests of one agent.
+    /// The limit on each agent's signed requests.
     pub per_agent: Option<RateLimit>,
-    /// For all enrollments together: before its token is read, nobody knows whose one is.
+    /// The limit on all enrollments together, because the sender is unknown until its token is
+    /// read.
     pub enroll: Option<RateLimit>,
 }
 
-/// So many requests within so many seconds.
+/// A fixed-window rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RateLimit {
-    /// How many pass.
+    /// The number of requests allowed per window.
     pub requests: u32,
-    /// In how many seconds, from the first of them.
+    /// The length of the window, which starts with its first request.
     pub seconds: u32,
 }
 
-/// A portal. Shared by reference between threads; requests of different shards do not wait for each other.
+/// The mock portal. It can be shared by reference between threads, and requests to different shards
+/// run concurrently.
 pub struct Portal {
     settings: Settings,
     shards: Box<[Mutex<Shard>]>,
-    shared: Shared,
+    shared: SharedState,
     sequence: AtomicU64,
-    tally: Tally,
-    enrollments: Mutex<Window>,
-    searches: Mutex<Budget>,
+    counters: ResponseCounters,
+    enroll_window: Mutex<Window>,
+    search_budget: Mutex<SearchBudget>,
     faults: Mutex<FaultRules>,
-    /// Whether there are any, so that a request without faults waits for no lock.
+    /// Lets requests skip the `faults` lock when there are no rules.
     pub(crate) has_faults: AtomicBool,
-    /// How often those rules have struck that were taken back.
-    struck_before: Mutex<BTreeMap<String, u64>>,
-    given: Arc<Given>,
+    /// The injection counts of removed rules.
+    removed_counts: Mutex<BTreeMap<String, u64>>,
+    known_secrets: Arc<KnownSecrets>,
 }
 
-/// One shard: what is remembered, and what is only kept at hand.
+/// One shard's persisted state and its in-memory caches.
 pub(crate) struct Shard {
     pub(crate) state: ShardState,
-    pub(crate) seals: Seals,
+    pub(crate) sealer: Sealer,
     windows: HashMap<AgentId, Window>,
-    /// Most reports say what the one before said.
+    /// Speeds up parsing, because most reports repeat the previous one.
     reports: HashMap<AgentId, LastReport, FixedState>,
 }
 
 impl Settings {
-    /// The defaults: this protocol's names, a million signatures, protocol 1, no rate limit, 16 shards.
+    /// The defaults: the default dialect, a replay cache of one million signatures, protocol 1, no
+    /// rate limits and 16 shards.
     pub fn new(release_key: SigningKey, seed: [u8; 32]) -> Self {
         Self {
             dialect: Dialect::default(),
@@ -139,124 +143,126 @@ impl Settings {
         }
     }
 
-    /// Those of a seed: the same release key, IDs, tokens and boxes in every run. Whoever knows the seed knows them, so they are
-    /// for tests only.
+    /// Deterministic settings that yield the same release key, IDs, tokens and sealed boxes in
+    /// every run. The seed reveals all of them, so use this only for tests.
     pub fn of_seed(seed: u64) -> Self {
-        let child = |purpose: &str| {
+        let derive = |purpose: &str| {
             *Sha256Hex::of(format!("mock-portal {purpose} {seed}").as_bytes()).as_bytes()
         };
-        Self::new(SigningKey::from_seed(child("release key")), child("chance"))
+        Self::new(
+            SigningKey::from_seed(derive("release key")),
+            derive("chance"),
+        )
     }
 }
 
 impl Portal {
-    /// A fresh portal: release `2026.11.1`, no cluster, no token, no agent.
+    /// Creates a portal with release `2026.11.1` and no clusters, tokens or agents.
     pub fn new(settings: Settings) -> Self {
         let shard = |index| {
-            let seals = Seals::new(&settings, index);
+            let sealer = Sealer::new(&settings, index);
             Mutex::new(Shard {
                 state: ShardState::default(),
-                seals,
+                sealer,
                 windows: HashMap::new(),
                 reports: HashMap::default(),
             })
         };
         Self {
             shards: (0..settings.shards.count()).map(shard).collect(),
-            shared: Shared::fresh(&settings.release_key),
+            shared: SharedState::new(&settings.release_key),
             sequence: AtomicU64::new(0),
-            tally: Tally::new(),
-            enrollments: Mutex::default(),
-            searches: Mutex::default(),
-            faults: Mutex::new(first_board(&settings, 0)),
+            counters: ResponseCounters::new(),
+            enroll_window: Mutex::default(),
+            search_budget: Mutex::default(),
+            faults: Mutex::new(initial_fault_rules(&settings, 0)),
             has_faults: AtomicBool::new(!settings.faults.is_empty()),
-            struck_before: Mutex::default(),
-            given: Arc::default(),
+            removed_counts: Mutex::default(),
+            known_secrets: Arc::default(),
             settings,
         }
     }
 
-    /// The settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Answers a request, all of SIGN-6 from the first step to the last. The changes are made when this returns.
-    pub fn answer(&self, request: &RawRequest<'_>, now: PortalNow) -> (Answer, Changes) {
-        let moment = self.moment(now);
-        self.counted(match checks::route_of(&self.settings.dialect, request) {
-            Err((endpoint, refused)) => refusal(endpoint, refused),
+    /// Handles a request, running all checks of SIGN-6. The returned changes have already been
+    /// applied.
+    pub fn respond(&self, request: &RawRequest<'_>, now: PortalNow) -> (PortalResponse, Changes) {
+        let instant = self.instant(now);
+        self.count_response(match checks::check_route(&self.settings.dialect, request) {
+            Err((endpoint, rejection)) => reject(endpoint, rejection),
             Ok(routed) if routed.route.endpoint == Endpoint::Enroll => self.enroll(
                 || {
                     let report = |json: &[u8]| parse(json).map(Arc::new);
-                    checks::read(&routed, &self.settings, report)
+                    checks::parse_body(&routed, &self.settings, report)
                 },
-                moment,
+                instant,
             ),
-            Ok(routed) => match self.prove(request, &routed, moment) {
-                Err(refused) => refusal(Some(routed.route.endpoint), refused),
-                Ok(proven) => {
-                    let read = checks::read(&routed, &self.settings, |json| {
-                        self.read_report(&proven.agent, json)
+            Ok(routed) => match self.verify_signature(request, &routed, instant) {
+                Err(rejection) => reject(Some(routed.route.endpoint), rejection),
+                Ok(verified) => {
+                    let parsed = checks::parse_body(&routed, &self.settings, |json| {
+                        self.read_report(&verified.agent, json)
                     });
-                    self.signed(routed.route.endpoint, &proven, read, moment)
+                    self.handle_signed(routed.route.endpoint, &verified, parsed, instant)
                 }
             },
         })
     }
 
-    /// Answers a request without bytes: the same machine behind the signature, for virtual time.
-    pub fn answer_typed(&self, call: TypedCall, now: PortalNow) -> (Answer, Changes) {
-        let moment = self.moment(now);
+    /// Handles a typed request, for virtual time. Everything after signature verification is the
+    /// same as in [`Self::respond`].
+    pub fn respond_typed(&self, call: TypedCall, now: PortalNow) -> (PortalResponse, Changes) {
+        let instant = self.instant(now);
         let endpoint = call.request.endpoint();
         let minimum_protocol = self.settings.minimum_protocol;
-        self.counted(match call.agent {
+        self.count_response(match call.agent {
             None if endpoint == Endpoint::Enroll => self.enroll(
-                || checks::read_typed(call.request, minimum_protocol),
-                moment,
+                || checks::check_protocol(call.request, minimum_protocol),
+                instant,
             ),
-            None => refusal(Some(endpoint), checks::wrong_signature("an agent", "none")),
+            None => reject(Some(endpoint), checks::wrong_signature("an agent", "none")),
             Some(agent) => {
-                let seen = Seen::of_fingerprint(&call.key, call.fingerprint);
-                let proven = Proven {
+                let replay_key = ReplayKey::of_fingerprint(&call.key, call.fingerprint);
+                let verified = VerifiedRequest {
                     agent,
                     key: call.key,
                     at: call.at,
-                    seen,
+                    replay_key,
                 };
-                let read = checks::read_typed(call.request, minimum_protocol);
-                self.signed(endpoint, &proven, read, moment)
+                let parsed = checks::check_protocol(call.request, minimum_protocol);
+                self.handle_signed(endpoint, &verified, parsed, instant)
             }
         })
     }
 
-    /// Reads a report of an agent.
-    ///
-    /// # Errors
-    /// When it is none.
-    pub fn read_report(&self, of: &AgentId, json: &[u8]) -> Result<Arc<SyncReport>, JsonError> {
-        let shard = || self.shard(self.settings.shards.of_agent(of));
-        let again = shard().reports.get(of).and_then(|last| last.read(json));
-        if let Some(report) = again {
+    /// Parses an agent's sync report, reusing its previous report where possible.
+    pub fn read_report(&self, agent: &AgentId, json: &[u8]) -> Result<Arc<SyncReport>, JsonError> {
+        let shard = || self.shard(self.settings.shards.of_agent(agent));
+        let cached = shard().reports.get(agent).and_then(|last| last.read(json));
+        if let Some(report) = cached {
             return Ok(Arc::new(report));
         }
         let report = parse(json)?;
         if let Some(last) = LastReport::new(&report, json) {
-            shard().reports.insert(of.clone(), last);
+            shard().reports.insert(agent.clone(), last);
         }
         Ok(Arc::new(report))
     }
 
-    /// The control API's verbs, at one moment.
+    /// A handle for making control calls at the time `now`.
     pub fn control(&self, now: PortalNow) -> Control<'_> {
         Control::new(self, now)
     }
 
-    /// Makes changes that another portal of the same settings has made, in their order: what a restart with data does.
+    /// Replays changes from a portal with the same settings, as on a restart with persisted data.
+    /// Changes must be replayed in order.
     pub fn restore(&self, changes: &Changes) {
         self.sequence.fetch_max(changes.sequence, Ordering::Relaxed);
         for change in &changes.changes {
-            self.given.learn(change);
+            self.known_secrets.record(change);
             match (change.shard(self.settings.shards), change) {
                 (Some(shard), _) => {
                     self.shard(shard).state.apply(change);
@@ -269,21 +275,21 @@ impl Portal {
                 (None, Change::HetznerServerPut { .. } | Change::HetznerForgotten) => {
                     self.hetzner_mut().apply(change);
                 }
-                (None, _) => self.empty_all(|_, _| {}),
+                (None, _) => self.clear_all(|_, _| {}),
             }
         }
     }
 
-    /// All that it remembers now. Waits for requests that are being decided, and they for it.
+    /// Captures the complete state. Locks all shards while it runs.
     pub fn snapshot(&self) -> Snapshot {
-        let shards: Vec<_> = self.shards.iter().map(locked).collect();
+        let shards: Vec<_> = self.shards.iter().map(lock).collect();
         Snapshot {
             sequence: self.sequence.load(Ordering::Relaxed),
             shards: shards
                 .iter()
-                .map(|shard| ShardMemory(shard.state.clone()))
+                .map(|shard| ShardSnapshot(shard.state.clone()))
                 .collect(),
-            shared: SharedMemory {
+            shared: SharedSnapshot {
                 registry: self.registry().clone(),
                 releases: self.releases().clone(),
                 hetzner: self.hetzner().clone(),
@@ -292,26 +298,26 @@ impl Portal {
         }
     }
 
-    /// Begins with what a portal of the same settings remembered.
+    /// Loads a snapshot of a portal with the same settings.
     ///
     /// # Errors
-    /// When that one had another number of shards; nothing is changed then.
-    pub fn begin_with(&self, snapshot: Snapshot) -> Result<(), OtherShards> {
+    /// Fails without changing anything if the snapshot has a different number of shards.
+    pub fn load_snapshot(&self, snapshot: Snapshot) -> Result<(), ShardCountMismatch> {
         let Snapshot {
             sequence,
             shards,
             shared,
         } = snapshot;
         if shards.len() != self.shards.len() {
-            return Err(OtherShards {
+            return Err(ShardCountMismatch {
                 made: shards.len(),
                 has: self.shards.len(),
             });
         }
         self.sequence.store(sequence, Ordering::Relaxed);
-        for (shard, memory) in self.shards.iter().zip(shards) {
-            self.given.learn_all(&memory.0);
-            locked(shard).state = memory.0;
+        for (shard, shard_snapshot) in self.shards.iter().zip(shards) {
+            self.known_secrets.record_all(&shard_snapshot.0);
+            lock(shard).state = shard_snapshot.0;
         }
         *self.registry() = shared.registry;
         *self.releases_mut() = shared.releases;
@@ -320,28 +326,30 @@ impl Portal {
         Ok(())
     }
 
-    /// The number of the last changes that were made: whoever waits until these are kept has lost nothing that an answer
-    /// before it can have told.
+    /// The sequence number of the latest changes. Once they are persisted, so is everything that an
+    /// earlier response could have revealed.
     pub fn sequence(&self) -> u64 {
         self.sequence.load(Ordering::Relaxed)
     }
 
-    /// What the monotonic clock says at a time of the machine's: the latest moment that it remembers anything of, and later where a
-    /// clock was set that has gone on since. A clock that goes on from there after a
-    /// restart forgets no signature too early (SIGN-5).
+    /// The monotonic time at which to resume after a restart at the system time `wall`. This is the
+    /// latest time in the replay cache, or later if the clock was set and has advanced since.
+    /// Resuming there ensures that no signature expires too early (SIGN-5).
     pub fn latest_monotonic_ms(&self, wall: Timestamp) -> u64 {
-        let seen = self
+        let latest = self
             .shards
             .iter()
-            .map(|shard| locked(shard).state.replay.until_monotonic_ms());
-        seen.max().unwrap_or(0).max(self.clock().monotonic_ms(wall))
+            .map(|shard| lock(shard).state.replay.until_monotonic_ms());
+        latest
+            .max()
+            .unwrap_or(0)
+            .max(self.clock().monotonic_ms(wall))
     }
 
-    /// Whether two portals remember the same: what a test of a restart with data asks.
-    pub fn remembers_the_same_as(&self, other: &Self) -> bool {
-        let same_shard = |(mine, theirs): (&Mutex<Shard>, &Mutex<Shard>)| {
-            locked(mine).state == locked(theirs).state
-        };
+    /// Whether two portals have the same persisted state. Used by restart tests.
+    pub fn has_same_state(&self, other: &Self) -> bool {
+        let same_shard =
+            |(ours, theirs): (&Mutex<Shard>, &Mutex<Shard>)| lock(ours).state == lock(theirs).state;
         self.shards.iter().zip(&other.shards).all(same_shard)
             && *self.registry() == *other.registry()
             && *self.releases() == *other.releases()
@@ -349,32 +357,33 @@ impl Portal {
             && *self.clock() == *other.clock()
     }
 
-    /// The secrets that agents may have from here.
-    pub fn given(&self) -> &Arc<Given> {
-        &self.given
+    /// The secrets that agents may have received from this portal.
+    pub fn known_secrets(&self) -> &Arc<KnownSecrets> {
+        &self.known_secrets
     }
 
-    /// The cluster and the node of an agent that is enrolled here.
+    /// The cluster and node of an enrolled agent.
     pub fn node_of(&self, agent: &AgentId) -> Option<(ClusterId, NodeName)> {
         let shard = self.shard(self.settings.shards.of_agent(agent));
         let agent = shard.state.agents.get(agent)?;
         Some((agent.cluster.clone(), agent.node_name.clone()))
     }
 
-    /// 401 for headers and signature: everything about a signature that needs no more state than the agent's keys.
-    fn prove(
+    /// Checks the signature headers and the signature (401). The only state that this needs is the
+    /// agent's keys.
+    fn verify_signature(
         &self,
         request: &RawRequest<'_>,
-        routed: &Routed<'_>,
-        moment: Moment,
-    ) -> Result<Proven, Box<Refused>> {
+        routed: &RoutedRequest<'_>,
+        instant: PortalInstant,
+    ) -> Result<VerifiedRequest, Box<Rejection>> {
         let dialect = &self.settings.dialect;
-        let Claim {
+        let SignatureHeaders {
             agent,
             timestamp,
             at,
             signature,
-        } = checks::claim(dialect, request)?;
+        } = checks::parse_signature_headers(dialect, request)?;
         let keys = {
             let shard = self.shard(self.settings.shards.of_agent(&agent));
             shard
@@ -393,22 +402,22 @@ impl Portal {
         };
         let signed = dialect.signed_bytes(&parts);
         if let Some(pair) = keys
-            .in_force(moment)
+            .active(instant)
             .find(|pair| pair.signing.verify(&signed, &signature))
         {
             let key = pair.signing.public();
-            return Ok(Proven {
+            return Ok(VerifiedRequest {
                 agent,
                 key,
                 at,
-                seen: Seen::of_bytes(&key, &signed),
+                replay_key: ReplayKey::of_bytes(&key, &signed),
             });
         }
         let host = request
             .headers
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case("host"));
-        let wrong = Wrong {
+        let wrong_signature = WrongSignature {
             dialect,
             request: parts,
             host: host.and_then(|(_, value)| std::str::from_utf8(value).ok()),
@@ -416,88 +425,88 @@ impl Portal {
             signature: &signature,
             keys: &keys,
         };
-        let search = locked(&self.searches).take(moment.monotonic_ms);
+        let search = lock(&self.search_budget).try_acquire(instant.monotonic_ms);
         let layout = match dialect.signed_string() {
             template if template != Dialect::default().signed_string() => format!("{template:?}"),
             _ => "METHOD LF PATH LF TIMESTAMP LF HEX(SHA256(BODY))".to_owned(),
         };
-        let mut refused = checks::wrong_signature(
+        let mut rejection = checks::wrong_signature(
             &format!("a signature of the agent's key over {layout}"),
             "one that does not verify",
         );
-        refused.explanation.signature = Some(Box::new(wrong.explain(search)));
-        Err(refused)
+        rejection.explanation.signature = Some(Box::new(wrong_signature.explain(search)));
+        Err(rejection)
     }
 
-    /// A request with a right signature, from the agent's state on. `read` is the body, read before the lock was taken;
-    /// what was wrong with it counts only in its place.
-    fn signed(
+    /// Handles a request whose signature is valid. The body is parsed before the lock is taken, but
+    /// an error in `parsed` is reported only at its position in the check order.
+    fn handle_signed(
         &self,
         endpoint: Endpoint,
-        proven: &Proven,
-        read: Result<Request, Unread>,
-        moment: Moment,
-    ) -> (Answer, Changes) {
-        let mut shard = self.shard(self.settings.shards.of_agent(&proven.agent));
+        verified: &VerifiedRequest,
+        parsed: Result<Request, BodyError>,
+        instant: PortalInstant,
+    ) -> (PortalResponse, Changes) {
+        let mut shard = self.shard(self.settings.shards.of_agent(&verified.agent));
         let Shard {
             state,
-            seals,
+            sealer,
             windows,
             ..
         } = &mut *shard;
-        let mut work = Work::new(state);
-        let decided = self.decide(&mut work, seals, windows, proven, read, moment);
-        let changes = self.numbered(work.into_changes());
-        let content = match decided {
+        let mut tx = Transaction::new(state);
+        let result = self.decide(&mut tx, sealer, windows, verified, parsed, instant);
+        let changes = self.assign_sequence(tx.into_changes());
+        let content = match result {
             Ok(body) => Content::Done(body),
-            Err(refused) => Content::Refused(refused),
+            Err(rejection) => Content::Refused(rejection),
         };
-        let mut answer = Answer {
+        let mut response = PortalResponse {
             endpoint: Some(endpoint),
             agent: None,
             content,
         };
         if !matches!(
-            answer.code(),
+            response.code(),
             Some(ProblemCode::UnknownAgent | ProblemCode::BadSignature)
         ) {
-            answer.agent = Some(proven.agent.clone());
+            response.agent = Some(verified.agent.clone());
         }
-        (answer, changes)
+        (response, changes)
     }
 
     fn decide(
         &self,
-        work: &mut Work<'_>,
-        seals: &mut Seals,
+        tx: &mut Transaction<'_>,
+        sealer: &mut Sealer,
         windows: &mut HashMap<AgentId, Window>,
-        proven: &Proven,
-        read: Result<Request, Unread>,
-        moment: Moment,
-    ) -> Result<ResponseBody, Box<Refused>> {
-        let agent = &proven.agent;
-        let pair = checks::admit(work, proven, self.replay_capacity_of_a_shard(), moment)?;
+        verified: &VerifiedRequest,
+        parsed: Result<Request, BodyError>,
+        instant: PortalInstant,
+    ) -> Result<ResponseBody, Box<Rejection>> {
+        let agent = &verified.agent;
+        let pair = checks::admit(tx, verified, self.shard_replay_capacity(), instant)?;
         if let Some(limit) = self.settings.rate_limits.per_agent {
             let window = windows.entry(agent.clone()).or_default();
             window
-                .take(limit, moment.monotonic_ms)
-                .map_err(checks::too_many)?;
+                .try_acquire(limit, instant.monotonic_ms)
+                .map_err(checks::too_many_requests)?;
         }
-        match read.map_err(|unread| unread.refused(|| self.release_of(work, agent)))? {
+        match parsed.map_err(|error| error.into_rejection(|| self.required_release(tx, agent)))? {
             Request::Sync(report) => Ok(ResponseBody::Sync(Arc::new(
-                self.sync(work, seals, agent, &pair, report, moment),
+                self.sync(tx, sealer, agent, &pair, report, instant),
             ))),
             Request::Events { operation, body } => {
-                operations::take_events(work, agent, &operation, &body, moment)
+                operations::accept_events(tx, agent, &operation, &body, instant)
                     .map(ResponseBody::Events)
             }
             Request::Manifest(version) => self.manifest(&version).map(ResponseBody::Manifest),
             Request::RotateKey(request) => {
                 let mut registry = self.registry();
-                identities::rotate(work, &mut registry, agent, &pair, &request, moment)
+                identities::rotate(tx, &mut registry, agent, &pair, &request, instant)
                     .map(ResponseBody::RotateKey)
             }
-            Request::Enroll(_) => Err(Refused::new(
+            Request::Enroll(_) => Err(Rejection::new(
                 ProblemCode::InvalidRequest,
                 "SIGN-6",
                 "a request of a signed endpoint",
@@ -506,37 +515,37 @@ impl Portal {
         }
     }
 
-    /// `POST /sync`, from its shape on.
+    /// Handles a parsed `POST /sync`.
     fn sync(
         &self,
-        work: &mut Work<'_>,
-        seals: &mut Seals,
+        tx: &mut Transaction<'_>,
+        sealer: &mut Sealer,
         agent: &AgentId,
         pair: &KeyPair,
         report: Arc<SyncReport>,
-        moment: Moment,
+        instant: PortalInstant,
     ) -> SyncResponse {
-        work.change(Change::Reported {
+        tx.apply(Change::Reported {
             agent: agent.clone(),
-            at: moment.time,
+            at: instant.time,
             report,
         });
-        identities::ask_for_rotation(work, seals, agent, pair, moment);
-        let known = work.agent(agent);
-        let cluster = known.and_then(|agent| work.state().clusters.get(&agent.cluster));
+        identities::request_rotation_if_due(tx, sealer, agent, pair, instant);
+        let stored = tx.agent(agent);
+        let cluster = stored.and_then(|agent| tx.state().clusters.get(&agent.cluster));
         let document = cluster.and_then(|cluster| cluster.document.as_ref());
-        let first = known.map(|agent| agent.enrollment.keys.sealing);
-        let sealing = first
+        let enrollment_key = stored.map(|agent| agent.enrollment.keys.sealing);
+        let sealing = enrollment_key
             .filter(|_| mutant!("seals-to-the-first-keys"))
             .unwrap_or(pair.sealing);
-        let desired = document.map(|document| seals.document(agent, &sealing, document));
-        // Most syncs come from clusters for which there is none.
+        let desired = document.map(|document| sealer.document(agent, &sealing, document));
+        // Most clusters have no pending operation.
         let has_operation = cluster.is_some_and(|cluster| !cluster.queue.is_empty());
         let operation = has_operation
-            .then(|| operations::hand_out(work, seals, agent, &pair.sealing, moment))
+            .then(|| operations::next_offer(tx, sealer, agent, &pair.sealing, instant))
             .flatten();
         SyncResponse {
-            portal_time: moment.time,
+            portal_time: instant.time,
             desired,
             operation,
         }
@@ -552,7 +561,7 @@ impl Portal {
     fn manifest(
         &self,
         version: &ReleaseVersion,
-    ) -> Result<Arc<protocol::verified::SignedManifest>, Box<Refused>> {
+    ) -> Result<Arc<protocol::verified::SignedManifest>, Box<Rejection>> {
         let stored = self.releases().signed(version);
         let in_dialect =
             stored.map(
@@ -562,63 +571,68 @@ impl Portal {
                 },
             );
         in_dialect.ok_or_else(|| {
-            let came = format!("release {version}");
-            Refused::new(
+            let actual = format!("release {version}");
+            Rejection::new(
                 ProblemCode::NotFound,
                 "SIGN-6",
                 "a release that was published",
-                came,
+                actual,
             )
         })
     }
 
-    /// `POST /enroll`, from its rate on.
+    /// Handles `POST /enroll`, starting with the rate limit.
     fn enroll(
         &self,
-        read: impl FnOnce() -> Result<Request, Unread>,
-        moment: Moment,
-    ) -> (Answer, Changes) {
-        let refused = |refused| refusal(Some(Endpoint::Enroll), refused);
+        parse_request: impl FnOnce() -> Result<Request, BodyError>,
+        instant: PortalInstant,
+    ) -> (PortalResponse, Changes) {
+        let reject_enroll = |rejection| reject(Some(Endpoint::Enroll), rejection);
         if let Some(limit) = self.settings.rate_limits.enroll
-            && let Err(wait_seconds) = locked(&self.enrollments).take(limit, moment.monotonic_ms)
+            && let Err(wait_seconds) =
+                lock(&self.enroll_window).try_acquire(limit, instant.monotonic_ms)
         {
-            return refused(checks::too_many(wait_seconds));
+            return reject_enroll(checks::too_many_requests(wait_seconds));
         }
-        match read() {
-            Ok(Request::Enroll(request)) => self.enroll_read(&request, moment),
-            Ok(_) => refused(Refused::new(
+        match parse_request() {
+            Ok(Request::Enroll(request)) => self.enroll_parsed(&request, instant),
+            Ok(_) => reject_enroll(Rejection::new(
                 ProblemCode::InvalidRequest,
                 "SIGN-6",
                 "an enrollment",
                 "another request",
             )),
-            Err(unread) => refused(unread.refused(|| self.releases().latest().clone())),
+            Err(error) => reject_enroll(error.into_rejection(|| self.releases().latest().clone())),
         }
     }
 
-    fn enroll_read(&self, request: &EnrollRequest, moment: Moment) -> (Answer, Changes) {
+    fn enroll_parsed(
+        &self,
+        request: &EnrollRequest,
+        instant: PortalInstant,
+    ) -> (PortalResponse, Changes) {
         let mut shard = self.shard(self.settings.shards.of_token(&request.token));
-        let Shard { state, seals, .. } = &mut *shard;
-        let mut work = Work::new(state);
-        let decided = {
+        let Shard { state, sealer, .. } = &mut *shard;
+        let mut tx = Transaction::new(state);
+        let result = {
             let mut registry = self.registry();
             let (releases, hetzner) = (self.releases(), self.hetzner());
-            let outside = Outside {
+            let context = EnrollContext {
                 releases: &releases,
                 hetzner: &hetzner,
             };
-            crate::enroll::enroll(&mut work, &mut registry, outside, seals, request, moment)
+            crate::enroll::enroll(&mut tx, &mut registry, context, sealer, request, instant)
         };
-        let changes = self.numbered(work.into_changes());
-        let (agent, content) = match decided {
-            Ok((agent, answer)) => (
+        let changes = self.assign_sequence(tx.into_changes());
+        let (agent, content) = match result {
+            Ok((agent, response)) => (
                 Some(agent),
-                Content::Done(ResponseBody::Enroll(Arc::new(answer))),
+                Content::Done(ResponseBody::Enroll(Arc::new(response))),
             ),
-            Err(refused) => (None, Content::Refused(refused)),
+            Err(rejection) => (None, Content::Refused(rejection)),
         };
         (
-            Answer {
+            PortalResponse {
                 endpoint: Some(Endpoint::Enroll),
                 agent,
                 content,
@@ -627,118 +641,122 @@ impl Portal {
         )
     }
 
-    /// The release that a 426 names: the one that the agent's document names, else the one published last.
-    fn release_of(&self, work: &Work<'_>, agent: &AgentId) -> ReleaseVersion {
-        let cluster = work
+    /// The release to name in a 426: the one in the agent's document, or else the latest.
+    fn required_release(&self, tx: &Transaction<'_>, agent: &AgentId) -> ReleaseVersion {
+        let cluster = tx
             .agent(agent)
-            .and_then(|agent| work.state().clusters.get(&agent.cluster));
+            .and_then(|agent| tx.state().clusters.get(&agent.cluster));
         match cluster.and_then(|cluster| cluster.document.as_ref()) {
             Some(document) => document.input.release.clone(),
             None => self.releases().latest().clone(),
         }
     }
 
-    fn replay_capacity_of_a_shard(&self) -> usize {
+    fn shard_replay_capacity(&self) -> usize {
         (self.settings.replay_capacity / self.settings.shards.count()).max(1)
     }
 
-    /// Signatures for which all shards together have room.
+    /// The total capacity of the shards' replay caches.
     pub(crate) fn replay_capacity(&self) -> usize {
-        self.replay_capacity_of_a_shard() * self.settings.shards.count()
+        self.shard_replay_capacity() * self.settings.shards.count()
     }
 
-    /// Counts an answer that whoever looks at a request's HTTP gave in the portal's place.
-    pub fn count(&self, answer: &Answer) {
-        self.tally.count(answer);
+    /// Counts a response that the HTTP layer produced on the portal's behalf.
+    pub fn count(&self, response: &PortalResponse) {
+        self.counters.count(response);
     }
 
-    /// Counts a request that ended before it could be answered.
+    /// Counts a request that ended before it received a response.
     pub fn count_unanswered(&self, endpoint: Option<Endpoint>) {
-        self.tally.count_unanswered(endpoint);
+        self.counters.count_unanswered(endpoint);
     }
 
-    pub(crate) fn counted(&self, answered: (Answer, Changes)) -> (Answer, Changes) {
-        self.tally.count(&answered.0);
-        answered
+    pub(crate) fn count_response(
+        &self,
+        outcome: (PortalResponse, Changes),
+    ) -> (PortalResponse, Changes) {
+        self.counters.count(&outcome.0);
+        outcome
     }
 }
 
-/// What the control API needs of the machine.
+/// State access for the control API.
 impl Portal {
-    pub(crate) fn moment(&self, now: PortalNow) -> Moment {
-        self.clock().moment(now)
+    pub(crate) fn instant(&self, now: PortalNow) -> PortalInstant {
+        self.clock().instant(now)
     }
 
-    pub(crate) fn tally(&self) -> &Tally {
-        &self.tally
+    pub(crate) fn counters(&self) -> &ResponseCounters {
+        &self.counters
     }
 
-    /// As at its start: with the rules that it began with, and with none that were set since.
-    pub(crate) fn begin_faults_anew(&self, at_ms: u64) {
-        *self.board() = first_board(&self.settings, at_ms);
-        self.struck_before().clear();
+    /// Restores the initial fault rules and discards any added since.
+    pub(crate) fn reset_faults(&self, at_ms: u64) {
+        *self.fault_rules() = initial_fault_rules(&self.settings, at_ms);
+        self.removed_counts().clear();
         let has_faults = !self.settings.faults.is_empty();
         self.has_faults.store(has_faults, Ordering::Relaxed);
     }
 
-    /// The fault rules. Not part of its memory: whoever sets them looks on from outside.
-    pub(crate) fn board(&self) -> MutexGuard<'_, FaultRules> {
-        locked(&self.faults)
+    /// The fault rules. They belong to the test setup and are not persisted.
+    pub(crate) fn fault_rules(&self) -> MutexGuard<'_, FaultRules> {
+        lock(&self.faults)
     }
 
-    /// A fault has changed nothing: see [`FaultRules::spare`].
-    pub(crate) fn spare(&self, struck: &TriggeredFault) {
-        let is_there = self.board().undo_trigger(struck);
-        if !is_there && let Some(count) = self.struck_before().get_mut(&struck.rule.name) {
+    /// Reverts the injection count of a fault that had no effect, even if its rule has since been
+    /// removed.
+    pub(crate) fn revert_injection(&self, triggered: &TriggeredFault) {
+        let is_active = self.fault_rules().undo_trigger(triggered);
+        if !is_active && let Some(count) = self.removed_counts().get_mut(&triggered.rule.name) {
             *count = count.saturating_sub(1);
         }
     }
 
-    /// How often each rule has struck that was taken back, by its name. Locked after the board.
-    pub(crate) fn struck_before(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        locked(&self.struck_before)
+    /// The injection counts of removed rules, by name. Lock this after the fault rules.
+    pub(crate) fn removed_counts(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        lock(&self.removed_counts)
     }
 
-    /// Gives changes their place in the order. To be called while what they touch is still locked.
-    pub(crate) fn numbered(&self, changes: Vec<Change>) -> Changes {
+    /// Assigns the next sequence number to `changes`. The affected state must still be locked.
+    pub(crate) fn assign_sequence(&self, changes: Vec<Change>) -> Changes {
         let sequence = if changes.is_empty() {
             0
         } else {
             self.sequence.fetch_add(1, Ordering::Relaxed) + 1
         };
         for change in &changes {
-            self.given.learn(change);
+            self.known_secrets.record(change);
         }
         Changes { sequence, changes }
     }
 
-    /// Forgets everything but settings, release keys and what is around the portal, which is its clock's setting and the
-    /// simulated Hetzner API; calls `last` with these while all is locked.
-    pub(crate) fn empty_all<T>(
+    /// Discards all state except the settings, the release keys, the clock setting and the
+    /// simulated Hetzner API. Calls `finish` with the last two while everything is still locked.
+    pub(crate) fn clear_all<T>(
         &self,
-        last: impl FnOnce(&mut ClockSetting, &mut Hetzner) -> T,
+        finish: impl FnOnce(&mut ClockSetting, &mut Hetzner) -> T,
     ) -> T {
-        let mut shards: Vec<_> = self.shards.iter().map(locked).collect();
+        let mut shards: Vec<_> = self.shards.iter().map(lock).collect();
         let mut registry = self.registry();
         let mut releases = self.releases_mut();
         for shard in &mut shards {
             shard.state.apply(&Change::Emptied);
-            shard.seals.forget();
+            shard.sealer.clear();
             shard.windows.clear();
             shard.reports.clear();
         }
         registry.apply(&Change::Emptied);
-        *releases = Releases::fresh(&self.settings.release_key);
+        *releases = Releases::initial(&self.settings.release_key);
         let mut hetzner = self.hetzner_mut();
-        last(&mut self.clock_mut(), &mut hetzner)
+        finish(&mut self.clock_mut(), &mut hetzner)
     }
 
     pub(crate) fn shard(&self, index: usize) -> MutexGuard<'_, Shard> {
-        locked(&self.shards[index])
+        lock(&self.shards[index])
     }
 
-    pub(crate) fn registry(&self) -> MutexGuard<'_, identities::Registry> {
-        locked(&self.shared.registry)
+    pub(crate) fn registry(&self) -> MutexGuard<'_, identities::KeyRegistry> {
+        lock(&self.shared.registry)
     }
 
     pub(crate) fn releases(&self) -> RwLockReadGuard<'_, Releases> {
@@ -784,26 +802,26 @@ impl Portal {
     }
 }
 
-/// The board that a portal begins with. What it is drawn from is one child of the seed.
-fn first_board(settings: &Settings, at_ms: u64) -> FaultRules {
-    let child = Sha256Hex::of(&[b"portal-core faults", &settings.seed[..]].concat());
-    let seed = u64::from_be_bytes(std::array::from_fn(|at| child.as_bytes()[at]));
+/// The initial fault rules. Unless `fault_seed` is set, their seed is derived from the portal's.
+fn initial_fault_rules(settings: &Settings, at_ms: u64) -> FaultRules {
+    let hash = Sha256Hex::of(&[b"portal-core faults", &settings.seed[..]].concat());
+    let seed = u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
     FaultRules::with_rules(settings.fault_seed.unwrap_or(seed), &settings.faults, at_ms)
 }
 
-fn refusal(endpoint: Option<Endpoint>, refused: Box<Refused>) -> (Answer, Changes) {
+fn reject(endpoint: Option<Endpoint>, rejection: Box<Rejection>) -> (PortalResponse, Changes) {
     (
-        Answer {
+        PortalResponse {
             endpoint,
             agent: None,
-            content: Content::Refused(refused),
+            content: Content::Refused(rejection),
         },
         Changes::default(),
     )
 }
 
-/// A lock whose last holder panicked is taken all the same: state changes only in `apply`, which does not panic.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Ignores lock poisoning: state changes only in `apply`, which does not panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -812,13 +830,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_one_portal() {
-        let of = |seed| {
+    fn seed_determines_settings() {
+        let derive = |seed| {
             let settings = Settings::of_seed(seed);
             (settings.release_key.public(), settings.seed)
         };
-        assert_eq!(of(7), of(7));
-        assert_ne!(of(7).0, of(8).0);
-        assert_ne!(of(7).1, of(8).1);
+        assert_eq!(derive(7), derive(7));
+        assert_ne!(derive(7).0, derive(8).0);
+        assert_ne!(derive(7).1, derive(8).1);
     }
 }

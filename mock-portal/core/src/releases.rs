@@ -1,4 +1,4 @@
-//! Releases: manifests, signed when they are published. A fresh portal has one, `2026.11.1`.
+//! Release manifests, which are signed on publication. A new portal has one release, `2026.11.1`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,6 @@ pub(crate) struct Releases {
     latest: ReleaseVersion,
 }
 
-/// One release.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Release {
     manifest: Manifest,
@@ -33,11 +32,11 @@ struct Release {
 }
 
 impl Releases {
-    /// What a fresh portal has.
-    pub(crate) fn fresh(key: &SigningKey) -> Self {
+    /// The releases of a new portal.
+    pub(crate) fn initial(key: &SigningKey) -> Self {
         let manifest = first_release();
         let latest = manifest.version.clone();
-        let payload = serde_json::to_vec(&manifest).expect("the types of the wire always encode");
+        let payload = serde_json::to_vec(&manifest).expect("wire types always serialize");
         let signed = Arc::new(sign_manifest(key, payload));
         Self {
             by_version: BTreeMap::from([(latest.clone(), Release { manifest, signed })]),
@@ -62,9 +61,9 @@ impl Releases {
             .map(|release| &release.manifest)
     }
 
-    /// Publishes what was signed here; a payload that is no manifest changes nothing.
+    /// Publishes a manifest that this portal signed. An invalid payload is ignored.
     pub(crate) fn publish(&mut self, signed: Arc<SignedManifest>) {
-        if let Ok(manifest) = read(&signed.payload)
+        if let Ok(manifest) = parse_manifest(&signed.payload)
             && !mutant!("publishes-nothing")
         {
             self.latest = manifest.version.clone();
@@ -90,13 +89,13 @@ impl Releases {
     }
 }
 
-/// Reads a payload as strictly as an agent does.
-pub(crate) fn read(payload: &[u8]) -> Result<Manifest, JsonError> {
+/// Parses a manifest as strictly as an agent does.
+pub(crate) fn parse_manifest(payload: &[u8]) -> Result<Manifest, JsonError> {
     json::parse(payload)
 }
 
-/// Release `2026.11.1`: the manifest of the protocol's example, with add-ons to try documents with. Nothing can be fetched
-/// from its URLs.
+/// Release `2026.11.1`: the example manifest from the protocol, plus add-ons for testing documents.
+/// Its URLs do not resolve.
 pub fn first_release() -> Manifest {
     let version = "2026.11.1";
     let artifact = |arch: Arch| AgentArtifact {
@@ -111,16 +110,16 @@ pub fn first_release() -> Manifest {
         sha256: Sha256Hex::of(format!("pbx {version} {arch}").as_bytes()),
         size: 512_000_000,
         entry: EntryName::new(format!("pbx-{version}-{arch}.efi"))
-            .expect("a name of the protocol's example"),
+            .expect("the entry name is valid"),
         image_sha256: Sha256Hex::of(format!("pbx {version} {arch} booted").as_bytes()),
     };
     Manifest {
-        version: ReleaseVersion::new(version).expect("a version of the protocol's example"),
+        version: ReleaseVersion::new(version).expect("the release version is valid"),
         created_at: Timestamp::from_unix_ms(1_793_836_800_000), // 2026-11-05
         floor: 12,
         template_engine: TemplateEngine::Minijinja,
         agent: AgentRelease {
-            version: AgentVersion::new("1.4.0").expect("a version of the protocol's example"),
+            version: AgentVersion::new("1.4.0").expect("the agent version is valid"),
             artifacts: Arch::ALL.iter().copied().map(artifact).collect(),
         },
         image: ImageRelease {
@@ -135,7 +134,8 @@ pub fn first_release() -> Manifest {
     }
 }
 
-/// A chart with the document's options as its values, and with the secret ones in a Secret that it reads.
+/// A Helm chart that takes the document's options as values and reads the secret options from a
+/// Secret.
 const TEMPLATE: &str = "apiVersion: helm.cattle.io/v1
 kind: HelmChart
 metadata:
@@ -164,10 +164,10 @@ stringData:
 ";
 
 fn addon(name: &str, requires: &[&str], deployment: Option<&str>) -> AddonTemplate {
-    let named = |name: &str| AddonName::new(name).expect("a name from the list above");
+    let addon_name = |name: &str| AddonName::new(name).expect("built-in add-on names are valid");
     AddonTemplate {
-        name: named(name),
-        requires: requires.iter().map(|name| named(name)).collect(),
+        name: addon_name(name),
+        requires: requires.iter().map(|name| addon_name(name)).collect(),
         conflicts: Vec::new(),
         template: TEMPLATE.replace("NAME", name),
         health: deployment.map(|name| HealthCheck {

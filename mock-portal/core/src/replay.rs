@@ -1,10 +1,13 @@
-//! Which signatures were seen (SIGN-5, KEY-3).
+//! The replay cache (SIGN-5, KEY-3).
 //!
-//! A signature is remembered until 120 s have passed since it was seen, *and* its timestamp can no longer pass the skew
-//! check by the portal's clock; a clock that is set back therefore lengthens the memory. What is remembered lies in two
-//! generations, and the older one is forgotten as a whole once nothing in it must be kept. So nothing is ever forgotten too
-//! early, something is kept longer than it must be, and forgetting costs nothing per request. The memory is bounded; full,
-//! it says so and forgets nothing.
+//! A signature is retained until 120 s have passed since it was seen *and* its timestamp can no
+//! longer pass the skew check on the portal's clock. Setting the clock back therefore extends
+//! retention.
+//!
+//! Signatures are stored in two generations, and the older one is dropped as a whole once all of
+//! its entries have expired. Some entries stay longer than necessary, but none is dropped early,
+//! and eviction has no per-request cost. The cache is bounded: when it is full, it reports that and
+//! evicts nothing.
 
 use std::collections::HashSet;
 
@@ -16,36 +19,37 @@ use protocol::time::UnixSeconds;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::clock::Moment;
+use crate::clock::PortalInstant;
 
-/// What a signature is recognised by: the verifying key and the signed bytes, so that another spelling of the same
-/// signature is the same, and equal requests of two agents are not (KEY-3).
+/// Identifies a signature by its verifying key and the signed bytes. A re-encoded signature
+/// therefore has the same replay key, and identical requests from two agents do not (KEY-3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Seen(#[serde(with = "hex")] [u8; 16]);
+pub struct ReplayKey(#[serde(with = "hex")] [u8; 16]);
 
-impl Seen {
-    /// Of a signature over these bytes.
+impl ReplayKey {
+    /// The replay key of a signature over `signed`.
     pub(crate) fn of_bytes(key: &SigningPublicKey, signed: &[u8]) -> Self {
         let hash = Sha256::new()
             .chain_update(key.0)
             .chain_update(signed)
             .finalize();
-        let mut seen = [0; 16];
-        seen.copy_from_slice(&hash[..16]);
-        Self(seen)
+        let mut replay_key = [0; 16];
+        replay_key.copy_from_slice(&hash[..16]);
+        Self(replay_key)
     }
 
-    /// Of a signature over bytes that `fingerprint` stands for.
+    /// The replay key of a typed request, whose `fingerprint` represents the signed bytes.
     pub(crate) fn of_fingerprint(key: &SigningPublicKey, fingerprint: [u8; 16]) -> Self {
-        let mut seen = fingerprint;
-        for (byte, key) in seen.iter_mut().zip(key.0) {
+        let mut replay_key = fingerprint;
+        for (byte, key) in replay_key.iter_mut().zip(key.0) {
             *byte ^= key;
         }
-        Self(seen)
+        Self(replay_key)
     }
 }
 
-/// 16 bytes as text: a list of numbers would be twice as long, and there is one a request.
+/// Serializes 16 bytes as hex. Each request persists one replay key, and an array of numbers would
+/// be twice as long.
 mod hex {
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
@@ -67,110 +71,115 @@ mod hex {
     }
 }
 
-/// The memory.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ReplayMemory {
+pub(crate) struct ReplayCache {
     young: Generation,
     old: Generation,
 }
 
-/// What the memory says of a signature.
+/// The result of looking up a signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Not seen, and there is room for it.
+pub(crate) enum ReplayStatus {
+    /// The signature is new, and the cache has space for it.
     Fresh,
-    /// Seen.
+    /// The signature is already in the cache.
     Replayed,
-    /// Not seen, and there is no room: nobody can decide about the next one (KEY-4).
+    /// The signature is new, but the cache is full, so a replay of it could not be detected
+    /// (KEY-4).
     Full,
 }
 
-impl ReplayMemory {
-    /// What the memory says, before the signature is remembered.
-    pub(crate) fn verdict(&self, seen: Seen, capacity: usize, moment: Moment) -> Verdict {
+impl ReplayCache {
+    /// Looks up a signature without inserting it.
+    pub(crate) fn check(
+        &self,
+        replay_key: ReplayKey,
+        capacity: usize,
+        now: PortalInstant,
+    ) -> ReplayStatus {
         let mut generations = [&self.young, &self.old].into_iter();
-        let is_known = generations.any(|generation| generation.signatures.contains(&seen));
+        let is_known = generations.any(|generation| generation.signatures.contains(&replay_key));
         if is_known && !mutant!("remembers-no-signatures") {
-            return Verdict::Replayed;
+            return ReplayStatus::Replayed;
         }
-        let kept = self.young.kept(moment) + self.old.kept(moment);
-        if kept < capacity {
-            Verdict::Fresh
+        let live_count = self.young.live_count(now) + self.old.live_count(now);
+        if live_count < capacity {
+            ReplayStatus::Fresh
         } else {
-            Verdict::Full
+            ReplayStatus::Full
         }
     }
 
-    /// Remembers a signature, and forgets what need not be kept.
-    pub(crate) fn remember(&mut self, seen: Seen, at: UnixSeconds, moment: Moment) {
-        if !self.old.must_be_kept(moment) {
+    /// Inserts a signature and drops expired generations.
+    pub(crate) fn insert(&mut self, replay_key: ReplayKey, at: UnixSeconds, now: PortalInstant) {
+        if !self.old.is_live(now) {
             self.old = Generation::default();
         }
-        if !self.young.must_be_kept(moment) {
+        if !self.young.is_live(now) {
             self.young = Generation::default();
         }
-        if self.old.signatures.is_empty() && self.young.lasts_ms(moment) >= GENERATION_MS {
+        if self.old.signatures.is_empty() && self.young.age_ms(now) >= GENERATION_MS {
             self.old = std::mem::take(&mut self.young);
         }
-        self.young.remember(seen, at, moment);
+        self.young.insert(replay_key, at, now);
     }
 
-    /// The latest moment, by the monotonic clock, at which anything was seen.
+    /// The monotonic time of the latest insertion.
     pub(crate) fn until_monotonic_ms(&self) -> u64 {
         self.young
             .until_monotonic_ms
             .max(self.old.until_monotonic_ms)
     }
 
-    /// How many signatures are held, those included that need not be.
+    /// The number of stored signatures, including expired ones that have not been dropped yet.
     pub(crate) fn len(&self) -> usize {
         self.young.signatures.len() + self.old.signatures.len()
     }
 }
 
-/// For how long a generation takes signatures, if the one before is gone by then.
+/// How long a generation accepts new signatures, provided that the previous generation has been
+/// dropped by then.
 const GENERATION_MS: u64 = REPLAY_SECONDS * 1000;
 
-/// Signatures that are forgotten together.
+/// Signatures that expire together.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Generation {
-    signatures: HashSet<Seen, FixedState>,
-    /// The latest timestamp among them.
+    signatures: HashSet<ReplayKey, FixedState>,
+    /// The latest signature timestamp.
     latest_at: u64,
-    /// When the first was seen.
+    /// The time of the first insertion.
     since_monotonic_ms: u64,
-    /// When the last was seen.
+    /// The time of the last insertion.
     until_monotonic_ms: u64,
 }
 
 impl Generation {
-    fn remember(&mut self, seen: Seen, at: UnixSeconds, moment: Moment) {
+    fn insert(&mut self, replay_key: ReplayKey, at: UnixSeconds, now: PortalInstant) {
         if self.signatures.is_empty() {
-            self.since_monotonic_ms = moment.monotonic_ms;
+            self.since_monotonic_ms = now.monotonic_ms;
         }
-        self.signatures.insert(seen);
+        self.signatures.insert(replay_key);
         self.latest_at = self.latest_at.max(at.0);
-        self.until_monotonic_ms = self.until_monotonic_ms.max(moment.monotonic_ms);
+        self.until_monotonic_ms = self.until_monotonic_ms.max(now.monotonic_ms);
     }
 
-    /// Whether something in it was seen within 120 s, or could still pass the skew check.
-    fn must_be_kept(&self, moment: Moment) -> bool {
-        let seen_ms_ago = moment.monotonic_ms.saturating_sub(self.until_monotonic_ms);
-        let could_pass =
-            moment.seconds_ahead(UnixSeconds(self.latest_at)) >= -i64::from(SKEW_SECONDS);
-        !self.signatures.is_empty() && (seen_ms_ago <= REPLAY_SECONDS * 1000 || could_pass)
+    /// Whether any entry was inserted within the last 120 s or could still pass the skew check.
+    fn is_live(&self, now: PortalInstant) -> bool {
+        let idle_ms = now.monotonic_ms.saturating_sub(self.until_monotonic_ms);
+        let could_pass = now.seconds_ahead(UnixSeconds(self.latest_at)) >= -i64::from(SKEW_SECONDS);
+        !self.signatures.is_empty() && (idle_ms <= REPLAY_SECONDS * 1000 || could_pass)
     }
 
-    fn kept(&self, moment: Moment) -> usize {
-        if self.must_be_kept(moment) {
+    fn live_count(&self, now: PortalInstant) -> usize {
+        if self.is_live(now) {
             self.signatures.len()
         } else {
             0
         }
     }
 
-    fn lasts_ms(&self, moment: Moment) -> u64 {
-        moment.monotonic_ms.saturating_sub(self.since_monotonic_ms)
+    fn age_ms(&self, now: PortalInstant) -> u64 {
+        now.monotonic_ms.saturating_sub(self.since_monotonic_ms)
     }
 }
 
@@ -183,156 +192,180 @@ mod tests {
 
     use super::*;
 
-    fn moment(second: i64, monotonic_s: u64) -> Moment {
-        Moment {
+    fn instant(second: i64, monotonic_s: u64) -> PortalInstant {
+        PortalInstant {
             time: Timestamp::from_unix_ms(second * 1000),
             monotonic_ms: monotonic_s * 1000,
         }
     }
 
-    fn seen(n: u8) -> Seen {
-        Seen([n; 16])
+    fn test_key(n: u8) -> ReplayKey {
+        ReplayKey([n; 16])
     }
 
-    // rule SIGN-5: exactly as long as the timestamp could still pass, and never shorter than 120 s.
+    // rule SIGN-5: a signature is retained while its timestamp could still pass, and for at least
+    // 120 s.
     #[test]
-    fn sign_5_a_signature_is_remembered_until_its_timestamp_can_no_longer_pass() {
-        // Stamped so many seconds ahead of the portal, seen again so many seconds later: still remembered?
-        for (ahead, later, remembered) in [
+    fn sign_5_retains_signature_until_timestamp_expires() {
+        // Seconds that the timestamp is ahead of the portal, seconds until the replay, and whether
+        // the replay is detected.
+        for (ahead, later, is_retained) in [
             (0, 0, true),
             (0, 120, true),
             (0, 122, false),
-            (60, 120, true),  // the timestamp passes for the last time
-            (60, 121, false), // 121 s in whole seconds
+            (60, 120, true),  // the last second in which the timestamp passes
+            (60, 121, false), // the first whole second past the limit
             (-60, 1, true),
-            (-60, 120, true), // long out of the skew, but seen within 120 s
+            (-60, 120, true), // outside the skew window, but seen within 120 s
         ] {
-            let mut memory = ReplayMemory::default();
-            let first = moment(1_000_000, 0);
-            memory.remember(seen(1), UnixSeconds((1_000_000 + ahead) as u64), first);
-            let then = moment(1_000_000 + later, later as u64);
-            memory.remember(seen(2), UnixSeconds(1_000_000), then);
-            let verdict = memory.verdict(seen(1), 10, then);
-            assert_eq!(verdict == Verdict::Replayed, remembered, "{ahead} {later}");
-        }
-    }
-
-    // rule SIGN-5: the portal's clock was set back by an hour; the timestamp can pass for another hour.
-    #[test]
-    fn sign_5_a_clock_that_is_set_back_lengthens_the_memory() {
-        let mut memory = ReplayMemory::default();
-        memory.remember(seen(1), UnixSeconds(1_000_000), moment(1_000_000, 0));
-        for passed in [0, 121, 3000, 3660] {
-            let back = moment(1_000_000 - 3600 + passed, 1 + passed as u64);
-            memory.remember(seen(2), UnixSeconds(back.time.unix_seconds() as u64), back);
+            let mut cache = ReplayCache::default();
+            let first = instant(1_000_000, 0);
+            cache.insert(test_key(1), UnixSeconds((1_000_000 + ahead) as u64), first);
+            let then = instant(1_000_000 + later, later as u64);
+            cache.insert(test_key(2), UnixSeconds(1_000_000), then);
+            let status = cache.check(test_key(1), 10, then);
             assert_eq!(
-                memory.verdict(seen(1), 10, back),
-                Verdict::Replayed,
-                "{passed} s after it was set back"
+                status == ReplayStatus::Replayed,
+                is_retained,
+                "{ahead} {later}"
             );
         }
     }
 
-    // rule SIGN-5, rule KEY-4: full, it forgets nothing, and takes in again when it may forget.
+    // rule SIGN-5: after the portal's clock is set back by an hour, the timestamp can pass for
+    // another hour.
     #[test]
-    fn sign_5_a_full_memory_says_so_and_forgets_nothing() {
-        let mut memory = ReplayMemory::default();
+    fn sign_5_setting_clock_back_extends_retention() {
+        let mut cache = ReplayCache::default();
+        cache.insert(test_key(1), UnixSeconds(1_000_000), instant(1_000_000, 0));
+        for elapsed in [0, 121, 3000, 3660] {
+            let back = instant(1_000_000 - 3600 + elapsed, 1 + elapsed as u64);
+            cache.insert(
+                test_key(2),
+                UnixSeconds(back.time.unix_seconds() as u64),
+                back,
+            );
+            assert_eq!(
+                cache.check(test_key(1), 10, back),
+                ReplayStatus::Replayed,
+                "{elapsed} s after it was set back"
+            );
+        }
+    }
+
+    // rule SIGN-5, rule KEY-4: a full cache evicts nothing, and accepts signatures again once
+    // entries expire.
+    #[test]
+    fn sign_5_full_cache_reports_full_and_evicts_nothing() {
+        let mut cache = ReplayCache::default();
         for n in 0..5 {
             assert_eq!(
-                memory.verdict(seen(n), 5, moment(1_000_000, 0)),
-                Verdict::Fresh
+                cache.check(test_key(n), 5, instant(1_000_000, 0)),
+                ReplayStatus::Fresh
             );
-            memory.remember(seen(n), UnixSeconds(1_000_000), moment(1_000_000, 0));
+            cache.insert(test_key(n), UnixSeconds(1_000_000), instant(1_000_000, 0));
         }
-        let last = moment(1_000_120, 120);
-        assert_eq!(memory.verdict(seen(9), 5, last), Verdict::Full);
-        assert!((0..5).all(|n| memory.verdict(seen(n), 5, last) == Verdict::Replayed));
+        let last = instant(1_000_120, 120);
+        assert_eq!(cache.check(test_key(9), 5, last), ReplayStatus::Full);
+        assert!((0..5).all(|n| cache.check(test_key(n), 5, last) == ReplayStatus::Replayed));
         assert_eq!(
-            memory.verdict(seen(9), 5, moment(1_000_121, 121)),
-            Verdict::Fresh
+            cache.check(test_key(9), 5, instant(1_000_121, 121)),
+            ReplayStatus::Fresh
         );
     }
 
     // rule KEY-3
     #[test]
-    fn key_3_the_key_and_the_signed_bytes_make_the_difference() {
+    fn key_3_replay_key_depends_on_key_and_signed_bytes() {
         let (one, other) = (SigningPublicKey([1; 32]), SigningPublicKey([2; 32]));
-        assert_eq!(Seen::of_bytes(&one, b"x"), Seen::of_bytes(&one, b"x"));
-        assert_ne!(Seen::of_bytes(&one, b"x"), Seen::of_bytes(&other, b"x"));
-        assert_ne!(Seen::of_bytes(&one, b"x"), Seen::of_bytes(&one, b"y"));
-        assert_ne!(
-            Seen::of_fingerprint(&one, [0; 16]),
-            Seen::of_fingerprint(&other, [0; 16])
+        assert_eq!(
+            ReplayKey::of_bytes(&one, b"x"),
+            ReplayKey::of_bytes(&one, b"x")
         );
         assert_ne!(
-            Seen::of_fingerprint(&one, [0; 16]),
-            Seen::of_fingerprint(&one, [1; 16])
+            ReplayKey::of_bytes(&one, b"x"),
+            ReplayKey::of_bytes(&other, b"x")
+        );
+        assert_ne!(
+            ReplayKey::of_bytes(&one, b"x"),
+            ReplayKey::of_bytes(&one, b"y")
+        );
+        assert_ne!(
+            ReplayKey::of_fingerprint(&one, [0; 16]),
+            ReplayKey::of_fingerprint(&other, [0; 16])
+        );
+        assert_ne!(
+            ReplayKey::of_fingerprint(&one, [0; 16]),
+            ReplayKey::of_fingerprint(&one, [1; 16])
         );
     }
 
     #[test]
-    fn what_is_held_is_bounded_by_what_three_generations_saw() {
-        let mut memory = ReplayMemory::default();
+    fn cache_size_is_bounded_by_three_generations() {
+        let mut cache = ReplayCache::default();
         for second in 0..10_000_u64 {
-            let now = moment(1_000_000 + second as i64, second);
-            let seen =
-                Seen::of_fingerprint(&SigningPublicKey([0; 32]), u128::from(second).to_le_bytes());
-            memory.remember(seen, UnixSeconds(1_000_000 + second), now);
+            let now = instant(1_000_000 + second as i64, second);
+            let replay_key = ReplayKey::of_fingerprint(
+                &SigningPublicKey([0; 32]),
+                u128::from(second).to_le_bytes(),
+            );
+            cache.insert(replay_key, UnixSeconds(1_000_000 + second), now);
             assert!(
-                memory.len() <= 3 * 121 + 2,
-                "{} held at {second} s",
-                memory.len()
+                cache.len() <= 3 * 121 + 2,
+                "{} signatures stored at {second} s",
+                cache.len()
             );
         }
     }
 
-    /// The memory without any cleverness: every signature with its timestamp, and whether it was ever allowed to go.
+    /// A naive reference cache. Each entry has its replay key, its timestamp, its insertion time
+    /// and whether it has ever expired.
     #[derive(Default)]
-    struct Model(Vec<(Seen, u64, u64, bool)>);
+    struct Model(Vec<(ReplayKey, u64, u64, bool)>);
 
     impl Model {
-        fn pass(&mut self, now: Moment) {
-            for (_, at, seen_ms, may_go) in &mut self.0 {
-                let recent = now.monotonic_ms - *seen_ms <= 120_000;
-                *may_go |= !recent && now.seconds_ahead(UnixSeconds(*at)) < -60;
+        fn advance(&mut self, now: PortalInstant) {
+            for (_, at, inserted_ms, is_expired) in &mut self.0 {
+                let recent = now.monotonic_ms - *inserted_ms <= 120_000;
+                *is_expired |= !recent && now.seconds_ahead(UnixSeconds(*at)) < -60;
             }
         }
 
-        /// Whether it must be refused, and whether it may be.
-        fn says(&self, seen: Seen) -> (bool, bool) {
-            let of = |must: bool| {
+        /// Whether the signature must be rejected, and whether it may be.
+        fn expected_rejection(&self, replay_key: ReplayKey) -> (bool, bool) {
+            let contains = |must: bool| {
                 self.0
                     .iter()
-                    .any(|(s, _, _, may_go)| *s == seen && !(must && *may_go))
+                    .any(|(s, _, _, is_expired)| *s == replay_key && !(must && *is_expired))
             };
-            (of(true), of(false))
+            (contains(true), contains(false))
         }
     }
 
     proptest! {
-        // rule SIGN-5: against the model, while the portal's clock jumps about.
+        // rule SIGN-5: compares the cache with the model while the portal's clock jumps.
         #[test]
-        fn sign_5_the_memory_agrees_with_a_simple_model(
+        fn sign_5_cache_matches_reference_model(
             steps in prop::collection::vec((0_u64..90, -200_i64..200, 0_u8..40, -60_i64..=60), 1..200),
             jumps in any::<bool>(),
         ) {
-            let (mut memory, mut model) = (ReplayMemory::default(), Model::default());
+            let (mut cache, mut model) = (ReplayCache::default(), Model::default());
             let (mut monotonic_s, mut second) = (0, 1_000_000_i64);
-            for (passes, jump, n, ahead) in steps {
-                monotonic_s += passes;
-                second += passes as i64 + if jumps && jump % 7 == 0 { jump } else { 0 };
-                let now = moment(second, monotonic_s);
-                model.pass(now);
-                let (must, may) = model.says(seen(n));
-                match memory.verdict(seen(n), 1000, now) {
-                    Verdict::Fresh => {
-                        prop_assert!(!must, "forgotten too early");
+            for (elapsed, jump, n, ahead) in steps {
+                monotonic_s += elapsed;
+                second += elapsed as i64 + if jumps && jump % 7 == 0 { jump } else { 0 };
+                let now = instant(second, monotonic_s);
+                model.advance(now);
+                let (must, may) = model.expected_rejection(test_key(n));
+                match cache.check(test_key(n), 1000, now) {
+                    ReplayStatus::Fresh => {
+                        prop_assert!(!must, "evicted too early");
                         let at = (second + ahead) as u64;
-                        memory.remember(seen(n), UnixSeconds(at), now);
-                        model.0.push((seen(n), at, now.monotonic_ms, false));
+                        cache.insert(test_key(n), UnixSeconds(at), now);
+                        model.0.push((test_key(n), at, now.monotonic_ms, false));
                     }
-                    Verdict::Replayed => prop_assert!(may, "refused though never seen"),
-                    Verdict::Full => prop_assert!(false, "full"),
+                    ReplayStatus::Replayed => prop_assert!(may, "rejected a signature that was never inserted"),
+                    ReplayStatus::Full => prop_assert!(false, "full"),
                 }
             }
         }

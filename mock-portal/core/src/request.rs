@@ -1,53 +1,53 @@
-//! A request as it reaches the portal: as bytes, or typed for worlds without bytes. Nothing is decided here.
+//! The portal's input types: raw HTTP requests, and typed requests for in-memory transports.
 
 use protocol::id::AgentId;
 use protocol::pbx::call::Request;
 use protocol::sign::SigningPublicKey;
 use protocol::time::{Timestamp, UnixSeconds};
 
-/// The moment of a request by the machine's own clocks; what the portal's clock makes of it is [`crate::clock`]'s.
+/// The time of a request by the system clocks, before [`crate::clock`] applies the portal's offset
+/// and drift.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortalNow {
-    /// Wall time.
     pub wall: Timestamp,
-    /// Milliseconds of a clock that never goes back, from any start.
+    /// Monotonic milliseconds since an arbitrary origin.
     pub monotonic_ms: u64,
 }
 
-/// A request as bytes, read no further than HTTP.
+/// An HTTP request whose body has not been parsed.
 #[derive(Debug, Clone, Copy)]
 pub struct RawRequest<'a> {
-    /// The method, as it came.
+    /// The method, as received.
     pub method: &'a str,
-    /// What follows the base URL's prefix, query included, as it came.
+    /// The path and query after the base URL's prefix, as received.
     pub target: &'a str,
-    /// The headers in their order; a name that came twice is there twice. Names in any case.
+    /// The headers in order, including duplicates. Names may be in any case.
     pub headers: &'a [(&'a str, &'a [u8])],
-    /// The body.
     pub body: Body<'a>,
 }
 
-/// What was read of a body.
+/// A request body.
 #[derive(Debug, Clone, Copy)]
 pub enum Body<'a> {
-    /// All of it; empty where there was none.
+    /// The complete body, which may be empty.
     Complete(&'a [u8]),
-    /// More than [`protocol::limits::BODY_BYTES_MAX`] came or were announced; not read whole (WIRE-2).
+    /// The received or declared size exceeds [`protocol::limits::BODY_BYTES_MAX`], so the body was
+    /// not read in full (WIRE-2).
     TooLarge,
 }
 
-/// A request without bytes. Who sends it vouches for the signature: it was made by `key`, at `at`, over bytes that
-/// `fingerprint` stands for. Everything after that is decided as for a [`RawRequest`].
+/// A request that is not serialized. The caller guarantees that `key` signed it at time `at`, over
+/// the bytes that `fingerprint` represents. All later checks are the same as for a [`RawRequest`].
 #[derive(Debug, Clone)]
 pub struct TypedCall {
-    /// The agent that it claims to be of; `None` for `/enroll`, which has no signature.
+    /// The claimed sender, or `None` for `/enroll`, which is unsigned.
     pub agent: Option<AgentId>,
-    /// The key that signed it; not looked at for `/enroll`.
+    /// The signing key. Ignored for `/enroll`.
     pub key: SigningPublicKey,
-    /// The signature's timestamp; not looked at for `/enroll`.
+    /// The signature's timestamp. Ignored for `/enroll`.
     pub at: UnixSeconds,
-    /// Stands for the signed bytes: equal exactly when method, path, timestamp and body are.
+    /// Represents the signed bytes. Two fingerprints are equal exactly when method, path, timestamp
+    /// and body are equal.
     pub fingerprint: [u8; 16],
-    /// The request itself.
     pub request: Request,
 }

@@ -1,7 +1,9 @@
-//! Boxes that are made once: a document once a key and generation, an operation's secrets once a key (SEAL-1).
+//! Seals secrets and caches the results: a document is sealed once per key and generation, and an
+//! operation's secrets once per key (SEAL-1).
 //!
-//! A keep-alive sync neither seals nor writes JSON anew. What is kept here is made from the state and can be made again; it
-//! is not part of it. The shard's chance is here too, because boxes and IDs need it.
+//! A sync with no changes therefore neither seals nor serializes the document again. The caches are
+//! derived from the state and are not persisted. The shard's random number generator lives here
+//! too, because both sealing and ID generation need it.
 
 use std::collections::HashMap;
 
@@ -15,86 +17,85 @@ use rand_core::SeedableRng as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::documents::{Document, S3Input, SecretsInput};
-use crate::enroll::hash_of;
+use crate::enroll::hash_token;
 use crate::operations::Operation;
 use crate::portal::{Seal, Settings};
 use crate::secret::ClearOrSealed;
 use crate::shard;
 use crate::state::{ClusterSecrets, ShardState};
 
-/// One shard's chance, and the boxes made with it.
-pub(crate) struct Seals {
+/// A shard's random number generator and its caches of sealed JSON.
+pub(crate) struct Sealer {
     rng: ChaCha20Rng,
     seal: Seal,
     shard: usize,
-    documents: ByAgent<Generation>,
-    operations: ByAgent<OperationId>,
-    /// Boxes made so far.
-    made: u64,
+    documents: AgentCache<Generation>,
+    operations: AgentCache<OperationId>,
+    /// The number of boxes sealed so far.
+    seal_count: u64,
 }
 
-/// Looked into at every sync.
-type ByAgent<K> = HashMap<AgentId, Kept<K>, FixedState>;
+/// Uses a fast hasher, because every sync does a lookup.
+type AgentCache<K> = HashMap<AgentId, CacheEntries<K>, FixedState>;
 
-/// What was sealed for an agent last: one item for each of its keys in force, so at most two.
-type Kept<K> = Vec<(SealingPublicKey, K, RawJson)>;
+/// The most recently sealed item for each of an agent's active keys, so at most two.
+type CacheEntries<K> = Vec<(SealingPublicKey, K, RawJson)>;
 
-/// Keys of an agent that can be in force at once.
+/// The maximum number of active keys per agent.
 const KEYS_MAX: usize = 2;
 
-impl Seals {
-    /// The chance of a shard: one child of the seed a shard.
+impl Sealer {
+    /// Derives the shard's random seed from the portal's seed and the shard number.
     pub(crate) fn new(settings: &Settings, shard: usize) -> Self {
-        let child = Sha256::new()
+        let seed_hash = Sha256::new()
             .chain_update(b"portal-core shard")
             .chain_update(settings.seed)
             .chain_update(shard.to_le_bytes());
         Self {
-            rng: ChaCha20Rng::from_seed(child.finalize().into()),
+            rng: ChaCha20Rng::from_seed(seed_hash.finalize().into()),
             seal: settings.seal,
             shard,
             documents: HashMap::default(),
             operations: HashMap::default(),
-            made: 0,
+            seal_count: 0,
         }
     }
 
-    /// Forgets every box; the chance goes on, so that no ID comes twice.
-    pub(crate) fn forget(&mut self) {
+    /// Clears the caches. The generator is not reset, so that IDs do not repeat.
+    pub(crate) fn clear(&mut self) {
         self.documents.clear();
         self.operations.clear();
     }
 
-    /// How many boxes were made so far.
-    pub(crate) fn made(&self) -> u64 {
-        self.made
+    pub(crate) fn seal_count(&self) -> u64 {
+        self.seal_count
     }
 
-    /// A box of a secret; one that is sealed already stays as it is.
+    /// Seals a plaintext secret. An already sealed one is passed through.
     pub(crate) fn seal(&mut self, recipient: &SealingPublicKey, secret: &ClearOrSealed) -> Sealed {
         match secret {
             ClearOrSealed::Clear(secret) => {
-                self.made += 1;
+                self.seal_count += 1;
                 (self.seal)(recipient, secret.expose().as_bytes(), &mut self.rng)
             }
             ClearOrSealed::Sealed(sealed) => sealed.clone(),
         }
     }
 
-    /// A document as raw JSON, sealed to that key.
+    /// A document as raw JSON, with its secrets sealed to `recipient`.
     pub(crate) fn document(
         &mut self,
         agent: &AgentId,
         recipient: &SealingPublicKey,
         document: &Document,
     ) -> RawJson {
-        if let Some(raw) = kept(&self.documents, agent, recipient, &document.generation) {
+        if let Some(raw) = cache_get(&self.documents, agent, recipient, &document.generation) {
             return raw;
         }
         let sealed = document.input.seal(document.generation, &mut |secret| {
             self.seal(recipient, secret)
         });
-        keep(
+        cache_insert(
             &mut self.documents,
             agent,
             recipient,
@@ -103,7 +104,7 @@ impl Seals {
         )
     }
 
-    /// An operation's parameters as raw JSON, their secrets sealed to that key.
+    /// An operation's parameters as raw JSON, with their secrets sealed to `recipient`.
     pub(crate) fn params(
         &mut self,
         agent: &AgentId,
@@ -114,35 +115,33 @@ impl Seals {
         if operation.kind.secrets().is_empty() {
             return operation.params.raw();
         }
-        if let Some(raw) = kept(&self.operations, agent, recipient, id) {
+        if let Some(raw) = cache_get(&self.operations, agent, recipient, id) {
             return raw;
         }
         let sealed = operation
             .params
             .seal(&operation.kind, &mut |secret| self.seal(recipient, secret));
-        keep(&mut self.operations, agent, recipient, id.clone(), sealed)
+        cache_insert(&mut self.operations, agent, recipient, id.clone(), sealed)
     }
 
-    /// An ID for a new agent.
     pub(crate) fn mint_agent(&mut self, state: &ShardState) -> AgentId {
         self.mint(shard::mint_agent, |id| state.agents.contains_key(id))
     }
 
-    /// An ID for a new operation.
     pub(crate) fn mint_operation(&mut self, state: &ShardState) -> OperationId {
         self.mint(shard::mint_operation, |id| {
             state.operations.contains_key(id)
         })
     }
 
-    /// A new token.
     pub(crate) fn mint_token(&mut self, state: &ShardState) -> EnrollmentToken {
         self.mint(shard::mint_token, |token| {
-            state.tokens.contains_key(&hash_of(token))
+            state.tokens.contains_key(&hash_token(token))
         })
     }
 
-    /// Taken ones come up where a portal was restored with the seed that it had before.
+    /// Generates values until one is unused. Collisions occur when a portal is restored with its
+    /// previous seed.
     fn mint<T>(
         &mut self,
         mint: impl Fn(usize, &mut ChaCha20Rng) -> T,
@@ -156,7 +155,7 @@ impl Seals {
         }
     }
 
-    /// The secrets of a cluster that just arose: chosen by chance, until a document brings others.
+    /// Generates random secrets for a new cluster. They apply until a document supplies others.
     pub(crate) fn cluster_secrets(&mut self, cluster: &ClusterId) -> ClusterSecrets {
         let mut secret = || ClearOrSealed::Clear(shard::mint_secret(&mut self.rng).into());
         ClusterSecrets {
@@ -178,28 +177,28 @@ impl Seals {
     }
 }
 
-fn kept<K: PartialEq>(
-    all: &ByAgent<K>,
+fn cache_get<K: PartialEq>(
+    cache: &AgentCache<K>,
     agent: &AgentId,
     recipient: &SealingPublicKey,
-    of: &K,
+    version: &K,
 ) -> Option<RawJson> {
-    let kept = all.get(agent)?.iter().find(|(key, what, _)| {
-        key == recipient && (what == of || mutant!("seals-a-document-once"))
+    let entry = cache.get(agent)?.iter().find(|(key, cached_version, _)| {
+        key == recipient && (cached_version == version || mutant!("seals-a-document-once"))
     })?;
-    Some(kept.2.clone())
+    Some(entry.2.clone())
 }
 
-fn keep<K>(
-    all: &mut ByAgent<K>,
+fn cache_insert<K>(
+    cache: &mut AgentCache<K>,
     agent: &AgentId,
     recipient: &SealingPublicKey,
-    of: K,
+    version: K,
     raw: RawJson,
 ) -> RawJson {
-    let kept = all.entry(agent.clone()).or_default();
-    kept.retain(|(key, _, _)| key != recipient);
-    kept.truncate(KEYS_MAX - 1);
-    kept.insert(0, (*recipient, of, raw.clone()));
+    let entries = cache.entry(agent.clone()).or_default();
+    entries.retain(|(key, _, _)| key != recipient);
+    entries.truncate(KEYS_MAX - 1);
+    entries.insert(0, (*recipient, version, raw.clone()));
     raw
 }

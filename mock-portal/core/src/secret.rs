@@ -1,7 +1,8 @@
-//! Secrets that whoever runs the portal gave in clear, until they are sealed for an agent.
+//! Plaintext secrets from the operator, held until they are sealed for an agent.
 //!
-//! `Debug` shows nothing of one, nothing that answers a request can hold one, and there is no `Serialize`: the one
-//! place that writes them down, a [`Change`](crate::Change) for the portal's own disk, says so with [`in_clear`].
+//! Their `Debug` output is redacted, no response type can contain one, and they do not implement
+//! `Serialize`. Only a persisted [`Change`](crate::Change) writes them, and it opts in explicitly
+//! with [`in_clear`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,26 +14,27 @@ use serde::de::{Error, MapAccess, Visitor, value::MapAccessDeserializer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-/// What stands for a secret where people look. Whoever sends back what was shown does not mean it.
+/// The placeholder that is displayed instead of a secret. It is rejected as input, because a client
+/// that sends it back does not intend to set it as the secret.
 pub(crate) const REDACTED: &str = "(redacted)";
 
-/// Reads a secret that is kept as text.
+/// Deserializes a secret string and rejects the placeholder.
 pub(crate) fn not_redacted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let secret = String::deserialize(deserializer)?;
     match secret == REDACTED {
-        true => Err(Error::custom(SEND_IT)),
+        true => Err(Error::custom(PLACEHOLDER_ERROR)),
         false => Ok(secret),
     }
 }
 
-/// Writes what stands for such a secret.
+/// Serializes the placeholder instead of a secret.
 pub(crate) fn redacted<T, S: Serializer>(_: &T, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(REDACTED)
 }
 
-const SEND_IT: &str = "`(redacted)` is a placeholder; send the secret itself";
+const PLACEHOLDER_ERROR: &str = "`(redacted)` is a placeholder; send the secret itself";
 
-/// A secret in clear; wiped when the last clone is dropped.
+/// A plaintext secret, which is zeroed when the last clone is dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClearSecret(Arc<Zeroizing<String>>);
 
@@ -61,13 +63,12 @@ impl fmt::Debug for ClearSecret {
     }
 }
 
-/// A secret as the control API takes it: in clear, to be sealed for each agent, or `{"sealed": "<base64>"}`, to be passed
-/// on as it is.
+/// A secret in the control API: either plaintext, which is sealed for each agent, or
+/// `{"sealed": "<base64>"}`, which is passed through.
 #[derive(Clone, PartialEq, Eq)]
 pub enum ClearOrSealed {
-    /// To be sealed.
     Clear(ClearSecret),
-    /// Sealed by somebody else.
+    /// Already sealed by the caller.
     Sealed(Sealed),
 }
 
@@ -116,35 +117,39 @@ impl<'de> Visitor<'de> for ClearOrSealedVisitor {
 
     fn visit_str<E: Error>(self, secret: &str) -> Result<ClearOrSealed, E> {
         match secret == REDACTED {
-            true => Err(E::custom(SEND_IT)),
+            true => Err(E::custom(PLACEHOLDER_ERROR)),
             false => Ok(secret.into()),
         }
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<ClearOrSealed, A::Error> {
-        Sealed::deserialize(MapAccessDeserializer::new(members)).map(ClearOrSealed::Sealed)
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<ClearOrSealed, A::Error> {
+        Sealed::deserialize(MapAccessDeserializer::new(fields)).map(ClearOrSealed::Sealed)
     }
 }
 
-/// Writes a secret in clear: for the portal's own disk, and for nothing else.
+/// Serializes a secret as plaintext. Use this only for the portal's own data files.
 pub(crate) fn in_clear<S: Serializer>(
     secret: &ClearOrSealed,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    InClear(secret).serialize(serializer)
+    Plaintext(secret).serialize(serializer)
 }
 
-/// The same for secrets by name.
+/// Like [`in_clear`], for a map of secrets.
 pub(crate) fn all_in_clear<S: Serializer>(
     secrets: &BTreeMap<String, ClearOrSealed>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(secrets.iter().map(|(name, secret)| (name, InClear(secret))))
+    serializer.collect_map(
+        secrets
+            .iter()
+            .map(|(name, secret)| (name, Plaintext(secret))),
+    )
 }
 
-struct InClear<'a>(&'a ClearOrSealed);
+struct Plaintext<'a>(&'a ClearOrSealed);
 
-impl Serialize for InClear<'_> {
+impl Serialize for Plaintext<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             ClearOrSealed::Clear(secret) => serializer.serialize_str(secret.expose()),

@@ -1,18 +1,18 @@
-//! Which shard a cluster, a token, an agent or an operation is in, and how the portal's IDs say so.
+//! Maps clusters, tokens, agents and operations to shards.
 //!
-//! Everything of a cluster is in one shard, chosen by the cluster's ID. IDs and tokens that the portal mints carry their
-//! shard's number as two hex digits behind their prefix, so a request finds its shard without a table that all share. An
-//! ID that the portal did not mint falls into some shard and is unknown there.
+//! All data of a cluster is in one shard, chosen by the cluster ID. IDs and tokens that the portal
+//! generates contain their shard number as two hex digits after the prefix, so routing a request
+//! needs no shared table. Any other ID maps to an arbitrary shard, where it is not found.
 
 use protocol::id::{AgentId, ClusterId, EnrollmentToken, OperationId};
 use rand_core::Rng;
 
-/// How many shards a portal has, 1 to 256.
+/// The number of shards in a portal, 1 to 256.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shards(u16);
 
 impl Shards {
-    /// So many shards; fewer than 1 are 1, more than 256 are 256.
+    /// Clamps `count` to the range 1 to 256.
     pub const fn new(count: u16) -> Self {
         match count {
             0 => Self(1),
@@ -21,13 +21,13 @@ impl Shards {
         }
     }
 
-    /// How many.
     pub const fn count(self) -> usize {
         self.0 as usize
     }
 
     pub(crate) fn of_cluster(self, cluster: &ClusterId) -> usize {
-        // FNV-1a, 32 bits: spreads names that differ in their last digits, the same on every machine.
+        // 32-bit FNV-1a spreads names that differ only in their last digits, and is the same on
+        // every machine.
         let hash = cluster
             .as_str()
             .bytes()
@@ -38,18 +38,18 @@ impl Shards {
     }
 
     pub(crate) fn of_agent(self, agent: &AgentId) -> usize {
-        self.named(agent.as_str(), AGENT)
+        self.parse_shard(agent.as_str(), AGENT_PREFIX)
     }
 
     pub(crate) fn of_operation(self, operation: &OperationId) -> usize {
-        self.named(operation.as_str(), OPERATION)
+        self.parse_shard(operation.as_str(), OPERATION_PREFIX)
     }
 
     pub(crate) fn of_token(self, token: &EnrollmentToken) -> usize {
-        self.named(token.expose(), TOKEN)
+        self.parse_shard(token.expose(), TOKEN_PREFIX)
     }
 
-    fn named(self, id: &str, prefix: &str) -> usize {
+    fn parse_shard(self, id: &str, prefix: &str) -> usize {
         let digits = id.strip_prefix(prefix).and_then(|rest| rest.get(..2));
         digits
             .and_then(|digits| usize::from_str_radix(digits, 16).ok())
@@ -64,32 +64,32 @@ impl Default for Shards {
     }
 }
 
-const AGENT: &str = "agt_";
-const OPERATION: &str = "op_";
-const TOKEN: &str = "pbxe_";
+const AGENT_PREFIX: &str = "agt_";
+const OPERATION_PREFIX: &str = "op_";
+const TOKEN_PREFIX: &str = "pbxe_";
 
-/// Crockford's base 32: no letters that are taken for digits.
+/// Crockford's base 32, which omits letters that look like digits.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 
-/// A new agent's ID: 80 random bits.
+/// Generates an agent ID with 80 random bits.
 pub(crate) fn mint_agent(shard: usize, rng: &mut impl Rng) -> AgentId {
-    AgentId::new(mint(AGENT, shard, 16, rng))
-        .expect("prefix, hex digits and base 32 are in the alphabet")
+    AgentId::new(mint(AGENT_PREFIX, shard, 16, rng))
+        .expect("the prefix, hex digits and base 32 are valid in an ID")
 }
 
-/// A new operation's ID: 80 random bits.
+/// Generates an operation ID with 80 random bits.
 pub(crate) fn mint_operation(shard: usize, rng: &mut impl Rng) -> OperationId {
-    OperationId::new(mint(OPERATION, shard, 16, rng))
-        .expect("prefix, hex digits and base 32 are in the alphabet")
+    OperationId::new(mint(OPERATION_PREFIX, shard, 16, rng))
+        .expect("the prefix, hex digits and base 32 are valid in an ID")
 }
 
-/// A new token: 160 random bits.
+/// Generates a token with 160 random bits.
 pub(crate) fn mint_token(shard: usize, rng: &mut impl Rng) -> EnrollmentToken {
-    EnrollmentToken::new(mint(TOKEN, shard, 32, rng))
-        .expect("prefix, hex digits and base 32 are no control characters")
+    EnrollmentToken::new(mint(TOKEN_PREFIX, shard, 32, rng))
+        .expect("the prefix, hex digits and base 32 contain no control characters")
 }
 
-/// A new secret of a cluster: 160 random bits.
+/// Generates a cluster secret with 160 random bits.
 pub(crate) fn mint_secret(rng: &mut impl Rng) -> String {
     let mut secret = String::new();
     push_random(&mut secret, 32, rng);
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_portal_mints_names_its_shard() {
+    fn generated_ids_encode_their_shard() {
         let mut rng = ChaCha20Rng::from_seed([7; 32]);
         for shards in [Shards::new(1), Shards::default(), Shards::new(256)] {
             for shard in 0..shards.count() {
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_did_not_mint_falls_into_some_shard() {
+    fn unknown_ids_map_to_valid_shard() {
         for id in ["x", "agt_", "agt_z", "agt_zz", "agt_ff01", "0f", "agt_-1"] {
             assert!(
                 Shards::default().of_agent(&AgentId::new(id).unwrap()) < 16,
@@ -143,15 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn clusters_that_differ_in_a_digit_are_spread() {
+    fn similar_cluster_ids_spread_across_shards() {
         let shards = Shards::default();
-        let mut filled = vec![0; shards.count()];
-        for at in 1..=1000 {
-            filled[shards.of_cluster(&ClusterId::new(format!("clu_steady-{at}")).unwrap())] += 1;
+        let mut counts = vec![0; shards.count()];
+        for number in 1..=1000 {
+            counts[shards.of_cluster(&ClusterId::new(format!("clu_steady-{number}")).unwrap())] +=
+                1;
         }
         assert!(
-            filled.iter().all(|count| (30..=100).contains(count)),
-            "{filled:?}"
+            counts.iter().all(|count| (30..=100).contains(count)),
+            "{counts:?}"
         );
     }
 }

@@ -1,48 +1,49 @@
-//! The whole memory at one moment, so that a shell can keep it and begin again from there.
+//! Snapshots of the portal's complete state, which a server can persist and restart from.
 //!
-//! [`Changes`](crate::Changes) alone would do, but there is one for each request, and reading all that ever were takes
-//! longer every day. A snapshot stands for all changes up to its number; those after it are made on top.
+//! [`Changes`](crate::Changes) alone would suffice, but every request adds some, so replaying them
+//! all would take longer and longer. A snapshot replaces all changes up to its sequence number, and
+//! later changes are applied on top.
 
 use serde::{Deserialize, Serialize};
 
 use crate::clock::ClockSetting;
 use crate::hetzner::Hetzner;
-use crate::identities::Registry;
+use crate::identities::KeyRegistry;
 use crate::releases::Releases;
 use crate::state::ShardState;
 
-/// All that a portal remembers. Written down, it holds secrets in clear: it is for the portal's own disk.
+/// The portal's complete state. Its serialized form contains plaintext secrets, so write it only to
+/// the portal's own disk.
 pub struct Snapshot {
-    /// The number of the last change in it.
+    /// The sequence number of the last included change.
     pub sequence: u64,
-    /// What each shard remembers, in the order of their numbers.
-    pub shards: Vec<ShardMemory>,
-    /// What they share.
-    pub shared: SharedMemory,
+    /// The state of each shard, in shard order.
+    pub shards: Vec<ShardSnapshot>,
+    pub shared: SharedSnapshot,
 }
 
-/// What one shard remembers.
+/// The state of one shard.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct ShardMemory(pub(crate) ShardState);
+pub struct ShardSnapshot(pub(crate) ShardState);
 
-/// What all shards share.
+/// The state that all shards share.
 #[derive(Serialize, Deserialize)]
-pub struct SharedMemory {
-    pub(crate) registry: Registry,
+pub struct SharedSnapshot {
+    pub(crate) registry: KeyRegistry,
     pub(crate) releases: Releases,
     pub(crate) hetzner: Hetzner,
     pub(crate) clock: ClockSetting,
 }
 
-/// A snapshot that cannot be begun with.
+/// A snapshot cannot be loaded because its number of shards differs from the portal's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "it was made with {made} shards, and this portal has {has}: IDs name their shard, so the number cannot change"
 )]
-pub struct OtherShards {
-    /// How many it has.
+pub struct ShardCountMismatch {
+    /// The number of shards in the snapshot.
     pub made: usize,
-    /// How many the portal has.
+    /// The number of shards in the portal.
     pub has: usize,
 }

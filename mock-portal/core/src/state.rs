@@ -1,8 +1,9 @@
-//! All that the portal remembers, and the one way in which it changes: [`Change`]s.
+//! The portal's persisted state, which is modified only through [`Change`]s.
 //!
-//! Decisions read the state and name changes; only `apply` makes them. So the changes of a run, applied in their order to a
-//! fresh portal, give the same state again, and a shell can write them down before it sends an answer. Each change is about
-//! one shard, or about what all shards share; it carries whatever chance and clock had to say.
+//! Request handlers read the state and emit changes, and only `apply` mutates it. Replaying a run's
+//! changes in order on a new portal therefore reproduces the state, and a server can persist them
+//! before it responds. Each change concerns either one shard or the shared state, and includes any
+//! random values and timestamps that it needs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, RwLock};
@@ -17,243 +18,200 @@ use protocol::time::{Timestamp, UnixSeconds};
 use protocol::verified::SignedManifest;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::{ClockSetting, Moment};
+use crate::clock::{ClockSetting, PortalInstant};
 use crate::documents::{Document, SecretsInput};
-use crate::enroll::{Token, TokenBounds};
+use crate::enroll::{Token, TokenBinding};
 use crate::hetzner::{Hetzner, HetznerServer};
-use crate::identities::{Agent, Enrollment, KeyPair, Keys, ReceivedReport, Registry};
-use crate::operations::{ClearParams, NotStored, Operation};
+use crate::identities::{Agent, Enrollment, KeyPair, KeyRegistry, Keys, ReceivedReport};
+use crate::operations::{ClearParams, DiscardedEvents, Operation};
 use crate::releases::Releases;
-use crate::replay::{ReplayMemory, Seen};
+use crate::replay::{ReplayCache, ReplayKey};
 use crate::secret::{ClearOrSealed, in_clear};
 use crate::shard::Shards;
 
-/// What one request, or one verb of the control API, changed, in order.
+/// The changes made by one request or control call, in order.
 ///
-/// Written down, it holds the secrets of documents and operations in clear: it is for the portal's own disk.
+/// The serialized form contains the plaintext secrets of documents and operations, so write it only
+/// to the portal's own disk.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Changes {
-    /// The place in the order of all changes, from 1; 0 where nothing changed. Changes that touch the same thing are
-    /// numbered in the order in which they were made.
+    /// The global sequence number, starting at 1, or 0 if nothing changed. Changes to the same
+    /// object are numbered in the order in which they were made.
     pub sequence: u64,
-    /// The changes.
     pub changes: Vec<Change>,
 }
 
-/// One change of the portal's state. Two come with every sync, so what is large and seldom lies in a box.
+/// One change to the portal's state. Every sync produces two, so large and rare payloads are boxed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Change {
-    /// A cluster arose, because a token named it.
+    /// A cluster was created because a token named it.
     ClusterMade {
-        /// The cluster.
         cluster: ClusterId,
-        /// Its secrets, until a document brings others.
+        /// The initial secrets, which apply until a document supplies others.
         secrets: Box<ClusterSecrets>,
     },
-    /// A token was made.
+    /// A token was created.
     TokenMade {
         /// The token's hash.
         token: Sha256Hex,
-        /// Whom it is for.
-        bound: TokenBounds,
+        bound: TokenBinding,
     },
     /// A token was used.
     Enrolled {
         /// The token's hash.
         token: Sha256Hex,
-        /// The agent that it made.
+        /// The new agent.
         agent: AgentId,
-        /// How.
         enrollment: Box<Enrollment>,
     },
     /// An agent was revoked.
-    Revoked {
-        /// The agent.
-        agent: AgentId,
-        /// When.
-        at: Timestamp,
-    },
-    /// A signature was right and new (SIGN-5).
+    Revoked { agent: AgentId, at: Timestamp },
+    /// A valid, new signature was accepted (SIGN-5).
     SignatureSeen {
-        /// The agent.
         agent: AgentId,
-        /// What it is recognised by.
-        seen: Seen,
-        /// Its timestamp.
+        /// The entry for the replay cache.
+        seen: ReplayKey,
+        /// The signature's timestamp, in Unix seconds.
         at: u64,
         /// The portal's time.
         time: Timestamp,
-        /// The monotonic clock.
         monotonic_ms: u64,
     },
-    /// An agent registered a second pair of keys, or replaced that one.
-    KeysRegistered {
-        /// The agent.
-        agent: AgentId,
-        /// The pair.
-        keys: Box<KeyPair>,
-    },
-    /// An agent used its second pair of keys; the first is no longer in force.
-    KeysSwitched {
-        /// The agent.
-        agent: AgentId,
-    },
-    /// An agent whose keys are old was asked to replace them (OP-9).
+    /// An agent registered a second key pair, or replaced the pending one.
+    KeysRegistered { agent: AgentId, keys: Box<KeyPair> },
+    /// An agent used its second key pair, which retires the first.
+    KeysSwitched { agent: AgentId },
+    /// An agent was asked to rotate its old keys (OP-9).
     RotationAsked {
-        /// The agent.
         agent: AgentId,
-        /// The signing key that is old.
+        /// The signing key to replace.
         key: SigningPublicKey,
-        /// The operation by which it was asked.
+        /// The operation that requests the rotation.
         operation: OperationId,
     },
-    /// An agent's report came.
+    /// An agent sent a sync report.
     Reported {
-        /// The agent.
         agent: AgentId,
-        /// When.
         at: Timestamp,
-        /// The report.
         report: Arc<SyncReport>,
     },
-    /// A cluster got a document.
+    /// A cluster's document was set.
     DocumentSet {
-        /// The cluster.
         cluster: ClusterId,
-        /// The document.
         document: Box<Document>,
     },
-    /// An operation was made; it waits for those before it.
+    /// An operation was created and appended to its cluster's queue.
     OperationMade {
-        /// The operation.
         operation: OperationId,
-        /// The cluster.
         cluster: ClusterId,
-        /// Its kind.
         kind: OperationKind,
-        /// The node, if it was named (OPS-10).
+        /// The target node, if one was specified (OPS-10).
         target: Option<NodeName>,
-        /// Its parameters.
         params: ClearParams,
-        /// The user's consent.
         consent: Option<Consent>,
-        /// When.
         at: Timestamp,
     },
-    /// An operation that named no node got one (OPS-10).
+    /// An untargeted operation was assigned a node (OPS-10).
     OperationTargeted {
-        /// The operation.
         operation: OperationId,
-        /// The node.
         target: NodeName,
     },
-    /// An operation was handed to an agent for the first time.
+    /// An operation was delivered to an agent for the first time.
     OperationHandedOut {
-        /// The operation.
         operation: OperationId,
-        /// The agent.
         agent: AgentId,
-        /// When.
         at: Timestamp,
     },
-    /// Events of an operation came (OPS-8).
+    /// Events of an operation were received (OPS-8).
     EventsTaken {
-        /// The operation.
         operation: OperationId,
-        /// When.
         at: Timestamp,
-        /// Those that go on where the stored ones end.
+        /// The events that continue the stored sequence.
         stored: Vec<OperationEvent>,
-        /// How many others there were.
-        not_stored: NotStored,
+        /// Counts of the discarded events.
+        not_stored: DiscardedEvents,
     },
     /// A release was published.
-    ReleasePublished {
-        /// Its manifest, signed.
-        signed: Arc<SignedManifest>,
-    },
+    ReleasePublished { signed: Arc<SignedManifest> },
     /// The portal's clock was set.
-    ClockSet {
-        /// How it differs from the machine's.
-        setting: ClockSetting,
-    },
-    /// Somebody put a server into the simulated Hetzner API (ENR-4).
+    ClockSet { setting: ClockSetting },
+    /// A server record was set in the simulated Hetzner API (ENR-4).
     HetznerServerPut {
-        /// The server.
         server_id: ServerId,
-        /// What the API says of it from now on.
         server: HetznerServer,
     },
-    /// Every server that was put was forgotten.
+    /// All server records were deleted.
     HetznerForgotten,
-    /// Clusters, tokens, agents, operations, published releases and seen signatures were forgotten.
+    /// All clusters, tokens, agents, operations, published releases and cached signatures were
+    /// deleted.
     Emptied,
 }
 
-/// The secrets of a cluster that no document brings, and those until one does.
+/// A cluster's generated secrets: the k3s tokens, which no document supplies, and defaults for the
+/// others.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClusterSecrets {
-    /// k3s's token of servers.
+    /// The k3s server token.
     #[serde(serialize_with = "in_clear")]
     pub k3s_token: ClearOrSealed,
-    /// k3s's token of agents.
+    /// The k3s agent token.
     #[serde(serialize_with = "in_clear")]
     pub k3s_agent_token: ClearOrSealed,
-    /// What enrolled nodes get before the first document.
+    /// The secrets for nodes that enroll before the first document is set.
     pub bootstrap: SecretsInput,
 }
 
-/// What is remembered of the clusters of one shard.
+/// The persisted state of one shard's clusters.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ShardState {
     pub(crate) clusters: BTreeMap<ClusterId, Cluster>,
-    /// By the token's hash: no token is kept.
+    /// Keyed by hash, so that the tokens themselves are never stored.
     pub(crate) tokens: BTreeMap<Sha256Hex, Token>,
     pub(crate) agents: BTreeMap<AgentId, Agent>,
     pub(crate) operations: BTreeMap<OperationId, Operation>,
-    pub(crate) replay: ReplayMemory,
+    pub(crate) replay: ReplayCache,
 }
 
-/// A cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Cluster {
     pub(crate) secrets: ClusterSecrets,
     pub(crate) document: Option<Document>,
-    /// Its agents, in the order in which they were enrolled.
+    /// The agents, in enrollment order.
     pub(crate) agents: Vec<AgentId>,
-    /// Its operations that are not over, in the order in which they were made.
+    /// The unfinished operations, in creation order.
     pub(crate) queue: VecDeque<OperationId>,
-    /// How many reports came from all its agents.
+    /// The number of reports from all of the cluster's agents.
     pub(crate) reports: u64,
 }
 
-/// What all shards share. Locked after a shard, never before one; `registry` before `releases`
-/// before `hetzner` before `clock`.
-pub(crate) struct Shared {
-    pub(crate) registry: Mutex<Registry>,
+/// The state that all shards share. The lock order is: shard, `registry`, `releases`, `hetzner`,
+/// `clock`.
+pub(crate) struct SharedState {
+    pub(crate) registry: Mutex<KeyRegistry>,
     pub(crate) releases: RwLock<Releases>,
     pub(crate) hetzner: RwLock<Hetzner>,
     pub(crate) clock: RwLock<ClockSetting>,
 }
 
-impl Shared {
-    pub(crate) fn fresh(release_key: &SigningKey) -> Self {
+impl SharedState {
+    pub(crate) fn new(release_key: &SigningKey) -> Self {
         Self {
             registry: Mutex::default(),
-            releases: RwLock::new(Releases::fresh(release_key)),
+            releases: RwLock::new(Releases::initial(release_key)),
             hetzner: RwLock::default(),
             clock: RwLock::default(),
         }
     }
 }
 
-/// A shard's state while a decision is made: changes are made and noted in one go.
-pub(crate) struct Work<'a> {
+/// Exclusive access to a shard's state during one request. Each change is applied and recorded
+/// immediately; there is no rollback.
+pub(crate) struct Transaction<'a> {
     state: &'a mut ShardState,
     changes: Vec<Change>,
 }
 
-impl<'a> Work<'a> {
+impl<'a> Transaction<'a> {
     pub(crate) fn new(state: &'a mut ShardState) -> Self {
         Self {
             state,
@@ -269,19 +227,19 @@ impl<'a> Work<'a> {
         self.state.agents.get(agent)
     }
 
-    /// Makes a change and notes it.
-    pub(crate) fn change(&mut self, change: Change) {
+    /// Applies and records a change.
+    pub(crate) fn apply(&mut self, change: Change) {
         self.changes.push(change);
         if let Some(change) = self.changes.last() {
             self.state.apply(change);
         }
     }
 
-    /// The same for a change that registers keys. The registry is held from before the decision, so that no two agents
-    /// register one key.
-    pub(crate) fn change_keys(&mut self, change: Change, registry: &mut Registry) {
+    /// Like [`Self::apply`], for a change that registers keys. The caller must lock the registry
+    /// before it checks the keys, so that two agents cannot register the same key.
+    pub(crate) fn apply_with_keys(&mut self, change: Change, registry: &mut KeyRegistry) {
         registry.apply(&change);
-        self.change(change);
+        self.apply(change);
     }
 
     pub(crate) fn into_changes(self) -> Vec<Change> {
@@ -290,13 +248,13 @@ impl<'a> Work<'a> {
 }
 
 impl Change {
-    /// The shard that it is about; none if it is about what all share, or about all.
+    /// The shard that the change concerns, or `None` if it concerns the shared state or all shards.
     pub(crate) fn shard(&self, shards: Shards) -> Option<usize> {
         match self {
             Self::ClusterMade { cluster, .. } | Self::DocumentSet { cluster, .. } => {
                 Some(shards.of_cluster(cluster))
             }
-            Self::TokenMade { bound, .. } => Some(shards.of_cluster(&bound.cluster)),
+            Self::TokenMade { bound: binding, .. } => Some(shards.of_cluster(&binding.cluster)),
             Self::Enrolled { agent, .. }
             | Self::Revoked { agent, .. }
             | Self::SignatureSeen { agent, .. }
@@ -318,7 +276,7 @@ impl Change {
 }
 
 impl ShardState {
-    /// Makes a change. One about something that is not here changes nothing.
+    /// Applies a change. A change to an object that is not in this shard is ignored.
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::ClusterMade { cluster, secrets } => {
@@ -332,11 +290,14 @@ impl ShardState {
                         reports: 0,
                     });
             }
-            Change::TokenMade { token, bound } => {
+            Change::TokenMade {
+                token,
+                bound: binding,
+            } => {
                 self.tokens.insert(
                     *token,
                     Token {
-                        bound: bound.clone(),
+                        bound: binding.clone(),
                         used_by: None,
                     },
                 );
@@ -345,7 +306,7 @@ impl ShardState {
                 token,
                 agent,
                 enrollment,
-            } => self.enrolled(token, agent, enrollment),
+            } => self.apply_enrollment(token, agent, enrollment),
             Change::Revoked { agent, at } => {
                 if let Some(agent) = self.agents.get_mut(agent) {
                     agent.revoked_at.get_or_insert(*at);
@@ -358,10 +319,10 @@ impl ShardState {
                 time,
                 monotonic_ms,
             } => {
-                self.replay.remember(
+                self.replay.insert(
                     *seen,
                     UnixSeconds(*at),
-                    Moment {
+                    PortalInstant {
                         time: *time,
                         monotonic_ms: *monotonic_ms,
                     },
@@ -386,7 +347,7 @@ impl ShardState {
                     agent.rotation_asked_for = Some((*key, operation.clone()));
                 }
             }
-            Change::Reported { agent, at, report } => self.reported(agent, *at, report),
+            Change::Reported { agent, at, report } => self.apply_report(agent, *at, report),
             Change::DocumentSet { cluster, document } => {
                 if let Some(cluster) = self.clusters.get_mut(cluster) {
                     cluster.document = Some((**document).clone());
@@ -409,7 +370,7 @@ impl ShardState {
                     return;
                 };
                 queue.push_back(operation.clone());
-                let made = Operation {
+                let created = Operation {
                     cluster: cluster.clone(),
                     kind: kind.clone(),
                     target: target.clone(),
@@ -419,10 +380,10 @@ impl ShardState {
                     handed_to: None,
                     handed_out_at: None,
                     events: Vec::new(),
-                    not_stored: NotStored::default(),
+                    not_stored: DiscardedEvents::default(),
                     ended_at: None,
                 };
-                self.operations.insert(operation.clone(), made);
+                self.operations.insert(operation.clone(), created);
             }
             Change::OperationTargeted { operation, target } => {
                 if let Some(operation) = self.operations.get_mut(operation) {
@@ -435,7 +396,7 @@ impl ShardState {
                 at,
             } => {
                 if let Some(operation) = self.operations.get_mut(operation) {
-                    // Another server of that node begins from the start.
+                    // A replacement server for the node starts the operation from the beginning.
                     operation.events.clear();
                     operation.handed_to = Some(agent.clone());
                     operation.handed_out_at = Some(*at);
@@ -445,9 +406,9 @@ impl ShardState {
                 operation,
                 at,
                 stored,
-                not_stored,
+                not_stored: discarded,
             } => {
-                self.events_taken(operation, *at, stored, not_stored);
+                self.apply_events(operation, *at, stored, discarded);
             }
             Change::Emptied => *self = Self::default(),
             Change::ReleasePublished { .. }
@@ -457,7 +418,7 @@ impl ShardState {
         }
     }
 
-    fn enrolled(&mut self, token: &Sha256Hex, id: &AgentId, enrollment: &Enrollment) {
+    fn apply_enrollment(&mut self, token: &Sha256Hex, id: &AgentId, enrollment: &Enrollment) {
         let Some(token) = self.tokens.get_mut(token) else {
             return;
         };
@@ -465,7 +426,7 @@ impl ShardState {
         let agent = Agent {
             cluster: token.bound.cluster.clone(),
             node_name: token.bound.node_name.clone(),
-            keys: Keys::one(enrollment.keys.clone()),
+            keys: Keys::new(enrollment.keys.clone()),
             enrollment: enrollment.clone(),
             revoked_at: None,
             last_report: None,
@@ -479,7 +440,7 @@ impl ShardState {
         self.agents.insert(id.clone(), agent);
     }
 
-    fn reported(&mut self, id: &AgentId, at: Timestamp, report: &Arc<SyncReport>) {
+    fn apply_report(&mut self, id: &AgentId, at: Timestamp, report: &Arc<SyncReport>) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
@@ -498,25 +459,27 @@ impl ShardState {
         });
     }
 
-    fn events_taken(
+    fn apply_events(
         &mut self,
         id: &OperationId,
         at: Timestamp,
         stored: &[OperationEvent],
-        not_stored: &NotStored,
+        discarded: &DiscardedEvents,
     ) {
         let Some(operation) = self.operations.get_mut(id) else {
             return;
         };
         operation.events.extend_from_slice(stored);
-        operation.not_stored.repeats += not_stored.repeats;
-        operation.not_stored.different_repeats += not_stored.different_repeats;
-        operation.not_stored.beyond_a_gap += not_stored.beyond_a_gap;
+        operation.not_stored.repeats += discarded.repeats;
+        operation.not_stored.different_repeats += discarded.different_repeats;
+        operation.not_stored.beyond_a_gap += discarded.beyond_a_gap;
         if operation.ended_at.is_none() && operation.final_event().is_some() {
             operation.ended_at = Some(at);
             if let Some(cluster) = self.clusters.get_mut(&operation.cluster) {
-                let goes_on = !mutant!("never-ends-an-operation");
-                cluster.queue.retain(|queued| queued != id || !goes_on);
+                let should_dequeue = !mutant!("never-ends-an-operation");
+                cluster
+                    .queue
+                    .retain(|queued| queued != id || !should_dequeue);
             }
         }
     }

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 
 use command_line::{LogFormat, Unwritten};
 use mock_portal::strictness;
-use portal_core::manager::Manners;
+use portal_core::manager::ManagerSettings;
 use protocol::dialect::Dialect;
 use scenario::fault::profile;
 
@@ -63,8 +63,13 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Token(options) => token::run(options),
         Command::Fault(command) => fault::run(command),
         Command::Profiles => {
-            let manners =
-                |profile| [strictness::told(profile), Manners::of(profile).told()].concat();
+            let manners = |profile| {
+                [
+                    strictness::told(profile),
+                    ManagerSettings::of(profile).describe(),
+                ]
+                .concat()
+            };
             Ok(answer_all(profile::describe_all(manners).as_bytes())?)
         }
         Command::Journal(options) => journal::run(options),

@@ -15,7 +15,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 
-use portal_core::snapshot::{OtherShards, Snapshot};
+use portal_core::snapshot::{ShardCountMismatch, Snapshot};
 use portal_core::{Changes, Portal};
 use protocol::id::KeyId;
 use protocol::sign::SigningKey;
@@ -225,8 +225,8 @@ impl DataFile {
             Ok(memory) => {
                 let snapshot = self.snapshot(&memory, &mut sizes.memory_bytes)?;
                 portal
-                    .begin_with(snapshot)
-                    .map_err(|error: OtherShards| self.damaged(error))?;
+                    .load_snapshot(snapshot)
+                    .map_err(|error: ShardCountMismatch| self.damaged(error))?;
             }
             Err(redb::TableError::TableDoesNotExist(_)) => {}
             Err(error) => return Err(self.damaged(error)),

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use portal_core::LOOKS_AGAIN_AFTER;
+use portal_core::FAULT_POLL_INTERVAL;
 use portal_core::fault::script::{End, Script, Step, Steps};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -66,7 +66,7 @@ struct Pause {
 impl Pause {
     fn new(span: Duration) -> Self {
         let until = Instant::now() + span;
-        let look = Box::pin(sleep_until(until.min(Instant::now() + LOOKS_AGAIN_AFTER)));
+        let look = Box::pin(sleep_until(until.min(Instant::now() + FAULT_POLL_INTERVAL)));
         Self { until, look }
     }
 
@@ -74,10 +74,10 @@ impl Pause {
         loop {
             ready!(self.look.as_mut().poll(context));
             let now = Instant::now();
-            if now >= self.until || script.is_over() {
+            if now >= self.until || script.is_cancelled() {
                 return Poll::Ready(());
             }
-            let next = self.until.min(now + LOOKS_AGAIN_AFTER);
+            let next = self.until.min(now + FAULT_POLL_INTERVAL);
             self.look.as_mut().reset(next);
         }
     }
@@ -128,7 +128,7 @@ impl Play {
                     return Poll::Ready(Err(ended()));
                 }
             }
-            let is_over = self.script.is_over();
+            let is_over = self.script.is_cancelled();
             if is_over && steps.is_endless() {
                 return Poll::Ready(Err(ended()));
             }

@@ -16,7 +16,7 @@ use mock_portal::clock::Clock;
 use mock_portal::journal::{Capacity, Filter, Journal, Line};
 use mock_portal::latency::Latencies;
 use portal_core::control::ClockInput;
-use portal_core::manager::Manners;
+use portal_core::manager::ManagerSettings;
 use portal_core::{Manager, Portal, Settings};
 use protocol::endpoint::Endpoint;
 use protocol::limits;
@@ -33,15 +33,19 @@ pub(crate) struct Bench {
 
 /// A Manager that knows nothing.
 pub(crate) fn manager(portal: &Portal) -> Arc<Manager> {
-    let manners = Manners::of(Profile::Strict);
-    Arc::new(Manager::new(manners, [0; 32], Arc::clone(portal.given())))
+    let manners = ManagerSettings::of(Profile::Strict);
+    Arc::new(Manager::new(
+        manners,
+        [0; 32],
+        Arc::clone(portal.known_secrets()),
+    ))
 }
 
 pub(crate) fn bench(profile: Profile) -> Bench {
     let settings = Settings::of_seed(7);
     let dialect = settings.dialect.clone();
     let portal = Arc::new(Portal::new(settings));
-    let journal = Arc::new(Journal::new(Capacity::default()).without(portal.given()));
+    let journal = Arc::new(Journal::new(Capacity::default()).without(portal.known_secrets()));
     let latencies = Arc::new(Latencies::default());
     let api = AgentApi::new(Wiring {
         portal: Arc::clone(&portal),

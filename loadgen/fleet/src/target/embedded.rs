@@ -489,7 +489,7 @@ impl Clear {
 /// How often each fault has struck, as a run counts it.
 pub(crate) fn struck(control: Control<'_>) -> PortalCounters {
     PortalCounters {
-        struck: control.struck(),
+        struck: control.injection_counts(),
         ..PortalCounters::default()
     }
 }

@@ -12,7 +12,7 @@ use agent_core::pbx::facts::BootFacts;
 use agent_core::pbx::task::Task;
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
-use portal_core::Strikes;
+use portal_core::RequestFaults;
 use protocol::id::ClusterId;
 use protocol::pbx::cache::{LastReport, ReplyReader};
 
@@ -79,7 +79,7 @@ pub(super) struct Held {
     /// Whether it came over a connection that was kept.
     pub(super) kept: bool,
     /// What holds it for good; none where it only waits for its turn.
-    pub(super) hangs: Option<Box<Strikes>>,
+    pub(super) hangs: Option<Box<RequestFaults>>,
 }
 
 /// How much an agent was told within one millisecond.

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use agent_core::time::Monotonic;
-use portal_core::answer::{Explanation, Refused};
-use portal_core::{Answer, Content, Encoded};
+use portal_core::response::{Explanation, Rejection};
+use portal_core::{Content, EncodedResponse, PortalResponse};
 use protocol::endpoint::Endpoint;
 use protocol::id::ReleaseVersion;
 use protocol::limits::BODY_BYTES_MAX;
@@ -243,7 +243,7 @@ pub(super) fn refusal(
     endpoint: Endpoint,
     time: Timestamp,
     chance: &mut Chance,
-) -> Answer {
+) -> PortalResponse {
     let mut problem = Problem::new(code, "rejected by an injected fault");
     match code {
         ProblemCode::ClockSkew => {
@@ -269,10 +269,10 @@ pub(super) fn refusal(
         came: "trouble".to_owned(),
         signature: None,
     };
-    Answer {
+    PortalResponse {
         endpoint: Some(endpoint),
         agent: None,
-        content: Content::Refused(Box::new(Refused {
+        content: Content::Refused(Box::new(Rejection {
             problem,
             allow: None,
             explanation,
@@ -281,7 +281,7 @@ pub(super) fn refusal(
 }
 
 /// What arrives instead of an answer.
-pub(super) fn broken(mut answer: Encoded, chance: &mut Chance) -> Encoded {
+pub(super) fn broken(mut answer: EncodedResponse, chance: &mut Chance) -> EncodedResponse {
     match chance.below(6) {
         0 => answer.body.clear(),
         1 => answer.body.truncate(answer.body.len() / 2),
@@ -297,7 +297,7 @@ pub(super) fn broken(mut answer: Encoded, chance: &mut Chance) -> Encoded {
     answer
 }
 
-fn page(answer: &mut Encoded) {
+fn page(answer: &mut EncodedResponse) {
     answer.headers = vec![("Content-Type", "text/html".to_owned())];
     answer.body = b"<html><body>Something went wrong</body></html>".to_vec();
 }

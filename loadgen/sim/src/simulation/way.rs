@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use httparse::Status;
-use portal_core::Encoded;
+use portal_core::EncodedResponse;
 use portal_core::fault::script::{End, Script, Step};
 use protocol::limits::BODY_BYTES_MAX;
 use record::Outcome;
@@ -18,7 +18,7 @@ const LINES_MAX: usize = 100;
 #[derive(Debug, PartialEq)]
 pub struct Way {
     /// What is heard, or how the call ends without.
-    pub heard: Result<Encoded, Outcome>,
+    pub heard: Result<EncodedResponse, Outcome>,
     /// How much later than with others.
     pub later: Duration,
 }
@@ -34,7 +34,7 @@ pub(super) fn unanswered(kept: bool, outcome: Outcome) -> Outcome {
 
 impl Way {
     /// What a script makes of an answer; without one it comes as it is.
-    pub fn of(script: Option<Script>, answer: Encoded, kept: bool) -> Self {
+    pub fn of(script: Option<Script>, answer: EncodedResponse, kept: bool) -> Self {
         let Some(script) = script else {
             return Self {
                 heard: Ok(answer),
@@ -42,7 +42,7 @@ impl Way {
             };
         };
         let (mut sent, mut later, mut end) = (Vec::new(), Duration::ZERO, End::Hang);
-        for step in script.steps(answer.written()) {
+        for step in script.steps(answer.to_http1()) {
             match step {
                 Step::Send(bytes) => sent.extend(bytes),
                 Step::Wait(span) => later += span,
@@ -65,7 +65,7 @@ impl Way {
 }
 
 /// The answer that these bytes are, with those headers that `written` has; none while more of it is to come.
-fn read(sent: &[u8], written: &Encoded) -> Result<Option<Encoded>, Outcome> {
+fn read(sent: &[u8], written: &EncodedResponse) -> Result<Option<EncodedResponse>, Outcome> {
     let mut lines = [httparse::EMPTY_HEADER; LINES_MAX];
     let mut head = httparse::Response::new(&mut lines);
     let length = match head.parse(sent) {
@@ -105,7 +105,7 @@ fn read(sent: &[u8], written: &Encoded) -> Result<Option<Encoded>, Outcome> {
         let values = values(name).into_iter();
         values.map(move |value| (name, value))
     });
-    Ok(body.map(|body| Encoded {
+    Ok(body.map(|body| EncodedResponse {
         status,
         headers: headers.collect(),
         body,
@@ -146,8 +146,8 @@ mod tests {
 
     use super::*;
 
-    fn answer() -> Encoded {
-        Encoded {
+    fn answer() -> EncodedResponse {
+        EncodedResponse {
             status: 200,
             headers: vec![("Content-Type", "application/json".to_owned())],
             body: b"{}".to_vec(),
@@ -204,7 +204,7 @@ mod tests {
     // What the highest bit does depends on where it is: no name and no number has it, and a text may.
     #[test]
     fn a_bit_does_what_it_does_where_it_is_whatever_else_goes_wrong() {
-        let written = answer().written();
+        let written = answer().to_http1();
         let text = String::from_utf8(written.clone()).unwrap();
         let turned = |place: &str| {
             let at = text.find(place).unwrap() as f64 + 0.5;

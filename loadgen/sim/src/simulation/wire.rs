@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use agent_core::machine::{Call, Unreachable};
 use foldhash::fast::FixedState;
-use portal_core::{Answer, Body, Encoded, Portal, PortalNow, RawRequest, Strikes, TypedCall};
+use portal_core::{
+    Body, EncodedResponse, Portal, PortalNow, PortalResponse, RawRequest, RequestFaults, TypedCall,
+};
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::json;
@@ -60,8 +62,8 @@ pub(super) struct Claim {
 /// An answer on its way.
 #[derive(Debug)]
 pub(super) enum Returned {
-    Typed(Answer),
-    Bytes(Encoded),
+    Typed(PortalResponse),
+    Bytes(EncodedResponse),
 }
 
 impl Wire {
@@ -146,13 +148,15 @@ impl Wire {
 
 impl Parcel {
     /// What strikes it at the portal.
-    pub(super) fn strikes(&self, portal: &Portal, now: PortalNow) -> Option<Strikes> {
+    pub(super) fn strikes(&self, portal: &Portal, now: PortalNow) -> Option<RequestFaults> {
         match self {
-            Self::Typed(call) => portal.strikes_typed(call.agent.as_ref(), &call.request, now),
-            Self::Json { claim, .. } => {
-                portal.strikes_typed(claim.agent.as_ref(), &claim.sent, now)
+            Self::Typed(call) => {
+                portal.select_faults_typed(call.agent.as_ref(), &call.request, now)
             }
-            Self::Signed { .. } => self.raw(|request| portal.strikes(request, now)),
+            Self::Json { claim, .. } => {
+                portal.select_faults_typed(claim.agent.as_ref(), &claim.sent, now)
+            }
+            Self::Signed { .. } => self.raw(|request| portal.select_faults(request, now)),
         }
     }
 
@@ -161,19 +165,19 @@ impl Parcel {
         self,
         portal: &Portal,
         now: PortalNow,
-        strikes: &mut Strikes,
-    ) -> Encoded {
+        strikes: &mut RequestFaults,
+    ) -> EncodedResponse {
         strikes.prepare(portal, now);
-        let (answer, _) = strikes.answer(portal, now, |now| match self {
-            Self::Typed(call) => portal.answer_typed(call, now),
+        let (answer, _) = strikes.respond(portal, now, |now| match self {
+            Self::Typed(call) => portal.respond_typed(call, now),
             Self::Json { mut claim, body } => {
                 claim.sent = read(portal, &claim, &body);
-                portal.answer_typed(typed(claim), now)
+                portal.respond_typed(typed(claim), now)
             }
-            Self::Signed { .. } => self.raw(|request| portal.answer(request, now)),
+            Self::Signed { .. } => self.raw(|request| portal.respond(request, now)),
         });
         let mut encoded = answer.encode(&portal.settings().dialect);
-        strikes.garble(portal, &mut encoded, now);
+        strikes.corrupt(portal, &mut encoded, now);
         encoded
     }
 
@@ -209,14 +213,14 @@ impl Parcel {
     pub(super) fn deliver(self, portal: &Portal, now: PortalNow) -> Returned {
         let dialect = &portal.settings().dialect;
         match self {
-            Self::Typed(call) => Returned::Typed(portal.answer_typed(call, now).0),
+            Self::Typed(call) => Returned::Typed(portal.respond_typed(call, now).0),
             Self::Json { mut claim, body } => {
                 claim.sent = read(portal, &claim, &body);
-                let (answer, _) = portal.answer_typed(typed(claim), now);
+                let (answer, _) = portal.respond_typed(typed(claim), now);
                 Returned::Bytes(answer.encode(dialect))
             }
             Self::Signed { .. } => {
-                let (answer, _) = self.raw(|request| portal.answer(request, now));
+                let (answer, _) = self.raw(|request| portal.respond(request, now));
                 Returned::Bytes(answer.encode(dialect))
             }
         }
@@ -225,7 +229,7 @@ impl Parcel {
 
 impl Returned {
     /// An answer that was given in the portal's place, as this wire carries answers.
-    pub(super) fn in_place(answer: Answer, wire: Wire, dialect: &Dialect) -> Self {
+    pub(super) fn in_place(answer: PortalResponse, wire: Wire, dialect: &Dialect) -> Self {
         match wire {
             Wire::Typed => Self::Typed(answer),
             Wire::Json | Wire::Signed => Self::Bytes(answer.encode(dialect)),
@@ -233,7 +237,7 @@ impl Returned {
     }
 
     /// As HTTP has it: what can break has bytes, whatever the wire.
-    pub(super) fn into_bytes(self, dialect: &Dialect) -> Encoded {
+    pub(super) fn into_bytes(self, dialect: &Dialect) -> EncodedResponse {
         match self {
             Self::Typed(answer) => answer.encode(dialect),
             Self::Bytes(encoded) => encoded,
@@ -249,7 +253,7 @@ impl Returned {
     ) -> Reply {
         match self {
             Self::Typed(answer) => answer.into_reply(),
-            Self::Bytes(Encoded {
+            Self::Bytes(EncodedResponse {
                 status,
                 headers,
                 body,

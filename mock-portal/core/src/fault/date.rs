@@ -1,11 +1,11 @@
-//! Dates as HTTP writes them, in all three of its forms (RFC 9110, 5.6.7).
+//! Formats HTTP dates in all three forms of RFC 9110, section 5.6.7.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use protocol::time::Timestamp;
 use scenario::fault::kind::DateForm;
 
-/// The last second that a date of HTTP can say.
+/// The last second that an HTTP date can represent.
 const LAST_SECOND: u64 = 253_402_300_799; // 9999-12-31T23:59:59Z
 
 const WEEKDAYS: [&str; 7] = [
@@ -18,9 +18,9 @@ const WEEKDAYS: [&str; 7] = [
     "Sunday",
 ];
 
-/// A moment in one of the forms; what lies before 1970 or behind 9999 is the nearest that can be said.
-pub(super) fn written(form: DateForm, moment: Timestamp) -> String {
-    let seconds = u64::try_from(moment.unix_seconds()).unwrap_or(0);
+/// Formats `timestamp`, clamped to the years 1970 to 9999.
+pub(super) fn format_date(form: DateForm, timestamp: Timestamp) -> String {
+    let seconds = u64::try_from(timestamp.unix_seconds()).unwrap_or(0);
     let since_1970 = Duration::from_secs(seconds.min(LAST_SECOND));
     let imf = httpdate::fmt_http_date(UNIX_EPOCH + since_1970);
     let parts: Vec<&str> = imf
@@ -33,8 +33,10 @@ pub(super) fn written(form: DateForm, moment: Timestamp) -> String {
     match form {
         DateForm::Imf => imf,
         DateForm::Rfc850 => {
-            let whole = WEEKDAYS.iter().find(|whole| whole.starts_with(weekday));
-            let (weekday, year) = (whole.unwrap_or(&weekday), &year[2..]);
+            let full_name = WEEKDAYS
+                .iter()
+                .find(|full_name| full_name.starts_with(weekday));
+            let (weekday, year) = (full_name.unwrap_or(&weekday), &year[2..]);
             format!("{weekday}, {day}-{month}-{year} {time} GMT")
         }
         DateForm::Asctime => {
@@ -48,18 +50,18 @@ pub(super) fn written(form: DateForm, moment: Timestamp) -> String {
 mod tests {
     use super::*;
 
-    // The examples of the RFC.
+    // The examples are from the RFC.
     #[test]
-    fn a_date_has_three_forms() {
-        let moment: Timestamp = "1994-11-06T08:49:37Z".parse().unwrap();
+    fn formats_all_three_date_forms() {
+        let timestamp: Timestamp = "1994-11-06T08:49:37Z".parse().unwrap();
         for (form, text) in [
             (DateForm::Imf, "Sun, 06 Nov 1994 08:49:37 GMT"),
             (DateForm::Rfc850, "Sunday, 06-Nov-94 08:49:37 GMT"),
             (DateForm::Asctime, "Sun Nov  6 08:49:37 1994"),
         ] {
-            assert_eq!(written(form, moment), text);
+            assert_eq!(format_date(form, timestamp), text);
         }
-        let beyond = written(DateForm::Imf, Timestamp::MAX);
-        assert_eq!(beyond, "Fri, 31 Dec 9999 23:59:59 GMT");
+        let clamped = format_date(DateForm::Imf, Timestamp::MAX);
+        assert_eq!(clamped, "Fri, 31 Dec 9999 23:59:59 GMT");
     }
 }

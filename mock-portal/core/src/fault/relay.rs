@@ -21,13 +21,13 @@ use protocol::problem::ProblemCode;
 use scenario::Fault;
 
 pub use self::content::INJECTED_OPERATION;
-use self::content::Memory;
+use self::content::ResponseHistory;
 use super::script::Script;
-use super::{Strikes, Whose, header, keep};
-use crate::answer::{Answer, Content, Encoded, Refused};
-use crate::manager::Said;
+use super::{RequestFaults, Sender, header, retain_effective};
+use crate::manager::ManagerResponse;
 use crate::portal::Portal;
 use crate::request::{Body, PortalNow, RawRequest};
+use crate::response::{Content, EncodedResponse, PortalResponse, Rejection};
 
 /// Response headers that faults read or change. All others pass through.
 const FAULT_HEADERS: [&str; 5] = ["Content-Type", "Date", "ETag", "Location", "Retry-After"];
@@ -35,19 +35,16 @@ const FAULT_HEADERS: [&str; 5] = ["Content-Type", "Date", "ETag", "Location", "R
 /// Fault rules, and the responses remembered for them.
 pub struct Relay {
     rules: Arc<Portal>,
-    memory: Mutex<Memory>,
+    memory: Mutex<ResponseHistory>,
 }
 
 /// A request on its way to the target.
 #[derive(Debug, Clone, Copy)]
 pub struct Outgoing<'a> {
-    /// The method.
     pub method: &'a Method,
     /// The signed path.
     pub path: &'a str,
-    /// The headers.
     pub headers: &'a HeaderMap,
-    /// The body.
     pub body: &'a [u8],
     /// The sender's cluster and node. If absent, the relay uses the names that it saw at enrollment.
     pub sender: Option<(&'a str, &'a str)>,
@@ -57,7 +54,7 @@ pub struct Outgoing<'a> {
 #[derive(Debug)]
 pub struct Passage<'a> {
     relay: &'a Relay,
-    strikes: Strikes,
+    faults: RequestFaults,
     route: Option<Route>,
     if_none_match: Option<String>,
 }
@@ -78,7 +75,7 @@ impl Relay {
 
     /// Lets rules match an agent by the scenario's names too; see [`scenario::fault::FaultRules::alias`].
     pub fn alias(&self, real: (&str, &str), alias: (&str, &str)) {
-        self.rules.board().alias(real, alias);
+        self.rules.fault_rules().alias(real, alias);
     }
 
     /// Selects the faults for a request.
@@ -97,16 +94,18 @@ impl Relay {
         let dialect = &self.rules.settings().dialect;
         let route = endpoint::route(dialect, raw.method, raw.target).ok();
         let endpoint = route.as_ref().map(|route| route.endpoint);
-        let mut whose = Whose::of(&raw, endpoint, dialect, |agent| self.memory().sender(agent));
+        let mut sender = Sender::of(&raw, endpoint, dialect, |agent| self.memory().sender(agent));
         if let Some((cluster, node)) = request.sender {
-            (whose.cluster, whose.node) = (Some(cluster.to_owned()), Some(node.to_owned()));
+            (sender.cluster, sender.node) = (Some(cluster.to_owned()), Some(node.to_owned()));
         }
-        let selected = self.rules.strike(whose.clone(), endpoint, now, |_, _| true);
+        let selected = self
+            .rules
+            .trigger_faults(sender.clone(), endpoint, now, |_, _| true);
         Passage {
             relay: self,
-            strikes: Strikes {
-                struck: selected.map(|it| it.struck).unwrap_or_default(),
-                whose,
+            faults: RequestFaults {
+                triggered: selected.map(|it| it.triggered).unwrap_or_default(),
+                sender,
                 endpoint,
                 target: request.path.to_owned(),
             },
@@ -115,7 +114,7 @@ impl Relay {
         }
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    fn memory(&self) -> MutexGuard<'_, ResponseHistory> {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -127,32 +126,38 @@ impl std::fmt::Debug for Relay {
 }
 
 impl Passage<'_> {
-    /// The faults that apply. One that turns out to change nothing is dropped on the way.
+    /// The faults that apply. A fault is dropped as soon as it turns out to have no effect.
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {
-        self.strikes.faults()
+        self.faults.faults()
     }
 
-    /// See [`Strikes::next_wait`].
+    /// See [`RequestFaults::next_wait`].
     pub fn next_wait(&self, waited: Duration, now: PortalNow) -> Option<Duration> {
-        self.strikes.next_wait(&self.relay.rules, waited, now)
+        self.faults.next_wait(&self.relay.rules, waited, now)
     }
 
     /// How far ahead the target's clock should appear, in milliseconds.
     pub fn clock_offset_ms(&self, now: PortalNow) -> i64 {
-        self.strikes.clocked(now).wall.unix_ms() - now.wall.unix_ms()
+        self.faults.shifted_now(now).wall.unix_ms() - now.wall.unix_ms()
     }
 
     /// The response that replaces the target's. If there is one, the request must not be forwarded.
-    pub fn local_response(&mut self, request_body: &[u8], now: PortalNow) -> Option<Encoded> {
+    pub fn local_response(
+        &mut self,
+        request_body: &[u8],
+        now: PortalNow,
+    ) -> Option<EncodedResponse> {
         let rules = &self.relay.rules;
-        let Strikes { struck, whose, .. } = &mut self.strikes;
-        keep(struck, rules, |it| {
-            it.rule.fault != Fault::Revoke || self.relay.memory().revoke(whose)
+        let RequestFaults {
+            triggered, sender, ..
+        } = &mut self.faults;
+        retain_effective(triggered, rules, |it| {
+            it.rule.fault != Fault::Revoke || self.relay.memory().revoke(sender)
         });
-        let content = match self.strikes.instead(rules, now) {
-            Some((answer, _)) => answer.content,
-            None if self.relay.memory().is_revoked(&self.strikes.whose) => {
-                Content::Refused(Refused::new(
+        let content = match self.faults.intercept(rules, now) {
+            Some((response, _)) => response.content,
+            None if self.relay.memory().is_revoked(&self.faults.sender) => {
+                Content::Refused(Rejection::new(
                     ProblemCode::Revoked,
                     "fault",
                     "an active agent",
@@ -165,17 +170,17 @@ impl Passage<'_> {
                 request_body,
             )?),
         };
-        let answer = Answer {
-            endpoint: self.strikes.endpoint,
+        let response = PortalResponse {
+            endpoint: self.faults.endpoint,
             agent: None,
             content,
         };
-        Some(answer.encode(&rules.settings().dialect))
+        Some(response.encode(&rules.settings().dialect))
     }
 
     /// Adjusts the headers of a request before it is forwarded. A fault can only change a snapshot that the Manager sends.
     pub fn prepare(&self, headers: &mut HeaderMap) {
-        if self.strikes.wants_snapshot() {
+        if self.faults.has_snapshot_fault() {
             headers.remove(IF_NONE_MATCH);
         }
     }
@@ -187,8 +192,8 @@ impl Passage<'_> {
         headers: &mut HeaderMap,
         body: &[u8],
         now: PortalNow,
-    ) -> Encoded {
-        let mut response = Said {
+    ) -> EncodedResponse {
+        let mut response = ManagerResponse {
             status,
             headers: Vec::new(),
             body: body.to_vec(),
@@ -212,19 +217,21 @@ impl Passage<'_> {
         let message = route.map_or(Some(Message::Error), |it| Message::response(it.endpoint));
         let mut canonical = message.and_then(|it| dialect.to_canonical(it, body).ok());
         let mut is_altered = false;
-        let Strikes { struck, whose, .. } = &mut self.strikes;
+        let RequestFaults {
+            triggered, sender, ..
+        } = &mut self.faults;
         if let (Some(route), Some(body)) = (route, &canonical) {
-            self.relay.memory().observe(route, whose, body);
+            self.relay.memory().observe(route, sender, body);
         }
-        keep(struck, rules, |it| match &it.rule.fault {
+        retain_effective(triggered, rules, |it| match &it.rule.fault {
             Fault::Snapshot(fault) => {
-                response.twist(*fault, self.if_none_match.as_deref(), now.monotonic_ms)
+                response.tamper(*fault, self.if_none_match.as_deref(), now.monotonic_ms)
             }
             fault @ (Fault::Document(_) | Fault::Operation(_) | Fault::Manifest(_)) => {
                 let altered = route.zip(canonical.as_ref()).and_then(|(route, body)| {
                     self.relay
                         .memory()
-                        .alter(fault, route, whose, body, rules, now)
+                        .alter(fault, route, sender, body, rules, now)
                 });
                 is_altered |= altered.is_some();
                 altered.map(|body| canonical = Some(body.into())).is_some()
@@ -245,7 +252,7 @@ impl Passage<'_> {
         if let (true, Some(message), Some(body)) = (is_altered, message, canonical) {
             response.body = dialect.to_wire(message, body.into_owned());
         }
-        Encoded {
+        EncodedResponse {
             status: response.status,
             headers: response.headers,
             body: response.body,
@@ -253,13 +260,13 @@ impl Passage<'_> {
     }
 
     /// Applies the faults that affect bytes and headers. Returns the delivery script, if a fault affects delivery.
-    pub fn finish(&mut self, response: &mut Encoded, now: PortalNow) -> Option<Script> {
-        self.strikes.garble(&self.relay.rules, response, now);
-        self.strikes.script()
+    pub fn finish(&mut self, response: &mut EncodedResponse, now: PortalNow) -> Option<Script> {
+        self.faults.corrupt(&self.relay.rules, response, now);
+        self.faults.script()
     }
 }
 
-impl Encoded {
+impl EncodedResponse {
     /// Appends its headers to `headers`, leaving out values that HTTP does not allow.
     pub fn append_headers(&self, headers: &mut HeaderMap) {
         for (name, value) in &self.headers {

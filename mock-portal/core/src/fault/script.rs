@@ -1,7 +1,8 @@
-//! What becomes of the bytes of one answer: the faults of the wire that have struck its request, put together.
+//! Combines a request's wire-level faults into a delivery script for its response.
 //!
-//! From the answer as it was written follow all bytes that are sent, the pauses between them, and the end. Whoever has a wire
-//! does what is written here, and whoever has none reads it as an agent would.
+//! Given the serialized response, a script yields the bytes to send, the pauses between them and
+//! the way the connection ends. A real server executes these steps on its socket; the simulator
+//! parses them as an agent would.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -12,19 +13,19 @@ use scenario::Fault;
 use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
 use scenario::fault::rules::ClearedFlag;
 
-use super::Strikes;
+use super::RequestFaults;
 
 const CHUNKED: &str = "transfer-encoding: chunked\r\n";
-/// The most bytes that are sent at a time; no piece of a slow answer is larger.
+/// The maximum size of one write, including the pieces of a slow response.
 const PIECE_BYTES_MAX: u64 = 65_536;
-/// A body that is more than an agent reads (WIRE-2).
+/// A body size that exceeds the limit of agents (WIRE-2).
 const OVERSIZED_BYTES: usize = 300 * 1024;
-/// The data of one chunk of a body that never ends.
+/// The size of each chunk of an endless body.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// A header that nobody knows, with a value of 4 KiB.
+/// The name and value length of an injected unknown header.
 const UNKNOWN_HEADER: (&str, usize) = ("X-UNKNOWN", 4 * 1024);
 
-/// What becomes of the bytes of one answer. To be put into the answer's extensions.
+/// Describes how one response is delivered. The server stores it in the response's extensions.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Script {
     framing: Option<Framing>,
@@ -32,52 +33,54 @@ pub struct Script {
     flipped: Vec<Bit>,
     slow: Option<Slow>,
     ends: Vec<(Cut, End)>,
-    taken_back: Vec<ClearedFlag>,
+    removal_flags: Vec<ClearedFlag>,
 }
 
-/// How a connection ends before its time.
+/// The way a connection ends prematurely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// RST. What the peer's machine has not taken by then is lost with it, as it is with any RST.
+    /// RST. As with any reset, data that the peer has not received yet is lost.
     Reset,
-    /// FIN, and no farewell of TLS before it.
+    /// FIN, without a TLS `close_notify`.
     Close,
-    /// Silence.
+    /// The connection stays open, but nothing more is sent.
     Hang,
 }
 
-/// What is done next.
+/// One step in the delivery of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// These bytes are sent at once.
+    /// Send these bytes in one write.
     Send(Vec<u8>),
-    /// Nothing is done for so long.
+    /// Pause for this duration.
     Wait(Duration),
-    /// The connection ends so; nothing follows.
+    /// End the connection. This is always the last step.
     End(End),
 }
 
-impl Strikes {
-    /// What becomes of the answer on the wire, until the rules are taken back; none if nothing does.
+impl RequestFaults {
+    /// The delivery script, which applies until its rules are removed. `None` if no fault affects
+    /// delivery.
     pub fn script(&self) -> Option<Script> {
         let mut script = Script::of(self.faults())?;
-        script.taken_back = self.taken_back().cloned().collect();
+        script.removal_flags = self.removal_flags().cloned().collect();
         Some(script)
     }
 }
 
 impl Script {
-    /// Whether one of the rules was taken back: then nothing is held any more.
-    pub fn is_over(&self) -> bool {
-        self.taken_back.iter().any(ClearedFlag::is_set)
+    /// Whether one of the rules was removed, in which case the response must no longer be stalled.
+    pub fn is_cancelled(&self) -> bool {
+        self.removal_flags.iter().any(ClearedFlag::is_set)
     }
 
-    /// What the faults that have struck one request do to its answer on the wire; none if they do nothing there. Of several
-    /// ends the one that comes first counts, and one behind the last byte is none; of several paces and framings that of the
-    /// first fault counts.
+    /// Builds the script for a request's faults, or returns `None` if none of them affects
+    /// delivery. The earliest cut wins, and a cut past the last byte is ignored. Of several slow or
+    /// framing faults, the first one wins.
     ///
-    /// Whether the portal is asked at all, which is how [`Cut::Before`] and [`Cut::After`] differ, is decided before there
-    /// is an answer. Either way not a byte of it is sent, so any answer will do.
+    /// [`Cut::Before`] and [`Cut::After`] differ only in whether the portal processes the request,
+    /// which is decided before there is a response. Neither sends any byte, so the script treats
+    /// them alike.
     pub fn of<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> Option<Self> {
         let mut script = Self::default();
         for fault in faults {
@@ -105,7 +108,7 @@ impl Script {
                 | Fault::Manifest(_)
                 | Fault::Snapshot(_)
                 | Fault::Pause => {}
-                // These happen to nodes, and no portal has them.
+                // Node faults never apply to a portal.
                 Fault::Partition
                 | Fault::ApiDown
                 | Fault::Unhealthy
@@ -120,52 +123,52 @@ impl Script {
         (script != Self::default()).then_some(script)
     }
 
-    /// What is done in place of sending `answer`, which is whole. Where the steps end without an [`End`], the connection
-    /// goes on as any other.
-    pub fn steps(&self, answer: Vec<u8>) -> Steps {
-        let answer = self.http.iter().fold(answer, written);
-        let (answer, breaks) = match self.framing {
-            Some(framing) => Answer::framed(framing, &answer),
-            None => (Answer::new(answer), false),
+    /// The steps that deliver the complete serialized `response`. If they finish without an
+    /// [`End`], the connection remains usable.
+    pub fn steps(&self, response: Vec<u8>) -> Steps {
+        let response = self.http.iter().fold(response, rewrite_http);
+        let (response, must_close) = match self.framing {
+            Some(framing) => WireResponse::with_framing_fault(framing, &response),
+            None => (WireResponse::new(response), false),
         };
-        let length = answer.length();
+        let length = response.length();
         let ends = self
             .ends
             .iter()
             .map(|(cut, end)| (cut.bytes_sent(length), *end));
         let ends = ends.filter(|(until, _)| *until < length);
-        let broken = breaks.then_some((length, End::Close));
+        let forced_close = must_close.then_some((length, End::Close));
         Steps {
-            end: ends.chain(broken).min_by_key(|(until, _)| *until),
+            end: ends.chain(forced_close).min_by_key(|(until, _)| *until),
             flipped: (self.flipped.iter())
                 .map(|bit| (bit.byte(length), bit.mask()))
                 .collect(),
             writes: match self.http.contains(&Http::Writes) {
-                true => pieces(&answer.start[answer.head..])
-                    .map(|end| (answer.head + end) as u64)
+                true => split_offsets(&response.start[response.head..])
+                    .map(|end| (response.head + end) as u64)
                     .collect(),
                 false => Vec::new(),
             },
             slow: self.slow,
-            answer,
-            at: 0,
+            response,
+            position: 0,
             is_wait_due: false,
         }
     }
 }
 
-/// The steps of one answer, in their order.
+/// An iterator over the delivery steps of one response.
 #[derive(Debug)]
 pub struct Steps {
-    answer: Answer,
-    /// Which bits of which bytes.
+    response: WireResponse,
+    /// Byte offsets, with the mask of the bits to flip.
     flipped: Vec<(u64, u8)>,
-    /// Where a write ends, but for the last one.
+    /// The end offset of each write except the last.
     writes: Vec<u64>,
     slow: Option<Slow>,
     end: Option<(u64, End)>,
-    /// So many bytes are sent.
-    at: u64,
+    /// The number of bytes sent so far.
+    position: u64,
     is_wait_due: bool,
 }
 
@@ -175,12 +178,12 @@ impl Iterator for Steps {
     fn next(&mut self) -> Option<Step> {
         let piece_end = self.piece_end();
         let until = self.end.map_or(u64::MAX, |(until, _)| until);
-        let write = self.writes.iter().find(|end| **end > self.at);
-        let write_end = write.map_or(self.at + PIECE_BYTES_MAX, |end| *end);
-        let piece = self.bytes(self.at..piece_end.min(until).min(write_end));
+        let write = self.writes.iter().find(|end| **end > self.position);
+        let write_end = write.map_or(self.position + PIECE_BYTES_MAX, |end| *end);
+        let piece = self.bytes(self.position..piece_end.min(until).min(write_end));
         if piece.is_empty() {
             let (_, end) = self.end.take()?;
-            self.answer = Answer::new(Vec::new());
+            self.response = WireResponse::new(Vec::new());
             return Some(Step::End(end));
         }
         if let Some(slow) = self.slow
@@ -188,30 +191,30 @@ impl Iterator for Steps {
         {
             return Some(Step::Wait(slow.every));
         }
-        self.at += piece.len() as u64;
-        self.is_wait_due = self.at == piece_end;
+        self.position += piece.len() as u64;
+        self.is_wait_due = self.position == piece_end;
         Some(Step::Send(piece))
     }
 }
 
 impl Steps {
-    /// Whether the answer never ends.
+    /// Whether the response never ends.
     pub fn is_endless(&self) -> bool {
-        !self.answer.again.is_empty()
+        !self.response.repeated.is_empty()
     }
 
-    /// Where the piece ends that begins here. What does not come slowly is one piece.
+    /// The end offset of the current piece. A part that is not slowed down is a single piece.
     fn piece_end(&self) -> u64 {
         let Some(slow) = self.slow else {
             return u64::MAX;
         };
-        let head = self.answer.head as u64;
+        let head = self.response.head as u64;
         let part = match slow.part {
             ResponsePart::All => 0..u64::MAX,
             ResponsePart::Head => 0..head,
             ResponsePart::Body => head..u64::MAX,
         };
-        match self.at {
+        match self.position {
             at if at < part.start => part.start,
             at if at < part.end => (at + slow.bytes).min(part.end),
             _ => u64::MAX,
@@ -219,104 +222,112 @@ impl Steps {
     }
 
     fn bytes(&self, range: Range<u64>) -> Vec<u8> {
-        let mask = |at| {
+        let mask = |index| {
             let mut flipped = self.flipped.iter();
-            flipped.find_map(|(byte, mask)| (*byte == at).then_some(*mask))
+            flipped.find_map(|(byte, mask)| (*byte == index).then_some(*mask))
         };
-        let sent = |at| Some(self.answer.byte(at)? ^ mask(at).unwrap_or(0));
+        let sent = |index| Some(self.response.byte(index)? ^ mask(index).unwrap_or(0));
         range.map_while(sent).collect()
     }
 }
 
-/// An answer's bytes.
+/// The bytes of a possibly endless response.
 #[derive(Debug)]
-struct Answer {
+struct WireResponse {
     start: Vec<u8>,
-    /// How many of them are its head.
+    /// The length of the HTTP head within `start`.
     head: usize,
-    /// What follows, again and again; nothing where it ends.
-    again: Vec<u8>,
+    /// Bytes that repeat forever after `start`. Empty for a finite response.
+    repeated: Vec<u8>,
 }
 
-impl Answer {
+impl WireResponse {
     fn new(start: Vec<u8>) -> Self {
         Self {
             head: head_length(&start),
             start,
-            again: Vec::new(),
+            repeated: Vec::new(),
         }
     }
 
     fn length(&self) -> u64 {
-        match self.again.is_empty() {
+        match self.repeated.is_empty() {
             true => self.start.len() as u64,
             false => u64::MAX,
         }
     }
 
-    fn byte(&self, at: u64) -> Option<u8> {
-        let at = usize::try_from(at).ok()?;
-        match at.checked_sub(self.start.len()) {
-            None => self.start.get(at).copied(),
-            Some(behind) => self
-                .again
-                .get(behind.checked_rem(self.again.len())?)
+    fn byte(&self, index: u64) -> Option<u8> {
+        let index = usize::try_from(index).ok()?;
+        match index.checked_sub(self.start.len()) {
+            None => self.start.get(index).copied(),
+            Some(offset) => self
+                .repeated
+                .get(offset.checked_rem(self.repeated.len())?)
                 .copied(),
         }
     }
 
-    /// The same answer with its HTTP wrong, and whether nobody can tell where it ends: nothing may follow it then. Where an
-    /// answer only has more than it should, the connection goes on, so that whoever keeps it takes the rest for the answer
-    /// to the next request.
+    /// Applies a framing fault. The flag is true if the end of the response is now ambiguous, so
+    /// that the connection must close. If the response only has extra bytes, the connection stays
+    /// open, and a client that reuses it mistakes them for the next response.
     ///
-    /// What is added to a body is blanks: whoever reads too much finds JSON that he could take.
-    fn framed(framing: Framing, answer: &[u8]) -> (Self, bool) {
-        let (head, body) = answer.split_at(head_length(answer));
+    /// Bodies are padded with spaces, so a client that reads too much still sees valid JSON.
+    fn with_framing_fault(framing: Framing, response: &[u8]) -> (Self, bool) {
+        let (head, body) = response.split_at(head_length(response));
         let length = body.len();
-        let whole = |about_body: &str, body: &[&[u8]]| {
-            Self::new([head_with(head, about_body), body.concat()].concat())
+        let build = |body_headers: &str, body: &[&[u8]]| {
+            Self::new([head_with(head, body_headers), body.concat()].concat())
         };
-        // Never empty, which would be the last chunk.
+        // The space keeps the chunk non-empty; an empty chunk would end the body.
         let chunk = || [body, b" "].concat();
         let size = format!("{:x}\r\n", length + 1);
         match framing {
             Framing::MalformedChunk => {
-                let no_size = b"\r\nnumber\r\n \r\n0\r\n\r\n";
-                (whole(CHUNKED, &[size.as_bytes(), &chunk(), no_size]), true)
+                let invalid_size = b"\r\nnumber\r\n \r\n0\r\n\r\n";
+                (
+                    build(CHUNKED, &[size.as_bytes(), &chunk(), invalid_size]),
+                    true,
+                )
             }
             Framing::TwoLengths => {
-                let more = length + 1;
-                let lengths = format!("content-length: {length}\r\ncontent-length: {more}\r\n");
-                (whole(&lengths, &[body]), true)
+                let wrong_length = length + 1;
+                let lengths =
+                    format!("content-length: {length}\r\ncontent-length: {wrong_length}\r\n");
+                (build(&lengths, &[body]), true)
             }
             Framing::NotModifiedWithBody => {
-                let status_line = answer.iter().position(|byte| *byte == b'\n').unwrap_or(0);
-                let rest = &answer[status_line..];
+                let status_line = response.iter().position(|byte| *byte == b'\n').unwrap_or(0);
+                let rest = &response[status_line..];
                 let start = [b"HTTP/1.1 304 Not Modified\r".as_slice(), rest].concat();
                 (Self::new(start), false)
             }
             Framing::OversizedBody => {
-                let more = OVERSIZED_BYTES.saturating_sub(length);
-                let about = format!("content-length: {}\r\n", length + more);
-                (whole(&about, &[body, " ".repeat(more).as_bytes()]), false)
+                let padding = OVERSIZED_BYTES.saturating_sub(length);
+                let body_headers = format!("content-length: {}\r\n", length + padding);
+                (
+                    build(&body_headers, &[body, " ".repeat(padding).as_bytes()]),
+                    false,
+                )
             }
             Framing::EndlessBody => {
-                let blanks = " ".repeat(CHUNK_BYTES);
-                let answer = Self {
-                    again: format!("{CHUNK_BYTES:x}\r\n{blanks}\r\n").into_bytes(),
-                    ..whole(CHUNKED, &[size.as_bytes(), &chunk(), b"\r\n"])
+                let spaces = " ".repeat(CHUNK_BYTES);
+                let response = Self {
+                    repeated: format!("{CHUNK_BYTES:x}\r\n{spaces}\r\n").into_bytes(),
+                    ..build(CHUNKED, &[size.as_bytes(), &chunk(), b"\r\n"])
                 };
-                (answer, false)
+                (response, false)
             }
             Framing::GzipBomb => {
                 let length = GZIP_BOMB.len();
-                let about = format!("content-encoding: gzip\r\ncontent-length: {length}\r\n");
-                (whole(&about, &[&GZIP_BOMB]), false)
+                let body_headers =
+                    format!("content-encoding: gzip\r\ncontent-length: {length}\r\n");
+                (build(&body_headers, &[&GZIP_BOMB]), false)
             }
             Framing::Twice => {
                 let twice = Self {
-                    start: answer.repeat(2),
-                    ..Self::new(answer.to_vec())
+                    start: response.repeat(2),
+                    ..Self::new(response.to_vec())
                 };
                 (twice, false)
             }
@@ -324,9 +335,9 @@ impl Answer {
     }
 }
 
-/// The same answer with its HTTP written in another way.
-fn written(answer: Vec<u8>, http: &Http) -> Vec<u8> {
-    let (head, body) = answer.split_at(head_length(&answer));
+/// Rewrites a response as different but equivalent HTTP.
+fn rewrite_http(response: Vec<u8>, http: &Http) -> Vec<u8> {
+    let (head, body) = response.split_at(head_length(&response));
     let head = String::from_utf8_lossy(head);
     let mut lines = head.split_inclusive('\n').filter(|line| *line != "\r\n");
     let status_line = lines.next().unwrap_or_default();
@@ -334,23 +345,23 @@ fn written(answer: Vec<u8>, http: &Http) -> Vec<u8> {
         Http::OtherHead => {
             let (name, length) = UNKNOWN_HEADER;
             let unknown = format!("{name}: {}\r\n", "x".repeat(length));
-            let capital = |line: &str| match line.split_once(':') {
+            let uppercase_name = |line: &str| match line.split_once(':') {
                 Some((name, value)) => format!("{}:{value}", name.to_ascii_uppercase()),
                 None => line.to_owned(),
             };
-            let others: String = lines.rev().map(capital).collect();
+            let others: String = lines.rev().map(uppercase_name).collect();
             format!("{status_line}{unknown}{others}\r\n")
         }
         Http::NoDate => {
-            let is_kept = |line: &&str| !line.to_ascii_lowercase().starts_with("date:");
-            let others: String = lines.filter(is_kept).collect();
+            let should_keep = |line: &&str| !line.to_ascii_lowercase().starts_with("date:");
+            let others: String = lines.filter(should_keep).collect();
             format!("{status_line}{others}\r\n")
         }
-        // An answer without a body may not say that it has chunks.
+        // A response without a body must not declare chunked encoding.
         Http::Chunked if !body.is_empty() => {
             let mut chunked = head_with(head.as_bytes(), CHUNKED);
             let mut from = 0;
-            for end in pieces(body).chain([body.len()]) {
+            for end in split_offsets(body).chain([body.len()]) {
                 chunked.extend(format!("{:x}\r\n", end - from).into_bytes());
                 chunked.extend([&body[from..end], b"\r\n"].concat());
                 from = end;
@@ -358,14 +369,15 @@ fn written(answer: Vec<u8>, http: &Http) -> Vec<u8> {
             chunked.extend(b"0\r\n\r\n");
             return chunked;
         }
-        Http::Chunked | Http::Writes => return answer,
+        Http::Chunked | Http::Writes => return response,
     };
     [head.as_bytes(), body].concat()
 }
 
-/// Where the pieces of a body end, but for the last one: two to five of about one length, as many as its length says. One
-/// of them ends inside a character where there is one of several bytes.
-fn pieces(body: &[u8]) -> impl Iterator<Item = usize> {
+/// The offsets at which to split a body into two to five pieces of similar size. The number of
+/// pieces depends on the body's length. If the body has a multi-byte character, one split falls
+/// inside it.
+fn split_offsets(body: &[u8]) -> impl Iterator<Item = usize> {
     let count = 2 + body.len() % 4;
     let inside = body.iter().position(|byte| (0x80..0xc0).contains(byte));
     let evenly = (1..count).map(|piece| body.len() * piece / count);
@@ -378,43 +390,45 @@ fn pieces(body: &[u8]) -> impl Iterator<Item = usize> {
     ends.into_iter().filter(|end| *end > 0)
 }
 
-/// How many of an answer's bytes are its head, the empty line included.
-fn head_length(answer: &[u8]) -> usize {
+/// The length of a response's head, including the empty line.
+fn head_length(response: &[u8]) -> usize {
     const END: &[u8] = b"\r\n\r\n";
-    let end = answer.windows(END.len()).position(|bytes| bytes == END);
-    end.map_or(answer.len(), |at| at + END.len())
+    let end = response.windows(END.len()).position(|bytes| bytes == END);
+    end.map_or(response.len(), |at| at + END.len())
 }
 
-/// A head that says something else about its body's length and coding.
-fn head_with(head: &[u8], about_body: &str) -> Vec<u8> {
-    let is_kept = |line: &&[u8]| {
+/// Replaces the `content-length` header of `head` with `body_headers`.
+fn head_with(head: &[u8], body_headers: &str) -> Vec<u8> {
+    let should_keep = |line: &&[u8]| {
         let line = line.to_ascii_lowercase();
         !line.starts_with(b"content-length:") && line != b"\r\n"
     };
-    let lines = head.split_inclusive(|byte| *byte == b'\n').filter(is_kept);
-    let about_body: [&[u8]; 2] = [about_body.as_bytes(), b"\r\n"];
-    lines.chain(about_body).collect::<Vec<_>>().concat()
+    let lines = head
+        .split_inclusive(|byte| *byte == b'\n')
+        .filter(should_keep);
+    let body_headers: [&[u8]; 2] = [body_headers.as_bytes(), b"\r\n"];
+    lines.chain(body_headers).collect::<Vec<_>>().concat()
 }
 
-/// 200 MB of blanks as gzip (RFC 1952). One MB is packed, in blocks that refer to nothing before them: they may follow
-/// themselves as often as one likes.
+/// 200 MB of spaces as gzip (RFC 1952). Only 1 MB is compressed: its blocks have no references to
+/// earlier data, so they can be repeated any number of times.
 static GZIP_BOMB: LazyLock<Vec<u8>> = LazyLock::new(|| {
     const MEGABYTE: usize = 1_000_000;
     const MEGABYTES: usize = 200;
-    let blanks = vec![b' '; MEGABYTE];
-    let mut packed = Vec::with_capacity(MEGABYTE / 100);
+    let spaces = vec![b' '; MEGABYTE];
+    let mut compressed = Vec::with_capacity(MEGABYTE / 100);
     Compress::new(Compression::best(), false)
-        .compress_vec(&blanks, &mut packed, FlushCompress::Full)
-        .expect("packing fails only for a dictionary, and there is none");
-    let (mut one, mut all) = (Crc::new(), Crc::new());
-    one.update(&blanks);
-    (0..MEGABYTES).for_each(|_| all.combine(&one));
+        .compress_vec(&spaces, &mut compressed, FlushCompress::Full)
+        .expect("compression fails only with a dictionary, and none is used");
+    let (mut block_crc, mut total_crc) = (Crc::new(), Crc::new());
+    block_crc.update(&spaces);
+    (0..MEGABYTES).for_each(|_| total_crc.combine(&block_crc));
 
     let mut gzip = vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff]; // deflate; no name, no time, no system
-    gzip.extend(packed.repeat(MEGABYTES));
+    gzip.extend(compressed.repeat(MEGABYTES));
     gzip.extend([1, 0, 0, 0xff, 0xff]); // the last block, empty
-    gzip.extend(all.sum().to_le_bytes());
-    gzip.extend(all.amount().to_le_bytes());
+    gzip.extend(total_crc.sum().to_le_bytes());
+    gzip.extend(total_crc.amount().to_le_bytes());
     gzip
 });
 
@@ -428,38 +442,38 @@ mod tests {
     const BODY: &str = "{\"a\": 12}";
 
     fn steps(faults: &[Fault]) -> Steps {
-        let script = Script::of(faults).expect("faults of the wire");
+        let script = Script::of(faults).expect("the faults affect delivery");
         script.steps(format!("{HEAD}{BODY}").into_bytes())
     }
 
-    /// All that is sent, as text, and how it ends.
-    fn played(faults: &[Fault]) -> (String, Option<End>) {
+    /// The text that is sent, and how the connection ends.
+    fn play(faults: &[Fault]) -> (String, Option<End>) {
         let (mut sent, mut end) = (Vec::new(), None);
         for step in steps(faults) {
             match step {
                 Step::Send(piece) => sent.extend(piece),
                 Step::Wait(_) => {}
-                Step::End(how) => end = Some(how),
+                Step::End(kind) => end = Some(kind),
             }
         }
         (String::from_utf8(sent).unwrap(), end)
     }
 
     #[test]
-    fn what_is_no_fault_of_the_wire_makes_no_script() {
+    fn non_wire_faults_produce_no_script() {
         assert_eq!(Script::of(&[]), None);
         assert_eq!(Script::of(&[Fault::Revoke, Fault::Page(502)]), None);
     }
 
     #[test]
-    fn the_first_end_counts_and_comes_at_its_byte() {
+    fn earliest_cut_ends_response_at_its_offset() {
         let half = Share::new(0.5).unwrap();
-        let whole = HEAD.len() + BODY.len();
-        let rows: [(&[Fault], usize, End); 6] = [
+        let total = HEAD.len() + BODY.len();
+        let cases: [(&[Fault], usize, End); 6] = [
             (&[Fault::Reset(Cut::Before)], 0, End::Reset),
             (&[Fault::Close(Cut::After)], 0, End::Close),
             (&[Fault::Hang(Cut::Byte(17))], 17, End::Hang),
-            (&[Fault::Reset(Cut::Part(half))], whole / 2, End::Reset),
+            (&[Fault::Reset(Cut::Part(half))], total / 2, End::Reset),
             (
                 &[Fault::Reset(Cut::Byte(9)), Fault::Close(Cut::Byte(3))],
                 3,
@@ -474,17 +488,21 @@ mod tests {
                 End::Close,
             ),
         ];
-        for (faults, bytes, end) in rows {
-            let (sent, ended) = played(faults);
-            assert_eq!((sent.len(), ended), (bytes, Some(end)), "{faults:?}");
+        for (faults, bytes, end) in cases {
+            let (sent, actual_end) = play(faults);
+            assert_eq!((sent.len(), actual_end), (bytes, Some(end)), "{faults:?}");
         }
-        let (sent, ended) = played(&[Fault::Hang(Cut::Byte(1_000_000))]);
-        assert_eq!((sent.len(), ended), (whole, None), "behind the last byte");
+        let (sent, actual_end) = play(&[Fault::Hang(Cut::Byte(1_000_000))]);
+        assert_eq!(
+            (sent.len(), actual_end),
+            (total, None),
+            "a cut past the last byte is ignored"
+        );
     }
 
     #[test]
-    fn one_bit_is_turned_and_the_connection_goes_on() {
-        let (sent, end) = played(&[Fault::FlipBit(Bit::OfByte(HEAD.len() as u64))]);
+    fn bit_flip_keeps_connection_open() {
+        let (sent, end) = play(&[Fault::FlipBit(Bit::OfByte(HEAD.len() as u64))]);
         assert_eq!((sent, end), (format!("{HEAD}z{}", &BODY[1..]), None));
         let half = Share::new(0.5).unwrap();
         let script = Script::of(&[Fault::FlipBit(Bit::Behind(half))]).unwrap();
@@ -493,25 +511,25 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_answer_comes_in_its_pieces_with_a_pause_between_them() {
+    fn slow_response_pauses_between_pieces() {
         let every = Duration::from_millis(5);
         let (head, body) = (HEAD.len(), BODY.len());
-        // How many bytes come at a time.
-        let rows = [
+        // The slowed part, the bytes per piece and the expected write sizes.
+        let cases = [
             (ResponsePart::All, 60, vec![60, head + body - 60]),
             (ResponsePart::Head, 60, vec![60, head - 60, body]),
             (ResponsePart::Body, 4, vec![head, 4, 4, 1]),
         ];
-        for (part, bytes, expected) in rows {
+        for (part, bytes, expected) in cases {
             let slow = Fault::Slow(Slow { bytes, every, part });
             let mut steps = steps(&[slow]);
-            for (number, length) in expected.iter().enumerate() {
-                if number > 0 {
+            for (index, length) in expected.iter().enumerate() {
+                if index > 0 {
                     assert_eq!(steps.next(), Some(Step::Wait(every)), "{part:?}");
                 }
                 assert!(
                     matches!(steps.next(), Some(Step::Send(piece)) if piece.len() == *length),
-                    "{part:?}: piece {number} has {length} bytes"
+                    "{part:?}: piece {index} has {length} bytes"
                 );
             }
             assert_eq!(steps.next(), None, "{part:?}");
@@ -519,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_framing_is_wrong_in_that_alone() {
+    fn framing_faults_change_only_framing() {
         let start = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ndate: now\r\n";
         for framing in Framing::ALL {
             let (expected, end) = match framing {
@@ -542,16 +560,16 @@ mod tests {
                     (format!("{start}content-length: 307200\r\n\r\n{body}"), None)
                 }
                 Framing::Twice => (format!("{HEAD}{BODY}{HEAD}{BODY}"), None),
-                // Bytes that are no text, and no end: below.
+                // The binary and endless bodies have their own tests below.
                 Framing::GzipBomb | Framing::EndlessBody => continue,
             };
-            let played = played(&[Fault::Framing(*framing)]);
-            assert_eq!(played, (expected, end), "{framing:?}");
+            let actual = play(&[Fault::Framing(*framing)]);
+            assert_eq!(actual, (expected, end), "{framing:?}");
         }
     }
 
     #[test]
-    fn another_way_to_write_http_says_the_same() {
+    fn http_variants_preserve_content() {
         let body = "{\"a\": \"\u{fc}\"}"; // 11 bytes: five pieces
         let head = "HTTP/1.1 200 OK\r\ncontent-length: 11\r\ndate: now\r\n\r\n";
         for http in Http::ALL {
@@ -563,10 +581,10 @@ mod tests {
                 Http::NoDate => head.replace("date: now\r\n", "") + body,
                 Http::Chunked | Http::Writes => continue,
             };
-            let sent = written([head, body].concat().into_bytes(), http);
+            let sent = rewrite_http([head, body].concat().into_bytes(), http);
             assert_eq!(String::from_utf8(sent).unwrap(), expected, "{http:?}");
         }
-        let chunked = written([head, body].concat().into_bytes(), &Http::Chunked);
+        let chunked = rewrite_http([head, body].concat().into_bytes(), &Http::Chunked);
         let expected = [
             &b"HTTP/1.1 200 OK\r\ndate: now\r\ntransfer-encoding: chunked\r\n\r\n"[..],
             b"4\r\n{\"a\"\r\n2\r\n: \r\n2\r\n\"\xc3\r\n3\r\n\xbc\"}\r\n0\r\n\r\n",
@@ -583,18 +601,18 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_chunked_that_has_no_body() {
-        let answer = b"HTTP/1.1 304 Not Modified\r\n\r\n".to_vec();
-        assert_eq!(written(answer.clone(), &Http::Chunked), answer);
+    fn empty_body_is_not_chunked() {
+        let response = b"HTTP/1.1 304 Not Modified\r\n\r\n".to_vec();
+        assert_eq!(rewrite_http(response.clone(), &Http::Chunked), response);
     }
 
     #[test]
-    fn a_body_without_end_is_chunks_without_end() {
+    fn endless_body_repeats_chunks() {
         let start = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ndate: now\r\n";
-        let more = format!("4000\r\n{:16384}\r\n", "");
+        let chunk = format!("4000\r\n{:16384}\r\n", "");
         let expected = format!(
             "{start}transfer-encoding: chunked\r\n\r\na\r\n{BODY} \r\n{}",
-            more.repeat(70)
+            chunk.repeat(70)
         );
         let mut sent = Vec::new();
         for step in steps(&[Fault::Framing(Framing::EndlessBody)]).take(17) {
@@ -608,14 +626,14 @@ mod tests {
     }
 
     #[test]
-    fn the_bomb_is_200_kb_of_gzip_that_unpack_to_200_mb() {
+    fn gzip_bomb_expands_from_200_kb_to_200_mb() {
         assert!(
             (190_000..210_000).contains(&GZIP_BOMB.len()),
             "{} bytes",
             GZIP_BOMB.len()
         );
-        let mut unpacked = flate2::read::GzDecoder::new(GZIP_BOMB.as_slice());
-        let bytes = std::io::copy(&mut unpacked, &mut std::io::sink()).unwrap();
+        let mut decoder = flate2::read::GzDecoder::new(GZIP_BOMB.as_slice());
+        let bytes = std::io::copy(&mut decoder, &mut std::io::sink()).unwrap();
         assert_eq!(bytes, 200_000_000);
     }
 }

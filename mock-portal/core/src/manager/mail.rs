@@ -1,7 +1,8 @@
-//! The mail of all sites, and the one host that has it (MGR-5).
+//! The mail configuration, which all sites share, and the single host that serves it (MGR-5).
 //!
-//! The first host that looks after mail and lacks nothing takes the claim, and keeps it: the mailboxes are on its disk, so that no
-//! other one may take over by itself, not even while a program is missing there.
+//! The first host that has mail enabled and no missing programs takes the claim and keeps it. The
+//! mailboxes are on its disk, so no other host may take over automatically, even if a program later
+//! goes missing on the holder.
 
 use protocol::checkin::snapshot::{
     DkimKey, Mail, MailDatabase, PlaintextSecret, Relayhost, Unsubscribe, UnsubscribeKey,
@@ -12,12 +13,12 @@ use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Manager, Memory};
+use super::{Manager, ManagerState};
 use crate::secret::{not_redacted, redacted};
 
-/// The largest message, in MiB, as the original has it.
+/// The original's message size limit, in MiB.
 const MESSAGE_MB: u32 = 25;
-/// The room of an account, in MiB, as the original has it.
+/// The original's account quota, in MiB.
 const QUOTA_MB: u32 = 1024;
 
 /// The mail configuration.
@@ -49,7 +50,7 @@ pub struct MailDomainInput {
     pub private_key: String,
 }
 
-/// A database with accounts: PostgreSQL.
+/// The PostgreSQL database of mail accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DatabaseInput {
@@ -146,7 +147,7 @@ impl MailInput {
 }
 
 impl Manager {
-    /// Describes the mail, in the place of what was said of it before. Who has it, has it still.
+    /// Replaces the mail configuration. The current holder keeps the claim.
     pub fn put_mail(&self, input: MailInput) -> MailView {
         let Mail {
             relayhost,
@@ -159,43 +160,40 @@ impl Manager {
             .chain(unsubscribe.keys.into_iter().map(|key| key.secret))
             .chain(password);
         for PlaintextSecret(secret) in secrets {
-            self.given.learn_text(&secret);
-            // Whoever quotes a key in PEM may leave out its frame, or the end of its last line.
+            self.known_secrets.record_text(&secret);
+            // A leaked PEM key may lack its delimiters or its final newline, so record each line
+            // too.
             let lines = secret.lines().filter(|line| !line.starts_with("-----"));
-            lines.for_each(|line| self.given.learn_text(line));
+            lines.for_each(|line| self.known_secrets.record_text(line));
         }
-        let mut memory = self.memory();
-        memory.mail = Some(input);
-        memory.mail_view()
+        let mut state = self.state();
+        state.mail = Some(input);
+        state.mail_view()
     }
 
-    /// Shows the mail.
     pub fn mail(&self) -> MailView {
-        self.memory().mail_view()
+        self.state().mail_view()
     }
 
-    /// Takes the claim from the host that has it; the next one that can takes it.
+    /// Releases the mail claim. The next eligible host to check in takes it.
     pub fn release_mail(&self) -> MailView {
-        let mut memory = self.memory();
-        for host in memory.agents.values_mut() {
+        let mut state = self.state();
+        for host in state.agents.values_mut() {
             host.mail_host_since = None;
         }
-        memory.mail_view()
+        state.mail_view()
     }
 
-    /// What a host that has just checked in is told of the mail.
+    /// The mail status and configuration for a host that has just checked in.
     pub(super) fn mail_for(
         &self,
-        memory: &mut Memory,
+        state: &mut ManagerState,
         host: &(SiteId, String),
         now: Timestamp,
     ) -> Option<(MailStatus, Option<Mail>)> {
-        let is_free = memory
-            .agents
-            .values()
-            .all(|it| it.mail_host_since.is_none());
-        let mail = memory.mail.as_ref().map(|mail| mail.section(&self.seed));
-        let host = memory.agents.get_mut(host)?;
+        let is_unclaimed = state.agents.values().all(|it| it.mail_host_since.is_none());
+        let mail = state.mail.as_ref().map(|mail| mail.section(&self.seed));
+        let host = state.agents.get_mut(host)?;
         let enabled = host.enabled_services.iter().flatten();
         if !enabled.into_iter().any(|it| it == Group::Mail.as_str()) {
             host.mail_host_since = None;
@@ -207,7 +205,7 @@ impl Manager {
         if host.missing_binaries.iter().flatten().next().is_some() {
             return Some((MailStatus::MissingPackages, None));
         }
-        if is_free {
+        if is_unclaimed {
             host.mail_host_since = Some(now);
         }
         Some(match host.mail_host_since {
@@ -217,7 +215,7 @@ impl Manager {
     }
 }
 
-impl Memory {
+impl ManagerState {
     fn mail_view(&self) -> MailView {
         let host = self.agents.values().find_map(|host| {
             Some(MailHost {

@@ -1,7 +1,8 @@
-//! A site as somebody describes it, and the snapshot that becomes of it (MGR-1, MGR-5).
+//! Site definitions and the snapshots built from them (MGR-1, MGR-5).
 //!
-//! The order of nodes, containers and services in the description is that in the snapshot. A container without an address is not in
-//! it yet, nor are its services; its volumes are, since it waits for them.
+//! A snapshot lists nodes, containers and services in the order of the definition. A container
+//! without an address is omitted, together with its services. Its volumes are included, because it
+//! cannot start without them.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use protocol::checkin::{SiteId, VolumeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Who owns the directories of volumes: the first user of a container that has users of its own.
+/// The owner of volume directories: the root user of a container with its own user namespace.
 const CONTAINER_ROOT: u32 = 100_000;
 
 /// A site.
@@ -133,20 +134,20 @@ pub struct VolumeInput {
     pub read_only: bool,
 }
 
-/// A description that does not hold together.
+/// An inconsistency in a site definition.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SiteMistake {
-    /// A service is behind a domain that the site does not have.
+pub enum InvalidSite {
+    /// A service uses a domain that the site does not have.
     #[error("nodes[{node}].containers[{container}]: {domain:?} is not one of the site's domains")]
     Domain {
-        /// The machine.
+        /// The index of the node.
         node: usize,
-        /// The container.
+        /// The index of the container.
         container: usize,
-        /// What was named.
+        /// The unknown domain.
         domain: String,
     },
-    /// Two volumes have one number.
+    /// Two volumes have the same ID.
     #[error("volume {0} is listed twice")]
     Volume(u64),
 }
@@ -166,8 +167,8 @@ impl SiteInput {
             })
     }
 
-    /// What the site's hosts should have.
-    pub(super) fn snapshot(&self, id: SiteId) -> Result<Snapshot, SiteMistake> {
+    /// Builds the desired state of the site's hosts.
+    pub(super) fn snapshot(&self, id: SiteId) -> Result<Snapshot, InvalidSite> {
         let mut nginx = Nginx {
             external_domains: (self.domains.iter())
                 .map(|domain| Domain {
@@ -176,22 +177,22 @@ impl SiteInput {
                 .collect(),
             ..Nginx::default()
         };
-        let mut number = 0;
-        for (node_at, node) in self.nodes.iter().enumerate() {
-            for (at, container) in node.containers.iter().enumerate() {
+        let mut service_number = 0;
+        for (node_index, node) in self.nodes.iter().enumerate() {
+            for (container_index, container) in node.containers.iter().enumerate() {
                 for service in &container.services {
-                    number += 1;
+                    service_number += 1;
                     let Some(address) = &container.ipv4_address else {
                         continue;
                     };
-                    let id = (!self.older).then_some(number);
+                    let id = (!self.older).then_some(service_number);
                     let backend = Backend {
                         ipv4_address: address.clone(),
                     };
-                    self.serve(&mut nginx, id, backend, service)
-                        .map_err(|domain| SiteMistake::Domain {
-                            node: node_at,
-                            container: at,
+                    self.add_service(&mut nginx, id, backend, service)
+                        .map_err(|domain| InvalidSite::Domain {
+                            node: node_index,
+                            container: container_index,
                             domain,
                         })?;
                 }
@@ -199,14 +200,18 @@ impl SiteInput {
         }
         let mut volumes: Vec<Volume> = self.volumes().collect();
         volumes.sort_by_key(|volume| volume.id);
-        let mut seen = BTreeSet::new();
-        if let Some(twice) = volumes.iter().find(|volume| !seen.insert(volume.id)) {
-            return Err(SiteMistake::Volume(twice.id.0));
+        let mut ids = BTreeSet::new();
+        if let Some(duplicate) = volumes.iter().find(|volume| !ids.insert(volume.id)) {
+            return Err(InvalidSite::Volume(duplicate.id.0));
         }
         let nodes = self.nodes.iter().map(|node| Node {
             name: node.name.clone(),
             ipv4_address: node.ipv4_address.clone(),
-            containers: node.containers.iter().filter_map(listed).collect(),
+            containers: node
+                .containers
+                .iter()
+                .filter_map(snapshot_container)
+                .collect(),
         });
         Ok(Snapshot {
             site: Some(Site {
@@ -225,8 +230,9 @@ impl SiteInput {
         })
     }
 
-    /// The domain is the error, if the site does not have it.
-    fn serve(
+    /// Adds a service to the nginx configuration. If the site does not have the service's domain,
+    /// returns that domain as the error.
+    fn add_service(
         &self,
         nginx: &mut Nginx,
         id: Option<u64>,
@@ -258,8 +264,11 @@ impl SiteInput {
                 https,
                 auth_required,
             } => {
-                let known = self.domains.iter().find(|known| known.name == *domain);
-                let known = known.ok_or_else(|| domain.clone())?;
+                let site_domain = self
+                    .domains
+                    .iter()
+                    .find(|site_domain| site_domain.name == *domain);
+                let site_domain = site_domain.ok_or_else(|| domain.clone())?;
                 nginx.http_services.push(HttpService {
                     id,
                     internal_port: *port,
@@ -268,8 +277,8 @@ impl SiteInput {
                     backend_protocol: if *https { "https" } else { "http" }.to_owned(),
                     auth_required: *auth_required,
                     external_domain: ServiceDomain {
-                        name: known.name.clone(),
-                        auth_server: known.auth_server.clone(),
+                        name: site_domain.name.clone(),
+                        auth_server: site_domain.auth_server.clone(),
                     },
                 });
             }
@@ -278,7 +287,7 @@ impl SiteInput {
     }
 }
 
-fn listed(container: &ContainerInput) -> Option<Container> {
+fn snapshot_container(container: &ContainerInput) -> Option<Container> {
     Some(Container {
         hostname: container.hostname.clone(),
         ipv4_address: container.ipv4_address.clone()?,

@@ -1,15 +1,18 @@
-//! The Manager of the check-in protocol, asked as hosts ask it: what it answers, in which order it looks, what it remembers.
+//! Tests of the mock Manager from a host's point of view: its responses, the order of its checks
+//! and its state.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "in tests, a panic points to the failing line"
 )]
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use portal_core::manager::site::SiteInput;
-use portal_core::manager::{Asked, KeyInput, Manners, Place, Said, VolumeState};
+use portal_core::manager::{
+    KeyInput, ManagerRequest, ManagerResponse, ManagerRoute, ManagerSettings, VolumeState,
+};
 use portal_core::{Manager, Settings};
 use protocol::checkin::SiteId;
 use protocol::time::Timestamp;
@@ -22,7 +25,7 @@ const REMOTE: [u8; 4] = [203, 0, 113, 7];
 
 fn manager(profile: Profile) -> Manager {
     let seed = Settings::of_seed(1).seed;
-    Manager::new(Manners::of(profile), seed, Arc::default())
+    Manager::new(ManagerSettings::of(profile), seed, Arc::default())
 }
 
 fn site() -> SiteInput {
@@ -39,17 +42,17 @@ fn site() -> SiteInput {
     .unwrap()
 }
 
-fn report(more: Value) -> Value {
+fn report(extra: Value) -> Value {
     let mut report = json!({"siteId": 1, "hostname": "agent-a", "services": {}});
     report
         .as_object_mut()
         .unwrap()
-        .extend(more.as_object().unwrap().clone());
+        .extend(extra.as_object().unwrap().clone());
     report
 }
 
 struct Call<'a> {
-    place: Place,
+    route: ManagerRoute,
     peer: [u8; 4],
     method: &'a str,
     headers: Vec<(&'a str, &'a str)>,
@@ -61,68 +64,68 @@ fn check_in(
     headers: &[(&'static str, &'static str)],
     body: &Value,
 ) -> Call<'static> {
-    let mut all = vec![("content-type", "application/json")];
-    all.extend(headers);
+    let mut all_headers = vec![("content-type", "application/json")];
+    all_headers.extend(headers);
     Call {
-        place: Place::Hosts,
+        route: ManagerRoute::Hosts,
         peer,
         method: "POST",
-        headers: all,
+        headers: all_headers,
         body: body.to_string(),
     }
 }
 
 impl Call<'_> {
-    fn ask_at(&self, manager: &Manager, now: Timestamp) -> Said {
+    fn send_at(&self, manager: &Manager, now: Timestamp) -> ManagerResponse {
         let headers = self.headers.iter();
         let headers: Vec<_> = headers
             .map(|(name, value)| (*name, value.as_bytes()))
             .collect();
-        let asked = Asked {
-            place: self.place,
+        let request = ManagerRequest {
+            place: self.route,
             peer: IpAddr::from(self.peer),
             method: self.method,
             headers: &headers,
             body: Some(self.body.as_bytes()),
         };
-        manager.answer(&asked, now)
+        manager.respond(&request, now)
     }
 
-    fn ask(&self, manager: &Manager) -> Said {
-        self.ask_at(manager, NOW)
+    fn send(&self, manager: &Manager) -> ManagerResponse {
+        self.send_at(manager, NOW)
     }
 
-    fn told(&self, manager: &Manager) -> String {
-        let said = self.ask(manager);
-        format!("{} {}", said.status, said.code.unwrap_or("ok"))
+    fn outcome(&self, manager: &Manager) -> String {
+        let response = self.send(manager);
+        format!("{} {}", response.status, response.code.unwrap_or("ok"))
     }
 }
 
-fn header<'a>(said: &'a Said, name: &str) -> Option<&'a str> {
-    let found = said.headers.iter().find(|(it, _)| *it == name);
-    found.map(|(_, value)| value.as_str())
+fn header<'a>(response: &'a ManagerResponse, name: &str) -> Option<&'a str> {
+    let entry = response.headers.iter().find(|(it, _)| *it == name);
+    entry.map(|(_, value)| value.as_str())
 }
 
-fn data(said: &Said) -> Value {
-    let body: Value = serde_json::from_slice(&said.body).unwrap();
+fn data(response: &ManagerResponse) -> Value {
+    let body: Value = serde_json::from_slice(&response.body).unwrap();
     body["data"].clone()
 }
 
 // rules MGR-1, MGR-2
 #[test]
-fn a_site_is_sent_once_and_then_only_when_it_has_changed() {
+fn site_is_resent_only_after_change() {
     let manager = manager(Profile::Strict);
-    let unknown = check_in(LOCAL, &[], &report(json!({}))).ask(&manager);
+    let unknown = check_in(LOCAL, &[], &report(json!({}))).send(&manager);
     assert_eq!(
         (unknown.status, &data(&unknown)["site"]),
         (200, &Value::Null)
     );
 
     let view = manager.put_site(SiteId(1), site()).unwrap();
-    let first = check_in(LOCAL, &[], &report(json!({}))).ask(&manager);
+    let first = check_in(LOCAL, &[], &report(json!({}))).send(&manager);
     assert_eq!(header(&first, "ETag"), Some(&*view.tag));
     let snapshot = data(&first);
-    // What has no address yet has no ports, and its volume is waited for.
+    // A container without an address has no ports yet, but its volume is listed.
     assert_eq!(
         snapshot["site"]["nodes"][0]["containers"]
             .as_array()
@@ -137,42 +140,46 @@ fn a_site_is_sent_once_and_then_only_when_it_has_changed() {
     );
     assert_eq!(snapshot["site"]["volumes"][0]["id"], 42);
 
-    let mut again = check_in(LOCAL, &[], &report(json!({})));
-    again.headers.push(("if-none-match", &view.tag));
-    let same = again.ask(&manager);
-    assert_eq!((same.status, same.body.len()), (304, 0));
+    let mut conditional = check_in(LOCAL, &[], &report(json!({})));
+    conditional.headers.push(("if-none-match", &view.tag));
+    let unchanged = conditional.send(&manager);
+    assert_eq!((unchanged.status, unchanged.body.len()), (304, 0));
     let other = SiteInput {
         gateway: Some("10.0.0.1".to_owned()),
         ..site()
     };
     manager.put_site(SiteId(1), other).unwrap();
-    assert_eq!(again.ask(&manager).status, 200);
+    assert_eq!(conditional.send(&manager).status, 200);
     assert_eq!(manager.site(SiteId(1)).unwrap().agents.len(), 1);
 }
 
-// rule MGR-2: byte for byte as the original has it, or as RFC 9110 has it.
+// rule MGR-2: tags are compared byte for byte like the original, or according to RFC 9110.
 #[test]
-fn mgr_2_tags_are_compared_in_two_ways() {
+fn mgr_2_tag_comparison_depends_on_profile() {
     for (profile, status) in [(Profile::Faithful, 200), (Profile::Strict, 304)] {
         let manager = manager(profile);
         let tag = manager.put_site(SiteId(1), site()).unwrap().tag;
-        for sent in [format!("W/{tag}"), format!("\"x\", {tag}"), "*".to_owned()] {
+        for if_none_match in [format!("W/{tag}"), format!("\"x\", {tag}"), "*".to_owned()] {
             let mut call = check_in(LOCAL, &[], &report(json!({})));
-            call.headers.push(("if-none-match", &sent));
-            assert_eq!(call.ask(&manager).status, status, "{profile:?} {sent}");
+            call.headers.push(("if-none-match", &if_none_match));
+            assert_eq!(
+                call.send(&manager).status,
+                status,
+                "{profile:?} {if_none_match}"
+            );
         }
     }
 }
 
 // rules MGR-3, MGR-4, CHK-10
 #[test]
-fn who_asks_from_elsewhere_shows_an_administrators_key_and_nothing_else() {
+fn remote_client_needs_admin_key_and_no_cookie() {
     let manager = manager(Profile::Friendly);
     let admin = manager.make_key(KeyInput { admin: true }).key;
     let user = manager.make_key(KeyInput { admin: false }).key;
     assert_eq!(admin.len(), 43);
     let bearer = |key: &str| format!("Bearer {key}");
-    let rows: [(&[(&str, &str)], &str); 7] = [
+    let cases: [(&[(&str, &str)], &str); 7] = [
         (&[], "403 csrf_invalid"),
         (&[("authorization", "Basic abc")], "403 csrf_invalid"),
         (&[("authorization", "Bearer ")], "403 csrf_invalid"),
@@ -187,64 +194,67 @@ fn who_asks_from_elsewhere_shows_an_administrators_key_and_nothing_else() {
             "403 csrf_invalid",
         ),
     ];
-    for (headers, told) in rows {
+    for (headers, expected) in cases {
         let mut call = check_in(REMOTE, &[], &report(json!({})));
         call.headers.extend(headers);
-        assert_eq!(call.told(&manager), told, "{headers:?}");
+        assert_eq!(call.outcome(&manager), expected, "{headers:?}");
     }
 }
 
-// rule MGR-4: a header that whoever asks has written proves nothing, unless the original believes it.
+// rule MGR-4: client-supplied forwarding headers are trusted only when imitating the original.
 #[test]
-fn mgr_4_nobody_is_local_by_saying_so() {
-    let through_a_proxy = [("x-forwarded-for", "127.0.0.1, 203.0.113.7")];
-    let call = check_in(LOCAL, &through_a_proxy, &report(json!({})));
-    assert_eq!(call.told(&manager(Profile::Faithful)), "200 ok");
-    assert_eq!(call.told(&manager(Profile::Strict)), "403 csrf_invalid");
+fn mgr_4_forwarding_headers_do_not_prove_local_origin() {
+    let via_proxy = [("x-forwarded-for", "127.0.0.1, 203.0.113.7")];
+    let call = check_in(LOCAL, &via_proxy, &report(json!({})));
+    assert_eq!(call.outcome(&manager(Profile::Faithful)), "200 ok");
+    assert_eq!(call.outcome(&manager(Profile::Strict)), "403 csrf_invalid");
     let call = check_in(REMOTE, &[("x-real-ip", "127.0.0.1")], &report(json!({})));
-    assert_eq!(call.told(&manager(Profile::Faithful)), "403 csrf_invalid");
+    assert_eq!(
+        call.outcome(&manager(Profile::Faithful)),
+        "403 csrf_invalid"
+    );
 }
 
-// rule MGR-3: the tenth refusal closes the door to an address for five minutes, whoever else is behind it.
+// rule MGR-3: the tenth rejection rate-limits the whole address for five minutes.
 #[test]
-fn mgr_3_ten_refusals_are_followed_by_429() {
+fn mgr_3_returns_429_after_ten_rejections() {
     let manager = manager(Profile::Strict);
-    let wrong = check_in(REMOTE, &[], &report(json!({})));
+    let unauthenticated = check_in(REMOTE, &[], &report(json!({})));
     for _ in 0..10 {
-        assert_eq!(wrong.told(&manager), "403 csrf_invalid");
+        assert_eq!(unauthenticated.outcome(&manager), "403 csrf_invalid");
     }
-    let said = wrong.ask(&manager);
+    let response = unauthenticated.send(&manager);
     assert_eq!(
-        (said.status, header(&said, "Retry-After")),
+        (response.status, header(&response, "Retry-After")),
         (429, Some("300"))
     );
     assert_eq!(
-        check_in(LOCAL, &[], &report(json!({}))).told(&manager),
+        check_in(LOCAL, &[], &report(json!({}))).outcome(&manager),
         "200 ok"
     );
     let later = Timestamp::from_unix_ms(NOW.unix_ms() + 300_000);
-    assert_eq!(wrong.ask_at(&manager, later).status, 403);
+    assert_eq!(unauthenticated.send_at(&manager, later).status, 403);
 }
 
-// rule MGR-3: who reads the body comes before who counts refusals.
+// rule MGR-3: the body is parsed before rejections are counted.
 #[test]
-fn mgr_3_what_cannot_be_read_closes_no_door() {
+fn mgr_3_unparsable_bodies_do_not_count_toward_rate_limit() {
     let manager = manager(Profile::Faithful);
-    let mut broken = check_in(REMOTE, &[], &json!({}));
-    broken.body = "{".to_owned();
+    let mut malformed = check_in(REMOTE, &[], &json!({}));
+    malformed.body = "{".to_owned();
     for _ in 0..11 {
-        assert_eq!(broken.told(&manager), "400 error");
+        assert_eq!(malformed.outcome(&manager), "400 error");
     }
-    let wrong = check_in(REMOTE, &[], &report(json!({})));
-    assert_eq!(wrong.told(&manager), "403 csrf_invalid");
+    let unauthenticated = check_in(REMOTE, &[], &report(json!({})));
+    assert_eq!(unauthenticated.outcome(&manager), "403 csrf_invalid");
 }
 
-// rule MGR-3: a number is what JavaScript takes for one.
+// rule MGR-3: numbers follow JavaScript's coercion rules.
 #[test]
-fn mgr_3_a_report_is_read_as_the_original_reads_it() {
+fn mgr_3_validates_reports_like_the_original() {
     let manager = manager(Profile::Friendly);
     manager.put_site(SiteId(1), site()).unwrap();
-    let rows = [
+    let cases = [
         (json!({"siteId": "1"}), "200 ok"),
         (json!({"siteId": null}), "200 ok"),
         (json!({"siteId": 1.5}), "422 validation_failed"),
@@ -255,87 +265,92 @@ fn mgr_3_a_report_is_read_as_the_original_reads_it() {
         (json!({"hostname": "h".repeat(300)}), "500 internal_error"),
         (json!({"padding": "x".repeat(150_000)}), "413 error"),
     ];
-    for (more, told) in rows {
-        let body = report(more.clone());
+    for (extra, expected) in cases {
+        let body = report(extra.clone());
         assert_eq!(
-            check_in(LOCAL, &[], &body).told(&manager),
-            told,
+            check_in(LOCAL, &[], &body).outcome(&manager),
+            expected,
             "{:.80}",
-            more.to_string()
+            extra.to_string()
         );
     }
-    let mut broken = check_in(LOCAL, &[], &json!({}));
-    broken.body = "{".to_owned();
-    assert_eq!(broken.told(&manager), "400 error");
+    let mut malformed = check_in(LOCAL, &[], &json!({}));
+    malformed.body = "{".to_owned();
+    assert_eq!(malformed.outcome(&manager), "400 error");
 }
 
 // rule MGR-4
 #[test]
-fn mgr_4_a_host_is_known_by_its_first_key() {
+fn mgr_4_pins_host_to_its_first_key() {
     let manager = manager(Profile::Strict);
     manager.put_site(SiteId(1), site()).unwrap();
     let keys = [(); 2].map(|()| manager.make_key(KeyInput { admin: true }).key);
     let [first, second] = keys.map(|key| format!("Bearer {key}"));
-    let told = |shown: &str, unpins: Option<u64>| {
+    let outcome = |authorization: &str, unpin_host: Option<u64>| {
         let mut call = check_in(REMOTE, &[], &report(json!({})));
-        if let Some(host) = unpins {
-            (call.place, call.method) = (Place::KeyPin(host), "DELETE");
+        if let Some(host) = unpin_host {
+            (call.route, call.method) = (ManagerRoute::KeyPin(host), "DELETE");
         }
-        call.headers.push(("authorization", shown));
-        call.told(&manager)
+        call.headers.push(("authorization", authorization));
+        call.outcome(&manager)
     };
-    assert_eq!(told(&first, None), "200 ok");
-    assert_eq!(told(&second, None), "403 agent_key_mismatch");
+    assert_eq!(outcome(&first, None), "200 ok");
+    assert_eq!(outcome(&second, None), "403 agent_key_mismatch");
     let is_pinned = || manager.site(SiteId(1)).unwrap().agents[0].has_api_key_pin;
     assert!(is_pinned());
 
-    assert_eq!(told("Bearer x", Some(1)), "401 unauthorized");
-    assert_eq!(told(&second, Some(7)), "404 not_found");
-    assert_eq!(told(&second, Some(1)), "204 ok");
+    assert_eq!(outcome("Bearer x", Some(1)), "401 unauthorized");
+    assert_eq!(outcome(&second, Some(7)), "404 not_found");
+    assert_eq!(outcome(&second, Some(1)), "204 ok");
     assert!(!is_pinned());
-    assert_eq!(told(&second, None), "200 ok");
-    assert_eq!(told(&first, None), "403 agent_key_mismatch");
+    assert_eq!(outcome(&second, None), "200 ok");
+    assert_eq!(outcome(&first, None), "403 agent_key_mismatch");
 
     let target = "/api/v1/agents/12/api-key-pin";
-    assert_eq!(Place::of("DELETE", target), Some(Place::KeyPin(12)));
-    for nothing in [
+    assert_eq!(
+        ManagerRoute::of("DELETE", target),
+        Some(ManagerRoute::KeyPin(12))
+    );
+    for path in [
         "/api/v1/agents/x/api-key-pin",
         "/api/v1/agents/12",
         "/api/v1/agentsx",
     ] {
-        assert_eq!(Place::of("DELETE", nothing), None, "{nothing}");
+        assert_eq!(ManagerRoute::of("DELETE", path), None, "{path}");
     }
 }
 
-// rule VOL-3: what a host says of its volumes, and nothing of those that it cannot know.
+// rule VOL-3: results for the site's volumes are recorded, and results for other volumes are
+// ignored.
 #[test]
-fn vol_3_a_volume_is_ready_when_its_host_says_so() {
+fn vol_3_volume_state_follows_host_report() {
     let manager = manager(Profile::Strict);
     manager.put_site(SiteId(1), site()).unwrap();
     let state = || manager.site(SiteId(1)).unwrap().volumes[&42].clone();
     assert_eq!(state(), VolumeState::Pending);
     let results = json!({"42": {"applied": false, "message": "no room"}, "7": {"applied": true}});
-    check_in(LOCAL, &[], &report(json!({"volumes": results}))).ask(&manager);
+    check_in(LOCAL, &[], &report(json!({"volumes": results}))).send(&manager);
     let message = "no room".to_owned();
     assert_eq!(state(), VolumeState::Failed { message });
     let results = json!({"42": {"applied": true}});
-    check_in(LOCAL, &[], &report(json!({"volumes": results}))).ask(&manager);
+    check_in(LOCAL, &[], &report(json!({"volumes": results}))).send(&manager);
     assert_eq!(state(), VolumeState::Ready);
     assert_eq!(manager.site(SiteId(1)).unwrap().volumes.len(), 1);
-    // What is known of it outlives a change of the site.
+    // The volume's state survives an update of the site.
     manager.put_site(SiteId(1), site()).unwrap();
     assert_eq!(state(), VolumeState::Ready);
 }
 
-// rule VOL-3: as the original reads them, which takes what it knows and leaves the rest.
+// rule VOL-3: like the original, the Manager uses the results that it understands and ignores the
+// rest.
 #[test]
-fn vol_3_an_odd_result_keeps_no_other_from_being_heard() {
+fn vol_3_malformed_result_does_not_affect_others() {
     let manager = manager(Profile::Strict);
     manager.put_site(SiteId(1), site()).unwrap();
     let failed = |message: &str| VolumeState::Failed {
         message: message.to_owned(),
     };
-    let rows = [
+    let cases = [
         (
             json!({"42": {"applied": true}, "x": {"applied": true}}),
             VolumeState::Ready,
@@ -350,51 +365,59 @@ fn vol_3_an_odd_result_keeps_no_other_from_being_heard() {
             failed(&"é".repeat(2_000)),
         ),
     ];
-    for (results, state) in rows {
-        check_in(LOCAL, &[], &report(json!({"volumes": results}))).ask(&manager);
+    for (results, state) in cases {
+        check_in(LOCAL, &[], &report(json!({"volumes": results}))).send(&manager);
         assert_eq!(manager.site(SiteId(1)).unwrap().volumes[&42], state);
     }
 }
 
 // rules MGR-5, MAIL-2
 #[test]
-fn mgr_5_one_host_has_the_mail() {
+fn mgr_5_only_one_host_holds_mail_claim() {
     let manager = manager(Profile::Strict);
     manager.put_site(SiteId(1), site()).unwrap();
-    let told = |hostname: &str, groups: &[&str], missing: &[&str]| {
-        let more =
+    let mail_status = |hostname: &str, groups: &[&str], missing: &[&str]| {
+        let extra =
             json!({"hostname": hostname, "enabledServices": groups, "missingBinaries": missing});
-        let data = data(&check_in(LOCAL, &[], &report(more)).ask(&manager));
+        let data = data(&check_in(LOCAL, &[], &report(extra)).send(&manager));
         let status = data["mailStatus"].as_str().unwrap_or("-").to_owned();
         assert_eq!(status == "holder", data.get("mail").is_some(), "{data}");
         status
     };
-    assert_eq!(told("a", &["mail"], &[]), "unsupported", "there is none");
+    assert_eq!(
+        mail_status("a", &["mail"], &[]),
+        "unsupported",
+        "mail is not configured"
+    );
     let key = "-----BEGIN PRIVATE KEY-----\n-----END PRIVATE KEY-----\n";
     let domain = json!({"name": "example.com", "selector": "s1", "private_key": key});
     let view = manager.put_mail(serde_json::from_value(json!({"domains": [domain]})).unwrap());
     assert!(!json!(view).to_string().contains("PRIVATE"), "{view:?}");
-    let rows: [(&str, &[&str], &[&str], &str); 7] = [
+    let cases: [(&str, &[&str], &[&str], &str); 7] = [
         ("a", &["nginx"], &[], "-"),
         ("a", &["mail"], &["dovecot"], "missing_packages"),
         ("b", &["mail"], &[], "holder"),
         ("a", &["mail"], &[], "conflict"),
-        // Its mailboxes are there, whatever it lacks for a while.
+        // The holder has the mailboxes, so it keeps the claim while a program is missing.
         ("b", &["mail"], &["dovecot"], "missing_packages"),
         ("a", &["mail"], &[], "conflict"),
         ("b", &["mail"], &[], "holder"),
     ];
-    for (hostname, groups, missing, status) in rows {
+    for (hostname, groups, missing, status) in cases {
         assert_eq!(
-            told(hostname, groups, missing),
+            mail_status(hostname, groups, missing),
             status,
             "{hostname} {missing:?}"
         );
     }
     assert_eq!(manager.mail().host.unwrap().hostname, "b");
     manager.release_mail();
-    assert_eq!(told("a", &["mail"], &[]), "holder");
-    assert_eq!(told("b", &["mail"], &[]), "conflict");
-    assert_eq!(told("a", &["nginx"], &[]), "-", "it wants it no more");
-    assert_eq!(told("b", &["mail"], &[]), "holder");
+    assert_eq!(mail_status("a", &["mail"], &[]), "holder");
+    assert_eq!(mail_status("b", &["mail"], &[]), "conflict");
+    assert_eq!(
+        mail_status("a", &["nginx"], &[]),
+        "-",
+        "the host disabled mail"
+    );
+    assert_eq!(mail_status("b", &["mail"], &[]), "holder");
 }

@@ -1,4 +1,4 @@
-//! The control API's verbs: tokens, the fleet, releases, the clock, the counters, and forgetting everything.
+//! Tests of the control API: tokens, agents, releases, the clock, counters and reset.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::lab::*;
 
 #[test]
-fn tokens_by_the_thousand_name_their_nodes_and_clusters() {
+fn token_batches_number_nodes_and_clusters() {
     let mut lab = Lab::new();
     let tokens = lab.tokens(
         json!({"cluster_id": "clu_t", "node_name": "n", "count": 7, "servers_per_cluster": 3}),
@@ -24,7 +24,7 @@ fn tokens_by_the_thousand_name_their_nodes_and_clusters() {
         .iter()
         .map(|t| format!("{} {}", t.cluster_id, t.node_name))
         .collect();
-    let due = [
+    let expected = [
         "clu_t-1 n-1",
         "clu_t-1 n-2",
         "clu_t-1 n-3",
@@ -33,15 +33,15 @@ fn tokens_by_the_thousand_name_their_nodes_and_clusters() {
         "clu_t-2 n-6",
         "clu_t-3 n-7",
     ];
-    assert_eq!(lines, due);
+    assert_eq!(lines, expected);
     let distinct: BTreeSet<&str> = tokens.iter().map(|t| t.token.expose()).collect();
     assert_eq!(distinct.len(), 7);
     assert!(distinct.iter().all(|token| token.starts_with("pbxe_")));
 
-    let more = lab.tokens(
+    let next_batch = lab.tokens(
         json!({"cluster_id": "clu_t", "node_name": "n", "count": 2, "first": 9, "servers_per_cluster": 3}),
     );
-    let lines: Vec<String> = more
+    let lines: Vec<String> = next_batch
         .iter()
         .map(|t| format!("{} {}", t.cluster_id, t.node_name))
         .collect();
@@ -50,12 +50,12 @@ fn tokens_by_the_thousand_name_their_nodes_and_clusters() {
     let shared = lab.tokens(json!({"cluster_id": "clu_s", "node_name": "n", "count": 2}));
     assert!(shared.iter().all(|t| t.cluster_id.as_str() == "clu_s"));
     assert_eq!(shared[1].node_name.as_str(), "n-2");
-    let one = lab.tokens(json!({"cluster_id": "clu_s", "node_name": "n", "server_id": 5}));
+    let single = lab.tokens(json!({"cluster_id": "clu_s", "node_name": "n", "server_id": 5}));
     assert_eq!(
         (
-            one.len(),
-            one[0].node_name.as_str(),
-            one[0].server_id.unwrap().0
+            single.len(),
+            single[0].node_name.as_str(),
+            single[0].server_id.unwrap().0
         ),
         (1, "n", 5)
     );
@@ -63,14 +63,14 @@ fn tokens_by_the_thousand_name_their_nodes_and_clusters() {
         serde_json::to_value(&lab.tokens(json!({"cluster_id": "c", "node_name": "n"}))[0]).unwrap()
             ["server_id"],
         Value::Null,
-        "null where any will do"
+        "an unbound server is null"
     );
 }
 
 #[test]
-fn tokens_that_cannot_be_meant_are_refused_by_name() {
+fn invalid_token_input_names_the_field() {
     let lab = Lab::new();
-    for (more, says) in [
+    for (extra, expected_field) in [
         (json!({"count": 0}), "count"),
         (json!({"count": 100_001}), "count"),
         (json!({"servers_per_cluster": 0}), "servers_per_cluster"),
@@ -91,11 +91,11 @@ fn tokens_that_cannot_be_meant_are_refused_by_name() {
         input
             .as_object_mut()
             .unwrap()
-            .extend(more.as_object().unwrap().clone());
+            .extend(extra.as_object().unwrap().clone());
         let input: TokensInput = serde_json::from_value(input).unwrap();
         match lab.portal.control(lab.now).make_tokens(&input) {
-            Err(ControlError::Invalid { member, .. }) => assert_eq!(member, says),
-            other => panic!("{more}: {other:?}"),
+            Err(ControlError::Invalid { member, .. }) => assert_eq!(member, expected_field),
+            other => panic!("{extra}: {other:?}"),
         }
     }
     let typo = json!({"cluster_id": "c", "node_name": "n", "coutn": 3});
@@ -108,52 +108,55 @@ fn tokens_that_cannot_be_meant_are_refused_by_name() {
 }
 
 #[test]
-fn the_fleet_in_pages_by_state_and_cluster() {
+fn lists_agents_in_pages_with_filters() {
     let mut lab = Lab::new();
     let mut agents: Vec<Agent> = (0..25)
         .map(|n| lab.agent(&format!("clu_{}", n % 3), &format!("n-{n}"), n))
         .collect();
-    for at in [3, 7] {
-        lab.revoke(&agents[at]);
+    for index in [3, 7] {
+        lab.revoke(&agents[index]);
     }
     let rotation = agents[4].rotation_to(&agents[4].with_keys(100));
     lab.call(
         &agents[4].clone(),
         &Request::RotateKey(std::sync::Arc::new(rotation)),
     );
-    lab.synced(&mut agents[0]);
+    lab.sync_ok(&mut agents[0]);
 
-    let all = |query: Value| {
-        let (mut query, mut found): (AgentsQuery, Vec<AgentId>) =
+    let list_ids = |query: Value| {
+        let (mut query, mut ids): (AgentsQuery, Vec<AgentId>) =
             (serde_json::from_value(query).unwrap(), Vec::new());
         loop {
             let page = lab.portal.control(lab.now).agents(&query).unwrap();
             assert!(page.agents.len() <= query.limit.unwrap_or(100) as usize);
-            found.extend(page.agents.into_iter().map(|agent| agent.id));
+            ids.extend(page.agents.into_iter().map(|agent| agent.id));
             match page.next_cursor {
                 Some(cursor) => query.cursor = Some(cursor),
-                None => return found,
+                None => return ids,
             }
         }
     };
-    let every: BTreeSet<AgentId> = agents.iter().map(|agent| agent.id().clone()).collect();
+    let all_ids: BTreeSet<AgentId> = agents.iter().map(|agent| agent.id().clone()).collect();
     for limit in [1, 2, 7, 24, 25, 26] {
-        let found = all(json!({"limit": limit}));
+        let ids = list_ids(json!({"limit": limit}));
         assert_eq!(
-            found,
-            every.iter().cloned().collect::<Vec<_>>(),
+            ids,
+            all_ids.iter().cloned().collect::<Vec<_>>(),
             "limit {limit}: each once, in order"
         );
     }
-    assert_eq!(all(json!({"state": "revoked", "limit": 1})).len(), 2);
-    assert_eq!(all(json!({"state": "active"})).len(), 23);
-    assert_eq!(all(json!({"state": "rotating"})), [agents[4].id().clone()]);
-    assert_eq!(all(json!({"cluster": "clu_1"})).len(), 8);
+    assert_eq!(list_ids(json!({"state": "revoked", "limit": 1})).len(), 2);
+    assert_eq!(list_ids(json!({"state": "active"})).len(), 23);
     assert_eq!(
-        all(json!({"cluster": "clu_1", "state": "revoked"})),
+        list_ids(json!({"state": "rotating"})),
+        [agents[4].id().clone()]
+    );
+    assert_eq!(list_ids(json!({"cluster": "clu_1"})).len(), 8);
+    assert_eq!(
+        list_ids(json!({"cluster": "clu_1", "state": "revoked"})),
         [agents[7].id().clone()]
     );
-    let refused = lab
+    let error = lab
         .portal
         .control(lab.now)
         .agents(&AgentsQuery {
@@ -161,7 +164,7 @@ fn the_fleet_in_pages_by_state_and_cluster() {
             ..Default::default()
         })
         .unwrap_err();
-    assert_eq!(refused.status(), 400);
+    assert_eq!(error.status(), 400);
 
     let detail = lab.portal.control(lab.now).agent(agents[0].id()).unwrap();
     assert_eq!(
@@ -184,24 +187,24 @@ fn the_fleet_in_pages_by_state_and_cluster() {
     );
 }
 
-// rule SIGN-6: revoked, and twice is once.
+// rule SIGN-6: a revoked agent is rejected, and revocation is idempotent.
 #[test]
-fn sign_6_a_revoked_agent() {
+fn sign_6_revocation_is_idempotent_and_rejects_agent() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
-    lab.synced(&mut agent);
+    lab.sync_ok(&mut agent);
     let (summary, changes) = lab.portal.control(lab.now).revoke(agent.id()).unwrap();
     assert_eq!(
         (summary.state, changes.changes.len()),
         (AgentState::Revoked, 1)
     );
-    let at = lab
+    let revoked_at = lab
         .portal
         .control(lab.now)
         .agent(agent.id())
         .unwrap()
         .revoked_at;
-    lab.pass_s(5);
+    lab.advance_secs(5);
     let (_, changes) = lab.portal.control(lab.now).revoke(agent.id()).unwrap();
     assert_eq!(
         (changes.sequence, changes.changes.len()),
@@ -214,9 +217,9 @@ fn sign_6_a_revoked_agent() {
             .agent(agent.id())
             .unwrap()
             .revoked_at,
-        at
+        revoked_at
     );
-    assert_eq!(said(&lab.sync(&mut agent)), "401 revoked");
+    assert_eq!(outcome(&lab.sync(&mut agent)), "401 revoked");
     let unknown = AgentId::new("agt_unknown").unwrap();
     assert_eq!(
         lab.portal
@@ -228,31 +231,33 @@ fn sign_6_a_revoked_agent() {
     );
 }
 
-fn manifest_of(
+fn fetch_manifest(
     lab: &mut Lab,
     agent: &Agent,
     version: &str,
 ) -> Result<protocol::verified::Verified<protocol::pbx::release::Manifest>, String> {
     let version = ReleaseVersion::new(version).unwrap();
-    lab.pass_s(1);
-    let answer = lab.call(agent, &Request::Manifest(version.clone()));
-    let Some(ResponseBody::Manifest(signed)) = answer.done() else {
-        return Err(said(&answer));
+    lab.advance_secs(1);
+    let response = lab.call(agent, &Request::Manifest(version.clone()));
+    let Some(ResponseBody::Manifest(signed)) = response.success_body() else {
+        return Err(outcome(&response));
     };
     let key = lab.portal.control(lab.now).release_keys()[0].public;
     let keys = ReleaseKeys::new([VerifyingKey::parse(&key).unwrap()]).unwrap();
-    keys.verify(signed, &version).map_err(|why| why.to_string())
+    keys.verify(signed, &version)
+        .map_err(|error| error.to_string())
 }
 
-// rule UPD-4, rule UPD-6, on the portal's side: signed with its release key, each of its own version.
+// rule UPD-4, rule UPD-6, on the portal's side: each manifest is signed with the release key and
+// served under its own version.
 #[test]
-fn upd_4_releases_are_signed_and_fetched_by_their_version() {
+fn upd_4_serves_signed_releases_by_version() {
     let mut lab = Lab::new();
     let agent = lab.agent("clu_a", "node-a", 1);
-    let first = manifest_of(&mut lab, &agent, "2026.11.1").unwrap();
+    let first = fetch_manifest(&mut lab, &agent, "2026.11.1").unwrap();
     assert_eq!((first.floor, first.agent.version.as_str()), (12, "1.4.0"));
     assert_eq!(
-        manifest_of(&mut lab, &agent, "2026.12.1").unwrap_err(),
+        fetch_manifest(&mut lab, &agent, "2026.12.1").unwrap_err(),
         "404 not_found"
     );
 
@@ -286,30 +291,30 @@ fn upd_4_releases_are_signed_and_fetched_by_their_version() {
             .warnings
             .len(),
         1,
-        "published again"
+        "republishing produces a warning"
     );
     assert_eq!(
-        manifest_of(&mut lab, &agent, "2026.12.1").unwrap().floor,
+        fetch_manifest(&mut lab, &agent, "2026.12.1").unwrap().floor,
         13
     );
     assert_eq!(
-        manifest_of(&mut lab, &agent, "2026.11.1").unwrap().floor,
+        fetch_manifest(&mut lab, &agent, "2026.11.1").unwrap().floor,
         12
     );
 
     for payload in [&b"{}"[..], b"[]", b"nonsense", b""] {
-        let refused = lab
+        let error = lab
             .portal
             .control(lab.now)
             .publish_release(payload)
             .unwrap_err();
-        assert_eq!(refused.status(), 400, "{refused}");
+        assert_eq!(error.status(), 400, "{error}");
     }
 }
 
-// rule SIGN-6: the release that a 426 names is the document's, else the latest.
+// rule SIGN-6: a 426 names the document's release, or the latest one if there is no document.
 #[test]
-fn sign_6_a_426_names_a_release() {
+fn sign_6_status_426_names_a_release() {
     let mut lab = Lab::with(|settings| settings.minimum_protocol = 2);
     let mut old = Lab::new();
     let (mut a, mut b) = (old.agent("clu_a", "n", 1), old.agent("clu_b", "n", 2));
@@ -326,11 +331,11 @@ fn sign_6_a_426_names_a_release() {
         .publish_release(payload.to_string().as_bytes())
         .unwrap();
     for (agent, release) in [(&mut a, "2026.11.1"), (&mut b, "2027.1.1")] {
-        let answer = lab.sync(agent);
-        assert_eq!(said(&answer), "426 protocol_too_old");
+        let response = lab.sync(agent);
+        assert_eq!(outcome(&response), "426 protocol_too_old");
         assert_eq!(
-            answer
-                .refused()
+            response
+                .rejection()
                 .unwrap()
                 .problem
                 .release
@@ -343,14 +348,14 @@ fn sign_6_a_426_names_a_release() {
 }
 
 #[test]
-fn the_clock_is_set_and_drifts() {
+fn clock_applies_offset_and_drift() {
     let mut lab = Lab::new();
     let (view, _) = lab
         .portal
         .control(lab.now)
         .set_clock(serde_json::from_value(json!({"offset_ms": -500, "drift_ppm": 1000})).unwrap());
     assert_eq!(view.portal_time.unix_ms(), START_MS - 500);
-    lab.pass_s(1000);
+    lab.advance_secs(1000);
     let view = lab.portal.control(lab.now).clock();
     assert_eq!(
         (view.portal_time.unix_ms(), view.offset_ms, view.drift_ppm),
@@ -359,14 +364,14 @@ fn the_clock_is_set_and_drifts() {
 }
 
 #[test]
-fn every_answer_is_counted_under_its_endpoint_and_code() {
+fn counts_responses_by_endpoint_and_code() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
-    lab.synced(&mut agent);
-    lab.synced(&mut agent);
+    lab.sync_ok(&mut agent);
+    lab.sync_ok(&mut agent);
     lab.revoke(&agent);
     lab.sync(&mut agent);
-    lab.send(&Raw {
+    lab.send(&TestRequest {
         method: "GET".to_owned(),
         target: "/".to_owned(),
         headers: vec![],
@@ -381,20 +386,20 @@ fn every_answer_is_counted_under_its_endpoint_and_code() {
         1
     );
     assert_eq!(counters.total(), 5);
-    let without = counters
+    let unrouted = counters
         .answers
         .iter()
         .find(|line| line.endpoint.is_none())
         .unwrap();
     assert_eq!(
-        (without.status, without.code, without.count),
+        (unrouted.status, unrouted.code, unrouted.count),
         (404, Some(ProblemCode::NotFound), 1)
     );
 }
 
-/// What is left after forgetting: nobody is known, and a new enrollment works.
-fn expect_forgotten(lab: &mut Lab, agent: &mut Agent) {
-    assert_eq!(said(&lab.sync(agent)), "401 unknown_agent");
+/// Asserts that the agent and its cluster are unknown, and that the node can enroll again.
+fn assert_state_cleared(lab: &mut Lab, agent: &mut Agent) {
+    assert_eq!(outcome(&lab.sync(agent)), "401 unknown_agent");
     let old_id = agent.id().clone();
     assert_eq!(lab.portal.control(lab.now).releases().len(), 1);
     assert_eq!(
@@ -409,39 +414,39 @@ fn expect_forgotten(lab: &mut Lab, agent: &mut Agent) {
     agent.enrolled = Some(expect_enrolled(
         &lab.enroll(&agent.enrollment(&token.token)),
     ));
-    assert_ne!(*agent.id(), old_id, "no ID comes twice");
-    assert!(lab.synced(agent).desired.is_none());
+    assert_ne!(*agent.id(), old_id, "agent IDs are not reused");
+    assert!(lab.sync_ok(agent).desired.is_none());
 }
 
 #[test]
-fn a_reset_forgets_everything_but_settings_and_release_keys() {
+fn reset_keeps_only_settings_and_release_keys() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
     lab.set_desired("clu_a", desired());
-    lab.synced(&mut agent);
+    lab.sync_ok(&mut agent);
     lab.portal
         .control(lab.now)
         .set_clock(serde_json::from_value(json!({"offset_ms": 9})).unwrap());
     let keys = lab.portal.control(lab.now).release_keys();
-    let (counted, _) = lab.portal.control(lab.now).reset();
-    assert_eq!(counted.total(), 2);
+    let (counters, _) = lab.portal.control(lab.now).reset();
+    assert_eq!(counters.total(), 2);
     assert_eq!(lab.portal.control(lab.now).counters().total(), 0);
     assert_eq!(lab.portal.control(lab.now).clock().offset_ms, 0);
     assert_eq!(lab.portal.control(lab.now).release_keys(), keys);
-    expect_forgotten(&mut lab, &mut agent);
+    assert_state_cleared(&mut lab, &mut agent);
 }
 
 #[test]
-fn a_restart_without_data_forgets_the_same_and_goes_on_counting() {
+fn restart_without_data_keeps_counters_and_clock() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
     lab.set_desired("clu_a", desired());
-    lab.synced(&mut agent);
+    lab.sync_ok(&mut agent);
     lab.portal
         .control(lab.now)
         .set_clock(serde_json::from_value(json!({"offset_ms": 9})).unwrap());
     lab.portal.control(lab.now).restart_without_data();
     assert_eq!(lab.portal.control(lab.now).counters().total(), 2);
     assert_eq!(lab.portal.control(lab.now).clock().offset_ms, 9);
-    expect_forgotten(&mut lab, &mut agent);
+    assert_state_cleared(&mut lab, &mut agent);
 }

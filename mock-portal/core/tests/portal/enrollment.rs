@@ -1,4 +1,4 @@
-//! Enrollment: which token, whose keys, which server; and the same answer for the same request.
+//! Tests of enrollment: token bindings, key checks, server checks and idempotent retries.
 
 use std::sync::Arc;
 
@@ -11,100 +11,110 @@ use serde_json::{Value, json};
 
 use crate::lab::*;
 
-/// A lab with a token for that node, and the request of the node that it is for.
-fn prepared(token: Value) -> (Lab, Agent, EnrollRequest) {
+/// Creates a token, and returns the agent and the enrollment request for the token's node.
+fn setup(token: Value) -> (Lab, Agent, EnrollRequest) {
     let mut lab = Lab::new();
-    let line = lab.tokens(token).remove(0);
-    let agent = Agent::new(&line, 1);
-    let request = agent.enrollment(&line.token);
+    let token_line = lab.tokens(token).remove(0);
+    let agent = Agent::new(&token_line, 1);
+    let request = agent.enrollment(&token_line.token);
     (lab, agent, request)
 }
 
-fn plain() -> Value {
+fn unbound_token() -> Value {
     json!({"cluster_id": "clu_a", "node_name": "node-a"})
 }
 
-fn expires() -> Value {
+fn expiring_token() -> Value {
     json!({"cluster_id": "clu_a", "node_name": "node-a", "expires_in_seconds": 60})
 }
 
-fn bound() -> Value {
+fn bound_token() -> Value {
     json!({"cluster_id": "clu_a", "node_name": "node-a", "server_id": 4201,
            "boot_image_sha256": "6105d6cc76af400325e94d588ce511be5bfdbb73b437dc51eca43917d7a43e3d"})
 }
 
-// rule ENR-4: what the token is for, and when.
+// rule ENR-4: a token's bindings and expiry are enforced.
 #[test]
-fn enr_4_a_token_is_for_one_cluster_one_node_one_server_and_one_image() {
+fn enr_4_enforces_token_bindings_and_expiry() {
     type Change = fn(&mut Lab, &mut EnrollRequest);
-    let rows: Vec<(&str, Value, Change, &str)> = vec![
-        ("all right", plain(), |_, _| {}, "200"),
-        ("all right, bound", bound(), |_, _| {}, "200"),
+    let cases: Vec<(&str, Value, Change, &str)> = vec![
+        ("valid", unbound_token(), |_, _| {}, "200"),
+        ("valid and bound", bound_token(), |_, _| {}, "200"),
         (
             "another token",
-            plain(),
+            unbound_token(),
             |_, r| r.token = "pbxe_other".parse().unwrap(),
             "401 invalid_token",
         ),
         (
             "the token of another shard",
-            plain(),
+            unbound_token(),
             |_, r| r.token = "pbxe_0f0000".parse().unwrap(),
             "401 invalid_token",
         ),
         (
             "another cluster",
-            plain(),
+            unbound_token(),
             |_, r| r.cluster_id = cluster_id("clu_b"),
             "401 server_mismatch",
         ),
         (
             "another node",
-            plain(),
+            unbound_token(),
             |_, r| r.node_name = "node-b".parse().unwrap(),
             "401 server_mismatch",
         ),
-        ("any server", plain(), |_, r| r.server_id.0 = 7, "200"),
+        (
+            "any server",
+            unbound_token(),
+            |_, r| r.server_id.0 = 7,
+            "200",
+        ),
         (
             "another server",
-            bound(),
+            bound_token(),
             |_, r| r.server_id.0 = 7,
             "401 server_mismatch",
         ),
         (
             "any image",
-            plain(),
+            unbound_token(),
             |_, r| r.boot_image_sha256 = protocol::hash::Sha256Hex::of(b"x"),
             "200",
         ),
         (
             "another image",
-            bound(),
+            bound_token(),
             |_, r| r.boot_image_sha256 = protocol::hash::Sha256Hex::of(b"x"),
             "409 image_mismatch",
         ),
-        ("in time", expires(), |lab, _| lab.pass_s(59), "200"),
         (
-            "too late",
-            expires(),
-            |lab, _| lab.pass_s(60),
+            "before expiry",
+            expiring_token(),
+            |lab, _| lab.advance_secs(59),
+            "200",
+        ),
+        (
+            "after expiry",
+            expiring_token(),
+            |lab, _| lab.advance_secs(60),
             "401 token_expired",
         ),
     ];
-    for (what, token, change, says) in rows {
-        let (mut lab, _, mut request) = prepared(token);
+    for (label, token, change, expected) in cases {
+        let (mut lab, _, mut request) = setup(token);
         change(&mut lab, &mut request);
-        let answer = lab.enroll(&request);
-        assert_eq!(said(&answer), says, "{what}");
-        if answer.status() == 401 {
-            let headers = answer.encode(&Dialect::default()).headers;
+        let response = lab.enroll(&request);
+        assert_eq!(outcome(&response), expected, "{label}");
+        if response.status() == 401 {
+            let headers = response.encode(&Dialect::default()).headers;
             assert!(
                 headers.contains(&("WWW-Authenticate", "Pbx".to_owned())),
-                "{what}"
+                "{label}"
             );
         }
-        // A refusal uses up nothing.
-        if answer.status() != 200 && says != "401 token_expired" {
+        // A rejected enrollment creates no agent.
+        if response.status() != 200 && expected != "401 token_expired" {
             assert_eq!(
                 lab.portal
                     .control(lab.now)
@@ -112,16 +122,16 @@ fn enr_4_a_token_is_for_one_cluster_one_node_one_server_and_one_image() {
                     .unwrap()
                     .agents,
                 vec![],
-                "{what}"
+                "{label}"
             );
         }
     }
 }
 
-// rule ENR-4: what the Hetzner API says of the server; one that nobody has put, and a member that is left out, are right.
+// rule ENR-4: the server's Hetzner record must match. A missing record or field counts as a match.
 #[test]
-fn enr_4_the_hetzner_api_is_asked_about_the_server() {
-    let rows: Vec<(Option<Value>, &str)> = vec![
+fn enr_4_checks_server_against_hetzner_api() {
+    let cases: Vec<(Option<Value>, &str)> = vec![
         (None, "200"),
         (Some(json!({})), "200"),
         (
@@ -143,65 +153,72 @@ fn enr_4_the_hetzner_api_is_asked_about_the_server() {
             "503 internal",
         ),
     ];
-    for (put, says) in rows {
-        let (mut lab, _, request) = prepared(plain());
-        lab.hetzner(7, json!({"label": "another server's"}));
-        if let Some(put) = &put {
-            lab.hetzner(4201, put.clone());
+    for (record, expected) in cases {
+        let (mut lab, _, request) = setup(unbound_token());
+        lab.set_hetzner_server(7, json!({"label": "another server's"}));
+        if let Some(record) = &record {
+            lab.set_hetzner_server(4201, record.clone());
         }
-        assert_eq!(said(&lab.enroll(&request)), says, "{put:?}");
-        // A refusal uses up nothing, and the API can change its mind.
-        lab.hetzner(4201, json!({}));
-        assert_eq!(said(&lab.enroll(&request)), "200", "{put:?}");
-        // What is enrolled is answered again, whatever is said of its server since (SIGN-6).
-        lab.hetzner(4201, json!({"reachable": false}));
-        assert_eq!(said(&lab.enroll(&request)), "200", "{put:?}");
+        assert_eq!(outcome(&lab.enroll(&request)), expected, "{record:?}");
+        // A rejection does not consume the token, so a retry succeeds once the record matches.
+        lab.set_hetzner_server(4201, json!({}));
+        assert_eq!(outcome(&lab.enroll(&request)), "200", "{record:?}");
+        // A repeated enrollment succeeds regardless of later changes to the record (SIGN-6).
+        lab.set_hetzner_server(4201, json!({"reachable": false}));
+        assert_eq!(outcome(&lab.enroll(&request)), "200", "{record:?}");
     }
 }
 
 #[test]
-fn the_hetzner_api_is_around_the_portal_and_not_in_its_memory() {
-    let (mut lab, _, request) = prepared(plain());
+fn hetzner_records_survive_restart_but_not_reset() {
+    let (mut lab, _, request) = setup(unbound_token());
     assert_eq!(request.server_id.0, 4201);
-    lab.hetzner(4201, json!({"reachable": false}));
+    lab.set_hetzner_server(4201, json!({"reachable": false}));
     lab.portal.control(lab.now).restart_without_data();
-    for says in ["503 internal", "200"] {
-        let line = lab.tokens(plain()).remove(0);
+    for expected in ["503 internal", "200"] {
+        let token_line = lab.tokens(unbound_token()).remove(0);
         let request = EnrollRequest {
-            token: line.token,
+            token: token_line.token,
             ..request.clone()
         };
-        assert_eq!(said(&lab.enroll(&request)), says);
+        assert_eq!(outcome(&lab.enroll(&request)), expected);
         lab.portal.control(lab.now).reset();
     }
 }
 
-/// The image in `bound` is that of the lab's agents.
+/// Checks the fixture: `bound_token` must name the image of the test agents.
 #[test]
-fn the_bound_image_is_the_agents() {
-    let (_, agent, _) = prepared(bound());
-    assert_eq!(bound()["boot_image_sha256"], agent.image.to_string());
+fn bound_token_fixture_matches_agent_image() {
+    let (_, agent, _) = setup(bound_token());
+    assert_eq!(bound_token()["boot_image_sha256"], agent.image.to_string());
 }
 
-// rule ENR-10: the same keys, the same server: the same answer, also when the token has expired, and no second agent.
+// rule ENR-10: the same keys and server get the same response, even after the token has expired,
+// and no second agent is created.
 #[test]
-fn enr_10_the_same_request_gets_the_same_answer() {
-    let (mut lab, agent, request) = prepared(expires());
+fn enr_10_repeated_request_gets_same_response() {
+    let (mut lab, agent, request) = setup(expiring_token());
     lab.set_desired("clu_a", desired());
     let first = expect_enrolled(&lab.enroll(&request));
-    lab.pass_s(3600);
-    // What the cluster is told meanwhile changes nothing about it.
+    lab.advance_secs(3600);
+    // A newer document does not change the stored response.
     let mut other = desired_json();
     other["secrets"]["hcloud_token"] = json!("CANARY-new");
     lab.set_desired("clu_a", serde_json::from_value(other).unwrap());
-    let again = expect_enrolled(&lab.enroll(&request));
-    assert_eq!(opened(&agent, &first), opened(&agent, &again));
-    assert_eq!(again.portal_time, lab.now.wall, "but for the portal's time");
-    let back = EnrollResponse {
+    let repeated = expect_enrolled(&lab.enroll(&request));
+    assert_eq!(
+        open_secrets(&agent, &first),
+        open_secrets(&agent, &repeated)
+    );
+    assert_eq!(
+        repeated.portal_time, lab.now.wall,
+        "only the portal time is updated"
+    );
+    let normalized = EnrollResponse {
         portal_time: first.portal_time,
-        ..EnrollResponse::clone(&again)
+        ..EnrollResponse::clone(&repeated)
     };
-    assert_eq!(back, *first);
+    assert_eq!(normalized, *first);
     assert_eq!(
         lab.portal
             .control(lab.now)
@@ -213,22 +230,27 @@ fn enr_10_the_same_request_gets_the_same_answer() {
     );
 }
 
-fn opened(agent: &Agent, answer: &EnrollResponse) -> Vec<(String, String)> {
-    answer
+fn open_secrets(agent: &Agent, response: &EnrollResponse) -> Vec<(String, String)> {
+    response
         .sealed_values()
         .into_iter()
-        .map(|(path, sealed)| (path, agent.open(sealed).expect("opens")))
+        .map(|(path, sealed)| {
+            (
+                path,
+                agent.open(sealed).expect("the agent can open the secret"),
+            )
+        })
         .collect()
 }
 
-// rule ENR-10: a used token is nobody else's.
+// rule ENR-10: a used token is rejected for any other sender.
 #[test]
-fn enr_10_a_used_token() {
+fn enr_10_used_token_accepts_only_original_sender() {
     type Change = fn(&mut Lab, &mut EnrollRequest);
-    let rows: Vec<(&str, Change, &str)> = vec![
-        ("the same", |_, _| {}, "200"),
+    let cases: Vec<(&str, Change, &str)> = vec![
+        ("the same request", |_, _| {}, "200"),
         (
-            "another program and image",
+            "another agent version and image",
             |_, r| {
                 r.agent_version = "1.5.0".parse().unwrap();
                 r.boot_image_sha256 = protocol::hash::Sha256Hex::of(b"x");
@@ -251,7 +273,7 @@ fn enr_10_a_used_token() {
         (
             "another server, expired",
             |lab, r| {
-                lab.pass_s(3600);
+                lab.advance_secs(3600);
                 r.server_id.0 = 7;
             },
             "401 token_used",
@@ -277,31 +299,32 @@ fn enr_10_a_used_token() {
             "401 token_used",
         ),
     ];
-    for (what, change, says) in rows {
-        let (mut lab, _, mut request) = prepared(expires());
+    for (label, change, expected) in cases {
+        let (mut lab, _, mut request) = setup(expiring_token());
         expect_enrolled(&lab.enroll(&request));
         change(&mut lab, &mut request);
-        assert_eq!(said(&lab.enroll(&request)), says, "{what}");
+        assert_eq!(outcome(&lab.enroll(&request)), expected, "{label}");
     }
 }
 
-// rule ENR-10: after a rotation the token's first keys still get the first answer, and are no longer in force.
+// rule ENR-10: after a rotation, the original keys still get the original response but can no
+// longer sign requests.
 #[test]
-fn enr_10_after_a_rotation() {
-    let (mut lab, mut agent, request) = prepared(plain());
+fn enr_10_repeated_enrollment_works_after_rotation() {
+    let (mut lab, mut agent, request) = setup(unbound_token());
     agent.enrolled = Some(expect_enrolled(&lab.enroll(&request)));
     let mut new = agent.with_keys(2);
     lab.call(
         &agent,
         &Request::RotateKey(Arc::new(agent.rotation_to(&new))),
     );
-    lab.synced(&mut new);
-    let again = expect_enrolled(&lab.enroll(&request));
-    assert_eq!(again.agent_id, *agent.id());
-    assert_eq!(said(&lab.sync(&mut agent)), "401 bad_signature");
+    lab.sync_ok(&mut new);
+    let repeated = expect_enrolled(&lab.enroll(&request));
+    assert_eq!(repeated.agent_id, *agent.id());
+    assert_eq!(outcome(&lab.sync(&mut agent)), "401 bad_signature");
 }
 
-/// What can be wrong with an enrollment, in the order of SIGN-6.
+/// The possible defects of an enrollment, in the order of SIGN-6.
 const FAULTS: [(&str, &str); 14] = [
     ("content type", "415 unsupported_media_type"),
     ("rate", "429 too_many_requests"),
@@ -319,7 +342,7 @@ const FAULTS: [(&str, &str); 14] = [
     ("image", "409 image_mismatch"),
 ];
 
-fn answer_with(faults: &[&str]) -> String {
+fn outcome_with(faults: &[&str]) -> String {
     let has = |fault: &str| faults.contains(&fault);
     let mut lab = Lab::with(|settings| {
         if has("rate") {
@@ -329,12 +352,12 @@ fn answer_with(faults: &[&str]) -> String {
             });
         }
     });
-    let mut token = bound();
+    let mut token = bound_token();
     token["expires_in_seconds"] = json!(60);
-    let line = lab.tokens(token).remove(0);
-    let agent = Agent::new(&line, 1);
-    let mut request = agent.enrollment(&line.token);
-    // Setting up goes by a typed change of another portal where the rate refuses everything.
+    let token_line = lab.tokens(token).remove(0);
+    let agent = Agent::new(&token_line, 1);
+    let mut request = agent.enrollment(&token_line.token);
+    // With `rate`, the setup enrollments below are rejected too.
     if has("used") {
         let signing_key = protocol::sign::SigningKey::from_seed([5; 32]).public();
         lab.enroll(&EnrollRequest {
@@ -353,10 +376,10 @@ fn answer_with(faults: &[&str]) -> String {
         lab.enroll(&other);
     }
     if has("hetzner") {
-        lab.hetzner(4201, json!({"label": "clu_other"}));
+        lab.set_hetzner_server(4201, json!({"label": "clu_other"}));
     }
     if has("expired") {
-        lab.pass_s(60);
+        lab.advance_secs(60);
     }
     if has("image") {
         request.boot_image_sha256 = protocol::hash::Sha256Hex::of(b"x");
@@ -373,7 +396,7 @@ fn answer_with(faults: &[&str]) -> String {
     if has("keys") {
         request.sealing_key = SealingPublicKey([0; 32]);
     }
-    let mut raw = Raw::unsigned(Request::Enroll(Arc::new(request)));
+    let mut raw = TestRequest::unsigned(Request::Enroll(Arc::new(request)));
     let mut body: Value = serde_json::from_slice(&raw.body).unwrap();
     if has("shape") {
         body.as_object_mut().unwrap().remove("arch");
@@ -388,43 +411,43 @@ fn answer_with(faults: &[&str]) -> String {
     if has("content type") {
         raw.remove("content-type");
     }
-    said(&lab.send(&raw))
+    outcome(&lab.send(&raw))
 }
 
-// rule SIGN-6: the order of `/enroll`, every pair. `rate` refuses everything and so stands for the pairs before it only
-// with what it does not hinder from being set up.
+// rule SIGN-6: checks the order of `/enroll` for every pair of defects. `rate` also blocks the
+// enrollments that set up `used` and `conflict`, so those two pairs test only the rate limit.
 #[test]
-fn sign_6_of_two_faults_of_an_enrollment_the_earlier_wins() {
-    for (at, (earlier, says)) in FAULTS.iter().enumerate() {
-        assert_eq!(answer_with(&[earlier]), *says, "{earlier}");
-        for (later, _) in &FAULTS[at + 1..] {
+fn sign_6_enrollment_reports_earlier_of_two_faults() {
+    for (index, (earlier, expected)) in FAULTS.iter().enumerate() {
+        assert_eq!(outcome_with(&[earlier]), *expected, "{earlier}");
+        for (later, _) in &FAULTS[index + 1..] {
             assert_eq!(
-                answer_with(&[earlier, later]),
-                *says,
+                outcome_with(&[earlier, later]),
+                *expected,
                 "{earlier} and {later}"
             );
         }
     }
 }
 
-// rule SIGN-6: the headers of a signature mean nothing here, and nothing is remembered.
+// rule SIGN-6: enrollment ignores the signature headers and has no replay check.
 #[test]
-fn sign_6_an_enrollment_has_no_headers_and_no_replay() {
-    let (mut lab, _, request) = prepared(plain());
-    let mut raw = Raw::unsigned(Request::Enroll(Arc::new(request)));
+fn sign_6_enrollment_skips_header_and_replay_checks() {
+    let (mut lab, _, request) = setup(unbound_token());
+    let mut raw = TestRequest::unsigned(Request::Enroll(Arc::new(request)));
     raw.add("Pbx-Agent-Id", "not / an ID");
-    assert_eq!(said(&lab.send(&raw)), "200");
-    assert_eq!(said(&lab.send(&raw)), "200");
+    assert_eq!(outcome(&lab.send(&raw)), "200");
+    assert_eq!(outcome(&lab.send(&raw)), "200");
     raw.target += "?";
-    assert_eq!(said(&lab.send(&raw)), "400 invalid_request");
+    assert_eq!(outcome(&lab.send(&raw)), "400 invalid_request");
 }
 
-// rule KEY-1: weak keys are refused, each kind of weakness.
+// rule KEY-1: each kind of weak key is rejected.
 #[test]
-fn key_1_weak_keys_are_refused_at_enrollment() {
+fn key_1_enrollment_rejects_weak_keys() {
     let hex = |text: &str| -> [u8; 32] {
         let bytes: Vec<u8> = (0..32)
-            .map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).unwrap())
+            .map(|index| u8::from_str_radix(&text[2 * index..2 * index + 2], 16).unwrap())
             .collect();
         bytes.try_into().unwrap()
     };
@@ -438,18 +461,18 @@ fn key_1_weak_keys_are_refused_at_enrollment() {
             hex("26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05"),
         ),
         (
-            "no point",
+            "not a curve point",
             hex("0200000000000000000000000000000000000000000000000000000000000000"),
         ),
         (
-            "the identity spelled above p",
+            "the identity, encoded above p",
             hex("eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f"),
         ),
     ];
-    for (what, key) in signing {
-        let (mut lab, _, mut request) = prepared(plain());
+    for (label, key) in signing {
+        let (mut lab, _, mut request) = setup(unbound_token());
         request.signing_key = SigningPublicKey(key);
-        assert_eq!(said(&lab.enroll(&request)), "400 invalid_key", "{what}");
+        assert_eq!(outcome(&lab.enroll(&request)), "400 invalid_key", "{label}");
     }
     let sealing = [
         ("zero", [0; 32]),
@@ -467,25 +490,25 @@ fn key_1_weak_keys_are_refused_at_enrollment() {
             hex("edffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f"),
         ),
         (
-            "nine, spelled above p",
+            "nine, encoded above p",
             hex("f6ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f"),
         ),
     ];
-    for (what, key) in sealing {
-        let (mut lab, _, mut request) = prepared(plain());
+    for (label, key) in sealing {
+        let (mut lab, _, mut request) = setup(unbound_token());
         request.sealing_key = SealingPublicKey(key);
-        assert_eq!(said(&lab.enroll(&request)), "400 invalid_key", "{what}");
+        assert_eq!(outcome(&lab.enroll(&request)), "400 invalid_key", "{label}");
     }
 }
 
-// rule SEAL-1: every secret of the answer is sealed to this node's key, and no other opens it.
+// rule SEAL-1: every secret in the response is sealed to the node's key, and no other key opens it.
 #[test]
-fn seal_1_the_secrets_of_an_enrollment_are_sealed_to_its_key() {
-    let (mut lab, agent, request) = prepared(plain());
+fn seal_1_enrollment_secrets_are_sealed_to_node_key() {
+    let (mut lab, agent, request) = setup(unbound_token());
     lab.set_desired("clu_a", desired());
-    let answer = lab.enroll(&request);
-    let enrolled = expect_enrolled(&answer);
-    let secrets = opened(&agent, &enrolled);
+    let response = lab.enroll(&request);
+    let enrolled = expect_enrolled(&response);
+    let secrets = open_secrets(&agent, &enrolled);
     assert_eq!(secrets.len(), 5);
     for (path, secret) in [
         ("secrets.hcloud_token", "CANARY-hcloud"),
@@ -497,14 +520,14 @@ fn seal_1_the_secrets_of_an_enrollment_are_sealed_to_its_key() {
             "{path}"
         );
     }
-    let stranger = agent.with_keys(9);
+    let other_keys = agent.with_keys(9);
     assert!(
         enrolled
             .sealed_values()
             .iter()
-            .all(|(_, sealed)| stranger.open(sealed).is_none())
+            .all(|(_, sealed)| other_keys.open(sealed).is_none())
     );
-    let body = String::from_utf8(answer.encode(&Dialect::default()).body).unwrap();
+    let body = String::from_utf8(response.encode(&Dialect::default()).body).unwrap();
     assert!(
         secrets.iter().all(|(_, secret)| !body.contains(secret)),
         "{body}"
@@ -512,29 +535,30 @@ fn seal_1_the_secrets_of_an_enrollment_are_sealed_to_its_key() {
 }
 
 #[test]
-fn the_servers_of_a_cluster_share_its_k3s_tokens_and_no_other_cluster_does() {
+fn k3s_tokens_are_shared_only_within_cluster() {
     let mut lab = Lab::new();
     let tokens_of = |lab: &mut Lab, cluster: &str, node: &str, seed: u8| {
         let agent = lab.agent(cluster, node, seed);
-        let secrets = opened(&agent, agent.enrolled.as_ref().unwrap());
+        let secrets = open_secrets(&agent, agent.enrolled.as_ref().unwrap());
         secrets
             .into_iter()
             .filter(|(path, _)| path.starts_with("k3s."))
             .map(|(_, secret)| secret)
             .collect::<Vec<_>>()
     };
-    let one = tokens_of(&mut lab, "clu_a", "n-1", 1);
-    let two = tokens_of(&mut lab, "clu_a", "n-2", 2);
+    let first = tokens_of(&mut lab, "clu_a", "n-1", 1);
+    let second = tokens_of(&mut lab, "clu_a", "n-2", 2);
     let other = tokens_of(&mut lab, "clu_b", "n-1", 3);
-    assert_eq!(one, two);
-    assert_eq!(one.len(), 2);
-    assert!(one.iter().all(|secret| !other.contains(secret)));
+    assert_eq!(first, second);
+    assert_eq!(first.len(), 2);
+    assert!(first.iter().all(|secret| !other.contains(secret)));
 }
 
-// rule FILE-17, on the portal's side: what k3s is told of the bucket is the Secret's name and nothing else.
+// rule FILE-17, on the portal's side: the k3s configuration refers to the bucket only through the
+// Secret's name.
 #[test]
-fn the_configuration_names_the_secret_and_no_other_option_of_the_bucket() {
-    let (mut lab, _, request) = prepared(plain());
+fn k3s_config_names_s3_secret_without_bucket_options() {
+    let (mut lab, _, request) = setup(unbound_token());
     let enrolled = expect_enrolled(&lab.enroll(&request));
     let config = Value::Object(enrolled.k3s.config.clone());
     assert_eq!(

@@ -1,10 +1,11 @@
-//! Faults at the portal: every kind is seen in an answer, and what a rule strikes nowhere is as it was.
+//! Tests that each portal fault appears in the response, and that requests which no rule matches
+//! are unaffected.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use portal_core::control::CounterLine;
-use portal_core::{Answer, Body, Encoded, RawRequest};
+use portal_core::{Body, EncodedResponse, PortalResponse, RawRequest};
 use protocol::dialect::Dialect;
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::EventState;
@@ -21,13 +22,17 @@ impl Lab {
         self.portal.control(self.now).add_fault(&rule).unwrap();
     }
 
-    fn clear(&self) {
+    fn clear_faults(&self) {
         self.portal.control(self.now).clear_faults();
     }
 
-    /// As a shell does it: what strikes, what comes first, the answer, its bytes.
-    fn struck(&mut self, agent: &Agent, request: &Request) -> (Answer, Encoded) {
-        self.pass_s(1);
+    /// Sends a request through the same fault handling steps as a server.
+    fn call_with_faults(
+        &mut self,
+        agent: &Agent,
+        request: &Request,
+    ) -> (PortalResponse, EncodedResponse) {
+        self.advance_secs(1);
         let raw = self.sign(agent, request);
         let headers: Vec<(&str, &[u8])> = raw
             .headers
@@ -41,23 +46,26 @@ impl Lab {
             body: Body::Complete(&raw.body),
         };
         let now = self.now;
-        let mut strikes = self.portal.strikes(&request, now).expect("it strikes");
-        strikes.prepare(&self.portal, now);
-        let ask = |now| self.portal.answer(&request, now);
-        let (answer, _) = strikes.answer(&self.portal, now, ask);
-        let mut encoded = answer.encode(&Dialect::default());
-        strikes.garble(&self.portal, &mut encoded, now);
-        (answer, encoded)
+        let mut faults = self
+            .portal
+            .select_faults(&request, now)
+            .expect("the rule triggers");
+        faults.prepare(&self.portal, now);
+        let handle = |now| self.portal.respond(&request, now);
+        let (response, _) = faults.respond(&self.portal, now, handle);
+        let mut encoded = response.encode(&Dialect::default());
+        faults.corrupt(&self.portal, &mut encoded, now);
+        (response, encoded)
     }
 
-    fn struck_sync(&mut self, agent: &mut Agent) -> Answer {
+    fn sync_with_faults(&mut self, agent: &mut Agent) -> PortalResponse {
         let report = Request::Sync(Arc::new(agent.report()));
-        self.struck(agent, &report).0
+        self.call_with_faults(agent, &report).0
     }
 }
 
 #[test]
-fn a_code_of_the_table_comes_with_all_that_belongs_to_it() {
+fn injected_errors_include_required_fields() {
     for code in ProblemCode::ALL {
         let mut lab = Lab::new();
         let mut agent = lab.agent("clu_a", "node-a", 1);
@@ -68,14 +76,18 @@ fn a_code_of_the_table_comes_with_all_that_belongs_to_it() {
         lab.inject(&json!({"problem": problem}));
         let before = lab.count(*code);
         let report = Request::Sync(Arc::new(agent.report()));
-        let (answer, encoded) = lab.struck(&agent, &report);
+        let (response, encoded) = lab.call_with_faults(&agent, &report);
         assert_eq!(
-            (answer.status(), answer.code()),
+            (response.status(), response.code()),
             (code.status(), Some(*code))
         );
-        assert_eq!(lab.count(*code), before + 1, "it is counted: {code}");
+        assert_eq!(
+            lab.count(*code),
+            before + 1,
+            "the response is counted: {code}"
+        );
         let body: Value = serde_json::from_slice(&encoded.body).unwrap();
-        let extra = match code {
+        let has_extras = match code {
             ProblemCode::ClockSkew => body["portal_time"] == "2026-11-30T01:03:34Z",
             ProblemCode::ProtocolTooOld => body["release"] == "2026.11.1",
             ProblemCode::TooManyRequests => {
@@ -87,12 +99,12 @@ fn a_code_of_the_table_comes_with_all_that_belongs_to_it() {
             }
             _ => true,
         };
-        assert!(extra, "{code}: {encoded:?}");
+        assert!(has_extras, "{code}: {encoded:?}");
     }
 }
 
 #[test]
-fn every_fault_of_a_document_is_in_the_answer() {
+fn document_faults_change_the_response() {
     for fault in Document::ALL {
         let mut lab = Lab::new();
         let mut agent = lab.agent("clu_a", "node-a", 1);
@@ -103,13 +115,13 @@ fn every_fault_of_a_document_is_in_the_answer() {
             lab.set_desired(cluster, input);
         }
         lab.inject(&json!({"document": fault.word()}));
-        let synced = expect_synced(&lab.struck_sync(&mut agent));
+        let synced = expect_synced(&lab.sync_with_faults(&mut agent));
         let document: Value = serde_json::from_str(synced.desired.as_ref().unwrap().get()).unwrap();
         let opens = |document: &Value| {
             let sealed = serde_json::from_value(document["secrets"]["hcloud_token"].clone());
             sealed.ok().and_then(|sealed| agent.open(&sealed)).is_some()
         };
-        let is_it = match fault {
+        let is_applied = match fault {
             Document::Stale => document["generation"] == 1,
             Document::Ahead => document["generation"] == 3,
             Document::Foreign => document["host"]["snapshot_retention"] == 99 && !opens(&document),
@@ -117,16 +129,19 @@ fn every_fault_of_a_document_is_in_the_answer() {
             Document::OtherKey => document["generation"] == 2 && !opens(&document),
             Document::UnknownAddon => document["addons"].as_array().unwrap().len() == 4,
         };
-        assert!(is_it, "{fault:?}: {document}");
-        lab.clear();
-        let right = desired_of(&lab.synced(&mut agent));
-        assert_eq!((right.generation.0, right.host.snapshot_retention), (2, 15));
+        assert!(is_applied, "{fault:?}: {document}");
+        lab.clear_faults();
+        let unmodified = desired_of(&lab.sync_ok(&mut agent));
+        assert_eq!(
+            (unmodified.generation.0, unmodified.host.snapshot_retention),
+            (2, 15)
+        );
     }
 }
 
-// A rule that strikes once is there for the one request that it can change.
+// A rule that triggers only once must not be spent on a request that it cannot change.
 #[test]
-fn a_fault_strikes_only_where_it_can_do_something() {
+fn fault_triggers_only_when_applicable() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
     let manifest = Request::Manifest("2026.11.1".parse().unwrap());
@@ -140,21 +155,23 @@ fn a_fault_strikes_only_where_it_can_do_something() {
     ] {
         lab.inject(&fault);
         let sync = Request::Sync(Arc::new(agent.report()));
-        let strikes = |request: &Request| {
-            let strikes = lab.portal.strikes_typed(Some(agent.id()), request, lab.now);
-            strikes.is_some()
+        let triggers = |request: &Request| {
+            let faults = lab
+                .portal
+                .select_faults_typed(Some(agent.id()), request, lab.now);
+            faults.is_some()
         };
-        assert!(!strikes(&sync), "{fault}: there is nothing to change yet");
-        assert_eq!(strikes(&manifest), !is_sync, "{fault}");
+        assert!(!triggers(&sync), "{fault}: there is nothing to change yet");
+        assert_eq!(triggers(&manifest), !is_sync, "{fault}");
     }
     lab.set_desired("clu_a", desired());
     lab.inject(&json!({"document": "stale"}));
-    lab.struck_sync(&mut agent);
+    lab.sync_with_faults(&mut agent);
 }
 
 #[test]
-fn a_rule_has_struck_where_its_fault_changed_something() {
-    for (fault, struck) in [
+fn counts_injection_only_if_fault_had_effect() {
+    for (fault, expected_count) in [
         (json!({"flip_bit": 10}), 1),
         (json!({"flip_bit": 100_000}), 0),
         (json!({"reset": {"byte": 10}}), 1),
@@ -163,7 +180,7 @@ fn a_rule_has_struck_where_its_fault_changed_something() {
         (json!({"slow": {"bytes": 65_536, "every": "1s"}}), 0),
         (json!({"http": "chunked"}), 1),
         (json!({"json": "shuffled"}), 1),
-        // There are none for people in an answer that is no refusal.
+        // A successful response has no human-readable text to replace.
         (json!({"json": "other_texts"}), 0),
         (json!({"content_type": "text/html"}), 1),
         (json!({"content_type": "application/json"}), 0),
@@ -171,36 +188,40 @@ fn a_rule_has_struck_where_its_fault_changed_something() {
         let mut lab = Lab::new();
         let mut agent = lab.agent("clu_a", "node-a", 1);
         lab.inject(&fault);
-        lab.struck_sync(&mut agent);
+        lab.sync_with_faults(&mut agent);
         let rules = lab.portal.control(lab.now).faults();
-        assert_eq!(rules[0].struck, struck, "{fault}");
+        assert_eq!(rules[0].struck, expected_count, "{fault}");
     }
 }
 
 #[test]
-fn every_fault_of_an_operation_is_in_the_answer() {
+fn operation_faults_change_the_response() {
     for fault in Operation::ALL {
         let mut lab = Lab::new();
         let mut agent = lab.agent("clu_a", "node-a", 1);
         let save = json!({"kind": "snapshot.save", "params": {"name": "nightly"}});
-        let [ended, current, next] = [(); 3].map(|()| lab.post("clu_a", save.clone()));
+        let [finished, current, next] = [(); 3].map(|()| lab.post("clu_a", save.clone()));
         lab.offer(&mut agent);
-        lab.events(&agent, &ended, vec![event(1, None, EventState::Succeeded)]);
+        lab.events(
+            &agent,
+            &finished,
+            vec![event(1, None, EventState::Succeeded)],
+        );
         assert_eq!(lab.offer(&mut agent).unwrap().id, current);
         lab.inject(&json!({"operation": fault.word()}));
-        let offered = expect_synced(&lab.struck_sync(&mut agent))
+        let offered = expect_synced(&lab.sync_with_faults(&mut agent))
             .operation
             .clone();
         let queued = || lab.portal.control(lab.now).census().operations;
         match fault {
-            Operation::Again => assert_eq!(offered.unwrap().id, ended),
+            Operation::Again => assert_eq!(offered.unwrap().id, finished),
             Operation::Second => {
                 assert_eq!(offered.unwrap().id, next);
                 let events = vec![event(1, None, EventState::Succeeded)];
-                assert_eq!(said(&lab.events(&agent, &next, events)), "200");
+                assert_eq!(outcome(&lab.events(&agent, &next, events)), "200");
             }
             Operation::Withdrawn => assert_eq!(offered, None),
-            // It is the cluster's newest, and comes when it is its turn.
+            // The injected operation is queued last and is offered in its turn.
             Operation::Unknown | Operation::WeakKey => {
                 assert_eq!(offered.unwrap().id, current);
                 assert_eq!(queued().values().sum::<u64>(), 4, "{:?}", queued());
@@ -210,21 +231,21 @@ fn every_fault_of_an_operation_is_in_the_answer() {
 }
 
 #[test]
-fn an_operation_that_a_fault_makes_is_for_whom_it_strikes() {
+fn injected_operation_targets_affected_agent() {
     for fault in [Operation::Unknown, Operation::WeakKey] {
         let mut lab = Lab::new();
         let mut leader = lab.agent("clu_a", "node-a", 1);
-        let mut struck = lab.agent("clu_a", "node-b", 2);
+        let mut affected = lab.agent("clu_a", "node-b", 2);
         lab.inject(&json!({"operation": fault.word()}));
-        lab.struck_sync(&mut struck);
-        lab.clear();
+        lab.sync_with_faults(&mut affected);
+        lab.clear_faults();
         assert_eq!(lab.offer(&mut leader), None, "{fault:?}");
-        assert!(lab.offer(&mut struck).is_some(), "{fault:?}");
+        assert!(lab.offer(&mut affected).is_some(), "{fault:?}");
     }
 }
 
 #[test]
-fn no_manifest_of_a_fault_is_the_releases_upd_6() {
+fn tampered_manifests_fail_verification_upd_6() {
     let keys =
         ReleaseKeys::new([protocol::sign::VerifyingKey::parse(&release_key().public()).unwrap()]);
     let keys = keys.unwrap();
@@ -234,7 +255,7 @@ fn no_manifest_of_a_fault_is_the_releases_upd_6() {
         let version: protocol::id::ReleaseVersion = "2026.11.1".parse().unwrap();
         let request = Request::Manifest(version.clone());
         let manifest = |lab: &mut Lab| -> Arc<SignedManifest> {
-            match lab.struck(&agent, &request).0.done() {
+            match lab.call_with_faults(&agent, &request).0.success_body() {
                 Some(ResponseBody::Manifest(signed)) => Arc::clone(signed),
                 other => panic!("no manifest: {other:?}"),
             }
@@ -250,60 +271,62 @@ fn no_manifest_of_a_fault_is_the_releases_upd_6() {
 }
 
 #[test]
-fn a_clock_is_off_for_those_that_the_rule_strikes_alone_sign_4() {
+fn clock_fault_affects_only_matching_agents_sign_4() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
     let mut other = lab.agent("clu_b", "node-b", 2);
     let rule = json!({"name": "off", "when": {"node": "node-a"}, "fault": {"clock": {"offset_ms": 61_000}}});
     lab.portal.control(lab.now).add_fault(&rule).unwrap();
-    assert_eq!(said(&lab.struck_sync(&mut agent)), "409 clock_skew");
-    assert_eq!(said(&lab.sync(&mut other)), "200");
+    assert_eq!(outcome(&lab.sync_with_faults(&mut agent)), "409 clock_skew");
+    assert_eq!(outcome(&lab.sync(&mut other)), "200");
     lab.inject(&json!({"clock": {"drift_ppm": -1_000}}));
-    lab.clear();
+    lab.clear_faults();
     lab.inject(&json!({"clock": {"drift_ppm": 500_000}}));
-    assert_eq!(said(&lab.struck_sync(&mut agent)), "200");
-    lab.pass_s(122);
+    assert_eq!(outcome(&lab.sync_with_faults(&mut agent)), "200");
+    lab.advance_secs(122);
     assert_eq!(
-        said(&lab.struck_sync(&mut agent)),
+        outcome(&lab.sync_with_faults(&mut agent)),
         "409 clock_skew",
-        "it drifts away"
+        "the drift has exceeded the skew limit"
     );
 }
 
 #[test]
-fn a_portal_that_stands_still_has_requests_wait_until_it_goes_on() {
+fn pause_blocks_requests_until_rule_ends() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
     let rule = json!({"name": "still", "fault": "pause", "lasts": "1s"});
     lab.portal.control(lab.now).add_fault(&rule).unwrap();
     let report = Request::Sync(Arc::new(agent.report()));
-    let strikes = lab.portal.strikes_typed(Some(agent.id()), &report, lab.now);
-    let strikes = strikes.unwrap();
-    let still = |lab: &Lab, after_ms| {
+    let faults = lab
+        .portal
+        .select_faults_typed(Some(agent.id()), &report, lab.now);
+    let faults = faults.unwrap();
+    let pause_wait = |lab: &Lab, after_ms| {
         let mut later = lab.now;
         later.monotonic_ms += after_ms;
-        strikes.stands_still(&lab.portal, later)
+        faults.pause_wait(&lab.portal, later)
     };
-    let waits = [0, 900, 1_000].map(|after_ms| still(&lab, after_ms));
+    let waits = [0, 900, 1_000].map(|after_ms| pause_wait(&lab, after_ms));
     let ms = |ms| Some(Duration::from_millis(ms));
     assert_eq!(waits, [ms(250), ms(100), None]);
-    // Whoever waits finds out that the rule was taken back.
-    lab.clear();
-    assert_eq!(still(&lab, 0), None);
+    // A waiting request notices that the rule was removed.
+    lab.clear_faults();
+    assert_eq!(pause_wait(&lab, 0), None);
 }
 
 #[test]
-fn who_is_revoked_by_a_fault_stays_revoked() {
+fn revoke_fault_is_permanent() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
     lab.inject(&json!("revoke"));
-    assert_eq!(said(&lab.struck_sync(&mut agent)), "401 revoked");
-    lab.clear();
-    assert_eq!(said(&lab.sync(&mut agent)), "401 revoked");
+    assert_eq!(outcome(&lab.sync_with_faults(&mut agent)), "401 revoked");
+    lab.clear_faults();
+    assert_eq!(outcome(&lab.sync(&mut agent)), "401 revoked");
 }
 
 #[test]
-fn what_the_portal_never_hears_changes_nothing() {
+fn intercepted_request_does_not_change_state() {
     for fault in [
         json!({"page": 502}),
         json!({"reset": "before"}),
@@ -313,24 +336,28 @@ fn what_the_portal_never_hears_changes_nothing() {
         let mut agent = lab.agent("clu_a", "node-a", 1);
         lab.inject(&fault);
         let report = Request::Sync(Arc::new(agent.report()));
-        let (answer, encoded) = lab.struck(&agent, &report);
-        assert_eq!(answer.code(), None, "{fault}: it is not the portal's word");
+        let (response, encoded) = lab.call_with_faults(&agent, &report);
+        assert_eq!(
+            response.code(),
+            None,
+            "{fault}: the response is not from the portal"
+        );
         let unanswered = |line: &CounterLine| (line.status, line.count) == (0, 1);
-        let counted = lab.portal.control(lab.now).counters().answers;
-        assert!(counted.iter().any(unanswered), "{fault}: {counted:?}");
+        let counters = lab.portal.control(lab.now).counters().answers;
+        assert!(counters.iter().any(unanswered), "{fault}: {counters:?}");
         if fault["page"].is_number() {
             assert_eq!(encoded.status, 502);
             assert!(encoded.body.starts_with(b"<!doctype html>"));
         }
-        let seen = lab.portal.control(lab.now).agent(agent.id()).unwrap();
-        assert!(seen.last_report.is_none(), "{fault}");
+        let detail = lab.portal.control(lab.now).agent(agent.id()).unwrap();
+        assert!(detail.last_report.is_none(), "{fault}");
     }
 }
 
 #[test]
-fn a_rule_with_a_mistake_is_refused_with_its_place() {
+fn invalid_rule_error_names_the_field() {
     let lab = Lab::new();
-    let rows = [
+    let cases = [
         (json!({"fault": "revoke"}), "name: is missing"),
         (
             json!({"name": "x", "fault": {"rest": "before"}}),
@@ -358,9 +385,9 @@ fn a_rule_with_a_mistake_is_refused_with_its_place() {
         ),
         (json!(["x"]), "is not an object"),
     ];
-    for (rule, says) in rows {
-        let refused = lab.portal.control(lab.now).add_fault(&rule).unwrap_err();
-        assert!(refused.to_string().contains(says), "{rule}: {refused}");
+    for (rule, expected) in cases {
+        let error = lab.portal.control(lab.now).add_fault(&rule).unwrap_err();
+        assert!(error.to_string().contains(expected), "{rule}: {error}");
     }
     assert_eq!(lab.portal.control(lab.now).faults(), []);
 }

@@ -1,4 +1,5 @@
-//! A portal on a clock that the test moves, and agents that sign as real ones do.
+//! Test harness: a portal with a manually advanced clock, and agents that sign requests like real
+//! ones.
 
 use std::sync::Arc;
 
@@ -6,7 +7,8 @@ use portal_core::control::{
     ClockInput, DesiredInput, HetznerServer, OperationInput, TokenLine, TokensInput,
 };
 use portal_core::{
-    Answer, Body, Changes, Content, Explanation, Portal, PortalNow, RawRequest, Settings, TypedCall,
+    Body, Changes, Content, Explanation, Portal, PortalNow, PortalResponse, RawRequest, Settings,
+    TypedCall,
 };
 use protocol::dialect::Dialect;
 use protocol::hash::Sha256Hex;
@@ -38,9 +40,9 @@ impl Lab {
         Self::with(|_| {})
     }
 
-    pub(crate) fn with(change: impl FnOnce(&mut Settings)) -> Self {
+    pub(crate) fn with(configure: impl FnOnce(&mut Settings)) -> Self {
         let mut settings = Settings::new(release_key(), [42; 32]);
-        change(&mut settings);
+        configure(&mut settings);
         let now = PortalNow {
             wall: Timestamp::from_unix_ms(START_MS),
             monotonic_ms: 5_000,
@@ -52,8 +54,7 @@ impl Lab {
         }
     }
 
-    /// Time passes.
-    pub(crate) fn pass_s(&mut self, seconds: i64) {
+    pub(crate) fn advance_secs(&mut self, seconds: i64) {
         self.now.wall = Timestamp::from_unix_ms(self.now.wall.unix_ms() + seconds * 1000);
         self.now.monotonic_ms += seconds.unsigned_abs() * 1000;
     }
@@ -65,36 +66,38 @@ impl Lab {
 
     pub(crate) fn tokens(&mut self, input: Value) -> Vec<TokenLine> {
         let input: TokensInput = serde_json::from_value(input).unwrap();
-        let (made, changes) = self.portal.control(self.now).make_tokens(&input).unwrap();
+        let (created, changes) = self.portal.control(self.now).make_tokens(&input).unwrap();
         self.changes.push(changes);
-        made.tokens
+        created.tokens
     }
 
-    /// Puts a server into the simulated Hetzner API.
-    pub(crate) fn hetzner(&mut self, server: u64, says: Value) {
-        let says: HetznerServer = serde_json::from_value(says).unwrap();
+    /// Sets a server's record in the simulated Hetzner API.
+    pub(crate) fn set_hetzner_server(&mut self, server: u64, record: Value) {
+        let record: HetznerServer = serde_json::from_value(record).unwrap();
         let (_, changes) = self
             .portal
             .control(self.now)
-            .put_hetzner_server(ServerId(server), says)
+            .put_hetzner_server(ServerId(server), record)
             .unwrap();
         self.changes.push(changes);
     }
 
-    /// An agent with keys of its own, enrolled.
+    /// Enrolls an agent whose keys are derived from `seed`.
     pub(crate) fn agent(&mut self, cluster: &str, node: &str, seed: u8) -> Agent {
         let token = self.token(cluster, node);
         let mut agent = Agent::new(&token, seed);
-        let answer = self.enroll(&agent.enrollment(&token.token));
-        agent.enrolled = Some(expect_enrolled(&answer));
+        let response = self.enroll(&agent.enrollment(&token.token));
+        agent.enrolled = Some(expect_enrolled(&response));
         agent
     }
 
-    pub(crate) fn enroll(&mut self, request: &EnrollRequest) -> Answer {
-        self.send(&Raw::unsigned(Request::Enroll(Arc::new(request.clone()))))
+    pub(crate) fn enroll(&mut self, request: &EnrollRequest) -> PortalResponse {
+        self.send(&TestRequest::unsigned(Request::Enroll(Arc::new(
+            request.clone(),
+        ))))
     }
 
-    pub(crate) fn send(&mut self, raw: &Raw) -> Answer {
+    pub(crate) fn send(&mut self, raw: &TestRequest) -> PortalResponse {
         let headers: Vec<(&str, &[u8])> = raw
             .headers
             .iter()
@@ -111,41 +114,41 @@ impl Lab {
             headers: &headers,
             body,
         };
-        let (answer, changes) = self.portal.answer(&request, self.now);
+        let (response, changes) = self.portal.respond(&request, self.now);
         self.changes.push(changes);
-        answer
+        response
     }
 
-    pub(crate) fn send_typed(&mut self, call: TypedCall) -> Answer {
-        let (answer, changes) = self.portal.answer_typed(call, self.now);
+    pub(crate) fn send_typed(&mut self, call: TypedCall) -> PortalResponse {
+        let (response, changes) = self.portal.respond_typed(call, self.now);
         self.changes.push(changes);
-        answer
+        response
     }
 
-    pub(crate) fn sign(&self, agent: &Agent, request: &Request) -> Raw {
-        Raw::signed(agent, request, self.seconds())
+    pub(crate) fn sign(&self, agent: &Agent, request: &Request) -> TestRequest {
+        TestRequest::signed(agent, request, self.seconds())
     }
 
-    /// Signs now and sends.
-    pub(crate) fn call(&mut self, agent: &Agent, request: &Request) -> Answer {
+    /// Signs a request with the current time and sends it.
+    pub(crate) fn call(&mut self, agent: &Agent, request: &Request) -> PortalResponse {
         let raw = self.sign(agent, request);
         self.send(&raw)
     }
 
-    /// A report, a second later than the one before.
-    pub(crate) fn sync(&mut self, agent: &mut Agent) -> Answer {
-        self.pass_s(1);
+    /// Advances the clock by one second and sends a sync report.
+    pub(crate) fn sync(&mut self, agent: &mut Agent) -> PortalResponse {
+        self.advance_secs(1);
         let report = agent.report();
         self.call(agent, &Request::Sync(Arc::new(report)))
     }
 
-    pub(crate) fn synced(&mut self, agent: &mut Agent) -> Arc<SyncResponse> {
+    pub(crate) fn sync_ok(&mut self, agent: &mut Agent) -> Arc<SyncResponse> {
         expect_synced(&self.sync(agent))
     }
 
-    /// The operation in the next sync's answer.
+    /// Syncs and returns the offered operation.
     pub(crate) fn offer(&mut self, agent: &mut Agent) -> Option<OperationOffer> {
-        self.synced(agent).operation.clone()
+        self.sync_ok(agent).operation.clone()
     }
 
     pub(crate) fn events(
@@ -153,8 +156,8 @@ impl Lab {
         agent: &Agent,
         operation: &OperationId,
         events: Vec<OperationEvent>,
-    ) -> Answer {
-        self.pass_s(1);
+    ) -> PortalResponse {
+        self.advance_secs(1);
         let body = Arc::new(OperationEvents::new(events).unwrap());
         self.call(
             agent,
@@ -176,17 +179,17 @@ impl Lab {
     }
 
     pub(crate) fn set_desired(&mut self, cluster: &str, input: DesiredInput) -> u64 {
-        let (set, changes) = self
+        let (result, changes) = self
             .portal
             .control(self.now)
             .set_desired(&cluster_id(cluster), input)
             .unwrap();
         self.changes.push(changes);
-        set.generation.0
+        result.generation.0
     }
 
     pub(crate) fn post(&mut self, cluster: &str, input: Value) -> OperationId {
-        // From text: `params` stays raw.
+        // Parse from text, so that `params` stays raw JSON.
         let input: OperationInput = serde_json::from_str(&input.to_string()).unwrap();
         let (posted, changes) = self
             .portal
@@ -221,7 +224,7 @@ impl Lab {
     }
 }
 
-/// A node's keys, and what it knows of itself.
+/// A test agent's keys and identity.
 #[derive(Clone)]
 pub(crate) struct Agent {
     pub(crate) signing: SigningKey,
@@ -251,7 +254,11 @@ impl Agent {
     }
 
     pub(crate) fn id(&self) -> &AgentId {
-        &self.enrolled.as_ref().expect("enrolled").agent_id
+        &self
+            .enrolled
+            .as_ref()
+            .expect("the agent is enrolled")
+            .agent_id
     }
 
     /// The same agent with other keys.
@@ -308,9 +315,9 @@ impl Agent {
     }
 }
 
-/// A request as bytes, to be damaged.
+/// An HTTP request that tests can corrupt.
 #[derive(Clone)]
-pub(crate) struct Raw {
+pub(crate) struct TestRequest {
     pub(crate) method: String,
     pub(crate) target: String,
     pub(crate) headers: Vec<(String, Vec<u8>)>,
@@ -318,7 +325,7 @@ pub(crate) struct Raw {
     pub(crate) too_large: bool,
 }
 
-impl Raw {
+impl TestRequest {
     pub(crate) fn unsigned(request: Request) -> Self {
         let mut headers = Vec::new();
         if request.method() == "POST" {
@@ -339,7 +346,7 @@ impl Raw {
         raw
     }
 
-    /// Signs it as it stands.
+    /// Signs the request's current contents.
     pub(crate) fn sign(&mut self, agent: &Agent, at: UnixSeconds) {
         let bytes = canonical(
             &Dialect::default(),
@@ -351,7 +358,7 @@ impl Raw {
         self.put_signature(agent, at, agent.signing.sign(&bytes));
     }
 
-    /// Signs other bytes than are due.
+    /// Signs arbitrary bytes instead of the canonical ones.
     pub(crate) fn sign_bytes(&mut self, agent: &Agent, at: UnixSeconds, bytes: &[u8]) {
         self.put_signature(agent, at, agent.signing.sign(bytes));
     }
@@ -362,8 +369,8 @@ impl Raw {
         self.set("Pbx-Signature", &signature.to_string());
     }
 
-    /// What is to be signed.
-    pub(crate) fn due(&self, at: UnixSeconds) -> Vec<u8> {
+    /// The canonical bytes to sign.
+    pub(crate) fn canonical_bytes(&self, at: UnixSeconds) -> Vec<u8> {
         canonical(
             &Dialect::default(),
             &self.method,
@@ -389,11 +396,11 @@ impl Raw {
     }
 
     pub(crate) fn header(&self, name: &str) -> String {
-        let found = self
+        let entry = self
             .headers
             .iter()
             .find(|(header, _)| header.eq_ignore_ascii_case(name));
-        String::from_utf8(found.expect("a header").1.clone()).unwrap()
+        String::from_utf8(entry.expect("the header is present").1.clone()).unwrap()
     }
 }
 
@@ -405,38 +412,46 @@ pub(crate) fn cluster_id(id: &str) -> ClusterId {
     ClusterId::new(id).unwrap()
 }
 
-/// The status and code of an answer: `"200"`, `"401 bad_signature"`.
-pub(crate) fn said(answer: &Answer) -> String {
-    match answer.code() {
-        None => answer.status().to_string(),
-        Some(code) => format!("{} {code}", answer.status()),
+/// The status and error code of a response, such as `"200"` or `"401 bad_signature"`.
+pub(crate) fn outcome(response: &PortalResponse) -> String {
+    match response.code() {
+        None => response.status().to_string(),
+        Some(code) => format!("{} {code}", response.status()),
     }
 }
 
-pub(crate) fn explanation(answer: &Answer) -> &Explanation {
-    &answer.refused().expect("a refusal").explanation
+pub(crate) fn explanation(response: &PortalResponse) -> &Explanation {
+    &response
+        .rejection()
+        .expect("the request was rejected")
+        .explanation
 }
 
-pub(crate) fn expect_enrolled(answer: &Answer) -> Arc<EnrollResponse> {
-    match &answer.content {
-        Content::Done(ResponseBody::Enroll(answer)) => Arc::clone(answer),
+pub(crate) fn expect_enrolled(response: &PortalResponse) -> Arc<EnrollResponse> {
+    match &response.content {
+        Content::Done(ResponseBody::Enroll(response)) => Arc::clone(response),
         other => panic!("not enrolled: {other:?}"),
     }
 }
 
-pub(crate) fn expect_synced(answer: &Answer) -> Arc<SyncResponse> {
-    match &answer.content {
-        Content::Done(ResponseBody::Sync(answer)) => Arc::clone(answer),
+pub(crate) fn expect_synced(response: &PortalResponse) -> Arc<SyncResponse> {
+    match &response.content {
+        Content::Done(ResponseBody::Sync(response)) => Arc::clone(response),
         other => panic!("not synced: {other:?}"),
     }
 }
 
-pub(crate) fn desired_of(answer: &SyncResponse) -> DesiredState {
-    DesiredState::read(answer.desired.as_ref().expect("a document"))
-        .expect("a document that can be read")
+pub(crate) fn desired_of(response: &SyncResponse) -> DesiredState {
+    DesiredState::read(
+        response
+            .desired
+            .as_ref()
+            .expect("the response has a document"),
+    )
+    .expect("the document is valid")
 }
 
-/// The protocol's example, secrets in clear.
+/// The protocol's example document, with plaintext secrets.
 pub(crate) fn desired() -> DesiredInput {
     serde_json::from_value(desired_json()).unwrap()
 }

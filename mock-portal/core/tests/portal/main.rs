@@ -1,8 +1,8 @@
-//! The portal's machine from outside: requests and verbs in, answers and changes out.
+//! Tests of the portal state machine through its public API.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "in tests, a panic points to the failing line"
 )]
 
 mod control;
@@ -10,8 +10,8 @@ mod documents;
 mod enrollment;
 mod faults;
 mod lab;
-mod memory;
 mod operations;
 mod order;
 mod rotation;
 mod signing;
+mod state;

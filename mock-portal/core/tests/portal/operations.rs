@@ -1,4 +1,5 @@
-//! Operations: one at a time a cluster, to its target, until its final event is here.
+//! Tests of operations: one at a time per cluster, offered to its target until its final event
+//! arrives.
 
 use portal_core::ControlError;
 use portal_core::control::{OperationInput, OperationStatus};
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::lab::*;
 
-fn save() -> Value {
+fn save_operation() -> Value {
     json!({"kind": "snapshot.save", "params": {"name": "nightly"}})
 }
 
@@ -24,14 +25,14 @@ fn offered(lab: &mut Lab, agent: &mut Agent) -> Option<OperationId> {
     lab.offer(agent).map(|offer| offer.id)
 }
 
-fn accepted(lab: &mut Lab, agent: &Agent, id: &OperationId, events: Vec<OperationEvent>) -> u64 {
-    match lab.events(agent, id, events).done() {
-        Some(ResponseBody::Events(answer)) => answer.accepted_sequence,
+fn send_events(lab: &mut Lab, agent: &Agent, id: &OperationId, events: Vec<OperationEvent>) -> u64 {
+    match lab.events(agent, id, events).success_body() {
+        Some(ResponseBody::Events(response)) => response.accepted_sequence,
         other => panic!("not accepted: {other:?}"),
     }
 }
 
-fn steps(numbers: impl IntoIterator<Item = u64>) -> Vec<OperationEvent> {
+fn step_events(numbers: impl IntoIterator<Item = u64>) -> Vec<OperationEvent> {
     numbers
         .into_iter()
         .map(|n| event(n, Some(Step::Save), EventState::Started))
@@ -42,11 +43,11 @@ fn status(lab: &Lab, id: &OperationId) -> OperationStatus {
     lab.portal.control(lab.now).operation(id).unwrap().state
 }
 
-// rule OPS-9: handed out in every sync until the final event is stored, the same each time.
+// rule OPS-9: the same offer is in every sync response until the final event is stored.
 #[test]
-fn ops_9_it_is_handed_out_until_its_final_event_is_stored() {
+fn ops_9_offers_operation_until_final_event_is_stored() {
     let (mut lab, mut agent) = one_agent();
-    let id = lab.post("clu_a", save());
+    let id = lab.post("clu_a", save_operation());
     assert_eq!(status(&lab, &id), OperationStatus::Queued);
     let first = lab.offer(&mut agent).unwrap();
     assert_eq!(
@@ -55,13 +56,13 @@ fn ops_9_it_is_handed_out_until_its_final_event_is_stored() {
     );
     assert_eq!(status(&lab, &id), OperationStatus::HandedOut);
     assert_eq!(lab.offer(&mut agent).unwrap(), first);
-    accepted(&mut lab, &agent, &id, steps(1..=2));
+    send_events(&mut lab, &agent, &id, step_events(1..=2));
     assert_eq!(status(&lab, &id), OperationStatus::Running);
     assert_eq!(lab.offer(&mut agent).unwrap(), first);
-    // Beyond a gap, a final event ends nothing.
-    accepted(&mut lab, &agent, &id, vec![final_event(4, json!({}))]);
+    // A final event after a gap does not end the operation.
+    send_events(&mut lab, &agent, &id, vec![final_event(4, json!({}))]);
     assert_eq!(lab.offer(&mut agent).unwrap(), first);
-    accepted(
+    send_events(
         &mut lab,
         &agent,
         &id,
@@ -74,9 +75,9 @@ fn ops_9_it_is_handed_out_until_its_final_event_is_stored() {
     assert!(view.handed_out_at < view.ended_at);
 }
 
-// rule OPS-1, rule OPS-9: one at a time a cluster, the others wait in their order.
+// rule OPS-1, rule OPS-9: a cluster runs one operation at a time, and the others wait in order.
 #[test]
-fn ops_1_one_at_a_time_in_the_order_of_their_making() {
+fn ops_1_runs_one_operation_at_a_time_in_creation_order() {
     let (mut lab, mut a) = one_agent();
     let mut b = lab.agent("clu_a", "node-b", 2);
     let mut other = lab.agent("clu_b", "node-a", 3);
@@ -88,20 +89,20 @@ fn ops_1_one_at_a_time_in_the_order_of_their_making() {
         "clu_a",
         json!({"kind": "snapshot.save", "target": "node-a", "params": {"name": "two"}}),
     );
-    let elsewhere = lab.post("clu_b", save());
+    let other_operation = lab.post("clu_b", save_operation());
     assert_eq!(
         offered(&mut lab, &mut a),
         None,
-        "another node's comes first"
+        "another node's operation is first in the queue"
     );
     assert_eq!(offered(&mut lab, &mut b), Some(first.clone()));
     assert_eq!(offered(&mut lab, &mut a), None);
     assert_eq!(
         offered(&mut lab, &mut other),
-        Some(elsewhere),
+        Some(other_operation),
         "another cluster does not wait"
     );
-    accepted(
+    send_events(
         &mut lab,
         &b,
         &first,
@@ -111,33 +112,36 @@ fn ops_1_one_at_a_time_in_the_order_of_their_making() {
     assert_eq!(offered(&mut lab, &mut a), Some(second));
 }
 
-// rule OPS-9: every way in which it can end.
+// rule OPS-9: every final state ends the operation.
 #[test]
-fn ops_9_how_it_ends() {
-    for (state, ends) in [
+fn ops_9_each_final_state_ends_operation() {
+    for (state, expected_status) in [
         (EventState::Succeeded, OperationStatus::Succeeded),
         (EventState::Failed, OperationStatus::Failed),
         (EventState::Unsupported, OperationStatus::Unsupported),
         (EventState::Refused, OperationStatus::Refused),
     ] {
         let (mut lab, mut agent) = one_agent();
-        let id = lab.post("clu_a", save());
-        lab.synced(&mut agent);
+        let id = lab.post("clu_a", save_operation());
+        lab.sync_ok(&mut agent);
         let last = OperationEvent {
             reason: Some(Reason::ApiDown),
             ..event(1, None, state)
         };
-        accepted(&mut lab, &agent, &id, vec![last]);
+        send_events(&mut lab, &agent, &id, vec![last]);
         let view = lab.portal.control(lab.now).operation(&id).unwrap();
-        assert_eq!((view.state, view.reason), (ends, Some(Reason::ApiDown)));
-        assert!(ends.is_final());
+        assert_eq!(
+            (view.state, view.reason),
+            (expected_status, Some(Reason::ApiDown))
+        );
+        assert!(expected_status.is_final());
         assert_eq!(offered(&mut lab, &mut agent), None);
     }
-    // A step that failed is not the end.
+    // A failed step does not end the operation.
     let (mut lab, mut agent) = one_agent();
-    let id = lab.post("clu_a", save());
-    lab.synced(&mut agent);
-    accepted(
+    let id = lab.post("clu_a", save_operation());
+    lab.sync_ok(&mut agent);
+    send_events(
         &mut lab,
         &agent,
         &id,
@@ -147,15 +151,17 @@ fn ops_9_how_it_ends() {
     assert_eq!(offered(&mut lab, &mut agent), Some(id));
 }
 
-// rule OPS-8: the highest contiguous number is acknowledged, stored means acknowledged, the first content stays.
+// rule OPS-8: the highest contiguous sequence number is acknowledged, exactly the acknowledged
+// events are stored, and the first version of an event wins.
 #[test]
-fn ops_8_events() {
+fn ops_8_acknowledges_highest_contiguous_event() {
     let (mut lab, mut agent) = one_agent();
-    let id = lab.post("clu_a", save());
-    lab.synced(&mut agent);
-    // (numbers that come, acknowledged, (repeats, different, beyond a gap) in all)
+    let id = lab.post("clu_a", save_operation());
+    lab.sync_ok(&mut agent);
+    // (sent sequence numbers, acknowledged number, cumulative (repeats, different repeats, after a
+    // gap))
     type Row = (&'static [u64], u64, (u64, u64, u64));
-    let rows: [Row; 8] = [
+    let cases: [Row; 8] = [
         (&[], 0, (0, 0, 0)),
         (&[2], 0, (0, 0, 1)),
         (&[1], 1, (0, 0, 1)),
@@ -165,9 +171,9 @@ fn ops_8_events() {
         (&[5, 6, 5], 6, (3, 0, 2)),
         (&[9, 8, 7], 7, (3, 0, 4)),
     ];
-    for (numbers, highest, (repeats, different_repeats, beyond_a_gap)) in rows {
+    for (numbers, highest, (repeats, different_repeats, beyond_a_gap)) in cases {
         assert_eq!(
-            accepted(&mut lab, &agent, &id, steps(numbers.iter().copied())),
+            send_events(&mut lab, &agent, &id, step_events(numbers.iter().copied())),
             highest,
             "{numbers:?}"
         );
@@ -177,9 +183,9 @@ fn ops_8_events() {
             (highest, highest),
             "stored means acknowledged"
         );
-        let counted = (view.repeats, view.different_repeats, view.beyond_a_gap);
+        let counts = (view.repeats, view.different_repeats, view.beyond_a_gap);
         assert_eq!(
-            counted,
+            counts,
             (repeats, different_repeats, beyond_a_gap),
             "{numbers:?}"
         );
@@ -187,26 +193,26 @@ fn ops_8_events() {
     // A repeat that differs is counted and not stored.
     let mut other = event(2, Some(Step::ConfirmS3), EventState::Succeeded);
     other.message = Some("another".to_owned());
-    assert_eq!(accepted(&mut lab, &agent, &id, vec![other]), 7);
+    assert_eq!(send_events(&mut lab, &agent, &id, vec![other]), 7);
     let view = lab.portal.control(lab.now).operation(&id).unwrap();
-    assert_eq!(view.events[1], steps([2])[0]);
+    assert_eq!(view.events[1], step_events([2])[0]);
     assert_eq!(view.different_repeats, 1);
 }
 
-// rule OPS-8: a result that comes again after the end is acknowledged, and the first one stays.
+// rule OPS-8: a result repeated after the end is acknowledged, and the first result is kept.
 #[test]
-fn ops_8_a_result_comes_exactly_once() {
+fn ops_8_keeps_first_result() {
     let (mut lab, mut agent) = one_agent();
-    let id = lab.post("clu_a", save());
-    lab.synced(&mut agent);
+    let id = lab.post("clu_a", save_operation());
+    lab.sync_ok(&mut agent);
     for result in [json!({"n": 1}), json!({"n": 1}), json!({"n": 2})] {
         assert_eq!(
-            accepted(&mut lab, &agent, &id, vec![final_event(1, result)]),
+            send_events(&mut lab, &agent, &id, vec![final_event(1, result)]),
             1
         );
     }
     assert_eq!(
-        accepted(&mut lab, &agent, &id, vec![final_event(2, json!({"n": 3}))]),
+        send_events(&mut lab, &agent, &id, vec![final_event(2, json!({"n": 3}))]),
         2
     );
     let view = lab.portal.control(lab.now).operation(&id).unwrap();
@@ -214,36 +220,43 @@ fn ops_8_a_result_comes_exactly_once() {
     assert_eq!((view.repeats, view.different_repeats), (1, 1));
 }
 
-// rule SIGN-6, rule OPS-10: events of an operation that this agent was not handed are 404, handed or not to another.
+// rule SIGN-6, rule OPS-10: events get 404 unless the operation was delivered to their sender.
 #[test]
-fn ops_10_events_of_an_operation_that_this_agent_was_not_handed() {
+fn ops_10_rejects_events_from_unassigned_agent() {
     let (mut lab, mut a) = one_agent();
     let mut b = lab.agent("clu_a", "node-b", 2);
-    let stranger = lab.agent("clu_b", "node-a", 3);
+    let foreign_agent = lab.agent("clu_b", "node-a", 3);
     let id = lab.post(
         "clu_a",
         json!({"kind": "snapshot.save", "target": "node-a", "params": {"name": "x"}}),
     );
     assert_eq!(
-        said(&lab.events(&a, &id, steps([1]))),
+        outcome(&lab.events(&a, &id, step_events([1]))),
         "404 not_found",
-        "not handed out yet"
+        "not delivered yet"
     );
-    lab.synced(&mut a);
-    lab.synced(&mut b);
-    assert_eq!(said(&lab.events(&b, &id, steps([1]))), "404 not_found");
+    lab.sync_ok(&mut a);
+    lab.sync_ok(&mut b);
     assert_eq!(
-        said(&lab.events(&stranger, &id, steps([1]))),
+        outcome(&lab.events(&b, &id, step_events([1]))),
         "404 not_found"
     );
     assert_eq!(
-        said(&lab.events(&a, &OperationId::new("op_unknown").unwrap(), steps([1]))),
+        outcome(&lab.events(&foreign_agent, &id, step_events([1]))),
         "404 not_found"
     );
-    assert_eq!(said(&lab.events(&a, &id, steps([1]))), "200");
+    assert_eq!(
+        outcome(&lab.events(
+            &a,
+            &OperationId::new("op_unknown").unwrap(),
+            step_events([1])
+        )),
+        "404 not_found"
+    );
+    assert_eq!(outcome(&lab.events(&a, &id, step_events([1]))), "200");
 }
 
-/// Agents of one cluster, nodes `n-1`, `n-2` …, in the order of their enrollment.
+/// Enrolls the nodes `n-1`, `n-2` … into one cluster, in that order.
 fn cluster(count: u8) -> (Lab, Vec<Agent>) {
     let mut lab = Lab::new();
     let agents = (1..=count)
@@ -255,71 +268,71 @@ fn cluster(count: u8) -> (Lab, Vec<Agent>) {
     (lab, agents)
 }
 
-/// Reports that come before the operation is made, as (node, leads); who is handed it when all sync as they did last, in
-/// that order.
+/// Sends `reports` as (node, is leader) and then posts an operation. Returns the nodes that are
+/// offered it when all nodes sync in `order` with unchanged leadership.
 fn target_after(reports: &[(usize, bool)], revoked: &[usize], order: [usize; 3]) -> Vec<usize> {
     let (mut lab, mut agents) = cluster(3);
-    for (node, leads) in reports {
-        agents[node - 1].leader = *leads;
-        lab.synced(&mut agents[node - 1]);
+    for (node, is_leader) in reports {
+        agents[node - 1].leader = *is_leader;
+        lab.sync_ok(&mut agents[node - 1]);
     }
     for node in revoked {
         lab.revoke(&agents[node - 1]);
     }
-    lab.post("clu_a", save());
-    let mut handed = Vec::new();
+    lab.post("clu_a", save_operation());
+    let mut recipients = Vec::new();
     for _ in 0..2 {
         for node in order {
-            let answer = lab.sync(&mut agents[node - 1]);
-            if answer.status() == 200
-                && expect_synced(&answer).operation.is_some()
-                && !handed.contains(&node)
+            let response = lab.sync(&mut agents[node - 1]);
+            if response.status() == 200
+                && expect_synced(&response).operation.is_some()
+                && !recipients.contains(&node)
             {
-                handed.push(node);
+                recipients.push(node);
             }
         }
     }
-    handed
+    recipients
 }
 
-// rule OPS-10: who becomes the target.
+// rule OPS-10: target selection.
 #[test]
-fn ops_10_an_operation_without_a_target_gets_one_at_its_first_hand_out() {
-    for (what, reports, revoked, target) in [
+fn ops_10_selects_target_for_untargeted_operation() {
+    for (label, reports, revoked, target) in [
         (
-            "who leads",
+            "the current leader",
             &[(1, false), (2, true), (3, false)][..],
             &[][..],
             &[2][..],
         ),
         (
-            "nobody ever led: enrolled first",
+            "never a leader: the first enrolled node",
             &[(3, false), (2, false), (1, false)],
             &[],
             &[1],
         ),
-        ("nobody reported at all", &[], &[], &[1]),
+        ("no reports", &[], &[], &[1]),
         (
-            "nobody leads any more: who last did",
+            "no current leader: the most recent one",
             &[(2, true), (3, true), (2, false), (3, false)],
             &[],
             &[3],
         ),
         (
-            "who leads, not who last did",
+            "the current leader over a more recent former one",
             &[(1, true), (2, true), (2, false)],
             &[],
             &[1],
         ),
         (
-            "who last did is revoked",
+            "the most recent leader is revoked",
             &[(2, true), (3, true), (2, false), (3, false)],
             &[3],
             &[2],
         ),
-        ("enrolled first is revoked", &[], &[1], &[2]),
+        ("the first enrolled node is revoked", &[], &[1], &[2]),
         (
-            "who leads is revoked",
+            "the current leader is revoked",
             &[(1, false), (2, true), (3, false)],
             &[2],
             &[1],
@@ -330,43 +343,47 @@ fn ops_10_an_operation_without_a_target_gets_one_at_its_first_hand_out() {
             assert_eq!(
                 target_after(reports, revoked, order),
                 target,
-                "{what}, {order:?}"
+                "{label}, {order:?}"
             );
         }
     }
 }
 
-// rule OPS-10: the target is chosen when it is handed out, not when somebody else asks.
+// rule OPS-10: the target is fixed on delivery, not when another node syncs.
 #[test]
-fn ops_10_a_target_is_chosen_at_the_hand_out() {
+fn ops_10_target_is_chosen_at_delivery() {
     let (mut lab, mut agents) = cluster(2);
     agents[0].leader = true;
-    lab.synced(&mut agents[0]);
-    let id = lab.post("clu_a", save());
-    assert_eq!(offered(&mut lab, &mut agents[1]), None, "another leads");
+    lab.sync_ok(&mut agents[0]);
+    let id = lab.post("clu_a", save_operation());
+    assert_eq!(
+        offered(&mut lab, &mut agents[1]),
+        None,
+        "another node is the leader"
+    );
     agents[1].leader = true;
     assert_eq!(
         offered(&mut lab, &mut agents[1]),
         Some(id),
-        "now this one said so last"
+        "this node is now the most recent leader"
     );
 }
 
-// rule OPS-10: of two that say they lead, the one that reported last.
+// rule OPS-10: of two leaders, the one that reported last is chosen.
 #[test]
-fn ops_10_of_two_leaders_the_one_that_reported_last() {
+fn ops_10_prefers_leader_that_reported_last() {
     let (mut lab, mut agents) = cluster(2);
     for agent in &mut agents {
         agent.leader = true;
-        lab.synced(agent);
+        lab.sync_ok(agent);
     }
-    let id = lab.post("clu_a", save());
-    // `n-1` syncs next: it says that it leads, and now it is the one that reported last.
+    let id = lab.post("clu_a", save_operation());
+    // `n-1` syncs next, which makes it the leader that reported last.
     assert_eq!(offered(&mut lab, &mut agents[0]), Some(id.clone()));
     assert_eq!(
         offered(&mut lab, &mut agents[1]),
         None,
-        "it stays where it is"
+        "the target does not change"
     );
     assert_eq!(
         lab.portal
@@ -380,13 +397,13 @@ fn ops_10_of_two_leaders_the_one_that_reported_last() {
     );
 }
 
-// rule OPS-10: once it has its target it stays there, whoever leads.
+// rule OPS-10: the target does not change when the leader does.
 #[test]
-fn ops_10_a_target_stays() {
+fn ops_10_target_survives_leader_change() {
     let (mut lab, mut agents) = cluster(2);
     agents[0].leader = true;
-    lab.synced(&mut agents[0]);
-    let id = lab.post("clu_a", save());
+    lab.sync_ok(&mut agents[0]);
+    let id = lab.post("clu_a", save_operation());
     assert_eq!(offered(&mut lab, &mut agents[0]), Some(id.clone()));
     agents[0].leader = false;
     agents[1].leader = true;
@@ -396,9 +413,9 @@ fn ops_10_a_target_stays() {
     }
 }
 
-// rule OPS-10: a named target gets it although another leads.
+// rule OPS-10: an explicit target takes precedence over the leader.
 #[test]
-fn ops_10_a_named_target_counts() {
+fn ops_10_explicit_target_overrides_leader() {
     let (mut lab, mut agents) = cluster(2);
     agents[0].leader = true;
     let id = lab.post(
@@ -409,33 +426,36 @@ fn ops_10_a_named_target_counts() {
     assert_eq!(offered(&mut lab, &mut agents[1]), Some(id));
 }
 
-// A new token means a new server: the operation goes to the node's new agent, from the start.
+// A new token means a new server, so the node's new agent starts the operation from the beginning.
 #[test]
-fn an_operation_goes_on_to_the_new_server_of_its_node() {
+fn operation_moves_to_replacement_server() {
     let (mut lab, mut old) = one_agent();
-    let id = lab.post("clu_a", save());
-    lab.synced(&mut old);
-    accepted(&mut lab, &old, &id, steps(1..=3));
+    let id = lab.post("clu_a", save_operation());
+    lab.sync_ok(&mut old);
+    send_events(&mut lab, &old, &id, step_events(1..=3));
     let mut new = lab.agent("clu_a", "node-a", 2);
     assert_eq!(offered(&mut lab, &mut old), None);
     assert_eq!(offered(&mut lab, &mut new), Some(id.clone()));
-    assert_eq!(said(&lab.events(&old, &id, steps([4]))), "404 not_found");
-    assert_eq!(accepted(&mut lab, &new, &id, steps([1])), 1);
+    assert_eq!(
+        outcome(&lab.events(&old, &id, step_events([4]))),
+        "404 not_found"
+    );
+    assert_eq!(send_events(&mut lab, &new, &id, step_events([1])), 1);
 }
 
-// rule OPS-10: secrets among the parameters are sealed on hand-out, once a key.
+// rule OPS-10: secret parameters are sealed on delivery, once per key.
 #[test]
-fn ops_10_secrets_among_the_parameters_are_sealed() {
-    let rows = [
+fn ops_10_seals_secret_parameters() {
+    let cases = [
         json!({"kind": "s3.verify", "params": {"endpoint": "e", "region": "r", "bucket": "b", "folder": "f",
                "access_key": "CANARY-a", "secret_key": "CANARY-s"}}),
         json!({"kind": "server.rejoin", "params": {"server_url": "https://x", "token": "CANARY-t"}}),
     ];
-    for input in rows {
+    for input in cases {
         let (mut lab, mut agent) = one_agent();
         lab.post("clu_a", input.clone());
         let offer = lab.offer(&mut agent).unwrap();
-        let params = offer.params().expect("no secret in clear");
+        let params = offer.params().expect("no secret is in plaintext");
         let opened: Vec<String> = params
             .sealed_values()
             .iter()
@@ -450,7 +470,7 @@ fn ops_10_secrets_among_the_parameters_are_sealed() {
         assert!(!offer.params.get().contains("CANARY"));
         assert_eq!(lab.offer(&mut agent).unwrap(), offer, "sealed once");
     }
-    // What is sealed already stays as it is.
+    // An already sealed secret is passed through.
     let sealed: Sealed = Sealed::from_bytes([3; 50]);
     let (mut lab, mut agent) = one_agent();
     lab.post(
@@ -463,9 +483,10 @@ fn ops_10_secrets_among_the_parameters_are_sealed() {
     }
 }
 
-// rule OPS-5: an unknown kind is handed out all the same, parameters and all; the agent answers `unsupported`.
+// rule OPS-5: an unknown kind is delivered with its parameters, so that the agent can report
+// `unsupported`.
 #[test]
-fn ops_5_an_unknown_kind_goes_through_with_a_warning() {
+fn ops_5_delivers_unknown_kind_with_warning() {
     let (mut lab, mut agent) = one_agent();
     let input: OperationInput =
         serde_json::from_str(r#"{"kind": "node.levitate", "params": {"height_m": 1.50}}"#).unwrap();
@@ -486,7 +507,7 @@ fn ops_5_an_unknown_kind_goes_through_with_a_warning() {
 }
 
 #[test]
-fn an_operation_that_cannot_be_meant_is_refused_by_name() {
+fn invalid_operation_error_names_the_field() {
     let (lab, _) = one_agent();
     let post = |cluster: &str, input: Value| {
         let input: OperationInput = serde_json::from_str(&input.to_string()).unwrap();
@@ -496,10 +517,10 @@ fn an_operation_that_cannot_be_meant_is_refused_by_name() {
             .map(|(posted, _)| posted.warnings)
     };
     assert_eq!(
-        post("clu_x", save()),
+        post("clu_x", save_operation()),
         Err(ControlError::UnknownCluster(cluster_id("clu_x")))
     );
-    for (input, says) in [
+    for (input, expected) in [
         (json!({"kind": "snapshot.save"}), "name"),
         (
             json!({"kind": "snapshot.save", "params": {"name": "../x"}}),
@@ -516,14 +537,14 @@ fn an_operation_that_cannot_be_meant_is_refused_by_name() {
         (json!({"kind": "snapshot.save", "params": ["x"]}), "params"),
     ] {
         match post("clu_a", input.clone()) {
-            Err(refused @ ControlError::Invalid { .. }) => {
-                assert!(refused.to_string().contains(says), "{input}: {refused}");
-                assert_eq!(refused.status(), 400);
+            Err(error @ ControlError::Invalid { .. }) => {
+                assert!(error.to_string().contains(expected), "{input}: {error}");
+                assert_eq!(error.status(), 400);
             }
             other => panic!("{input}: {other:?}"),
         }
     }
-    for (input, says) in [
+    for (input, expected) in [
         (json!({"kind": "diag.collect", "params": {}}), "consent"),
         (
             json!({"kind": "agent.rotate_key", "target": "node-x"}),
@@ -531,13 +552,13 @@ fn an_operation_that_cannot_be_meant_is_refused_by_name() {
         ),
     ] {
         let warnings = post("clu_a", input).unwrap();
-        assert!(warnings[0].contains(says), "{warnings:?}");
+        assert!(warnings[0].contains(expected), "{warnings:?}");
     }
 }
 
-// rule OP-11: consent travels with the request that it is for.
+// rule OP-11: consent is delivered with the operation that it applies to.
 #[test]
-fn op_11_consent_is_handed_on() {
+fn op_11_delivers_consent_with_operation() {
     let (mut lab, mut agent) = one_agent();
     let consent = json!({"by": "ops@example.org", "at": "2026-11-30T01:00:00Z", "text": "yes"});
     lab.post(
@@ -548,53 +569,53 @@ fn op_11_consent_is_handed_on() {
     assert_eq!(serde_json::to_value(offer.consent).unwrap(), consent);
 }
 
-// rule OPS-8: what a call may hold is held to, under SIGN-6's shape.
+// rule OPS-8: the limits of an events request are enforced in the shape check of SIGN-6.
 #[test]
-fn ops_8_limits_of_a_call() {
+fn ops_8_enforces_event_request_limits() {
     let (mut lab, mut agent) = one_agent();
-    let id = lab.post("clu_a", save());
-    lab.synced(&mut agent);
-    let line =
+    let id = lab.post("clu_a", save_operation());
+    lab.sync_ok(&mut agent);
+    let template =
         json!({"sequence": 1, "at": "2026-11-30T01:02:03Z", "step": "save", "state": "started"});
-    let with = |name: &str, value: Value| {
-        let mut line = line.clone();
-        line[name] = value;
-        json!({"events": [line]})
+    let with_field = |name: &str, value: Value| {
+        let mut template = template.clone();
+        template[name] = value;
+        json!({"events": [template]})
     };
-    for (what, body, says) in [
+    for (label, body, expected) in [
         (
             "101 events",
-            json!({"events": vec![line.clone(); 101]}),
+            json!({"events": vec![template.clone(); 101]}),
             "400 invalid_request",
         ),
         (
-            "number 0",
-            with("sequence", json!(0)),
+            "sequence number 0",
+            with_field("sequence", json!(0)),
             "400 invalid_request",
         ),
         (
             "a line of 1025 bytes",
-            with("log_tail", json!(["x".repeat(1025)])),
+            with_field("log_tail", json!(["x".repeat(1025)])),
             "400 invalid_request",
         ),
         (
             "201 lines",
-            with("log_tail", json!(vec!["x"; 201])),
+            with_field("log_tail", json!(vec!["x"; 201])),
             "400 invalid_request",
         ),
         (
-            "a state nobody knows",
-            with("state", json!("levitating")),
+            "an unknown state",
+            with_field("state", json!("levitating")),
             "400 invalid_request",
         ),
         (
-            "a reason nobody knows",
-            with("reason", json!("levitating")),
+            "an unknown reason",
+            with_field("reason", json!("levitating")),
             "200",
         ),
     ] {
-        lab.pass_s(1);
-        let mut raw = Raw {
+        lab.advance_secs(1);
+        let mut raw = TestRequest {
             method: "POST".to_owned(),
             target: format!("/agent/v1/operations/{id}/events"),
             headers: vec![("content-type".to_owned(), b"application/json".to_vec())],
@@ -602,23 +623,23 @@ fn ops_8_limits_of_a_call() {
             too_large: false,
         };
         raw.sign(&agent, lab.seconds());
-        assert_eq!(said(&lab.send(&raw)), says, "{what}");
+        assert_eq!(outcome(&lab.send(&raw)), expected, "{label}");
     }
 }
 
-// What agents will ignore is told to whoever misspelled it.
+// Agents ignore unknown parameters, so the warning is the only sign of a typo.
 #[test]
-fn a_parameter_that_the_kind_does_not_have_is_warned_of() {
+fn warns_about_unknown_parameter() {
     let mut lab = Lab::new();
     lab.token("clu_a", "node-a");
-    let rows = [
+    let cases = [
         (json!({"name": "n"}), vec![]),
         (
             json!({"name": "n", "retain": 3}),
             vec!["snapshot.save has no parameter \"retain\"; agents ignore it"],
         ),
     ];
-    for (params, expected) in rows {
+    for (params, expected) in cases {
         let input = json!({"kind": "snapshot.save", "params": params});
         let input = serde_json::from_value(input).unwrap();
         let cluster = cluster_id("clu_a");
@@ -629,7 +650,7 @@ fn a_parameter_that_the_kind_does_not_have_is_warned_of() {
             .unwrap();
         assert_eq!(posted.warnings, expected, "{params}");
     }
-    // One that may be null is no other for being so.
+    // A known parameter that is null does not count as unknown.
     let restore = json!({"snapshot": "a", "source": "local", "token_hash": null});
     let input = json!({"kind": "cluster.restore", "params": restore});
     let input = serde_json::from_value(input).unwrap();

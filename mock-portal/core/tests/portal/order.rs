@@ -1,4 +1,5 @@
-//! The order of the checks: of any two things that are wrong with a request, the earlier one is answered.
+//! Tests of the check order: if a request has two defects, the response reports the one that is
+//! checked first.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use protocol::pbx::operation::OperationEvents;
 use protocol::sign::Signature;
 use serde_json::{Value, json};
 
-/// What can be wrong with a signed request, in the order of SIGN-6.
+/// The possible defects of a signed request, in the order of SIGN-6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
     Route,
@@ -32,7 +33,8 @@ enum Fault {
 
 use Fault::*;
 
-/// In the order of SIGN-6, with the answer and the rule that the explanation names.
+/// Each defect in the order of SIGN-6, with the expected outcome and the rule that its explanation
+/// names.
 const FAULTS: [(Fault, &str, &str); 15] = [
     (Route, "404 not_found", "SIGN-6"),
     (Method, "405 method_not_allowed", "SIGN-6"),
@@ -51,8 +53,9 @@ const FAULTS: [(Fault, &str, &str); 15] = [
     (NotFound, "404 not_found", "SIGN-6"),
 ];
 
-/// A sync, or events of an operation that is not there, with these faults; the answer and its rule.
-fn answer_with(faults: &[Fault]) -> (String, &'static str) {
+/// Sends a sync with these defects, or events of an unknown operation for `NotFound`. Returns the
+/// outcome and the rule.
+fn outcome_with(faults: &[Fault]) -> (String, &'static str) {
     let has = |fault: Fault| faults.contains(&fault);
     let mut lab = Lab::with(|settings| {
         if has(Rate) {
@@ -68,7 +71,7 @@ fn answer_with(faults: &[Fault]) -> (String, &'static str) {
     });
     let mut agent = lab.agent("clu_a", "node-a", 1);
     if has(Rate) && !has(Replay) {
-        lab.synced(&mut agent);
+        lab.sync_ok(&mut agent);
     }
 
     let request = if has(NotFound) {
@@ -80,7 +83,7 @@ fn answer_with(faults: &[Fault]) -> (String, &'static str) {
     } else {
         Request::Sync(Arc::new(agent.report()))
     };
-    let mut raw = Raw::unsigned(request);
+    let mut raw = TestRequest::unsigned(request);
     let mut body: Value = serde_json::from_slice(&raw.body).unwrap();
     if has(Protocol) {
         body["protocol"] = json!(0);
@@ -112,102 +115,106 @@ fn answer_with(faults: &[Fault]) -> (String, &'static str) {
         lab.send(&raw);
     }
     if has(Skew) {
-        lab.pass_s(61);
+        lab.advance_secs(61);
     }
     if has(WrongSignature) {
         raw.set("Pbx-Signature", &Signature([1; 64]).to_string());
     }
     if has(Headers) {
-        let at = raw.header("Pbx-Timestamp");
-        raw.set("Pbx-Timestamp", &format!("+{at}"));
+        let timestamp = raw.header("Pbx-Timestamp");
+        raw.set("Pbx-Timestamp", &format!("+{timestamp}"));
     }
     if has(Revoked) {
         lab.revoke(&agent);
     }
-    let answer = lab.send(&raw);
-    (said(&answer), explanation(&answer).rule)
+    let response = lab.send(&raw);
+    (outcome(&response), explanation(&response).rule)
 }
 
-/// Whether a request can have both: an array of events has no protocol.
-fn go_together(one: Fault, other: Fault) -> bool {
-    (one, other) != (Protocol, NotFound)
+/// Whether one request can have both defects. An events request has no `protocol` field.
+fn can_combine(first: Fault, second: Fault) -> bool {
+    (first, second) != (Protocol, NotFound)
 }
 
-// rule SIGN-6: alone, each fault is answered as the table says.
+// rule SIGN-6: each defect alone produces the outcome in the table.
 #[test]
-fn sign_6_each_fault_alone() {
-    for (fault, says, rule) in FAULTS {
-        assert_eq!(answer_with(&[fault]), (says.to_owned(), rule), "{fault:?}");
+fn sign_6_reports_each_single_fault() {
+    for (fault, expected, rule) in FAULTS {
+        assert_eq!(
+            outcome_with(&[fault]),
+            (expected.to_owned(), rule),
+            "{fault:?}"
+        );
     }
 }
 
-// rule SIGN-6: neighbours and all other pairs.
+// rule SIGN-6: covers all pairs, not only adjacent ones.
 #[test]
-fn sign_6_of_two_faults_the_earlier_wins() {
-    for (at, (earlier, says, rule)) in FAULTS.iter().enumerate() {
-        for (later, ..) in FAULTS[at + 1..]
+fn sign_6_reports_earlier_of_two_faults() {
+    for (index, (earlier, expected, rule)) in FAULTS.iter().enumerate() {
+        for (later, ..) in FAULTS[index + 1..]
             .iter()
-            .filter(|(later, ..)| go_together(*earlier, *later))
+            .filter(|(later, ..)| can_combine(*earlier, *later))
         {
             assert_eq!(
-                answer_with(&[*earlier, *later]),
-                (says.to_string(), *rule),
+                outcome_with(&[*earlier, *later]),
+                (expected.to_string(), *rule),
                 "{earlier:?} and {later:?}"
             );
         }
     }
 }
 
-// rule SIGN-6: everything wrong at once, one thing mended after another.
+// rule SIGN-6: starts with all defects and fixes them one at a time.
 #[test]
-fn sign_6_mended_one_by_one() {
-    for at in 0..FAULTS.len() {
-        let faults: Vec<Fault> = FAULTS[at..]
+fn sign_6_reports_first_of_all_remaining_faults() {
+    for index in 0..FAULTS.len() {
+        let faults: Vec<Fault> = FAULTS[index..]
             .iter()
             .map(|(fault, ..)| *fault)
             .filter(|fault| *fault != NotFound)
             .collect();
         if let Some(first) = faults.first() {
-            let (_, says, rule) = FAULTS[at];
+            let (_, expected, rule) = FAULTS[index];
             assert_eq!(
-                answer_with(&faults),
-                (says.to_owned(), rule),
+                outcome_with(&faults),
+                (expected.to_owned(), rule),
                 "from {first:?} on"
             );
         }
     }
 }
 
-// rule SIGN-6: an unknown agent is not asked for its signature.
+// rule SIGN-6: the signature of an unknown agent is not checked.
 #[test]
-fn sign_6_an_unknown_agent_is_told_apart_from_a_wrong_signature() {
+fn sign_6_distinguishes_unknown_agent_from_bad_signature() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
     let request = Request::Sync(Arc::new(agent.report()));
     for id in ["agt_unknown", "agt_00ZZZZZZZZZZZZZZZZ", "-"] {
         let mut raw = lab.sign(&agent, &request);
         raw.set("Pbx-Agent-Id", id);
-        assert_eq!(said(&lab.send(&raw)), "401 unknown_agent", "{id}");
+        assert_eq!(outcome(&lab.send(&raw)), "401 unknown_agent", "{id}");
     }
 }
 
-// rule SIGN-6: the endpoints that take no `protocol` never answer 426.
+// rule SIGN-6: endpoints without a `protocol` field never return 426.
 #[test]
-fn sign_6_the_protocol_is_asked_for_by_enroll_and_sync_alone() {
+fn sign_6_only_enroll_and_sync_check_protocol_version() {
     let mut lab = Lab::with(|settings| settings.minimum_protocol = 2);
     let token = lab.token("clu_a", "node-a");
-    let answer = lab.enroll(&Agent::new(&token, 1).enrollment(&token.token));
-    assert_eq!(said(&answer), "426 protocol_too_old");
+    let response = lab.enroll(&Agent::new(&token, 1).enrollment(&token.token));
+    assert_eq!(outcome(&response), "426 protocol_too_old");
 
-    // Enrolled while protocol 1 was spoken.
+    // This agent enrolled while protocol 1 was still supported.
     let mut old = Lab::new();
     let mut agent = old.agent("clu_a", "node-a", 1);
     for changes in &old.changes {
         lab.portal.restore(changes);
     }
-    let answer = lab.sync(&mut agent);
-    assert_eq!(said(&answer), "426 protocol_too_old");
-    let problem = &answer.refused().unwrap().problem;
+    let response = lab.sync(&mut agent);
+    assert_eq!(outcome(&response), "426 protocol_too_old");
+    let problem = &response.rejection().unwrap().problem;
     assert_eq!(
         problem.release.as_ref().map(ReleaseVersion::as_str),
         Some("2026.11.1")
@@ -219,22 +226,29 @@ fn sign_6_the_protocol_is_asked_for_by_enroll_and_sync_alone() {
     );
 
     let unknown = OperationId::new("op_unknown").unwrap();
-    assert_eq!(said(&lab.events(&agent, &unknown, vec![])), "404 not_found");
+    assert_eq!(
+        outcome(&lab.events(&agent, &unknown, vec![])),
+        "404 not_found"
+    );
     let release = ReleaseVersion::new("2026.11.1").unwrap();
-    assert_eq!(said(&lab.call(&agent, &Request::Manifest(release))), "200");
-    // A `protocol` of 0 there is a member that nobody knows.
+    assert_eq!(
+        outcome(&lab.call(&agent, &Request::Manifest(release))),
+        "200"
+    );
+    // On this endpoint, `protocol` is just an unknown field.
     let rotation = agent.rotation_to(&agent.with_keys(2));
-    let mut raw = Raw::unsigned(Request::RotateKey(Arc::new(rotation)));
+    let mut raw = TestRequest::unsigned(Request::RotateKey(Arc::new(rotation)));
     raw.body.pop();
     raw.body.extend_from_slice(b",\"protocol\":0}");
     raw.sign(&agent, lab.seconds());
-    assert_eq!(said(&lab.send(&raw)), "200");
+    assert_eq!(outcome(&lab.send(&raw)), "200");
 }
 
-// rule SIGN-6: 426 is a whole number below; everything else about `protocol` is shape.
+// rule SIGN-6: only an integer below the minimum yields 426. Any other invalid `protocol` is a
+// shape error.
 #[test]
-fn sign_6_what_counts_as_a_protocol_that_is_too_old() {
-    for (protocol, says) in [
+fn sign_6_only_lower_integer_protocol_is_too_old() {
+    for (protocol, expected) in [
         (json!(0), "426 protocol_too_old"),
         (json!(-7), "426 protocol_too_old"),
         (json!(1), "200"),
@@ -248,17 +262,17 @@ fn sign_6_what_counts_as_a_protocol_that_is_too_old() {
         let mut agent = lab.agent("clu_a", "node-a", 1);
         let mut report = agent.report_json();
         report["protocol"] = protocol.clone();
-        let mut raw = Raw::unsigned(Request::Sync(Arc::new(agent.report())));
+        let mut raw = TestRequest::unsigned(Request::Sync(Arc::new(agent.report())));
         raw.body = report.to_string().into_bytes();
         raw.sign(&agent, lab.seconds());
-        assert_eq!(said(&lab.send(&raw)), says, "{protocol}");
+        assert_eq!(outcome(&lab.send(&raw)), expected, "{protocol}");
     }
 }
 
-// rule SIGN-6: which `Content-Type` is JSON.
+// rule SIGN-6: the accepted values of `Content-Type`.
 #[test]
-fn sign_6_content_types() {
-    for (lines, says) in [
+fn sign_6_accepts_only_json_content_type() {
+    for (lines, expected) in [
         (&["application/json"][..], "200"),
         (&["application/json; charset=utf-8"], "200"),
         (&["APPLICATION/JSON;charset=UTF-8"], "200"),
@@ -292,14 +306,14 @@ fn sign_6_content_types() {
         for line in lines {
             raw.add("Content-Type", line);
         }
-        assert_eq!(said(&lab.send(&raw)), says, "{lines:?}");
+        assert_eq!(outcome(&lab.send(&raw)), expected, "{lines:?}");
     }
 }
 
-// rule SIGN-6, rule SIGN-2: routes, as the wire has them; nothing is decoded or tidied up.
+// rule SIGN-6, rule SIGN-2: paths are matched as received, without decoding or normalization.
 #[test]
-fn sign_6_routes() {
-    for (method, target, says) in [
+fn sign_6_matches_routes_exactly() {
+    for (method, target, expected) in [
         ("POST", "/agent/v1/sync/", "404 not_found"),
         ("POST", "//agent/v1/sync", "404 not_found"),
         ("POST", "/AGENT/v1/sync", "404 not_found"),
@@ -330,45 +344,49 @@ fn sign_6_routes() {
         ("POST", "/agent/v1/sync?x=1", "415 unsupported_media_type"),
     ] {
         let mut lab = Lab::new();
-        let raw = Raw {
+        let raw = TestRequest {
             method: method.to_owned(),
             target: target.to_owned(),
             headers: vec![],
             body: vec![],
             too_large: false,
         };
-        let answer = lab.send(&raw);
-        assert_eq!(said(&answer), says, "{method} {target}");
-        if answer.status() == 405 {
-            let headers = answer
+        let response = lab.send(&raw);
+        assert_eq!(outcome(&response), expected, "{method} {target}");
+        if response.status() == 405 {
+            let headers = response
                 .encode(&protocol::dialect::Dialect::default())
                 .headers;
-            let due = if target.contains("manifest") {
+            let allowed = if target.contains("manifest") {
                 "GET"
             } else {
                 "POST"
             };
-            assert!(headers.contains(&("Allow", due.to_owned())), "{headers:?}");
+            assert!(
+                headers.contains(&("Allow", allowed.to_owned())),
+                "{headers:?}"
+            );
         }
     }
 }
 
-// rule WIRE-2: exactly 256 KiB pass, whoever counts them.
+// rule WIRE-2: exactly 256 KiB is accepted. The core enforces this even if the server does not.
 #[test]
-fn wire_2_a_body_of_256_kib_passes_and_one_more_byte_does_not() {
-    for (length, says) in [(256 * 1024, "200"), (256 * 1024 + 1, "413 body_too_large")] {
+fn wire_2_body_limit_is_exactly_256_kib() {
+    for (length, expected) in [(256 * 1024, "200"), (256 * 1024 + 1, "413 body_too_large")] {
         let mut lab = Lab::new();
         let mut agent = lab.agent("clu_a", "node-a", 1);
-        let mut raw = Raw::unsigned(Request::Sync(Arc::new(agent.report())));
+        let mut raw = TestRequest::unsigned(Request::Sync(Arc::new(agent.report())));
         raw.body.resize(length, b' ');
         raw.sign(&agent, lab.seconds());
-        assert_eq!(said(&lab.send(&raw)), says, "{length}");
+        assert_eq!(outcome(&lab.send(&raw)), expected, "{length}");
     }
 }
 
-// rule WIRE-5, rule KEY-2: unknown members are nothing, once the syntax is right; arrays are no objects at any level.
+// rule WIRE-5, rule KEY-2: unknown fields are ignored if the syntax is valid, and an array never
+// substitutes for an object.
 #[test]
-fn wire_5_key_2_bodies() {
+fn wire_5_key_2_validates_body_syntax_and_shape() {
     let change = |change: fn(&mut Value)| {
         move |body: &[u8]| {
             let mut report: Value = serde_json::from_slice(body).unwrap();
@@ -387,33 +405,33 @@ fn wire_5_key_2_bodies() {
         }
     };
     type Change = Box<dyn Fn(&[u8]) -> Vec<u8>>;
-    let rows: Vec<(&str, Change, &str)> = vec![
+    let cases: Vec<(&str, Change, &str)> = vec![
         (
-            "an unknown member",
+            "an unknown field",
             Box::new(change(|report| report["new"] = json!({"a": [1.5e300]}))),
             "200",
         ),
         (
-            "an unknown member below",
+            "an unknown nested field",
             Box::new(change(|report| report["k3s"]["new"] = json!(null))),
             "200",
         ),
         (
-            "an add-on state nobody knows",
+            "an unknown add-on state",
             Box::new(change(|report| {
                 report["addons"] = json!([{"name": "x", "state": "levitating"}]);
             })),
             "200",
         ),
         (
-            "a member left out that may be null",
+            "a missing nullable field",
             Box::new(change(|report| {
                 report.as_object_mut().unwrap().remove("last_error");
             })),
             "200",
         ),
         (
-            "a member left out",
+            "a missing required field",
             Box::new(change(|report| {
                 report.as_object_mut().unwrap().remove("leader");
             })),
@@ -425,22 +443,22 @@ fn wire_5_key_2_bodies() {
             "400 invalid_request",
         ),
         (
-            "an array for an object below",
+            "an array for a nested object",
             Box::new(change(|report| report["boot"] = json!(["00", "x"]))),
             "400 invalid_request",
         ),
         (
-            "a fraction for a whole number",
+            "a float for an integer",
             Box::new(change(|report| report["sequence"] = json!(1.0))),
             "400 invalid_request",
         ),
         (
-            "a member twice",
+            "a duplicate field",
             Box::new(|body: &[u8]| [&body[..body.len() - 1], b",\"leader\":true}"].concat()),
             "400 invalid_request",
         ),
         (
-            "an unknown member twice",
+            "a duplicate unknown field",
             Box::new(|body: &[u8]| [&body[..body.len() - 1], b",\"x\":1,\"x\":1}"].concat()),
             "400 invalid_request",
         ),
@@ -456,42 +474,42 @@ fn wire_5_key_2_bodies() {
             "400 invalid_request",
         ),
         (
-            "something behind it",
+            "trailing data",
             Box::new(|body: &[u8]| [body, b"x"].concat()),
             "400 invalid_request",
         ),
         (
-            "a newline behind it",
+            "a trailing newline",
             Box::new(|body: &[u8]| [body, b"\n"].concat()),
             "200",
         ),
         (
-            "no UTF-8",
+            "invalid UTF-8",
             Box::new(|body: &[u8]| [&body[..body.len() - 1], b",\"x\":\"\xff\"}"].concat()),
             "400 invalid_request",
         ),
         (
-            "a text with U+0000",
+            "a string with U+0000",
             Box::new(change(|report| report["problems"] = json!(["\\\0"]))),
             "400 invalid_request",
         ),
         (
-            "a text that only looks like it",
+            "a string that only resembles an escaped U+0000",
             Box::new(change(|report| report["problems"] = json!([r"\u0000"]))),
             "200",
         ),
         (
-            "nothing",
+            "an empty body",
             Box::new(|_: &[u8]| Vec::new()),
             "400 invalid_request",
         ),
     ];
-    for (what, change, says) in rows {
+    for (label, change, expected) in cases {
         let mut lab = Lab::new();
         let mut agent = lab.agent("clu_a", "node-a", 1);
-        let mut raw = Raw::unsigned(Request::Sync(Arc::new(agent.report())));
+        let mut raw = TestRequest::unsigned(Request::Sync(Arc::new(agent.report())));
         raw.body = change(&raw.body);
         raw.sign(&agent, lab.seconds());
-        assert_eq!(said(&lab.send(&raw)), says, "{what}");
+        assert_eq!(outcome(&lab.send(&raw)), expected, "{label}");
     }
 }

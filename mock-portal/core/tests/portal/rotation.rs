@@ -1,8 +1,8 @@
-//! Rotation: a second pair of keys beside the first, until it is used.
+//! Tests of key rotation, in which the old and new key pairs overlap until the new one is used.
 
 use std::sync::Arc;
 
-use portal_core::{Answer, NearMiss};
+use portal_core::{NearMiss, PortalResponse};
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::{EventState, OperationKind};
 use protocol::pbx::rotate::RotateKeyRequest;
@@ -20,27 +20,27 @@ fn one_agent() -> (Lab, Agent) {
     (lab, agent)
 }
 
-fn rotate(lab: &mut Lab, signed_by: &Agent, request: &RotateKeyRequest) -> Answer {
-    lab.pass_s(1);
+fn rotate(lab: &mut Lab, signed_by: &Agent, request: &RotateKeyRequest) -> PortalResponse {
+    lab.advance_secs(1);
     lab.call(signed_by, &Request::RotateKey(Arc::new(request.clone())))
 }
 
-fn active_key(answer: &Answer) -> String {
-    match answer.done() {
-        Some(ResponseBody::RotateKey(answer)) => answer.active_key_id.to_string(),
-        _ => panic!("not rotated: {answer:?}"),
+fn active_key(response: &PortalResponse) -> String {
+    match response.success_body() {
+        Some(ResponseBody::RotateKey(response)) => response.active_key_id.to_string(),
+        _ => panic!("not rotated: {response:?}"),
     }
 }
 
-/// What the portal lists as the agent's keys.
+/// The agent's signing keys according to the control API.
 fn keys(lab: &Lab, agent: &Agent) -> Vec<SigningPublicKey> {
     let detail = lab.portal.control(lab.now).agent(agent.id()).unwrap();
     detail.keys.iter().map(|key| key.signing_key).collect()
 }
 
-// rule OP-9: both keys are in force until the new one is used, then only that one.
+// rule OP-9: both keys are active until the new one is used, which retires the old one.
 #[test]
-fn op_9_the_old_key_stays_until_the_new_one_is_used() {
+fn op_9_old_key_is_valid_until_new_key_is_used() {
     let (mut lab, mut old) = one_agent();
     let mut new = old.with_keys(2);
     let request = old.rotation_to(&new);
@@ -52,81 +52,84 @@ fn op_9_the_old_key_stays_until_the_new_one_is_used() {
         keys(&lab, &old),
         [old.signing.public(), new.signing.public()]
     );
-    assert_eq!(said(&lab.sync(&mut old)), "200");
-    assert_eq!(said(&lab.sync(&mut new)), "200");
+    assert_eq!(outcome(&lab.sync(&mut old)), "200");
+    assert_eq!(outcome(&lab.sync(&mut new)), "200");
     assert_eq!(keys(&lab, &old), [new.signing.public()]);
-    let answer = lab.sync(&mut old);
-    assert_eq!(said(&answer), "401 bad_signature");
-    let explained = explanation(&answer).signature.clone().unwrap();
+    let response = lab.sync(&mut old);
+    assert_eq!(outcome(&response), "401 bad_signature");
+    let details = explanation(&response).signature.clone().unwrap();
     assert!(
-        matches!(&explained.near_miss, NearMiss::OtherKey { mistake } if mistake.contains("replaced")),
-        "{explained:?}"
+        matches!(&details.near_miss, NearMiss::OtherKey { mistake } if mistake.contains("replaced")),
+        "{details:?}"
     );
 }
 
-// rule OP-9: at most 24 hours, then only the new one, used or not.
+// rule OP-9: the old key expires after 24 hours, even if the new one was never used.
 #[test]
-fn op_9_the_overlap_lasts_24_hours() {
-    for (passed_s, old_says) in [(24 * HOUR_S - 1, "200"), (24 * HOUR_S, "401 bad_signature")] {
+fn op_9_overlap_lasts_24_hours() {
+    for (elapsed_secs, expected_for_old) in
+        [(24 * HOUR_S - 1, "200"), (24 * HOUR_S, "401 bad_signature")]
+    {
         let (mut lab, mut old) = one_agent();
         let mut new = old.with_keys(2);
         let request = old.rotation_to(&new);
         rotate(&mut lab, &old, &request);
-        lab.pass_s(passed_s);
-        let answer = lab.sync(&mut old); // a second later
-        assert_eq!(said(&answer), old_says, "{passed_s}");
-        if answer.status() == 401 {
-            let explained = explanation(&answer).signature.clone().unwrap();
+        lab.advance_secs(elapsed_secs);
+        let response = lab.sync(&mut old); // `sync` advances the clock by another second
+        assert_eq!(outcome(&response), expected_for_old, "{elapsed_secs}");
+        if response.status() == 401 {
+            let details = explanation(&response).signature.clone().unwrap();
             assert!(
-                matches!(&explained.near_miss, NearMiss::OtherKey { mistake } if mistake.contains("24 hours"))
+                matches!(&details.near_miss, NearMiss::OtherKey { mistake } if mistake.contains("24 hours"))
             );
         }
-        assert_eq!(said(&lab.sync(&mut new)), "200", "{passed_s}");
+        assert_eq!(outcome(&lab.sync(&mut new)), "200", "{elapsed_secs}");
     }
 }
 
-// rule OP-9: what makes the switch is the first request of the new key that passes up to and including replay, whatever
-// comes after; one that fails before makes none.
+// rule OP-9: the keys switch on the first request with the new key that passes the replay check,
+// even if a later check fails. A request that fails earlier does not switch them.
 #[test]
-fn op_9_which_request_makes_the_switch() {
-    type Send = fn(&mut Lab, &Agent) -> Answer;
+fn op_9_keys_switch_once_request_passes_replay_check() {
+    type Send = fn(&mut Lab, &Agent) -> PortalResponse;
     let skewed: Send = |lab, new| {
         let at = protocol::time::UnixSeconds(lab.seconds().0 + 100);
-        lab.send(&Raw::signed(
+        lab.send(&TestRequest::signed(
             new,
             &Request::Sync(Arc::new(new.clone().report())),
             at,
         ))
     };
     let not_json: Send = |lab, new| {
-        let mut raw = Raw::unsigned(Request::Sync(Arc::new(new.clone().report())));
+        let mut raw = TestRequest::unsigned(Request::Sync(Arc::new(new.clone().report())));
         raw.body = b"nonsense".to_vec();
         raw.sign(new, lab.seconds());
         lab.send(&raw)
     };
-    let no_type: Send = |lab, new| {
+    let no_content_type: Send = |lab, new| {
         let mut raw = lab.sign(new, &Request::Sync(Arc::new(new.clone().report())));
         raw.remove("content-type");
         lab.send(&raw)
     };
-    for (send, says, switches) in [
+    for (send, expected, switches) in [
         (skewed, "409 clock_skew", false),
-        (no_type, "415 unsupported_media_type", false),
+        (no_content_type, "415 unsupported_media_type", false),
         (not_json, "400 invalid_request", true),
     ] {
         let (mut lab, mut old) = one_agent();
         let new = old.with_keys(2);
         let request = old.rotation_to(&new);
         rotate(&mut lab, &old, &request);
-        assert_eq!(said(&send(&mut lab, &new)), says);
-        let old_says = if switches { "401 bad_signature" } else { "200" };
-        assert_eq!(said(&lab.sync(&mut old)), old_says, "{says}");
+        assert_eq!(outcome(&send(&mut lab, &new)), expected);
+        let expected_for_old = if switches { "401 bad_signature" } else { "200" };
+        assert_eq!(outcome(&lab.sync(&mut old)), expected_for_old, "{expected}");
     }
 }
 
-// rule OP-9: every answer can be lost; the same request gets the same answer, before the switch and after it.
+// rule OP-9: any response can be lost, so a repeated request gets the same response, both before
+// and after the switch.
 #[test]
-fn op_9_the_same_rotation_again() {
+fn op_9_rotation_is_idempotent() {
     let (mut lab, old) = one_agent();
     let new = old.with_keys(2);
     let request = old.rotation_to(&new);
@@ -139,20 +142,23 @@ fn op_9_the_same_rotation_again() {
     assert_eq!(
         active_key(&rotate(&mut lab, &new, &request)),
         first,
-        "signed with the new key, which makes the switch"
+        "signed with the new key, which triggers the switch"
     );
     assert_eq!(
         active_key(&rotate(&mut lab, &new, &request)),
         first,
         "after the switch"
     );
-    assert_eq!(said(&rotate(&mut lab, &old, &request)), "401 bad_signature");
+    assert_eq!(
+        outcome(&rotate(&mut lab, &old, &request)),
+        "401 bad_signature"
+    );
     assert_eq!(keys(&lab, &old), [new.signing.public()]);
 }
 
 // rule OP-9: another rotation during the overlap replaces the pending key.
 #[test]
-fn op_9_another_rotation_replaces_the_pending_key() {
+fn op_9_second_rotation_replaces_pending_key() {
     let (mut lab, mut old) = one_agent();
     let (mut second, mut third) = (old.with_keys(2), old.with_keys(3));
     let request = old.rotation_to(&second);
@@ -163,21 +169,21 @@ fn op_9_another_rotation_replaces_the_pending_key() {
         keys(&lab, &old),
         [old.signing.public(), third.signing.public()]
     );
-    assert_eq!(said(&lab.sync(&mut second)), "401 bad_signature");
-    assert_eq!(said(&lab.sync(&mut old)), "200");
-    assert_eq!(said(&lab.sync(&mut third)), "200");
-    // And one after another.
+    assert_eq!(outcome(&lab.sync(&mut second)), "401 bad_signature");
+    assert_eq!(outcome(&lab.sync(&mut old)), "200");
+    assert_eq!(outcome(&lab.sync(&mut third)), "200");
+    // A completed rotation can be followed by another.
     let fourth = old.with_keys(4);
     let request = third.rotation_to(&fourth);
-    assert_eq!(said(&rotate(&mut lab, &third, &request)), "200");
+    assert_eq!(outcome(&rotate(&mut lab, &third, &request)), "200");
 }
 
-// rule KEY-1: what is refused at a rotation.
+// rule KEY-1: the keys and proofs that a rotation rejects.
 #[test]
-fn key_1_keys_that_are_refused_at_rotation() {
+fn key_1_rotation_rejects_invalid_keys_and_proofs() {
     type Make = fn(&Agent, &Agent, &Agent) -> RotateKeyRequest;
-    let rows: Vec<(&str, Make)> = vec![
-        ("the proof of the old key", |old, new, _| {
+    let cases: Vec<(&str, Make)> = vec![
+        ("a proof signed with the old key", |old, new, _| {
             let bytes = rotation_proof_bytes(&old.signing.public(), &new.signing.public());
             RotateKeyRequest {
                 proof: old.signing.sign(&bytes),
@@ -198,7 +204,7 @@ fn key_1_keys_that_are_refused_at_rotation() {
                 ..old.rotation_to(new)
             },
         ),
-        ("the keys that it has", |old, _, _| old.rotation_to(old)),
+        ("the current keys", |old, _, _| old.rotation_to(old)),
         ("another agent's signing key", |old, new, other| {
             RotateKeyRequest {
                 sealing_key: new.sealing.public(),
@@ -228,25 +234,25 @@ fn key_1_keys_that_are_refused_at_rotation() {
             }
         }),
     ];
-    for (what, make) in rows {
+    for (label, make) in cases {
         let (mut lab, mut old) = one_agent();
         let other = lab.agent("clu_b", "node-b", 7);
         let new = old.with_keys(2);
         let request = make(&old, &new, &other);
-        let answer = rotate(&mut lab, &old, &request);
+        let response = rotate(&mut lab, &old, &request);
         assert_eq!(
-            (said(&answer).as_str(), explanation(&answer).rule),
+            (outcome(&response).as_str(), explanation(&response).rule),
             ("400 invalid_key", "KEY-1"),
-            "{what}"
+            "{label}"
         );
-        assert_eq!(keys(&lab, &old), [old.signing.public()], "{what}");
-        assert_eq!(said(&lab.sync(&mut old)), "200", "{what}");
+        assert_eq!(keys(&lab, &old), [old.signing.public()], "{label}");
+        assert_eq!(outcome(&lab.sync(&mut old)), "200", "{label}");
     }
 }
 
-// rule KEY-1: a key that was registered once is nobody's again: neither one that was replaced, nor one that was pending.
+// rule KEY-1: a key can never be registered twice, even if it was replaced or was only pending.
 #[test]
-fn key_1_a_key_is_registered_once() {
+fn key_1_key_cannot_be_registered_twice() {
     let (mut lab, first) = one_agent();
     let (second, third) = (first.with_keys(2), first.with_keys(3));
     for new in [&second, &third] {
@@ -255,47 +261,47 @@ fn key_1_a_key_is_registered_once() {
     }
     let request = first.rotation_to(&second);
     assert_eq!(
-        said(&rotate(&mut lab, &first, &request)),
+        outcome(&rotate(&mut lab, &first, &request)),
         "400 invalid_key",
-        "it was pending"
+        "the key was pending"
     );
-    lab.synced(&mut third.clone());
+    lab.sync_ok(&mut third.clone());
     let request = third.rotation_to(&first);
     assert_eq!(
-        said(&rotate(&mut lab, &third, &request)),
+        outcome(&rotate(&mut lab, &third, &request)),
         "400 invalid_key",
-        "it was replaced"
+        "the key was replaced"
     );
 
     let token = lab.token("clu_b", "node-b");
-    let thief = Agent {
+    let other_agent = Agent {
         cluster: "clu_b".to_owned(),
         node: "node-b".to_owned(),
         ..second
     };
     assert_eq!(
-        said(&lab.enroll(&thief.enrollment(&token.token))),
+        outcome(&lab.enroll(&other_agent.enrollment(&token.token))),
         "409 conflict"
     );
 }
 
-// rule SEAL-1: sealed to the sealing key that belongs to the signing key which verified the request.
+// rule SEAL-1: secrets are sealed to the sealing key that is paired with the request's signing key.
 #[test]
-fn seal_1_during_a_rotation_each_key_gets_its_own_boxes() {
+fn seal_1_seals_to_requesting_key_during_rotation() {
     let (mut lab, mut old) = one_agent();
     lab.set_desired("clu_a", desired());
     let mut new = old.with_keys(2);
-    lab.synced(&mut old);
+    lab.sync_ok(&mut old);
     let request = old.rotation_to(&new);
     rotate(&mut lab, &old, &request);
-    let to_old = desired_of(&lab.synced(&mut old));
+    let to_old = desired_of(&lab.sync_ok(&mut old));
     assert!(
         to_old
             .sealed_values()
             .iter()
             .all(|(_, sealed)| old.open(sealed).is_some() && new.open(sealed).is_none())
     );
-    let to_new = desired_of(&lab.synced(&mut new));
+    let to_new = desired_of(&lab.sync_ok(&mut new));
     assert!(
         to_new
             .sealed_values()
@@ -305,13 +311,14 @@ fn seal_1_during_a_rotation_each_key_gets_its_own_boxes() {
     assert_eq!(to_new.sealed_values().len(), 4);
 }
 
-// rule OP-9: the portal asks when the keys are 90 days old, and again a day after that has come to nothing.
+// rule OP-9: the portal requests a rotation when the keys are 90 days old, and again a day after
+// one fails.
 #[test]
-fn op_9_the_portal_asks_when_the_keys_are_90_days_old() {
+fn op_9_requests_rotation_after_90_days() {
     let (mut lab, mut agent) = one_agent();
-    lab.pass_s(90 * 24 * HOUR_S - 2);
+    lab.advance_secs(90 * 24 * HOUR_S - 2);
     assert_eq!(lab.offer(&mut agent), None, "a second early");
-    let offer = lab.offer(&mut agent).expect("an operation");
+    let offer = lab.offer(&mut agent).expect("a rotation is offered");
     assert_eq!(
         (&offer.kind, offer.target.as_str(), offer.params.get()),
         (&OperationKind::AgentRotateKey, "node-a", "{}")
@@ -319,38 +326,43 @@ fn op_9_the_portal_asks_when_the_keys_are_90_days_old() {
     let mut new = agent.with_keys(2);
     let request = agent.rotation_to(&new);
     rotate(&mut lab, &agent, &request);
-    let done = vec![final_event(
+    let final_events = vec![final_event(
         1,
         json!({"active_key_id": new.signing.public().key_id()}),
     )];
-    assert_eq!(said(&lab.events(&new, &offer.id, done)), "200");
-    assert_eq!(lab.offer(&mut new), None, "the new keys are young");
+    assert_eq!(outcome(&lab.events(&new, &offer.id, final_events)), "200");
+    assert_eq!(lab.offer(&mut new), None, "the new keys are recent");
 
-    // The new ones age from their own registration on.
-    lab.pass_s(90 * 24 * HOUR_S - 4);
+    // The new keys' age counts from their own registration.
+    lab.advance_secs(90 * 24 * HOUR_S - 4);
     assert_eq!(lab.offer(&mut new), None, "seconds early");
-    lab.pass_s(4);
-    let second = lab.offer(&mut new).expect("an operation for the new key");
+    lab.advance_secs(4);
+    let second = lab
+        .offer(&mut new)
+        .expect("a rotation of the new key is offered");
     assert_ne!(second.id, offer.id);
     let failed = vec![event(1, None, EventState::Failed)];
-    assert_eq!(said(&lab.events(&new, &second.id, failed)), "200");
-    lab.pass_s(24 * HOUR_S - 2);
-    assert_eq!(lab.offer(&mut new), None, "not a day later");
-    lab.pass_s(2);
-    let third = lab.offer(&mut new).expect("an operation, a day after");
+    assert_eq!(outcome(&lab.events(&new, &second.id, failed)), "200");
+    lab.advance_secs(24 * HOUR_S - 2);
+    assert_eq!(lab.offer(&mut new), None, "less than a day has passed");
+    lab.advance_secs(2);
+    let third = lab
+        .offer(&mut new)
+        .expect("a rotation is offered a day later");
     assert_ne!(third.id, second.id);
     for _ in 0..3 {
-        lab.pass_s(30 * 24 * HOUR_S);
-        let same = lab
+        lab.advance_secs(30 * 24 * HOUR_S);
+        let pending = lab
             .offer(&mut new)
-            .expect("the same one, as long as it has not ended");
-        assert_eq!(same.id, third.id);
+            .expect("the operation is offered until it ends");
+        assert_eq!(pending.id, third.id);
     }
 }
 
-// rule OP-9: by the portal's clock, however it is set, and behind what the cluster has to do already (OPS-1).
+// rule OP-9: key age follows the portal's clock, and the rotation waits behind the cluster's other
+// operations (OPS-1).
 #[test]
-fn op_9_the_portal_asks_by_its_own_clock_and_waits_for_its_turn() {
+fn op_9_rotation_request_uses_portal_clock_and_queue() {
     let (mut lab, mut agent) = one_agent();
     let other = lab.post(
         "clu_a",
@@ -358,19 +370,26 @@ fn op_9_the_portal_asks_by_its_own_clock_and_waits_for_its_turn() {
     );
     lab.set_clock(91 * 24 * HOUR_S * 1000);
     for _ in 0..3 {
-        let offer = lab.offer(&mut agent).expect("the operation before it");
+        let offer = lab
+            .offer(&mut agent)
+            .expect("the earlier operation is offered");
         assert_eq!(offer.id, other, "one at a time");
     }
-    let done = vec![final_event(1, json!({"name": "x"}))];
-    assert_eq!(said(&lab.events(&agent, &other, done)), "200");
-    let offer = lab.offer(&mut agent).expect("its turn");
+    let final_events = vec![final_event(1, json!({"name": "x"}))];
+    assert_eq!(outcome(&lab.events(&agent, &other, final_events)), "200");
+    let offer = lab.offer(&mut agent).expect("the rotation is offered next");
     assert_eq!(offer.kind, OperationKind::AgentRotateKey);
-    // A clock that is set back and ahead again does not make a second one.
+    // Setting the clock back and forward again does not create a second operation.
     for offset_ms in [0, 400 * 24 * HOUR_S * 1000] {
         lab.set_clock(offset_ms);
-        assert_eq!(lab.offer(&mut agent).expect("the same").id, offer.id);
+        assert_eq!(
+            lab.offer(&mut agent)
+                .expect("the rotation is still offered")
+                .id,
+            offer.id
+        );
     }
     let failed = vec![event(1, None, EventState::Failed)];
-    assert_eq!(said(&lab.events(&agent, &offer.id, failed)), "200");
+    assert_eq!(outcome(&lab.events(&agent, &offer.id, failed)), "200");
     assert_eq!(lab.offer(&mut agent), None);
 }

@@ -1,8 +1,9 @@
-//! Signatures: who is believed, how far a clock may be off, what is a replay, and how a wrong one explains itself.
+//! Tests of request signatures: verification, clock skew, replay detection and the diagnosis of
+//! wrong signatures.
 
 use std::sync::Arc;
 
-use portal_core::{Answer, NearMiss, TypedCall};
+use portal_core::{NearMiss, PortalResponse, TypedCall};
 use protocol::dialect::Dialect;
 use protocol::hash::Sha256Hex;
 use protocol::id::{OperationId, ReleaseVersion};
@@ -26,16 +27,16 @@ fn one_agent() -> (Lab, Agent) {
     (lab, agent)
 }
 
-// rule SIGN-1: every endpoint but /enroll wants a signature, and one that is the agent's.
+// rule SIGN-1: every endpoint except /enroll requires a valid signature of the agent.
 #[test]
-fn sign_1_nothing_but_enroll_goes_without_a_signature() {
+fn sign_1_all_endpoints_except_enroll_require_signature() {
     let (mut lab, mut agent) = one_agent();
     let rotation = agent.rotation_to(&agent.with_keys(2));
     let events = Request::Events {
         operation: OperationId::new("op_unknown").unwrap(),
         body: Arc::new(OperationEvents::new(Vec::new()).unwrap()),
     };
-    for (request, says) in [
+    for (request, expected) in [
         (Request::Sync(Arc::new(agent.report())), "200"),
         (events, "404 not_found"),
         (manifest(), "200"),
@@ -43,23 +44,27 @@ fn sign_1_nothing_but_enroll_goes_without_a_signature() {
     ] {
         let mut forged = lab.sign(&agent, &request);
         forged.set("Pbx-Signature", &Signature([1; 64]).to_string());
-        for unproven in [Raw::unsigned(request.clone()), forged] {
+        for unauthenticated in [TestRequest::unsigned(request.clone()), forged] {
             assert_eq!(
-                said(&lab.send(&unproven)),
+                outcome(&lab.send(&unauthenticated)),
                 "401 bad_signature",
                 "{request:?}"
             );
         }
-        assert_eq!(said(&lab.call(&agent, &request)), says, "{request:?}");
-        lab.pass_s(1);
+        assert_eq!(
+            outcome(&lab.call(&agent, &request)),
+            expected,
+            "{request:?}"
+        );
+        lab.advance_secs(1);
     }
 }
 
-// rule SIGN-2: each part is signed; a change on the way is seen.
+// rule SIGN-2: tampering with any signed part is detected.
 #[test]
-fn sign_2_every_part_is_covered() {
-    type Damage = fn(&mut Raw);
-    let rows: [(&str, Damage, &str); 6] = [
+fn sign_2_signature_covers_every_part() {
+    type Corruption = fn(&mut TestRequest);
+    let cases: [(&str, Corruption, &str); 6] = [
         ("nothing", |_| {}, "200"),
         (
             "the path",
@@ -90,65 +95,72 @@ fn sign_2_every_part_is_covered() {
         ),
         ("another header", |raw| raw.set("User-Agent", "x"), "200"),
     ];
-    for (what, damage, says) in rows {
+    for (label, corrupt, expected) in cases {
         let (mut lab, mut agent) = one_agent();
         let mut raw = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
-        damage(&mut raw);
-        assert_eq!(said(&lab.send(&raw)), says, "{what}");
+        corrupt(&mut raw);
+        assert_eq!(outcome(&lab.send(&raw)), expected, "{label}");
     }
 }
 
-// rule SIGN-2: the bytes themselves, spelled out, and not by the function that the portal uses.
+// rule SIGN-2: builds the signed bytes literally, independently of the function that the portal
+// uses.
 #[test]
-fn sign_2_the_signed_bytes() {
+fn sign_2_signed_bytes_match_specification() {
     let (mut lab, agent) = one_agent();
     let at = lab.seconds();
-    let mut raw = Raw::unsigned(manifest());
+    let mut raw = TestRequest::unsigned(manifest());
     let empty = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
     let bytes = format!("GET\n/agent/v1/releases/2026.11.1/manifest\n{at}\n{empty}");
     raw.sign_bytes(&agent, at, bytes.as_bytes());
-    assert_eq!(said(&lab.send(&raw)), "200");
+    assert_eq!(outcome(&lab.send(&raw)), "200");
 }
 
-// rule SIGN-2: a query is part of what is signed, and this protocol has none; even a bare `?` is one.
+// rule SIGN-2: a query would be signed, but this protocol allows none, not even a bare `?`.
 #[test]
-fn sign_2_a_query_is_refused_though_it_is_signed() {
-    for (query, says) in [
+fn sign_2_rejects_signed_query() {
+    for (query, expected) in [
         ("", "200"),
         ("?", "400 invalid_request"),
         ("?a=1", "400 invalid_request"),
     ] {
         let (mut lab, mut agent) = one_agent();
-        let mut raw = Raw::unsigned(Request::Sync(Arc::new(agent.report())));
+        let mut raw = TestRequest::unsigned(Request::Sync(Arc::new(agent.report())));
         raw.target += query;
         raw.sign(&agent, lab.seconds());
-        assert_eq!(said(&lab.send(&raw)), says, "{query:?}");
+        assert_eq!(outcome(&lab.send(&raw)), expected, "{query:?}");
     }
 }
 
-// rule SIGN-3, rule KEY-2: each header exactly once and well-formed.
+// rule SIGN-3, rule KEY-2: each header must be well-formed and occur exactly once.
 #[test]
-fn sign_3_key_2_headers() {
-    type Damage = fn(&mut Raw);
-    fn twice(raw: &mut Raw, name: &str) {
+fn sign_3_key_2_rejects_malformed_headers() {
+    type Corruption = fn(&mut TestRequest);
+    fn duplicate_header(raw: &mut TestRequest, name: &str) {
         let value = raw.header(name);
         raw.add(&name.to_lowercase(), &value);
     }
-    let rows: Vec<(&str, Damage)> = vec![
+    let cases: Vec<(&str, Corruption)> = vec![
         ("no agent ID", |raw| raw.remove("Pbx-Agent-Id")),
         ("no timestamp", |raw| raw.remove("Pbx-Timestamp")),
         ("no signature", |raw| raw.remove("Pbx-Signature")),
-        ("the agent ID twice", |raw| twice(raw, "Pbx-Agent-Id")),
-        ("the timestamp twice", |raw| twice(raw, "Pbx-Timestamp")),
-        ("the signature twice", |raw| twice(raw, "Pbx-Signature")),
+        ("the agent ID twice", |raw| {
+            duplicate_header(raw, "Pbx-Agent-Id")
+        }),
+        ("the timestamp twice", |raw| {
+            duplicate_header(raw, "Pbx-Timestamp")
+        }),
+        ("the signature twice", |raw| {
+            duplicate_header(raw, "Pbx-Signature")
+        }),
         ("an empty agent ID", |raw| raw.set("Pbx-Agent-Id", "")),
-        ("an agent ID of 65", |raw| {
+        ("an agent ID of 65 characters", |raw| {
             raw.set("Pbx-Agent-Id", &"a".repeat(65));
         }),
         ("an agent ID with a slash", |raw| {
             raw.set("Pbx-Agent-Id", "agt/../x");
         }),
-        ("an agent ID that is no text", |raw| {
+        ("an agent ID that is not UTF-8", |raw| {
             raw.remove("Pbx-Agent-Id");
             raw.headers.push(("Pbx-Agent-Id".to_owned(), vec![0xff]));
         }),
@@ -168,7 +180,7 @@ fn sign_3_key_2_headers() {
             raw.set("Pbx-Timestamp", "17960005230");
         }),
         ("an empty timestamp", |raw| raw.set("Pbx-Timestamp", "")),
-        ("a timestamp with blanks inside", |raw| {
+        ("a timestamp with a space", |raw| {
             raw.set("Pbx-Timestamp", "17960 00523");
         }),
         ("a signature without padding", |raw| {
@@ -178,13 +190,13 @@ fn sign_3_key_2_headers() {
         ("a signature that is not canonical", |raw| {
             // The last character before the padding carries 4 unused bits.
             let signature = raw.header("Pbx-Signature");
-            let spelled = match signature.as_bytes()[85] {
+            let non_canonical = match signature.as_bytes()[85] {
                 b'A' => signature[..85].to_owned() + "B==",
                 b'Q' => signature[..85].to_owned() + "R==",
                 b'g' => signature[..85].to_owned() + "h==",
                 _ => signature[..85].to_owned() + "x==",
             };
-            raw.set("Pbx-Signature", &spelled);
+            raw.set("Pbx-Signature", &non_canonical);
         }),
         ("a signature in hex", |raw| {
             raw.set("Pbx-Signature", &"ab".repeat(64));
@@ -193,18 +205,18 @@ fn sign_3_key_2_headers() {
             raw.set("Pbx-Signature", &"AAAA".repeat(21));
         }),
     ];
-    for (what, damage) in rows {
+    for (label, corrupt) in cases {
         let (mut lab, mut agent) = one_agent();
         let mut raw = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
-        damage(&mut raw);
-        let answer = lab.send(&raw);
+        corrupt(&mut raw);
+        let response = lab.send(&raw);
         assert_eq!(
-            (said(&answer).as_str(), explanation(&answer).rule),
+            (outcome(&response).as_str(), explanation(&response).rule),
             ("401 bad_signature", "SIGN-3"),
-            "{what}"
+            "{label}"
         );
         assert!(
-            answer
+            response
                 .encode(&Dialect::default())
                 .headers
                 .contains(&("WWW-Authenticate", "Pbx".to_owned()))
@@ -212,26 +224,26 @@ fn sign_3_key_2_headers() {
     }
 }
 
-// rule SIGN-3: milliseconds are named as such.
+// rule SIGN-3: the explanation points out a timestamp in milliseconds.
 #[test]
-fn sign_3_a_timestamp_in_milliseconds_is_named() {
+fn sign_3_explains_millisecond_timestamp() {
     let (mut lab, mut agent) = one_agent();
     let mut raw = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
     raw.set("Pbx-Timestamp", &START_MS.to_string());
-    let answer = lab.send(&raw);
+    let response = lab.send(&raw);
     assert!(
-        explanation(&answer)
+        explanation(&response)
             .came
             .contains("looks like milliseconds"),
         "{:?}",
-        explanation(&answer)
+        explanation(&response)
     );
 }
 
-// rule SIGN-4: whole seconds on both sides; exactly 60 pass.
+// rule SIGN-4: both clocks are compared in whole seconds, and a skew of exactly 60 s is accepted.
 #[test]
-fn sign_4_skew() {
-    for (ahead_s, portals_ms, says) in [
+fn sign_4_accepts_skew_up_to_60_seconds() {
+    for (ahead_s, portal_ms, expected) in [
         (0, 0, "200"),
         (60, 0, "200"),
         (60, 999, "200"),
@@ -240,188 +252,204 @@ fn sign_4_skew() {
         (-60, 0, "200"),
         (-60, 999, "200"),
         (-61, 0, "409 clock_skew"),
-        (-1_796_000_523, 0, "409 clock_skew"), // a node that thinks it is 1970
+        (-1_796_000_523, 0, "409 clock_skew"), // a node whose clock is at 1970
         (8_000_000_000, 0, "409 clock_skew"),
     ] {
         let (mut lab, mut agent) = one_agent();
-        lab.now.wall = protocol::time::Timestamp::from_unix_ms(START_MS + portals_ms);
+        lab.now.wall = protocol::time::Timestamp::from_unix_ms(START_MS + portal_ms);
         let at = UnixSeconds((START_MS / 1000 + ahead_s) as u64);
-        let raw = Raw::signed(&agent.clone(), &Request::Sync(Arc::new(agent.report())), at);
-        let answer = lab.send(&raw);
-        assert_eq!(said(&answer), says, "{ahead_s} s, {portals_ms} ms");
-        if let Some(refused) = answer.refused() {
+        let raw = TestRequest::signed(&agent.clone(), &Request::Sync(Arc::new(agent.report())), at);
+        let response = lab.send(&raw);
+        assert_eq!(outcome(&response), expected, "{ahead_s} s, {portal_ms} ms");
+        if let Some(rejection) = response.rejection() {
             assert_eq!(
-                refused.problem.portal_time,
+                rejection.problem.portal_time,
                 Some(lab.now.wall),
-                "the portal's time helps"
+                "the error includes the portal's time"
             );
         }
     }
 }
 
-// rule SIGN-4: the portal's clock is the one that was set.
+// rule SIGN-4: skew is measured against the portal's clock, including its offset.
 #[test]
-fn sign_4_the_portals_clock_counts() {
+fn sign_4_skew_uses_portal_clock() {
     let (mut lab, mut agent) = one_agent();
     let input = serde_json::from_value(json!({"offset_ms": 3_600_000})).unwrap();
     lab.portal.control(lab.now).set_clock(input);
     let at = UnixSeconds((START_MS / 1000) as u64);
-    let raw = Raw::signed(&agent.clone(), &Request::Sync(Arc::new(agent.report())), at);
-    let answer = lab.send(&raw);
-    assert_eq!(said(&answer), "409 clock_skew");
-    let told = answer.refused().unwrap().problem.portal_time.unwrap();
-    assert_eq!(told.unix_ms(), START_MS + 3_600_000);
-    assert_eq!(said(&lab.sync(&mut agent)), "200");
+    let raw = TestRequest::signed(&agent.clone(), &Request::Sync(Arc::new(agent.report())), at);
+    let response = lab.send(&raw);
+    assert_eq!(outcome(&response), "409 clock_skew");
+    let portal_time = response.rejection().unwrap().problem.portal_time.unwrap();
+    assert_eq!(portal_time.unix_ms(), START_MS + 3_600_000);
+    assert_eq!(outcome(&lab.sync(&mut agent)), "200");
 }
 
-// rule SIGN-5: seen once, refused for as long as its timestamp could pass; the next second is another signature.
+// rule SIGN-5: a replay is rejected for as long as its timestamp could pass. Signing again a second
+// later yields a new signature.
 #[test]
-fn sign_5_a_replay_is_refused_until_the_skew_refuses_it() {
+fn sign_5_rejects_replay_until_timestamp_expires() {
     let (mut lab, mut agent) = one_agent();
     let report = Request::Sync(Arc::new(agent.report()));
     let ahead = UnixSeconds(lab.seconds().0 + 60);
-    let raw = Raw::signed(&agent, &report, ahead);
-    assert_eq!(said(&lab.send(&raw)), "200");
-    for passed in 1..=121 {
-        lab.pass_s(1);
-        let says = if passed <= 120 {
+    let raw = TestRequest::signed(&agent, &report, ahead);
+    assert_eq!(outcome(&lab.send(&raw)), "200");
+    for elapsed in 1..=121 {
+        lab.advance_secs(1);
+        let expected = if elapsed <= 120 {
             "400 replayed"
         } else {
             "409 clock_skew"
         };
-        assert_eq!(said(&lab.send(&raw)), says, "after {passed} s");
+        assert_eq!(outcome(&lab.send(&raw)), expected, "after {elapsed} s");
         let other = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
-        assert_eq!(said(&lab.send(&other)), "200", "the memory goes on");
+        assert_eq!(
+            outcome(&lab.send(&other)),
+            "200",
+            "new signatures are still accepted"
+        );
     }
-    for (passed, says) in [(0, "200"), (0, "400 replayed"), (1, "200")] {
-        lab.pass_s(passed);
+    for (elapsed, expected) in [(0, "200"), (0, "400 replayed"), (1, "200")] {
+        lab.advance_secs(elapsed);
         let next = lab.sign(&agent, &report);
         assert_eq!(
-            said(&lab.send(&next)),
-            says,
-            "the same report, signed anew (ANS-3)"
+            outcome(&lab.send(&next)),
+            expected,
+            "the same report, signed again (ANS-3)"
         );
     }
 }
 
-// rule SIGN-5: the portal's clock is set back by an hour, and forward again; what was seen is still known.
+// rule SIGN-5: the cache still detects a replay after the portal's clock is set back by an hour and
+// forward again.
 #[test]
-fn sign_5_a_clock_that_is_set_back_brings_no_replay_in() {
+fn sign_5_setting_clock_back_does_not_allow_replay() {
     let (mut lab, mut agent) = one_agent();
-    let set = |lab: &mut Lab, offset_ms: i64| {
+    let set_offset = |lab: &mut Lab, offset_ms: i64| {
         let input = serde_json::from_value(json!({"offset_ms": offset_ms})).unwrap();
         lab.portal.control(lab.now).set_clock(input);
     };
     let raw = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
-    assert_eq!(said(&lab.send(&raw)), "200");
-    set(&mut lab, -3_600_000);
+    assert_eq!(outcome(&lab.send(&raw)), "200");
+    set_offset(&mut lab, -3_600_000);
     for _ in 0..5 {
-        lab.pass_s(200);
-        lab.synced(&mut agent); // the memory goes on, and forgets what it may
+        lab.advance_secs(200);
+        lab.sync_ok(&mut agent); // gives the cache a chance to evict entries
     }
-    set(&mut lab, -1_000_000);
+    set_offset(&mut lab, -1_000_000);
     assert_eq!(lab.seconds().0, (START_MS / 1000) as u64 + 5);
-    assert_eq!(said(&lab.send(&raw)), "400 replayed");
+    assert_eq!(outcome(&lab.send(&raw)), "400 replayed");
 }
 
-// rule SIGN-5: what is refused after this step stays remembered; what is refused before is not.
+// rule SIGN-5: a signature is cached if the request fails after the replay check, but not if it
+// fails before.
 #[test]
-fn sign_5_what_is_remembered() {
+fn sign_5_caches_only_signatures_that_pass_replay_check() {
     let (mut lab, mut agent) = one_agent();
-    // Refused later: bad JSON under a right signature.
-    let mut raw = Raw::unsigned(Request::Sync(Arc::new(agent.report())));
+    // Rejected after the replay check: invalid JSON with a valid signature.
+    let mut raw = TestRequest::unsigned(Request::Sync(Arc::new(agent.report())));
     raw.body = b"nonsense".to_vec();
     raw.sign(&agent, lab.seconds());
-    assert_eq!(said(&lab.send(&raw)), "400 invalid_request");
-    assert_eq!(said(&lab.send(&raw)), "400 replayed");
+    assert_eq!(outcome(&lab.send(&raw)), "400 invalid_request");
+    assert_eq!(outcome(&lab.send(&raw)), "400 replayed");
 
-    // Refused earlier: the skew; healed by the portal's clock, it passes.
-    lab.pass_s(1);
+    // Rejected before the replay check for skew, and accepted once the portal's clock catches up.
+    lab.advance_secs(1);
     let at = UnixSeconds(lab.seconds().0 + 61);
-    let raw = Raw::signed(&agent.clone(), &Request::Sync(Arc::new(agent.report())), at);
-    assert_eq!(said(&lab.send(&raw)), "409 clock_skew");
-    lab.pass_s(1);
-    assert_eq!(said(&lab.send(&raw)), "200");
+    let raw = TestRequest::signed(&agent.clone(), &Request::Sync(Arc::new(agent.report())), at);
+    assert_eq!(outcome(&lab.send(&raw)), "409 clock_skew");
+    lab.advance_secs(1);
+    assert_eq!(outcome(&lab.send(&raw)), "200");
 
-    // A wrong signature: somebody else's, over the same bytes.
-    lab.pass_s(1);
-    let right = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
-    let mut wrong = right.clone();
+    // Another key's signature over the same bytes.
+    lab.advance_secs(1);
+    let valid = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
+    let mut wrong = valid.clone();
     wrong.sign_bytes(
         &Agent {
             enrolled: agent.enrolled.clone(),
             ..agent.with_keys(7)
         },
         lab.seconds(),
-        &right.due(lab.seconds()),
+        &valid.canonical_bytes(lab.seconds()),
     );
-    assert_eq!(said(&lab.send(&wrong)), "401 bad_signature");
+    assert_eq!(outcome(&lab.send(&wrong)), "401 bad_signature");
     assert_eq!(
-        said(&lab.send(&right)),
+        outcome(&lab.send(&valid)),
         "200",
-        "a wrong signature never enters the memory"
+        "a wrong signature is never cached"
     );
 }
 
-// rule SIGN-5, rule KEY-4: a full memory is 503, never 401, and forgets nothing.
+// rule SIGN-5, rule KEY-4: a full cache yields 503, never 401, and evicts nothing.
 #[test]
-fn sign_5_key_4_a_full_memory_answers_503() {
+fn sign_5_key_4_full_replay_cache_returns_503() {
     let mut lab = Lab::with(|settings| {
         settings.replay_capacity = 3;
         settings.shards = portal_core::Shards::new(1);
     });
     let mut agent = lab.agent("clu_a", "node-a", 1);
-    let mut seen = Vec::new();
+    let mut accepted = Vec::new();
     for _ in 0..3 {
-        lab.pass_s(1);
+        lab.advance_secs(1);
         let raw = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
-        assert_eq!(said(&lab.send(&raw)), "200");
-        seen.push(raw);
+        assert_eq!(outcome(&lab.send(&raw)), "200");
+        accepted.push(raw);
     }
-    let answer = lab.sync(&mut agent);
-    assert_eq!(said(&answer), "503 internal");
-    assert_eq!(explanation(&answer).rule, "SIGN-5");
-    for raw in &seen {
-        assert_eq!(said(&lab.send(raw)), "400 replayed");
+    let response = lab.sync(&mut agent);
+    assert_eq!(outcome(&response), "503 internal");
+    assert_eq!(explanation(&response).rule, "SIGN-5");
+    for raw in &accepted {
+        assert_eq!(outcome(&lab.send(raw)), "400 replayed");
     }
-    lab.pass_s(121);
+    lab.advance_secs(121);
     assert_eq!(
-        said(&lab.sync(&mut agent)),
+        outcome(&lab.sync(&mut agent)),
         "200",
-        "what is too old made room"
+        "expired entries free up space"
     );
 }
 
-// rule KEY-3: two agents that ask for the same manifest in the same second sign the same bytes, and both get it.
+// rule KEY-3: agents that request the same manifest in the same second sign the same bytes, and
+// none of them is a replay.
 #[test]
-fn key_3_a_thousand_agents_fetch_one_manifest_in_one_second() {
+fn key_3_identical_requests_of_different_agents_are_not_replays() {
     let mut lab = Lab::new();
     let tokens = lab.tokens(
         json!({"cluster_id": "clu_many", "node_name": "n", "count": 50, "servers_per_cluster": 5}),
     );
     let mut agents = Vec::new();
-    for (at, token) in tokens.iter().enumerate() {
-        let mut agent = Agent::new(token, at as u8);
+    for (index, token) in tokens.iter().enumerate() {
+        let mut agent = Agent::new(token, index as u8);
         agent.enrolled = Some(expect_enrolled(
             &lab.enroll(&agent.enrollment(&token.token)),
         ));
         agents.push(agent);
     }
-    let due = Raw::unsigned(manifest()).due(lab.seconds());
+    let canonical_bytes = TestRequest::unsigned(manifest()).canonical_bytes(lab.seconds());
     for agent in &agents {
         let raw = lab.sign(agent, &manifest());
-        assert_eq!(raw.due(lab.seconds()), due, "all sign the same bytes");
-        assert_eq!(said(&lab.send(&raw)), "200");
-        assert_eq!(said(&lab.send(&raw)), "400 replayed", "each once");
+        assert_eq!(
+            raw.canonical_bytes(lab.seconds()),
+            canonical_bytes,
+            "all sign the same bytes"
+        );
+        assert_eq!(outcome(&lab.send(&raw)), "200");
+        assert_eq!(
+            outcome(&lab.send(&raw)),
+            "400 replayed",
+            "each signature is accepted once"
+        );
     }
 }
 
-// rule KEY-3: another signature of the same key over the same bytes is a replay all the same. Typed, since only whoever
-// holds the key can make one.
+// rule KEY-3: a different signature by the same key over the same bytes is still a replay. Only the
+// key's owner can create one, so the test uses typed calls.
 #[test]
-fn key_3_the_memory_knows_key_and_bytes_not_signatures() {
+fn key_3_replay_detection_uses_key_and_signed_bytes() {
     let mut lab = Lab::new();
-    let one = lab.agent("clu_a", "node-a", 1);
+    let first = lab.agent("clu_a", "node-a", 1);
     let other = lab.agent("clu_a", "node-b", 2);
     let call = |agent: &Agent, fingerprint: u8| TypedCall {
         agent: Some(agent.id().clone()),
@@ -430,42 +458,42 @@ fn key_3_the_memory_knows_key_and_bytes_not_signatures() {
         fingerprint: [fingerprint; 16],
         request: manifest(),
     };
-    for (agent, fingerprint, says) in [
-        (&one, 1, "200"),
-        (&one, 1, "400 replayed"),
+    for (agent, fingerprint, expected) in [
+        (&first, 1, "200"),
+        (&first, 1, "400 replayed"),
         (&other, 1, "200"),
-        (&one, 2, "200"),
+        (&first, 2, "200"),
         (&other, 1, "400 replayed"),
     ] {
         assert_eq!(
-            said(&lab.send_typed(call(agent, fingerprint))),
-            says,
+            outcome(&lab.send_typed(call(agent, fingerprint))),
+            expected,
             "{} {fingerprint}",
             agent.node
         );
     }
 }
 
-// rule SIGN-6: a wrong signature learns nothing about revocation.
+// rule SIGN-6: the response to a wrong signature does not reveal that the agent is revoked.
 #[test]
-fn sign_6_a_wrong_signature_of_a_revoked_agent_learns_nothing() {
+fn sign_6_bad_signature_does_not_reveal_revocation() {
     let (mut lab, mut agent) = one_agent();
     lab.revoke(&agent);
-    assert_eq!(said(&lab.sync(&mut agent)), "401 revoked");
-    let stranger = Agent {
+    assert_eq!(outcome(&lab.sync(&mut agent)), "401 revoked");
+    let impostor = Agent {
         enrolled: agent.enrolled.clone(),
         ..agent.with_keys(7)
     };
-    let answer = lab.call(&stranger, &manifest());
-    assert_eq!(said(&answer), "401 bad_signature");
-    let told = &answer.refused().unwrap().problem.detail;
-    assert!(!told.contains("revoked"), "{told}");
-    assert_eq!(answer.agent, None, "nobody is proven");
+    let response = lab.call(&impostor, &manifest());
+    assert_eq!(outcome(&response), "401 bad_signature");
+    let detail = &response.rejection().unwrap().problem.detail;
+    assert!(!detail.contains("revoked"), "{detail}");
+    assert_eq!(response.agent, None, "the sender is not authenticated");
 }
 
-// rule SIGN-7: the portal verifies strictly; `s` plus the group's order verifies without that.
+// rule SIGN-7: verification is strict. A lenient verifier would accept `s` plus the group order.
 #[test]
-fn sign_7_a_signature_with_a_large_s_is_wrong() {
+fn sign_7_rejects_non_canonical_s() {
     const L: [u8; 32] = [
         0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde,
         0x14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
@@ -481,12 +509,12 @@ fn sign_7_a_signature_with_a_large_s_is_wrong() {
     }
     assert_eq!(carry, 0, "s + L fits into 32 bytes");
     raw.set("Pbx-Signature", &signature.to_string());
-    assert_eq!(said(&lab.send(&raw)), "401 bad_signature");
+    assert_eq!(outcome(&lab.send(&raw)), "401 bad_signature");
 }
 
-// A dialect moves headers, base path and prefix, and the portal follows.
+// The portal follows a dialect's header names, base path and signing prefix.
 #[test]
-fn sign_2_a_dialect_renames_what_it_may() {
+fn sign_2_follows_custom_dialect() {
     let dialect: Dialect = serde_json::from_value(json!({
         "base_path": "/api/agents", "header_agent_id": "X-Agent", "header_timestamp": "X-At", "header_signature": "X-Sig",
         "signed_prefix": "pbx1\n", "member_code": "error", "member_portal_time": "now",
@@ -495,15 +523,15 @@ fn sign_2_a_dialect_renames_what_it_may() {
     let mut lab = Lab::with(|settings| settings.dialect = dialect.clone());
     let token = lab.token("clu_a", "node-a");
     let mut agent = Agent::new(&token, 1);
-    let mut raw = Raw::unsigned(Request::Enroll(Arc::new(agent.enrollment(&token.token))));
-    assert_eq!(said(&lab.send(&raw)), "404 not_found");
+    let mut raw = TestRequest::unsigned(Request::Enroll(Arc::new(agent.enrollment(&token.token))));
+    assert_eq!(outcome(&lab.send(&raw)), "404 not_found");
     raw.target = "/api/agents/enroll".to_owned();
     agent.enrolled = Some(expect_enrolled(&lab.send(&raw)));
 
     let report = Request::Sync(Arc::new(agent.report()));
-    let mut raw = Raw::unsigned(report.clone());
+    let mut raw = TestRequest::unsigned(report.clone());
     raw.target = report.path(&dialect);
-    let send = |lab: &mut Lab, raw: &Raw, at: UnixSeconds| -> Answer {
+    let send = |lab: &mut Lab, raw: &TestRequest, at: UnixSeconds| -> PortalResponse {
         let mut raw = raw.clone();
         let bytes = canonical(
             &dialect,
@@ -518,7 +546,7 @@ fn sign_2_a_dialect_renames_what_it_may() {
         lab.send(&raw)
     };
     let at = lab.seconds();
-    assert_eq!(said(&send(&mut lab, &raw, at)), "200");
+    assert_eq!(outcome(&send(&mut lab, &raw, at)), "200");
     let late = send(&mut lab, &raw, UnixSeconds(at.0 + 100));
     let body: serde_json::Value = serde_json::from_slice(&late.encode(&dialect).body).unwrap();
     assert_eq!(
@@ -527,10 +555,14 @@ fn sign_2_a_dialect_renames_what_it_may() {
     );
 }
 
-/// The near-miss search after signing something else than was due.
-fn near_miss(signed: impl FnOnce(&Lab, &Agent, &Raw) -> Vec<u8>, body: Option<&[u8]>) -> NearMiss {
+/// Signs the bytes that `signed` returns instead of the canonical ones, and returns the portal's
+/// diagnosis.
+fn near_miss(
+    signed: impl FnOnce(&Lab, &Agent, &TestRequest) -> Vec<u8>,
+    body: Option<&[u8]>,
+) -> NearMiss {
     let (mut lab, mut agent) = one_agent();
-    let mut raw = Raw::unsigned(Request::Sync(Arc::new(agent.report())));
+    let mut raw = TestRequest::unsigned(Request::Sync(Arc::new(agent.report())));
     if let Some(body) = body {
         raw.body = body.to_vec();
     }
@@ -538,22 +570,24 @@ fn near_miss(signed: impl FnOnce(&Lab, &Agent, &Raw) -> Vec<u8>, body: Option<&[
     let at = lab.seconds();
     let bytes = signed(&lab, &agent, &raw);
     raw.sign_bytes(&agent, at, &bytes);
-    let answer = lab.send(&raw);
-    assert_eq!(said(&answer), "401 bad_signature");
-    let explanation = explanation(&answer)
+    let response = lab.send(&raw);
+    assert_eq!(outcome(&response), "401 bad_signature");
+    let explanation = explanation(&response)
         .signature
         .clone()
-        .expect("an explanation of the signature");
-    assert_eq!(explanation.canonical.as_bytes(), raw.due(at));
+        .expect("the rejection explains the signature");
+    assert_eq!(explanation.canonical.as_bytes(), raw.canonical_bytes(at));
     explanation.near_miss
 }
 
-// rule SIGN-2: a refusal names the mistake and the first byte that differs.
+// rule SIGN-2: the explanation names the mistake and the first byte that differs.
 #[test]
-fn sign_2_a_wrong_signature_is_explained_down_to_the_first_differing_byte() {
-    let due = |lab: &Lab, raw: &Raw| raw.due(lab.seconds());
-    let text = |lab: &Lab, raw: &Raw| String::from_utf8(raw.due(lab.seconds())).unwrap();
-    let other_body = |lab: &Lab, raw: &Raw, body: &str| {
+fn sign_2_explains_mistake_and_first_differing_byte() {
+    let canonical_bytes = |lab: &Lab, raw: &TestRequest| raw.canonical_bytes(lab.seconds());
+    let text = |lab: &Lab, raw: &TestRequest| {
+        String::from_utf8(raw.canonical_bytes(lab.seconds())).unwrap()
+    };
+    let other_body = |lab: &Lab, raw: &TestRequest, body: &str| {
         canonical(
             &Dialect::default(),
             &raw.method,
@@ -562,12 +596,12 @@ fn sign_2_a_wrong_signature_is_explained_down_to_the_first_differing_byte() {
             &Sha256Hex::of(body.as_bytes()),
         )
     };
-    type Sign<'a> = Box<dyn FnOnce(&Lab, &Agent, &Raw) -> Vec<u8> + 'a>;
+    type Sign<'a> = Box<dyn FnOnce(&Lab, &Agent, &TestRequest) -> Vec<u8> + 'a>;
     let hash_at = "POST\n/agent/v1/sync\n1796000523\n".len();
-    let rows: Vec<(&str, Sign, Option<&[u8]>, usize)> = vec![
+    let cases: Vec<(&str, Sign, Option<&[u8]>, usize)> = vec![
         (
             "a newline at the end",
-            Box::new(move |lab, _, raw| [due(lab, raw), b"\n".to_vec()].concat()),
+            Box::new(move |lab, _, raw| [canonical_bytes(lab, raw), b"\n".to_vec()].concat()),
             None,
             hash_at + 64,
         ),
@@ -704,43 +738,48 @@ fn sign_2_a_wrong_signature_is_explained_down_to_the_first_differing_byte() {
         ),
         (
             "the SHA-256 of the bytes, in hex",
-            Box::new(move |lab, _, raw| Sha256Hex::of(&due(lab, raw)).to_string().into()),
+            Box::new(move |lab, _, raw| {
+                Sha256Hex::of(&canonical_bytes(lab, raw)).to_string().into()
+            }),
             None,
             usize::MAX,
         ),
     ];
-    for (name, signed, body, at) in rows {
+    for (name, signed, body, expected_offset) in cases {
         match near_miss(signed, body) {
             NearMiss::Found {
                 mistake,
                 offset,
                 expected,
-                came,
+                came: actual,
                 signed,
             } => {
                 assert_eq!(mistake, name);
-                assert_ne!(expected, came, "{name}");
-                assert!(at == usize::MAX || offset == at, "{name}: offset {offset}");
-                assert_eq!(signed.as_bytes().get(offset).copied(), came, "{name}");
+                assert_ne!(expected, actual, "{name}");
+                assert!(
+                    expected_offset == usize::MAX || offset == expected_offset,
+                    "{name}: offset {offset}"
+                );
+                assert_eq!(signed.as_bytes().get(offset).copied(), actual, "{name}");
             }
             other => panic!("{name}: {other:?}"),
         }
     }
-    let nothing = near_miss(|_, _, _| b"something else altogether".to_vec(), None);
+    let unexplained = near_miss(|_, _, _| b"something else altogether".to_vec(), None);
     assert!(
-        matches!(nothing, NearMiss::NotFound { tried } if tried > 20),
-        "{nothing:?}"
+        matches!(unexplained, NearMiss::NotFound { tried } if tried > 20),
+        "{unexplained:?}"
     );
 }
 
-// rule SIGN-2: a query that was forgotten while signing.
+// rule SIGN-2: the explanation points out a query that was not signed.
 #[test]
-fn sign_2_a_query_that_was_not_signed_is_named() {
+fn sign_2_explains_unsigned_query() {
     let (mut lab, mut agent) = one_agent();
     let mut raw = lab.sign(&agent.clone(), &Request::Sync(Arc::new(agent.report())));
     raw.target += "?a=1";
-    let answer = lab.send(&raw);
-    let signature = explanation(&answer).signature.clone().unwrap();
+    let response = lab.send(&raw);
+    let signature = explanation(&response).signature.clone().unwrap();
     assert!(
         matches!(&signature.near_miss, NearMiss::Found { mistake, came: Some(b'\n'), expected: Some(b'?'), .. }
             if mistake == "a path without its query"),
@@ -749,32 +788,32 @@ fn sign_2_a_query_that_was_not_signed_is_named() {
 }
 
 #[test]
-fn at_most_a_hundred_near_misses_are_searched_a_minute() {
+fn limits_near_miss_searches_to_100_per_minute() {
     let (mut lab, agent) = one_agent();
-    let stranger = Agent {
+    let impostor = Agent {
         enrolled: agent.enrolled.clone(),
         ..agent.with_keys(7)
     };
-    let searched = |lab: &mut Lab| {
-        lab.pass_s(0);
-        let answer = lab.call(&stranger, &manifest());
-        let explained = explanation(&answer).signature.clone().unwrap();
-        explained.near_miss != NearMiss::NotSearched
+    let is_searched = |lab: &mut Lab| {
+        lab.advance_secs(0);
+        let response = lab.call(&impostor, &manifest());
+        let details = explanation(&response).signature.clone().unwrap();
+        details.near_miss != NearMiss::NotSearched
     };
-    let first = (0..120).filter(|_| searched(&mut lab)).count();
-    assert_eq!(first, 100);
-    lab.pass_s(60);
-    assert!(searched(&mut lab));
+    let search_count = (0..120).filter(|_| is_searched(&mut lab)).count();
+    assert_eq!(search_count, 100);
+    lab.advance_secs(60);
+    assert!(is_searched(&mut lab));
 }
 
-// rule WIRE-4: what a refusal looks like on the wire.
+// rule WIRE-4: the wire format of an error response.
 #[test]
-fn wire_4_a_refusal_is_a_problem_with_its_code() {
+fn wire_4_encodes_rejection_as_problem_json() {
     let (mut lab, mut agent) = one_agent();
     let at = UnixSeconds(lab.seconds().0 + 100);
-    let raw = Raw::signed(&agent.clone(), &Request::Sync(Arc::new(agent.report())), at);
-    let answer = lab.send(&raw);
-    let encoded = answer.encode(&Dialect::default());
+    let raw = TestRequest::signed(&agent.clone(), &Request::Sync(Arc::new(agent.report())), at);
+    let response = lab.send(&raw);
+    let encoded = response.encode(&Dialect::default());
     assert_eq!(encoded.status, 409);
     assert!(
         encoded
@@ -787,71 +826,70 @@ fn wire_4_a_refusal_is_a_problem_with_its_code() {
     assert_eq!(body["status"], 409);
     assert_eq!(body["code"], "clock_skew");
     assert_eq!(body["portal_time"], "2026-11-30T01:02:03Z");
-    // What a world without bytes hands to the agent is what the agent would have read from the bytes.
+    // The typed reply must equal the reply that an agent would decode from the bytes.
     let headers: Vec<(&str, &[u8])> = encoded
         .headers
         .iter()
         .map(|(name, value)| (*name, value.as_bytes()))
         .collect();
-    let read = protocol::pbx::call::read_reply(
+    let decoded = protocol::pbx::call::read_reply(
         &Dialect::default(),
         protocol::endpoint::Endpoint::Sync,
         409,
         &headers,
         &encoded.body,
     );
-    assert_eq!(answer.into_reply(), read);
+    assert_eq!(response.into_reply(), decoded);
 }
 
-// rule ANS-7: 429 says how long, in the header and in the member.
+// rule ANS-7: a 429 gives the wait time in both the header and the body.
 #[test]
-fn ans_7_a_429_says_how_long() {
+fn ans_7_status_429_includes_retry_after() {
     let limit = portal_core::RateLimit {
         requests: 2,
         seconds: 30,
     };
     let mut lab = Lab::with(|settings| settings.rate_limits.per_agent = Some(limit));
-    let (mut one, mut other) = (lab.agent("clu_a", "a", 1), lab.agent("clu_a", "b", 2));
-    assert_eq!(said(&lab.sync(&mut one)), "200");
-    assert_eq!(said(&lab.sync(&mut one)), "200");
-    let answer = lab.sync(&mut one);
-    assert_eq!(said(&answer), "429 too_many_requests");
-    let encoded = answer.encode(&Dialect::default());
+    let (mut first, mut other) = (lab.agent("clu_a", "a", 1), lab.agent("clu_a", "b", 2));
+    assert_eq!(outcome(&lab.sync(&mut first)), "200");
+    assert_eq!(outcome(&lab.sync(&mut first)), "200");
+    let response = lab.sync(&mut first);
+    assert_eq!(outcome(&response), "429 too_many_requests");
+    let encoded = response.encode(&Dialect::default());
     assert!(
         encoded.headers.contains(&("Retry-After", "28".to_owned())),
         "{:?}",
         encoded.headers
     );
     assert_eq!(
-        answer.refused().unwrap().problem.retry_after_seconds,
+        response.rejection().unwrap().problem.retry_after_seconds,
         Some(28)
     );
     assert_eq!(
-        said(&lab.sync(&mut other)),
+        outcome(&lab.sync(&mut other)),
         "200",
-        "another agent is not meant"
+        "other agents are not limited"
     );
-    lab.pass_s(28);
-    assert_eq!(said(&lab.sync(&mut one)), "200");
+    lab.advance_secs(28);
+    assert_eq!(outcome(&lab.sync(&mut first)), "200");
     assert_eq!(lab.count(ProblemCode::TooManyRequests), 1);
 }
 
-// The same machine, with bytes and without: the same answers and the same memory.
 #[test]
-fn typed_and_raw_calls_are_one_machine() {
+fn typed_and_raw_calls_give_same_replies() {
     let run = |typed: bool| {
         let mut lab = Lab::new();
         let mut agent = lab.agent("clu_a", "node-a", 1);
         lab.set_desired("clu_a", desired());
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for step in 0..6 {
-            lab.pass_s(if step == 3 { 0 } else { 1 });
+            lab.advance_secs(if step == 3 { 0 } else { 1 });
             let report: Arc<SyncReport> =
                 Arc::new(serde_json::from_value(agent.report_json()).unwrap());
             agent.reports += u64::from(step > 3);
             let request = Request::Sync(report);
             let at = UnixSeconds(lab.seconds().0 + if step == 5 { 90 } else { 0 });
-            let answer = match typed {
+            let response = match typed {
                 true => {
                     let mut fingerprint = [0; 16];
                     fingerprint[..8].copy_from_slice(&at.0.to_le_bytes());
@@ -864,11 +902,11 @@ fn typed_and_raw_calls_are_one_machine() {
                         request,
                     })
                 }
-                false => lab.send(&Raw::signed(&agent, &request, at)),
+                false => lab.send(&TestRequest::signed(&agent, &request, at)),
             };
-            answers.push(answer.into_reply());
+            replies.push(response.into_reply());
         }
-        answers
+        replies
     };
     assert_eq!(run(true), run(false));
 }

@@ -67,7 +67,7 @@ impl Ask<Shard> for Report {
             shard
                 .relay_rules()
                 .into_iter()
-                .flat_map(|rules| rules.struck()),
+                .flat_map(|rules| rules.injection_counts()),
         );
         let mut reported = self.of(tallies.collect(), shard.clock.now(), populations, generator);
         reported.fleet.struck = struck;

@@ -216,9 +216,9 @@ impl<S: Signer> AgentInterceptor<S> {
         let hangs = heard == Err(Outcome::TimedOutAnswer);
         let complete_at = Instant::now() + later;
         while (hangs || Instant::now() < complete_at)
-            && !script.as_ref().is_some_and(|script| script.is_over())
+            && !script.as_ref().is_some_and(|script| script.is_cancelled())
         {
-            let poll_at = Instant::now() + portal_core::LOOKS_AGAIN_AFTER;
+            let poll_at = Instant::now() + portal_core::FAULT_POLL_INTERVAL;
             let wake_at = if hangs {
                 poll_at
             } else {
@@ -260,7 +260,9 @@ impl<S: Signer> AgentInterceptor<S> {
         }
         if self.shared.uses_tls
             && !connection.is_open()
-            && rules.strikes_connection(self.address.into(), now).is_some()
+            && rules
+                .select_connection_fault(self.address.into(), now)
+                .is_some()
         {
             return Err(injected(Outcome::Tls));
         }

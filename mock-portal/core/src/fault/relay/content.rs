@@ -16,8 +16,8 @@ use scenario::Fault;
 use scenario::fault::kind::{Document, Manifest, Operation};
 use serde_json::{from_slice, to_vec};
 
-use crate::fault::Whose;
-use crate::fault::twist::{other_document, other_manifest};
+use crate::fault::Sender;
+use crate::fault::tamper::{tamper_with_document, tamper_with_manifest};
 use crate::portal::Portal;
 use crate::request::PortalNow;
 
@@ -26,7 +26,7 @@ pub const INJECTED_OPERATION: &str = "op_injected_";
 
 /// Data from earlier responses.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct ResponseHistory {
     agents: BTreeMap<AgentId, AgentHistory>,
     /// Documents of two clusters, so that one is foreign to any agent.
     documents: BTreeMap<Option<String>, RawJson>,
@@ -37,7 +37,7 @@ pub(super) struct Memory {
 
 #[derive(Default)]
 struct AgentHistory {
-    names: Whose,
+    names: Sender,
     is_revoked: bool,
     /// The operation in the latest sync response.
     current: Option<Box<OperationOffer>>,
@@ -45,22 +45,22 @@ struct AgentHistory {
     finished: Option<Box<OperationOffer>>,
 }
 
-impl Memory {
-    pub(super) fn sender(&self, agent: AgentId) -> Whose {
+impl ResponseHistory {
+    pub(super) fn sender(&self, agent: AgentId) -> Sender {
         let names = self.agents.get(&agent).map(|it| it.names.clone());
-        Whose {
+        Sender {
             agent: Some(agent),
             ..names.unwrap_or_default()
         }
     }
 
     /// Returns false if the sender has no identity or was revoked before.
-    pub(super) fn revoke(&mut self, sender: &Whose) -> bool {
+    pub(super) fn revoke(&mut self, sender: &Sender) -> bool {
         self.history(sender)
             .is_some_and(|it| !std::mem::replace(&mut it.is_revoked, true))
     }
 
-    pub(super) fn is_revoked(&self, sender: &Whose) -> bool {
+    pub(super) fn is_revoked(&self, sender: &Sender) -> bool {
         sender
             .agent
             .as_ref()
@@ -68,25 +68,25 @@ impl Memory {
             .is_some_and(|it| it.is_revoked)
     }
 
-    fn history(&mut self, sender: &Whose) -> Option<&mut AgentHistory> {
+    fn history(&mut self, sender: &Sender) -> Option<&mut AgentHistory> {
         Some(self.agents.entry(sender.agent.clone()?).or_default())
     }
 
     /// Learns from a successful response. Returns none if it is unreadable.
-    pub(super) fn observe(&mut self, route: &Route, sender: &Whose, body: &[u8]) -> Option<()> {
+    pub(super) fn observe(&mut self, route: &Route, sender: &Sender, body: &[u8]) -> Option<()> {
         match route.endpoint {
             Endpoint::Enroll => {
-                let answer: EnrollResponse = from_slice(body).ok()?;
-                self.agents.entry(answer.agent_id).or_default().names = sender.clone();
+                let response: EnrollResponse = from_slice(body).ok()?;
+                self.agents.entry(response.agent_id).or_default().names = sender.clone();
             }
             Endpoint::Sync => {
-                let answer: SyncResponse = from_slice(body).ok()?;
-                if let Some(document) = answer.desired.filter(|_| self.documents.len() < 2) {
+                let response: SyncResponse = from_slice(body).ok()?;
+                if let Some(document) = response.desired.filter(|_| self.documents.len() < 2) {
                     self.documents.insert(sender.cluster.clone(), document);
                 }
                 let history = self.history(sender)?;
                 let previous =
-                    std::mem::replace(&mut history.current, answer.operation.map(Box::new));
+                    std::mem::replace(&mut history.current, response.operation.map(Box::new));
                 if previous
                     .as_ref()
                     .is_some_and(|it| history.current.as_ref().is_none_or(|now| now.id != it.id))
@@ -108,13 +108,13 @@ impl Memory {
         &mut self,
         fault: &Fault,
         route: &Route,
-        sender: &Whose,
+        sender: &Sender,
         body: &[u8],
         rules: &Portal,
         now: PortalNow,
     ) -> Option<Vec<u8>> {
         match fault {
-            // Only the target can sign, so it takes one of the target's own manifests.
+            // Only the target can sign manifests, so reuse one that it served for another release.
             Fault::Manifest(Manifest::OtherVersion) => {
                 let (_, other) = self
                     .manifests
@@ -122,17 +122,20 @@ impl Memory {
                     .find(|(release, _)| Some(*release) != route.release.as_ref())?;
                 to_vec(other).ok()
             }
-            Fault::Manifest(fault) => {
-                to_vec(&other_manifest(*fault, &from_slice(body).ok()?, rules)).ok()
-            }
+            Fault::Manifest(fault) => to_vec(&tamper_with_manifest(
+                *fault,
+                &from_slice(body).ok()?,
+                rules,
+            ))
+            .ok(),
             Fault::Document(fault) => {
-                let mut answer: SyncResponse = from_slice(body).ok()?;
-                answer.desired = Some(self.document(*fault, sender, answer.desired)?);
-                to_vec(&answer).ok()
+                let mut response: SyncResponse = from_slice(body).ok()?;
+                response.desired = Some(self.document(*fault, sender, response.desired)?);
+                to_vec(&response).ok()
             }
             Fault::Operation(fault) => {
-                let mut answer: SyncResponse = from_slice(body).ok()?;
-                answer.operation = match (fault, answer.operation) {
+                let mut response: SyncResponse = from_slice(body).ok()?;
+                response.operation = match (fault, response.operation) {
                     (Operation::Withdrawn, Some(_)) => None,
                     (Operation::Again, _) => Some(*self.history(sender)?.finished.clone()?),
                     // The target's queue is not visible here, so the second operation is an invented, harmless one.
@@ -144,13 +147,13 @@ impl Memory {
                     }
                     _ => return None,
                 };
-                to_vec(&answer).ok()
+                to_vec(&response).ok()
             }
             _ => None,
         }
     }
 
-    fn document(&self, fault: Document, sender: &Whose, real: Option<RawJson>) -> Option<RawJson> {
+    fn document(&self, fault: Document, sender: &Sender, real: Option<RawJson>) -> Option<RawJson> {
         if fault == Document::Foreign {
             let (_, foreign) = self
                 .documents
@@ -159,13 +162,13 @@ impl Memory {
             return Some(foreign.clone());
         }
         let real = real.filter(|it| DesiredState::read(it).is_ok())?;
-        Some(other_document(fault, &real))
+        Some(tamper_with_document(fault, &real))
     }
 
     fn invent(
         &mut self,
         fault: Operation,
-        sender: &Whose,
+        sender: &Sender,
         now: PortalNow,
     ) -> Option<OperationOffer> {
         let (_, input) = sender.new_operation(fault)?;

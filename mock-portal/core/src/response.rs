@@ -1,4 +1,4 @@
-//! What the portal answers, and why it refuses. Writing an answer down is here; sending it is not.
+//! The portal's responses, the reasons for its rejections, and their HTTP encoding.
 
 use http::StatusCode;
 use protocol::dialect::{Dialect, Message};
@@ -9,41 +9,39 @@ use protocol::problem::{Problem, ProblemCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// An answer, decided and not yet written.
+/// A response before it is encoded.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answer {
-    /// The endpoint, where the request had a route.
+pub struct PortalResponse {
+    /// The endpoint, if the request matched a route.
     pub endpoint: Option<Endpoint>,
-    /// The agent, once it is proven: its signature was right, or it was enrolled.
+    /// The authenticated agent: its signature was valid, or this request enrolled it.
     pub agent: Option<AgentId>,
-    /// What it says.
     pub content: Content,
 }
 
-/// What an answer says.
+/// The outcome of a request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Content {
-    /// 200.
+    /// Success (200).
     Done(ResponseBody),
-    /// Anything else.
-    Refused(Box<Refused>),
-    /// Not the portal's word, which has heard nothing of the request.
+    /// An error response.
+    Refused(Box<Rejection>),
+    /// A fault intercepted the request before it reached the portal.
     Unheard {
-        /// The status of a page that comes instead; 0 where nothing does.
+        /// The status of the page that is sent instead, or 0 if nothing is sent.
         status: u16,
-        /// For the journal.
         explanation: Box<Explanation>,
     },
 }
 
-/// A refusal: what the agent is told, and what the portal's own people are told.
+/// An error response, with an explanation for the portal's operator.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Refused {
-    /// For the agent.
+pub struct Rejection {
+    /// The error that is sent to the agent.
     pub problem: Problem,
-    /// What `Allow` says, with 405 only.
+    /// The value of the `Allow` header, for 405 only.
     pub allow: Option<&'static str>,
-    /// For the journal.
+    /// The explanation that is written to the journal.
     pub explanation: Explanation,
 }
 
@@ -101,20 +99,19 @@ pub enum NearMiss {
     NotSearched,
 }
 
-/// An answer as HTTP has it.
+/// A response encoded for HTTP.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Encoded {
-    /// The status.
+pub struct EncodedResponse {
     pub status: u16,
-    /// The headers, but for those that belong to the connection (`Date`, `Content-Length`).
+    /// The headers, except connection-level ones (`Date`, `Content-Length`).
     pub headers: Vec<(&'static str, String)>,
-    /// The body.
     pub body: Vec<u8>,
 }
 
-impl Encoded {
-    /// All of it as HTTP/1.1, as hyper writes it. A `Date` that it does not have is there as well, and not the right one.
-    pub fn written(&self) -> Vec<u8> {
+impl EncodedResponse {
+    /// Serializes the response as HTTP/1.1, as hyper would. If `Date` is missing, a placeholder of
+    /// the same length is added.
+    pub fn to_http1(&self) -> Vec<u8> {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
         let reason = status.canonical_reason().unwrap_or("<none>");
         let mut head = format!("HTTP/1.1 {} {reason}\r\n", status.as_str());
@@ -139,18 +136,19 @@ impl Encoded {
     }
 }
 
-impl Refused {
-    /// A refusal by this rule. What it says to the agent is made of the same words.
+impl Rejection {
+    /// Creates a rejection under `rule`. The detail that the agent receives is built from the same
+    /// explanation.
     pub(crate) fn new(
         code: ProblemCode,
         rule: &'static str,
         expected: impl Into<String>,
-        came: impl Into<String>,
+        actual: impl Into<String>,
     ) -> Box<Self> {
         let explanation = Explanation {
             rule,
             expected: expected.into(),
-            came: came.into(),
+            came: actual.into(),
             signature: None,
         };
         let detail = format!(
@@ -165,50 +163,49 @@ impl Refused {
     }
 }
 
-impl Answer {
+impl PortalResponse {
     /// The HTTP status in the default dialect.
     pub fn status(&self) -> u16 {
         match &self.content {
             Content::Done(_) => 200,
-            Content::Refused(refused) => refused.problem.status,
+            Content::Refused(rejection) => rejection.problem.status,
             Content::Unheard { status, .. } => *status,
         }
     }
 
-    /// The problem's code, of a refusal.
+    /// The error code, if the request was rejected.
     pub fn code(&self) -> Option<ProblemCode> {
-        self.refused().map(|refused| refused.problem.code)
+        self.rejection().map(|rejection| rejection.problem.code)
     }
 
-    /// The refusal, if it is one.
-    pub fn refused(&self) -> Option<&Refused> {
+    pub fn rejection(&self) -> Option<&Rejection> {
         match &self.content {
-            Content::Refused(refused) => Some(refused),
+            Content::Refused(rejection) => Some(rejection),
             Content::Done(_) | Content::Unheard { .. } => None,
         }
     }
 
-    /// Why it is not what was asked for, if it is not.
+    /// The reason why the request did not succeed, or `None` if it did.
     pub fn into_explanation(self) -> Option<Box<Explanation>> {
         match self.content {
             Content::Done(_) => None,
-            Content::Refused(refused) => Some(Box::new(refused.explanation)),
+            Content::Refused(rejection) => Some(Box::new(rejection.explanation)),
             Content::Unheard { explanation, .. } => Some(explanation),
         }
     }
 
-    /// The answer's body, if it is no refusal.
-    pub fn done(&self) -> Option<&ResponseBody> {
+    /// The response body, if the request succeeded.
+    pub fn success_body(&self) -> Option<&ResponseBody> {
         match &self.content {
             Content::Done(body) => Some(body),
             Content::Refused(_) | Content::Unheard { .. } => None,
         }
     }
 
-    /// Writes it for HTTP.
-    pub fn encode(&self, dialect: &Dialect) -> Encoded {
+    /// Encodes the response for HTTP.
+    pub fn encode(&self, dialect: &Dialect) -> EncodedResponse {
         match &self.content {
-            Content::Done(body) => Encoded {
+            Content::Done(body) => EncodedResponse {
                 status: dialect.success_statuses(body.endpoint())[0],
                 headers: vec![("Content-Type", "application/json".to_owned())],
                 body: match Message::response(body.endpoint()) {
@@ -216,18 +213,18 @@ impl Answer {
                     None => body.to_json(),
                 },
             },
-            Content::Refused(refused) => {
+            Content::Refused(rejection) => {
                 let mut headers = vec![("Content-Type", dialect.error_content_type().to_owned())];
-                headers.extend(refused.problem.headers());
-                headers.extend(refused.allow.map(|allow| ("Allow", allow.to_owned())));
-                Encoded {
-                    status: refused.problem.status,
+                headers.extend(rejection.problem.headers());
+                headers.extend(rejection.allow.map(|allow| ("Allow", allow.to_owned())));
+                EncodedResponse {
+                    status: rejection.problem.status,
                     headers,
-                    body: refused.problem.encode(dialect),
+                    body: rejection.problem.encode(dialect),
                 }
             }
-            // The fault that is in the portal's place writes its page itself.
-            Content::Unheard { status, .. } => Encoded {
+            // The intercepting fault writes its own page.
+            Content::Unheard { status, .. } => EncodedResponse {
                 status: *status,
                 headers: Vec::new(),
                 body: Vec::new(),
@@ -235,11 +232,12 @@ impl Answer {
         }
     }
 
-    /// What an agent learns from it when it arrives whole, for worlds without bytes.
+    /// Converts the response to the reply that an agent would decode from it, for typed (in-memory)
+    /// transports.
     pub fn into_reply(self) -> Reply {
         match self.content {
             Content::Done(body) => Reply::Done(body),
-            Content::Refused(refused) => Reply::Refused(ErrorResponse::from(&refused.problem)),
+            Content::Refused(rejection) => Reply::Refused(ErrorResponse::from(&rejection.problem)),
             Content::Unheard { status, .. } => {
                 let endpoint = self.endpoint.unwrap_or(Endpoint::CheckIn);
                 read_reply(&Dialect::default(), endpoint, status, &[], &[])

@@ -1,4 +1,4 @@
-//! What is asked: the arguments of the verbs, as the control API's JSON has them. Members that nobody knows are refused.
+//! The request types of the control API. Unknown fields are rejected.
 
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, NodeName, ServerId};
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::control::ControlError;
-use crate::enroll::TokenBounds;
+use crate::enroll::TokenBinding;
 use crate::identities::Agent;
 
 /// `POST /tokens`.
@@ -42,13 +42,13 @@ pub struct TokensInput {
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AgentsQuery {
-    /// Only agents in that state.
+    /// Only agents in this state.
     pub state: Option<AgentsState>,
-    /// Only agents of that cluster.
+    /// Only agents of this cluster.
     pub cluster: Option<ClusterId>,
-    /// At most so many, 1 to 1,000; without, 100.
+    /// The page size, 1 to 1,000. Default: 100.
     pub limit: Option<u32>,
-    /// Only agents behind that one; the page before says which.
+    /// Only agents after this one; use `next_cursor` of the previous page.
     pub cursor: Option<AgentId>,
 }
 
@@ -56,9 +56,9 @@ pub struct AgentsQuery {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentsState {
-    /// Not revoked, with one pair of keys or two.
+    /// Not revoked, with one or two key pairs.
     Active,
-    /// Not revoked, with two pairs of keys.
+    /// Not revoked, with two key pairs.
     Rotating,
     /// Revoked.
     Revoked,
@@ -79,12 +79,12 @@ pub struct OperationInput {
     pub consent: Option<Consent>,
 }
 
-/// Tokens that one call makes at most.
+/// The maximum number of tokens per call.
 const TOKENS_MAX: u32 = 100_000;
 
 impl TokensInput {
-    /// Whom each token is for.
-    pub(crate) fn bounds(&self, now: Timestamp) -> Result<Vec<TokenBounds>, ControlError> {
+    /// Validates the input and returns the binding of each token.
+    pub(crate) fn bindings(&self, now: Timestamp) -> Result<Vec<TokenBinding>, ControlError> {
         let count = self.count.unwrap_or(1);
         if !(1..=TOKENS_MAX).contains(&count) {
             return Err(ControlError::invalid(
@@ -93,14 +93,17 @@ impl TokensInput {
             ));
         }
         if self.servers_per_cluster == Some(0) {
-            let why = "0 is invalid; it must be at least 1, or omitted for a single cluster";
-            return Err(ControlError::invalid("servers_per_cluster", why.to_owned()));
+            let message = "0 is invalid; it must be at least 1, or omitted for a single cluster";
+            return Err(ControlError::invalid(
+                "servers_per_cluster",
+                message.to_owned(),
+            ));
         }
         if count > 1 && self.server_id.is_some() {
-            let why = format!(
+            let message = format!(
                 "one server cannot use {count} tokens; leave it out, or make one token for each server"
             );
-            return Err(ControlError::invalid("server_id", why));
+            return Err(ControlError::invalid("server_id", message));
         }
         let expires_at = self.expires_in_seconds.map(|seconds| {
             let ms = i64::try_from(seconds)
@@ -111,39 +114,45 @@ impl TokensInput {
         let first = self.first.unwrap_or(1);
         let last = first.checked_add(count - 1).filter(|_| first > 0);
         let Some(last) = last else {
-            let why = format!(
+            let message = format!(
                 "{first} is invalid; it must be at least 1, and the last number at most {}",
                 u32::MAX
             );
-            return Err(ControlError::invalid("first", why));
+            return Err(ControlError::invalid("first", message));
         };
         if self.first.is_some() && self.count.is_none() {
-            let why = "requires `count`; set that, or omit this field";
-            return Err(ControlError::invalid("first", why.to_owned()));
+            let message = "requires `count`; set that, or omit this field";
+            return Err(ControlError::invalid("first", message.to_owned()));
         }
         (first..=last)
-            .map(|at| self.bound(at, expires_at))
+            .map(|number| self.binding(number, expires_at))
             .collect()
     }
 
-    fn bound(&self, at: u32, expires_at: Option<Timestamp>) -> Result<TokenBounds, ControlError> {
-        let refused = |member: &str, why: protocol::id::InvalidId| {
-            ControlError::invalid(member, why.to_string())
+    fn binding(
+        &self,
+        number: u32,
+        expires_at: Option<Timestamp>,
+    ) -> Result<TokenBinding, ControlError> {
+        let invalid_id = |field: &str, error: protocol::id::InvalidId| {
+            ControlError::invalid(field, error.to_string())
         };
         let node_name = match self.count {
-            Some(_) => NodeName::new(format!("{}-{at}", self.node_name))
-                .map_err(|why| refused("node_name", why))?,
+            Some(_) => NodeName::new(format!("{}-{number}", self.node_name))
+                .map_err(|error| invalid_id("node_name", error))?,
             None => self.node_name.clone(),
         };
         let cluster = match self.servers_per_cluster {
-            Some(servers) => {
-                ClusterId::new(format!("{}-{}", self.cluster_id, (at - 1) / servers + 1))
-                    .map_err(|why| refused("cluster_id", why))?
-            }
+            Some(servers) => ClusterId::new(format!(
+                "{}-{}",
+                self.cluster_id,
+                (number - 1) / servers + 1
+            ))
+            .map_err(|error| invalid_id("cluster_id", error))?,
             None => self.cluster_id.clone(),
         };
         let (server_id, boot_image_sha256) = (self.server_id, self.boot_image_sha256);
-        Ok(TokenBounds {
+        Ok(TokenBinding {
             cluster,
             node_name,
             server_id,
@@ -154,14 +163,14 @@ impl TokensInput {
 }
 
 impl AgentsQuery {
-    pub(crate) fn wants(&self, agent: &Agent) -> bool {
-        let state = match self.state {
+    pub(crate) fn matches(&self, agent: &Agent) -> bool {
+        let state_matches = match self.state {
             None => true,
             Some(AgentsState::Active) => !agent.is_revoked(),
             Some(AgentsState::Rotating) => !agent.is_revoked() && agent.keys.next().is_some(),
             Some(AgentsState::Revoked) => agent.is_revoked(),
         };
-        state
+        state_matches
             && self
                 .cluster
                 .as_ref()
@@ -177,7 +186,7 @@ fn no_params() -> RawJson {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClockInput {
-    /// Milliseconds by which the portal's clock is ahead of the machine's.
+    /// The offset from the system clock in milliseconds; positive is ahead.
     #[serde(default)]
     pub offset_ms: i64,
     /// The clock drift from now on, in parts per million.

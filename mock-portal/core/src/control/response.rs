@@ -1,5 +1,4 @@
-//! What is said: the answers of the verbs, as the control API's JSON has them. No secret is among them but the tokens
-//! that were just made.
+//! The response types of the control API. They contain no secrets except newly created tokens.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::clock::ClockSetting;
-use crate::enroll::TokenBounds;
+use crate::enroll::TokenBinding;
 use crate::identities::{Agent, KeyPair};
 use crate::portal::Shard;
 use crate::request::PortalNow;
@@ -40,13 +39,13 @@ pub struct TokensMade {
 pub struct TokenLine {
     /// The token.
     pub token: EnrollmentToken,
-    /// The cluster that it is for.
+    /// The cluster that the token is bound to.
     pub cluster_id: ClusterId,
-    /// The node that it is for.
+    /// The node that the token is bound to.
     pub node_name: NodeName,
-    /// The server that it is for.
+    /// The server that the token is bound to.
     pub server_id: Option<ServerId>,
-    /// The boot image that it is for.
+    /// The boot image that the token is bound to.
     pub boot_image_sha256: Option<Sha256Hex>,
 }
 
@@ -65,9 +64,9 @@ pub struct AgentsPage {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum AgentState {
-    /// With one pair of keys.
+    /// Has one key pair.
     Active,
-    /// With two pairs of keys.
+    /// Has two key pairs.
     Rotating,
     /// Revoked.
     Revoked,
@@ -102,10 +101,10 @@ pub struct AgentSummary {
     pub reports: u64,
 }
 
-/// Answer of `GET /agents/{id}`.
+/// Response of `GET /agents/{id}`.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub struct AgentDetail {
-    /// What the list says.
+    /// The same fields as in `GET /agents`.
     #[serde(flatten)]
     pub summary: AgentSummary,
     /// The active key, and its replacement during a rotation.
@@ -116,7 +115,7 @@ pub struct AgentDetail {
     pub last_report: Option<Arc<SyncReport>>,
 }
 
-/// A pair of keys of an agent.
+/// A key pair of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct AgentKey {
     /// The signing key's ID.
@@ -132,7 +131,7 @@ pub struct AgentKey {
 /// Response of `PUT /clusters/{id}/desired`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DesiredSet {
-    /// The generation that the document got.
+    /// The generation assigned to the document.
     pub generation: Generation,
     /// Warnings about accepted input that will not work.
     pub warnings: Vec<String>,
@@ -181,7 +180,7 @@ pub enum OperationStatus {
 }
 
 impl OperationStatus {
-    /// Its word.
+    /// The serialized name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Queued => "queued",
@@ -194,7 +193,6 @@ impl OperationStatus {
         }
     }
 
-    /// Whether it is over.
     pub fn is_final(self) -> bool {
         match self {
             Self::Queued | Self::HandedOut | Self::Running => false,
@@ -212,9 +210,9 @@ pub struct OperationView {
     pub cluster_id: ClusterId,
     /// Its kind.
     pub kind: OperationKind,
-    /// Its node, once there is one (OPS-10).
+    /// The target node, once it is chosen (OPS-10).
     pub target: Option<NodeName>,
-    /// The agent that it was handed to.
+    /// The agent that it was delivered to.
     pub agent: Option<AgentId>,
     /// The current state.
     pub state: OperationStatus,
@@ -268,7 +266,7 @@ pub struct ReleasePublished {
     pub warnings: Vec<String>,
 }
 
-/// The public half of the key that signs releases.
+/// A public release signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReleaseKeyView {
     /// Its ID.
@@ -282,14 +280,14 @@ pub struct ReleaseKeyView {
 pub struct ClockView {
     /// The portal's time.
     pub portal_time: Timestamp,
-    /// Milliseconds by which it was set ahead of the machine's.
+    /// The offset from the system clock in milliseconds; positive is ahead.
     pub offset_ms: i64,
     /// The clock drift in parts per million.
     pub drift_ppm: i64,
 }
 
-/// Answer of `GET /counters`: every request that reached the portal is in one line, by endpoint and by the status and code of
-/// its answer. An answer is given when it is decided; whether it arrived is not known here.
+/// Response of `GET /counters`. Each request that reached the portal is counted in one line, by
+/// endpoint, status and error code. A response counts once it is decided, even if it never arrives.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Counters {
     /// Response counts; zero counts are omitted.
@@ -299,7 +297,7 @@ pub struct Counters {
 /// The number of requests with one outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct CounterLine {
-    /// The endpoint; none where the request had no route.
+    /// The endpoint; null if the request matched no route.
     pub endpoint: Option<Endpoint>,
     /// The HTTP status; 0 if a fault or a disconnect prevented the response.
     pub status: u16,
@@ -309,24 +307,23 @@ pub struct CounterLine {
     pub count: u64,
 }
 
-/// How much of everything there is.
+/// Counts of the objects that the portal stores.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Census {
-    /// Clusters.
     pub clusters: u64,
-    /// Agents by how they stand.
+    /// Agents by state.
     pub agents: BTreeMap<AgentState, u64>,
-    /// Tokens that were not used yet.
+    /// Unused tokens.
     pub tokens: u64,
-    /// Signatures in the replay memory.
+    /// Signatures in the replay cache.
     pub replay: u64,
-    /// Signatures for which it has room.
+    /// The capacity of the replay cache.
     pub replay_capacity: u64,
-    /// Boxes that were sealed since the start.
+    /// Secrets sealed since startup.
     pub seals: u64,
-    /// Operations by kind and by how they stand.
+    /// Operations by kind and status.
     pub operations: BTreeMap<(OperationKind, OperationStatus), u64>,
-    /// Events that came again (OPS-8).
+    /// Duplicate events received (OPS-8).
     pub events_repeated: u64,
 }
 
@@ -340,13 +337,13 @@ impl Census {
             .filter(|token| token.used_by.is_none())
             .count() as u64;
         self.replay += state.replay.len() as u64;
-        self.seals += shard.seals.made();
+        self.seals += shard.sealer.seal_count();
         for agent in state.agents.values() {
             *self.agents.entry(AgentState::of(agent)).or_default() += 1;
         }
         for operation in state.operations.values() {
-            let place = (operation.kind.clone(), operation.status());
-            *self.operations.entry(place).or_default() += 1;
+            let key = (operation.kind.clone(), operation.status());
+            *self.operations.entry(key).or_default() += 1;
             let not_stored = operation.not_stored;
             self.events_repeated += not_stored.repeats + not_stored.different_repeats;
         }
@@ -354,19 +351,18 @@ impl Census {
 }
 
 impl TokenLine {
-    pub(crate) fn of(token: &EnrollmentToken, bound: &TokenBounds) -> Self {
+    pub(crate) fn of(token: &EnrollmentToken, binding: &TokenBinding) -> Self {
         Self {
             token: token.clone(),
-            cluster_id: bound.cluster.clone(),
-            node_name: bound.node_name.clone(),
-            server_id: bound.server_id,
-            boot_image_sha256: bound.boot_image_sha256,
+            cluster_id: binding.cluster.clone(),
+            node_name: binding.node_name.clone(),
+            server_id: binding.server_id,
+            boot_image_sha256: binding.boot_image_sha256,
         }
     }
 }
 
 impl AgentState {
-    /// Every state.
     pub const ALL: [Self; 3] = [Self::Active, Self::Rotating, Self::Revoked];
 
     fn of(agent: &Agent) -> Self {
@@ -377,7 +373,7 @@ impl AgentState {
         }
     }
 
-    /// Its word.
+    /// The serialized name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -404,7 +400,7 @@ impl AgentSummary {
                 })
                 .clone(),
             arch: agent.enrollment.arch,
-            leader: agent.leads(),
+            leader: agent.is_leader(),
             applied_generation: last.map_or(Generation(0), |received| {
                 received.report.document.applied_generation
             }),
@@ -441,7 +437,7 @@ impl ClockView {
             ..
         } = setting;
         Self {
-            portal_time: setting.moment(now).time,
+            portal_time: setting.instant(now).time,
             offset_ms,
             drift_ppm,
         }
@@ -449,17 +445,18 @@ impl ClockView {
 }
 
 impl Counters {
-    /// How often an endpoint gave an answer: a code, or none for 200.
+    /// The number of responses of an endpoint with the given error code, or with status 200 if
+    /// `code` is `None`.
     pub fn count(&self, endpoint: Endpoint, code: Option<ProblemCode>) -> u64 {
         let status = code.map_or(200, ProblemCode::status);
-        let is_it = |line: &&CounterLine| {
+        let is_match = |line: &&CounterLine| {
             (line.endpoint, line.status, line.code) == (Some(endpoint), status, code)
         };
-        let lines = self.answers.iter().filter(is_it);
+        let lines = self.answers.iter().filter(is_match);
         lines.map(|line| line.count).sum()
     }
 
-    /// How many requests there were.
+    /// The total number of requests.
     pub fn total(&self) -> u64 {
         self.answers.iter().map(|line| line.count).sum()
     }
@@ -483,14 +480,14 @@ pub struct FaultView {
 }
 
 impl FaultView {
-    pub(super) fn of(held: &ActiveRule, at_ms: u64) -> Self {
+    pub(super) fn of(active: &ActiveRule, at_ms: u64) -> Self {
         Self {
-            id: held.id.0,
-            name: held.rule.name.clone(),
-            in_force: !held.is_expired(at_ms),
-            struck: held.struck,
-            age_ms: at_ms.saturating_sub(held.since_ms),
-            rule: held.written.clone(),
+            id: active.id.0,
+            name: active.rule.name.clone(),
+            in_force: !active.is_expired(at_ms),
+            struck: active.struck,
+            age_ms: at_ms.saturating_sub(active.since_ms),
+            rule: active.written.clone(),
         }
     }
 }

@@ -1,9 +1,9 @@
-//! What is remembered changes by changes alone, and nothing that comes makes the portal panic.
+//! Property tests: replaying the changes reproduces the state, and no input makes the portal panic.
 
 use std::sync::Arc;
 
 use portal_core::control::{ClockInput, OperationInput, TokenLine};
-use portal_core::{Answer, Changes, Portal, Snapshot, TypedCall};
+use portal_core::{Changes, Portal, PortalResponse, Snapshot, TypedCall};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
 use protocol::dialect::Dialect;
@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::lab::*;
 
-/// Something that happens to a portal; indices are taken modulo what is there.
+/// An action on the portal. Indices wrap around to the number of existing items.
 #[derive(Debug, Clone)]
 enum Event {
     Token {
@@ -29,7 +29,7 @@ enum Event {
     },
     Sync {
         agent: u8,
-        leads: bool,
+        is_leader: bool,
         ahead_s: i64,
     },
     Replay,
@@ -71,50 +71,50 @@ enum Event {
         server: u8,
         reachable: bool,
     },
-    Pass {
+    Advance {
         seconds: u16,
     },
     Reset,
     Restart,
 }
 
-fn event_of_any_kind() -> impl Strategy<Value = Event> {
-    let few = 0_u8..6;
+fn any_event() -> impl Strategy<Value = Event> {
+    let small_index = 0_u8..6;
     prop_oneof![
-        4 => (0_u8..3, few.clone()).prop_map(|(cluster, node)| Event::Token { cluster, node }),
-        6 => (few.clone(), few.clone()).prop_map(|(token, keys)| Event::Enroll { token, keys }),
-        16 => (few.clone(), any::<bool>(), prop_oneof![Just(0), -70_i64..70]).prop_map(|(agent, leads, ahead_s)| Event::Sync { agent, leads, ahead_s }),
+        4 => (0_u8..3, small_index.clone()).prop_map(|(cluster, node)| Event::Token { cluster, node }),
+        6 => (small_index.clone(), small_index.clone()).prop_map(|(token, keys)| Event::Enroll { token, keys }),
+        16 => (small_index.clone(), any::<bool>(), prop_oneof![Just(0), -70_i64..70]).prop_map(|(agent, is_leader, ahead_s)| Event::Sync { agent, is_leader, ahead_s }),
         3 => Just(Event::Replay),
-        4 => (few.clone(), 6_u8..12).prop_map(|(agent, keys)| Event::Rotate { agent, keys }),
-        3 => few.clone().prop_map(|agent| Event::SwitchKeys { agent }),
-        6 => (few.clone(), few.clone(), 1_u64..6, 0_u64..4, any::<bool>())
+        4 => (small_index.clone(), 6_u8..12).prop_map(|(agent, keys)| Event::Rotate { agent, keys }),
+        3 => small_index.clone().prop_map(|agent| Event::SwitchKeys { agent }),
+        6 => (small_index.clone(), small_index.clone(), 1_u64..6, 0_u64..4, any::<bool>())
             .prop_map(|(agent, operation, first, count, last)| Event::Events { agent, operation, first, count, last }),
-        2 => few.clone().prop_map(|agent| Event::Manifest { agent }),
+        2 => small_index.clone().prop_map(|agent| Event::Manifest { agent }),
         3 => (0_u8..3).prop_map(|cluster| Event::Desired { cluster }),
-        4 => (0_u8..3, 0_u8..4, prop::option::of(few.clone())).prop_map(|(cluster, kind, target)| Event::Operation { cluster, kind, target }),
+        4 => (0_u8..3, 0_u8..4, prop::option::of(small_index.clone())).prop_map(|(cluster, kind, target)| Event::Operation { cluster, kind, target }),
         1 => (0_u8..3).prop_map(|version| Event::Release { version }),
-        2 => few.clone().prop_map(|agent| Event::Revoke { agent }),
-        1 => (few, any::<bool>()).prop_map(|(server, reachable)| Event::Hetzner { server, reachable }),
+        2 => small_index.clone().prop_map(|agent| Event::Revoke { agent }),
+        1 => (small_index, any::<bool>()).prop_map(|(server, reachable)| Event::Hetzner { server, reachable }),
         1 => (-200_000_i64..200_000).prop_map(|offset_ms| Event::Clock { offset_ms }),
-        6 => prop_oneof![0_u16..5, 100_u16..300, Just(40_000)].prop_map(|seconds| Event::Pass { seconds }),
+        6 => prop_oneof![0_u16..5, 100_u16..300, Just(40_000)].prop_map(|seconds| Event::Advance { seconds }),
         1 => Just(Event::Reset),
         1 => Just(Event::Restart),
     ]
 }
 
-/// What the test knows beside the portal.
+/// A portal, and the client-side state of the test.
 struct World {
     lab: Lab,
     tokens: Vec<TokenLine>,
     agents: Vec<Agent>,
     next_keys: Vec<Option<Agent>>,
     operations: Vec<OperationId>,
-    last: Option<Raw>,
-    answers: Vec<Answer>,
+    last_request: Option<TestRequest>,
+    responses: Vec<PortalResponse>,
 }
 
-fn at<T: Clone>(all: &[T], index: u8) -> Option<T> {
-    (!all.is_empty()).then(|| all[usize::from(index) % all.len()].clone())
+fn pick<T: Clone>(items: &[T], index: u8) -> Option<T> {
+    (!items.is_empty()).then(|| items[usize::from(index) % items.len()].clone())
 }
 
 impl World {
@@ -126,19 +126,19 @@ impl World {
             agents: vec![],
             next_keys: vec![],
             operations: vec![],
-            last: None,
-            answers: vec![],
+            last_request: None,
+            responses: vec![],
         }
     }
 
-    fn send(&mut self, raw: Raw) {
-        let answer = self.lab.send(&raw);
-        self.last = Some(raw);
-        self.answers.push(answer);
+    fn send(&mut self, raw: TestRequest) {
+        let response = self.lab.send(&raw);
+        self.last_request = Some(raw);
+        self.responses.push(response);
     }
 
-    fn happen(&mut self, what: Event) {
-        match what {
+    fn apply(&mut self, action: Event) {
+        match action {
             Event::Token { cluster, node } => {
                 let token = self
                     .lab
@@ -146,43 +146,43 @@ impl World {
                 self.tokens.push(token);
             }
             Event::Enroll { token, keys } => {
-                let Some(token) = at(&self.tokens, token) else {
+                let Some(token) = pick(&self.tokens, token) else {
                     return;
                 };
                 let mut agent = Agent::new(&token, keys);
-                self.send(Raw::unsigned(Request::Enroll(Arc::new(
+                self.send(TestRequest::unsigned(Request::Enroll(Arc::new(
                     agent.enrollment(&token.token),
                 ))));
                 if self
-                    .answers
+                    .responses
                     .last()
-                    .is_some_and(|answer| answer.status() == 200)
+                    .is_some_and(|response| response.status() == 200)
                 {
-                    agent.enrolled = self.answers.last().map(expect_enrolled);
+                    agent.enrolled = self.responses.last().map(expect_enrolled);
                     self.agents.push(agent);
                     self.next_keys.push(None);
                 }
             }
             Event::Sync {
                 agent,
-                leads,
+                is_leader,
                 ahead_s,
             } => {
-                let Some(mut agent) = at(&self.agents, agent) else {
+                let Some(mut agent) = pick(&self.agents, agent) else {
                     return;
                 };
-                agent.leader = leads;
+                agent.leader = is_leader;
                 let at = UnixSeconds(self.lab.seconds().0.saturating_add_signed(ahead_s));
                 let request = Request::Sync(Arc::new(agent.report()));
-                self.send(Raw::signed(&agent, &request, at));
+                self.send(TestRequest::signed(&agent, &request, at));
             }
             Event::Replay => {
-                if let Some(raw) = self.last.take() {
+                if let Some(raw) = self.last_request.take() {
                     self.send(raw);
                 }
             }
             Event::Rotate { agent, keys } => {
-                let Some(old) = at(&self.agents, agent) else {
+                let Some(old) = pick(&self.agents, agent) else {
                     return;
                 };
                 let new = old.with_keys(keys);
@@ -208,7 +208,7 @@ impl World {
                 last,
             } => {
                 let (Some(agent), Some(id)) =
-                    (at(&self.agents, agent), at(&self.operations, operation))
+                    (pick(&self.agents, agent), pick(&self.operations, operation))
                 else {
                     return;
                 };
@@ -224,16 +224,16 @@ impl World {
                 if last {
                     events.push(final_event(first + count, json!({})));
                 }
-                let answer = self.lab.events(&agent, &id, events);
-                self.answers.push(answer);
+                let response = self.lab.events(&agent, &id, events);
+                self.responses.push(response);
             }
             Event::Manifest { agent } => {
-                let Some(agent) = at(&self.agents, agent) else {
+                let Some(agent) = pick(&self.agents, agent) else {
                     return;
                 };
                 let raw = self.lab.sign(
                     &agent,
-                    &Request::Manifest("2026.11.1".parse().expect("a version")),
+                    &Request::Manifest("2026.11.1".parse().expect("the version is valid")),
                 );
                 self.send(raw);
             }
@@ -265,7 +265,7 @@ impl World {
                 .clone();
                 let input = json!({"kind": kind, "params": params, "target": target.map(|node| format!("n-{node}"))});
                 let input: OperationInput =
-                    serde_json::from_str(&input.to_string()).expect("an operation");
+                    serde_json::from_str(&input.to_string()).expect("the operation is valid");
                 let id = cluster_id(&format!("clu_{cluster}"));
                 if let Ok((posted, changes)) = self
                     .lab
@@ -285,11 +285,11 @@ impl World {
                 let control = self.lab.portal.control(self.lab.now);
                 let (_, changes) = control
                     .publish_release(payload.to_string().as_bytes())
-                    .expect("a manifest");
+                    .expect("the manifest is valid");
                 self.lab.changes.push(changes);
             }
             Event::Revoke { agent } => {
-                let Some(agent) = at(&self.agents, agent) else {
+                let Some(agent) = pick(&self.agents, agent) else {
                     return;
                 };
                 if let Ok((_, changes)) = self.lab.portal.control(self.lab.now).revoke(agent.id()) {
@@ -306,8 +306,8 @@ impl World {
             }
             Event::Hetzner { server, reachable } => self
                 .lab
-                .hetzner(4200 + u64::from(server), json!({"reachable": reachable})),
-            Event::Pass { seconds } => self.lab.pass_s(i64::from(seconds)),
+                .set_hetzner_server(4200 + u64::from(server), json!({"reachable": reachable})),
+            Event::Advance { seconds } => self.lab.advance_secs(i64::from(seconds)),
             Event::Reset => {
                 let (_, changes) = self.lab.portal.control(self.lab.now).reset();
                 self.lab.changes.push(changes);
@@ -320,7 +320,7 @@ impl World {
     }
 }
 
-/// What happened, made to happen again on a fresh portal from what was written down of it.
+/// Serializes the recorded changes and replays them on a new portal.
 fn restored(world: &World) -> Result<Portal, TestCaseError> {
     let portal = Portal::new(world.lab.portal.settings().clone());
     let mut last = 0;
@@ -330,18 +330,19 @@ fn restored(world: &World) -> Result<Portal, TestCaseError> {
         .iter()
         .filter(|changes| !changes.changes.is_empty())
     {
-        prop_assert_eq!(changes.sequence, last + 1, "numbered without a gap");
+        prop_assert_eq!(changes.sequence, last + 1, "sequence numbers have no gaps");
         last = changes.sequence;
-        let written = serde_json::to_string(changes).expect("changes are written down");
-        let read: Changes = serde_json::from_str(&written).expect("and read again");
-        prop_assert_eq!(&read, changes);
-        portal.restore(&read);
+        let json = serde_json::to_string(changes).expect("changes serialize");
+        let parsed: Changes = serde_json::from_str(&json).expect("changes deserialize");
+        prop_assert_eq!(&parsed, changes);
+        portal.restore(&parsed);
     }
     Ok(portal)
 }
 
-/// The same memory from a snapshot that was written down in the middle of it, and the changes after it.
-fn begun_again(world: &World) -> Portal {
+/// Rebuilds the portal from a serialized snapshot of the first half of the changes, and replays the
+/// second half.
+fn restored_from_snapshot(world: &World) -> Portal {
     let (settings, changes) = (world.lab.portal.settings(), &world.lab.changes);
     let (before, after) = changes.split_at(changes.len() / 2);
     let first = Portal::new(settings.clone());
@@ -352,16 +353,18 @@ fn begun_again(world: &World) -> Portal {
         shared,
     } = first.snapshot();
     assert_eq!(sequence, first.sequence());
-    let again = |text: String| serde_json::from_str(&text).expect("what was written is read");
-    let shards = shards.iter().map(|shard| again(to_text(shard))).collect();
-    let shared = serde_json::from_str(&to_text(&shared)).expect("what was written is read");
+    let parse = |text: String| serde_json::from_str(&text).expect("the shard deserializes");
+    let shards = shards.iter().map(|shard| parse(to_json(shard))).collect();
+    let shared = serde_json::from_str(&to_json(&shared)).expect("the shared state deserializes");
     let portal = Portal::new(settings.clone());
     let snapshot = Snapshot {
         sequence,
         shards,
         shared,
     };
-    portal.begin_with(snapshot).expect("as many shards");
+    portal
+        .load_snapshot(snapshot)
+        .expect("the shard counts match");
     after.iter().for_each(|changes| portal.restore(changes));
     assert_eq!(portal.sequence(), world.lab.portal.sequence());
     let wall = Timestamp::from_unix_ms(0);
@@ -372,51 +375,52 @@ fn begun_again(world: &World) -> Portal {
     portal
 }
 
-fn to_text(value: &impl serde::Serialize) -> String {
-    serde_json::to_string(value).expect("a memory is written down")
+fn to_json(value: &impl serde::Serialize) -> String {
+    serde_json::to_string(value).expect("the snapshot serializes")
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    // rule SIGN-5, rule OPS-8, rule OPS-9: the changes, written down and read again, give the same memory.
+    // rule SIGN-5, rule OPS-8, rule OPS-9: serializing and replaying the changes reproduces the
+    // state.
     #[test]
-    fn what_was_written_down_gives_the_same_memory(events in prop::collection::vec(event_of_any_kind(), 1..120)) {
+    fn replaying_changes_reproduces_state(events in prop::collection::vec(any_event(), 1..120)) {
         let mut world = World::new();
         for event in events {
-            world.happen(event);
+            world.apply(event);
         }
         let restored = restored(&world)?;
-        prop_assert!(restored.remembers_the_same_as(&world.lab.portal));
-        prop_assert!(begun_again(&world).remembers_the_same_as(&restored));
-        // And it goes on as the first would have.
+        prop_assert!(restored.has_same_state(&world.lab.portal));
+        prop_assert!(restored_from_snapshot(&world).has_same_state(&restored));
+        // The restored portal also responds like the original.
         let mut second = Lab { portal: restored, now: world.lab.now, changes: vec![] };
-        world.lab.pass_s(1);
-        second.pass_s(1);
+        world.lab.advance_secs(1);
+        second.advance_secs(1);
         for agent in &world.agents {
             let (mut one, mut other) = (agent.clone(), agent.clone());
             let (one, other) = (world.lab.sync(&mut one), second.sync(&mut other));
-            prop_assert_eq!(said(&one), said(&other));
+            prop_assert_eq!(outcome(&one), outcome(&other));
         }
     }
 
-    // The same seed and the same calls: the same answers, down to the boxes.
+    // The same seed and calls yield identical responses, including the sealed boxes.
     #[test]
-    fn the_same_seed_gives_the_same_answers(events in prop::collection::vec(event_of_any_kind(), 1..40)) {
+    fn same_seed_gives_same_responses(events in prop::collection::vec(any_event(), 1..40)) {
         let run = || {
             let mut world = World::new();
             for event in events.clone() {
-                world.happen(event);
+                world.apply(event);
             }
-            let encoded: Vec<_> = world.answers.iter().map(|answer| answer.encode(&Dialect::default())).collect();
+            let encoded: Vec<_> = world.responses.iter().map(|response| response.encode(&Dialect::default())).collect();
             (encoded, world.lab.changes)
         };
         prop_assert_eq!(run(), run());
     }
 
-    // Whatever bytes come, under whatever headers: an answer, and never a 200 for somebody who is not proven.
+    // Any body and headers get a response, and an unauthenticated request never gets 200.
     #[test]
-    fn no_bytes_make_it_panic(
+    fn arbitrary_requests_do_not_panic(
         method in prop_oneof![Just("POST".to_owned()), Just("GET".to_owned()), any::<String>()],
         target in prop_oneof![
             Just("/agent/v1/enroll".to_owned()), Just("/agent/v1/sync".to_owned()), Just("/agent/v1/rotate-key".to_owned()),
@@ -434,21 +438,21 @@ proptest! {
         for (name, value) in [("pbx-agent-id", id), ("pbx-timestamp", at), ("pbx-signature", signature)] {
             headers.push((name.to_owned(), value.into_bytes()));
         }
-        let answer = lab.send(&Raw { method, target, headers, body, too_large: false });
-        prop_assert_ne!(answer.status(), 200);
-        prop_assert_eq!(answer.agent, None);
+        let response = lab.send(&TestRequest { method, target, headers, body, too_large: false });
+        prop_assert_ne!(response.status(), 200);
+        prop_assert_eq!(response.agent, None);
     }
 }
 
-// Two threads, one portal: nothing is lost, and the numbers are in order.
+// Concurrent syncs lose no report and get unique sequence numbers.
 #[test]
-fn threads_share_a_portal() {
+fn concurrent_requests_lose_no_changes() {
     let mut lab = Lab::new();
     let agents: Vec<Agent> = (0..8)
         .map(|n| lab.agent(&format!("clu_{n}"), "n", n))
         .collect();
     let (portal, now) = (&lab.portal, lab.now);
-    let numbers: Vec<u64> = std::thread::scope(|scope| {
+    let sequences: Vec<u64> = std::thread::scope(|scope| {
         let threads: Vec<_> = agents
             .iter()
             .map(|agent| {
@@ -461,10 +465,10 @@ fn threads_share_a_portal() {
                         fingerprint: u128::from(n).to_le_bytes(),
                         request: Request::Sync(Arc::new(agent.report())),
                     };
-                    let calls = (0..200).map(|n| portal.answer_typed(call(n, &mut agent), now));
+                    let calls = (0..200).map(|n| portal.respond_typed(call(n, &mut agent), now));
                     calls
-                        .map(|(answer, changes)| {
-                            assert_eq!(answer.status(), 200);
+                        .map(|(response, changes)| {
+                            assert_eq!(response.status(), 200);
                             changes.sequence
                         })
                         .collect::<Vec<_>>()
@@ -476,10 +480,10 @@ fn threads_share_a_portal() {
             .flat_map(|thread| thread.join().unwrap())
             .collect()
     });
-    let mut sorted = numbers.clone();
+    let mut sorted = sequences.clone();
     sorted.sort_unstable();
     sorted.dedup();
-    assert_eq!(sorted.len(), numbers.len(), "each number once");
+    assert_eq!(sorted.len(), sequences.len(), "sequence numbers are unique");
     let page = portal.control(now).agents(&Default::default()).unwrap();
     assert_eq!(
         page.agents.iter().map(|agent| agent.reports).sum::<u64>(),
@@ -487,14 +491,14 @@ fn threads_share_a_portal() {
     );
 }
 
-// A key that is no agent's in a typed call is refused as one with bytes is.
+// A typed call with the wrong key is rejected like a raw request.
 #[test]
-fn sign_6_a_typed_call_is_believed_for_its_agents_keys_only() {
+fn sign_6_typed_call_requires_agents_own_key() {
     let mut lab = Lab::new();
     let mut agent = lab.agent("clu_a", "node-a", 1);
     let request = Request::Sync(Arc::new(agent.report()));
     let at = lab.seconds();
-    let right = TypedCall {
+    let valid = TypedCall {
         agent: Some(agent.id().clone()),
         key: agent.signing.public(),
         at,
@@ -503,22 +507,22 @@ fn sign_6_a_typed_call_is_believed_for_its_agents_keys_only() {
     };
     let wrong_key = TypedCall {
         key: SigningKey::from_seed([8; 32]).public(),
-        ..right.clone()
+        ..valid.clone()
     };
-    let nobody = TypedCall {
+    let anonymous = TypedCall {
         agent: None,
-        ..right.clone()
+        ..valid.clone()
     };
     let unknown = TypedCall {
         agent: Some("agt_unknown".parse().unwrap()),
-        ..right.clone()
+        ..valid.clone()
     };
-    for (call, says) in [
+    for (call, expected) in [
         (wrong_key, "401 bad_signature"),
-        (nobody, "401 bad_signature"),
+        (anonymous, "401 bad_signature"),
         (unknown, "401 unknown_agent"),
-        (right, "200"),
+        (valid, "200"),
     ] {
-        assert_eq!(said(&lab.send_typed(call)), says);
+        assert_eq!(outcome(&lab.send_typed(call)), expected);
     }
 }

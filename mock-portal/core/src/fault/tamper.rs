@@ -1,4 +1,4 @@
-//! Answers that are right in form and wrong in what they say: another document, operation or manifest than is due.
+//! Faults that produce a well-formed response with the wrong document, operation or manifest.
 
 use std::sync::Arc;
 
@@ -15,57 +15,58 @@ use scenario::fault::kind::{Document, Manifest, Operation};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::Whose;
-use crate::answer::{Answer, Content};
+use super::Sender;
 use crate::control::OperationInput;
 use crate::documents::Document as DocumentOfCluster;
 use crate::operations::Operation as OperationOfCluster;
 use crate::portal::{Portal, Shard};
 use crate::request::PortalNow;
-use crate::state::{Change, Changes, Cluster, ShardState, Work};
+use crate::response::{Content, PortalResponse};
+use crate::state::{Change, Changes, Cluster, ShardState, Transaction};
 
-/// The seed of a key that no agent knows.
-const STRANGER: [u8; 32] = [90; 32];
+/// The seed of a signing key that no agent trusts.
+const UNTRUSTED_KEY_SEED: [u8; 32] = [90; 32];
 
 impl Portal {
-    /// Whether a fault can put something else into the answer to an agent, as things stand.
-    pub(super) fn can_do(&self, fault: &Fault, whose: &Whose) -> bool {
+    /// Whether the current state lets `fault` change the response to `sender`.
+    pub(super) fn is_applicable(&self, fault: &Fault, sender: &Sender) -> bool {
         if !matches!(fault, Fault::Document(_) | Fault::Operation(_)) {
             return true;
         }
         if *fault == Fault::Document(Document::Foreign) {
             let mut shards = 0..self.settings().shards.count();
-            return shards.any(|index| another(&self.shard(index).state, whose).is_some());
+            return shards
+                .any(|index| find_foreign_document(&self.shard(index).state, sender).is_some());
         }
-        let Some(agent) = &whose.agent else {
+        let Some(agent) = &sender.agent else {
             return false;
         };
         let shard = self.shard(self.settings().shards.of_agent(agent));
         let state = &shard.state;
-        let known = state.agents.get(agent);
-        let cluster = known.and_then(|known| state.clusters.get(&known.cluster));
+        let stored = state.agents.get(agent);
+        let cluster = stored.and_then(|stored| state.clusters.get(&stored.cluster));
         match fault {
             Fault::Document(_) => cluster.is_some_and(|cluster| cluster.document.is_some()),
-            Fault::Operation(Operation::Again) => ended(state, agent).is_some(),
+            Fault::Operation(Operation::Again) => last_finished_operation(state, agent).is_some(),
             Fault::Operation(Operation::Second) => {
-                let next = cluster.and_then(|cluster| next(state, cluster));
-                next.is_some() && has_first(state, cluster, agent)
+                let queued = cluster.and_then(|cluster| next_operation(state, cluster));
+                queued.is_some() && has_current_operation(state, cluster, agent)
             }
-            Fault::Operation(Operation::Withdrawn) => has_first(state, cluster, agent),
+            Fault::Operation(Operation::Withdrawn) => has_current_operation(state, cluster, agent),
             _ => cluster.is_some(),
         }
     }
 }
 
-impl Whose {
-    /// Its agent is revoked; nothing where it was that before, or has none.
+impl Sender {
+    /// Revokes the sender. Returns `None` if it has no identity or is already revoked.
     pub(super) fn revoke(&self, portal: &Portal, now: PortalNow) -> Option<Changes> {
         let (_, changes) = portal.control(now).revoke(self.agent.as_ref()?).ok()?;
         (!changes.changes.is_empty()).then_some(changes)
     }
 
-    /// Its cluster gets a new operation because of a fault.
-    pub(super) fn post(
+    /// Posts the fault's operation to the sender's cluster.
+    pub(super) fn post_operation(
         &self,
         fault: Operation,
         portal: &Portal,
@@ -76,28 +77,34 @@ impl Whose {
         posted.ok().map(|(_, changes)| changes)
     }
 
-    /// Puts into an answer what a fault puts there; tells whether it is another one now, if the fault is one of those.
-    pub(super) fn twist(&self, fault: &Fault, portal: &Portal, answer: &mut Answer) -> bool {
-        match (fault, &mut answer.content) {
+    /// Applies a content fault to a response. Returns false if the fault had no effect, and true
+    /// for all other kinds of fault.
+    pub(super) fn tamper(
+        &self,
+        fault: &Fault,
+        portal: &Portal,
+        response: &mut PortalResponse,
+    ) -> bool {
+        match (fault, &mut response.content) {
             (Fault::Document(fault), Content::Done(ResponseBody::Sync(sync))) => {
-                let other = match &sync.desired {
-                    _ if *fault == Document::Foreign => self.foreign(portal),
-                    Some(desired) => Some(other_document(*fault, desired)),
+                let replacement = match &sync.desired {
+                    _ if *fault == Document::Foreign => self.foreign_document(portal),
+                    Some(desired) => Some(tamper_with_document(*fault, desired)),
                     None => None,
                 };
-                let is_other = other.is_some();
-                if is_other {
-                    Arc::make_mut(sync).desired = other;
+                let is_changed = replacement.is_some();
+                if is_changed {
+                    Arc::make_mut(sync).desired = replacement;
                 }
-                is_other
+                is_changed
             }
-            // They wait for their turn, whatever is answered now.
+            // These operations are already queued, so the fault counts regardless of this response.
             (Fault::Operation(Operation::Unknown | Operation::WeakKey), _) => true,
             (Fault::Operation(fault), Content::Done(ResponseBody::Sync(sync))) => {
-                self.other_operation(portal, *fault, Arc::make_mut(sync))
+                self.tamper_with_operation(portal, *fault, Arc::make_mut(sync))
             }
             (Fault::Manifest(fault), Content::Done(ResponseBody::Manifest(signed))) => {
-                *signed = Arc::new(other_manifest(*fault, signed, portal));
+                *signed = Arc::new(tamper_with_manifest(*fault, signed, portal));
                 true
             }
             (Fault::Document(_) | Fault::Operation(_) | Fault::Manifest(_), _) => false,
@@ -105,7 +112,7 @@ impl Whose {
         }
     }
 
-    /// An operation that the cluster gets because of a fault.
+    /// The operation that `fault` creates, and its cluster.
     pub(super) fn new_operation(&self, fault: Operation) -> Option<(ClusterId, OperationInput)> {
         let (kind, params) = match fault {
             Operation::Unknown => (OperationKind::Unknown("teapot.brew".to_owned()), json!({})),
@@ -130,112 +137,124 @@ impl Whose {
         Some((self.cluster.as_ref()?.parse().ok()?, input))
     }
 
-    /// The next operation of the cluster becomes this agent's before its turn: the portal must take what comes of it.
+    /// Assigns the cluster's second operation to the sender out of turn, so that the portal accepts
+    /// its events.
     pub(super) fn hand_out_next(&self, portal: &Portal, now: PortalNow) -> Option<Changes> {
         let agent = self.agent.as_ref()?;
         let mut shard = portal.shard(portal.settings().shards.of_agent(agent));
-        let mut work = Work::new(&mut shard.state);
-        let known = work.agent(agent)?;
-        let target = known.node_name.clone();
-        let cluster = work.state().clusters.get(&known.cluster)?;
-        let (id, operation) = next(work.state(), cluster)?;
+        let mut tx = Transaction::new(&mut shard.state);
+        let stored = tx.agent(agent)?;
+        let target = stored.node_name.clone();
+        let cluster = tx.state().clusters.get(&stored.cluster)?;
+        let (id, operation) = next_operation(tx.state(), cluster)?;
         if operation.handed_to.as_ref() == Some(agent) {
             return None;
         }
         let id = id.clone();
-        work.change(Change::OperationTargeted {
+        tx.apply(Change::OperationTargeted {
             operation: id.clone(),
             target,
         });
-        work.change(Change::OperationHandedOut {
+        tx.apply(Change::OperationHandedOut {
             operation: id,
             agent: agent.clone(),
-            at: portal.moment(now).time,
+            at: portal.instant(now).time,
         });
-        Some(portal.numbered(work.into_changes()))
+        Some(portal.assign_sequence(tx.into_changes()))
     }
 
-    /// Whether it is another one now.
-    fn other_operation(&self, portal: &Portal, fault: Operation, sync: &mut SyncResponse) -> bool {
-        let other = match fault {
+    /// Returns whether the response was changed.
+    fn tamper_with_operation(
+        &self,
+        portal: &Portal,
+        fault: Operation,
+        sync: &mut SyncResponse,
+    ) -> bool {
+        let replacement = match fault {
             Operation::Withdrawn => return sync.operation.take().is_some(),
-            Operation::Again => self.offer(portal, |state, _, agent| ended(state, agent)),
-            Operation::Second => self.offer(portal, |state, cluster, _| next(state, cluster)),
+            Operation::Again => self.offer(portal, |state, _, agent| {
+                last_finished_operation(state, agent)
+            }),
+            Operation::Second => {
+                self.offer(portal, |state, cluster, _| next_operation(state, cluster))
+            }
             Operation::Unknown | Operation::WeakKey => None,
         };
-        let is_other = other.is_some();
-        sync.operation = other.or(sync.operation.take());
-        is_other
+        let is_changed = replacement.is_some();
+        sync.operation = replacement.or(sync.operation.take());
+        is_changed
     }
 
-    /// An operation that is not due, as this agent would get it.
+    /// Builds the sender's offer for the out-of-turn operation that `find` selects.
     fn offer(
         &self,
         portal: &Portal,
-        find: impl for<'a> FnOnce(&'a ShardState, &'a Cluster, &AgentId) -> Option<Found<'a>>,
+        find: impl for<'a> FnOnce(&'a ShardState, &'a Cluster, &AgentId) -> Option<OperationEntry<'a>>,
     ) -> Option<OperationOffer> {
         let agent = self.agent.as_ref()?;
         let mut shard = portal.shard(portal.settings().shards.of_agent(agent));
-        let Shard { state, seals, .. } = &mut *shard;
-        let known = state.agents.get(agent)?;
-        let cluster = state.clusters.get(&known.cluster)?;
+        let Shard { state, sealer, .. } = &mut *shard;
+        let stored = state.agents.get(agent)?;
+        let cluster = state.clusters.get(&stored.cluster)?;
         let (id, operation) = find(state, cluster, agent)?;
         Some(OperationOffer {
             id: id.clone(),
             kind: operation.kind.clone(),
-            target: known.node_name.clone(),
-            params: seals.params(agent, &known.keys.current().sealing, id, operation),
+            target: stored.node_name.clone(),
+            params: sealer.params(agent, &stored.keys.current().sealing, id, operation),
             consent: operation.consent.clone(),
         })
     }
 
-    /// The document of another cluster, as one of its agents gets it; none where there is none.
-    fn foreign(&self, portal: &Portal) -> Option<RawJson> {
+    /// Another cluster's document, sealed for one of that cluster's agents.
+    fn foreign_document(&self, portal: &Portal) -> Option<RawJson> {
         (0..portal.settings().shards.count()).find_map(|index| {
             let mut shard = portal.shard(index);
-            let Shard { state, seals, .. } = &mut *shard;
-            let (id, document) = another(state, self)?;
+            let Shard { state, sealer, .. } = &mut *shard;
+            let (id, document) = find_foreign_document(state, self)?;
             let recipient = state.agents.get(id)?.keys.current().sealing;
-            Some(seals.document(id, &recipient, document))
+            Some(sealer.document(id, &recipient, document))
         })
     }
 }
 
-/// An operation with its ID.
-type Found<'a> = (&'a OperationId, &'a OperationOfCluster);
+type OperationEntry<'a> = (&'a OperationId, &'a OperationOfCluster);
 
-/// The document of another cluster, and an agent that gets it.
-fn another<'a>(
+/// Finds another cluster's document and one of that cluster's agents.
+fn find_foreign_document<'a>(
     state: &'a ShardState,
-    whose: &Whose,
+    sender: &Sender,
 ) -> Option<(&'a AgentId, &'a DocumentOfCluster)> {
-    let own = whose.cluster.as_deref();
+    let own = sender.cluster.as_deref();
     let mut others = (state.clusters.iter()).filter(|(id, _)| Some(id.as_str()) != own);
     others.find_map(|(_, cluster)| Some((cluster.agents.first()?, cluster.document.as_ref()?)))
 }
 
-/// The operation that an agent has ended last.
-fn ended<'a>(state: &'a ShardState, agent: &AgentId) -> Option<Found<'a>> {
-    let of_agent = state.operations.iter().filter(|(_, operation)| {
+/// The operation that an agent finished most recently.
+fn last_finished_operation<'a>(
+    state: &'a ShardState,
+    agent: &AgentId,
+) -> Option<OperationEntry<'a>> {
+    let finished = state.operations.iter().filter(|(_, operation)| {
         operation.handed_to.as_ref() == Some(agent) && operation.ended_at.is_some()
     });
-    of_agent.max_by_key(|(_, operation)| operation.ended_at)
+    finished.max_by_key(|(_, operation)| operation.ended_at)
 }
 
-/// Whether an agent was given the operation whose turn it is.
-fn has_first(state: &ShardState, cluster: Option<&Cluster>, agent: &AgentId) -> bool {
+/// Whether the operation at the front of the queue was delivered to `agent`.
+fn has_current_operation(state: &ShardState, cluster: Option<&Cluster>, agent: &AgentId) -> bool {
     let first = cluster.and_then(|cluster| cluster.queue.front());
     let first = first.and_then(|id| state.operations.get(id));
     first.is_some_and(|first| first.handed_to.as_ref() == Some(agent))
 }
 
-/// The operation of a cluster that is not its turn yet.
-fn next<'a>(state: &'a ShardState, cluster: &'a Cluster) -> Option<Found<'a>> {
+/// The second operation in a cluster's queue.
+fn next_operation<'a>(state: &'a ShardState, cluster: &'a Cluster) -> Option<OperationEntry<'a>> {
     let id = cluster.queue.get(1)?;
     Some((id, state.operations.get(id)?))
 }
 
-pub(super) fn other_document(fault: Document, desired: &RawValue) -> RawJson {
+pub(super) fn tamper_with_document(fault: Document, desired: &RawValue) -> RawJson {
     let mut document: Value = serde_json::from_str(desired.get()).unwrap_or_default();
     let generation = document["generation"].as_u64().unwrap_or_default();
     match fault {
@@ -259,18 +278,18 @@ pub(super) fn other_document(fault: Document, desired: &RawValue) -> RawJson {
     RawJson::of(&document)
 }
 
-pub(super) fn other_manifest(
+pub(super) fn tamper_with_manifest(
     fault: Manifest,
     signed: &SignedManifest,
     portal: &Portal,
 ) -> SignedManifest {
     match fault {
         Manifest::OtherKey => sign_manifest(
-            &SigningKey::from_seed(STRANGER),
+            &SigningKey::from_seed(UNTRUSTED_KEY_SEED),
             Arc::clone(&signed.payload),
         ),
         Manifest::Tampered => {
-            // A space where JSON may have one: the same manifest, and not what was signed.
+            // Trailing whitespace leaves the JSON equivalent but invalidates the signature.
             let payload = [&signed.payload[..], b" "].concat();
             SignedManifest {
                 payload: payload.into(),
