@@ -4,7 +4,7 @@ mod options;
 
 use std::path::{Path, PathBuf};
 
-use agent_drive::files::{Outlives, replace};
+use agent_drive::files::{Durability, replace};
 use console::Usage;
 use console::options::fleet_options;
 use console::run::{
@@ -248,7 +248,7 @@ fn store_shard(result: &RunResult, directory: &Path) -> std::io::Result<()> {
         &directory.join(format!("{index}.json")),
         0o666,
         result.to_text().as_bytes(),
-        Outlives::ProgramEnd,
+        Durability::ProgramEnd,
     )
 }
 

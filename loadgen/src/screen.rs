@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use agent_drive::files::{Outlives, replace};
+use agent_drive::files::{Durability, replace};
 use console::run::end;
 use console::told::{self, tell};
 use fleet::run::{Interrupt, Run, Wanted};
@@ -252,7 +252,7 @@ impl Live {
         let name = format!("snapshot-{seconds}s.json");
         let file = self.out.join(&name);
         let text = snapshot.to_text() + "\n";
-        match replace(&file, 0o666, text.as_bytes(), Outlives::ProgramEnd) {
+        match replace(&file, 0o666, text.as_bytes(), Durability::ProgramEnd) {
             Ok(()) => {
                 tell(&format!("snapshot: {}", file.display()));
                 format!("{name} is in {}", self.out.display())

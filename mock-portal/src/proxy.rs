@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use agent_drive::{Connection, Exchange, Patience, Transport};
+use agent_drive::{Connection, Exchange, TimeoutMode, Transport};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
@@ -97,7 +97,7 @@ impl ProxiedConnection {
                     path,
                     headers,
                     body,
-                    patience: Patience::Stall,
+                    patience: TimeoutMode::Stall,
                 };
                 let mut upstream = self.upstream.lock().await;
                 match upstream.exchange(exchange, &mut ()).await {

@@ -1,7 +1,8 @@
-//! The portal's base URL: which ones are accepted, and what a request makes of it.
+//! Parsing and validation of the portal's base URL.
 //!
-//! Plain `http` goes to loopback only (WIRE-3); to a Manager, whose site is a network of its own, it may go anywhere. A prefix inside the base is part of the request's target and never of
-//! the signed path (SIGN-2): a proxy may strip it.
+//! Plain `http` is allowed only to loopback addresses (WIRE-3), except for a Manager, which runs on
+//! the site's own network. A path prefix in the base URL is part of the request target but never of
+//! the signed path (SIGN-2), because a proxy may strip it.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -16,92 +17,96 @@ use protocol::text::mask_url;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BaseUrl {
     secure: bool,
-    plain: Plain,
+    plain_http: PlainHttp,
     host: Host,
     port: u16,
     authority: String,
     prefix: String,
 }
 
-/// Where plain `http` may go.
+/// The hosts that may be reached over plain `http`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Plain {
+enum PlainHttp {
     Loopback,
     Anywhere,
 }
 
-/// What stands between `://` and the port.
+/// The host part of a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Host {
-    /// A name to resolve; lower case.
+    /// A DNS name in lower case.
     Name(String),
-    /// An address.
     Address(IpAddr),
 }
 
-/// A base URL that is refused; says which part and what to write instead.
+/// An invalid base URL. The message names the invalid part and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid portal URL {url:?}: {why}")]
-pub struct UrlRefused {
-    /// The address as given, cut where it may hold a password.
+pub struct InvalidUrl {
+    /// The rejected URL, with any credentials masked.
     pub url: String,
-    /// What is wrong with it.
+    /// The reason that the URL is invalid.
     pub why: String,
 }
 
 impl BaseUrl {
-    /// Reads a base URL. A trailing `/` and a trailing base path of the dialect (`/agent/v1`) are accepted and cut
-    /// (FILE-15).
+    /// Parses a portal's base URL. Strips a trailing `/` and a trailing dialect base path such as
+    /// `/agent/v1` (FILE-15).
     ///
     /// # Errors
-    /// No URL, another scheme than `https` (`http` to loopback, WIRE-3), a user name, a query, a fragment, port 0.
-    pub fn parse(url: &str, dialect: &Dialect) -> Result<Self, UrlRefused> {
-        Self::read(url, dialect.base_path(), Plain::Loopback)
+    /// If the URL is malformed, is not `https` (or `http` to loopback, WIRE-3), or has a user name,
+    /// a query, a fragment or port 0.
+    pub fn parse(url: &str, dialect: &Dialect) -> Result<Self, InvalidUrl> {
+        Self::parse_with(url, dialect.base_path(), PlainHttp::Loopback)
     }
 
-    /// Reads the address of a Manager: `http://192.168.1.10:3000`, with or without a path (ENV-1).
+    /// Parses a Manager's URL, such as `http://192.168.1.10:3000`, with or without a path (ENV-1).
     ///
     /// # Errors
-    /// No URL, another scheme than `http` and `https`, a user name, a query, a fragment, port 0.
-    pub fn of_manager(url: &str) -> Result<Self, UrlRefused> {
-        Self::read(url, "", Plain::Anywhere)
+    /// If the URL is malformed, is neither `http` nor `https`, or has a user name, a query, a
+    /// fragment or port 0.
+    pub fn parse_manager(url: &str) -> Result<Self, InvalidUrl> {
+        Self::parse_with(url, "", PlainHttp::Anywhere)
     }
 
-    fn read(url: &str, base_path: &str, plain: Plain) -> Result<Self, UrlRefused> {
+    fn parse_with(url: &str, base_path: &str, plain_http: PlainHttp) -> Result<Self, InvalidUrl> {
         let (_, rest) = url
             .split_once("://")
-            .ok_or_else(|| refused(url, "it must begin with https://, or with http://"))?;
+            .ok_or_else(|| invalid_url(url, "it must begin with https://, or with http://"))?;
         if mask_url(&format!("//{rest}")).starts_with("//…@") {
-            return Err(refused(url, "it must not contain a user name or password"));
-        }
-        if let Some(sign) = rest.chars().find(|c| matches!(c, '?' | '#')) {
-            return Err(refused(
+            return Err(invalid_url(
                 url,
-                format!("it must end with its path, without `{sign}`"),
+                "it must not contain a user name or password",
             ));
         }
-        let uri = Uri::from_str(url).map_err(|error| refused(url, error.to_string()))?;
+        if let Some(delimiter) = rest.chars().find(|c| matches!(c, '?' | '#')) {
+            return Err(invalid_url(
+                url,
+                format!("it must end with its path, without `{delimiter}`"),
+            ));
+        }
+        let uri = Uri::from_str(url).map_err(|error| invalid_url(url, error.to_string()))?;
         let secure = match uri.scheme() {
             Some(scheme) if *scheme == Scheme::HTTPS => true,
             Some(scheme) if *scheme == Scheme::HTTP => false,
-            _ => return Err(refused(url, "it must begin with https://")),
+            _ => return Err(invalid_url(url, "it must begin with https://")),
         };
         let host = Host::parse(uri.host().unwrap_or_default())
-            .ok_or_else(|| refused(url, "it names no host"))?;
-        if !secure && plain == Plain::Loopback && !host.may_be_loopback() {
-            return Err(refused(
+            .ok_or_else(|| invalid_url(url, "it names no host"))?;
+        if !secure && plain_http == PlainHttp::Loopback && !host.may_be_loopback() {
+            return Err(invalid_url(
                 url,
                 "plain http is for loopback addresses only; write https://",
             ));
         }
         let authority = uri.authority().map_or("", |a| a.as_str()).to_owned();
-        let written = authority.get(uri.host().unwrap_or_default().len()..);
-        let port = match written.unwrap_or_default().strip_prefix(':') {
+        let port_suffix = authority.get(uri.host().unwrap_or_default().len()..);
+        let port = match port_suffix.unwrap_or_default().strip_prefix(':') {
             None if secure => 443,
             None => 80,
             Some(digits) => match digits.parse::<u16>() {
                 Ok(port) if port > 0 => port,
-                _ => return Err(refused(url, format!("{digits:?} is not a valid port"))),
+                _ => return Err(invalid_url(url, format!("{digits:?} is not a valid port"))),
             },
         };
         let path = uri.path().trim_end_matches('/');
@@ -111,7 +116,7 @@ impl BaseUrl {
             .trim_end_matches('/');
         Ok(Self {
             secure,
-            plain,
+            plain_http,
             host,
             port,
             authority,
@@ -119,32 +124,30 @@ impl BaseUrl {
         })
     }
 
-    /// Whether it is `https`.
     pub fn is_secure(&self) -> bool {
         self.secure
     }
 
-    /// The host.
     pub fn host(&self) -> &Host {
         &self.host
     }
 
-    /// The port, 443 or 80 where none is written.
+    /// The port. Defaults to 443 for `https` and 80 for `http`.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Whether every address that it may lead to is this machine's own, as far as its text tells.
+    /// Whether the host is a loopback address or `localhost`. Does not resolve the name.
     pub fn is_loopback(&self) -> bool {
         self.host.may_be_loopback()
     }
 
-    /// Host and port as written: the `Host` header.
+    /// The host and port as written, for the `Host` header.
     pub(crate) fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// The target of a request: the prefix and `path`, which is what is signed.
+    /// The request target: the prefix followed by the signed `path`.
     pub(crate) fn target(&self, path: &str) -> Result<PathAndQuery, http::uri::InvalidUri> {
         let mut target = String::with_capacity(self.prefix.len() + path.len());
         target.push_str(&self.prefix);
@@ -152,10 +155,10 @@ impl BaseUrl {
         PathAndQuery::from_maybe_shared(target)
     }
 
-    /// Whether a connection to `address` is allowed: plain `http` never leaves the machine, whatever a name resolves to
-    /// (WIRE-3).
+    /// Whether a connection to `address` is allowed. Plain `http` to a portal must stay on loopback
+    /// even if the name resolves elsewhere (WIRE-3).
     pub(crate) fn allows(&self, address: &SocketAddr) -> bool {
-        self.secure || self.plain == Plain::Anywhere || address.ip().is_loopback()
+        self.secure || self.plain_http == PlainHttp::Anywhere || address.ip().is_loopback()
     }
 }
 
@@ -179,7 +182,8 @@ impl Host {
         }
     }
 
-    /// An address of loopback, or the one name for it; what the name resolves to is checked again when it has been.
+    /// Whether this is a loopback address or `localhost`. `BaseUrl::allows` checks the resolved
+    /// addresses later.
     fn may_be_loopback(&self) -> bool {
         match self {
             Host::Address(address) => address.is_loopback(),
@@ -188,10 +192,10 @@ impl Host {
     }
 }
 
-fn refused(url: &str, why: impl Into<String>) -> UrlRefused {
-    UrlRefused {
+fn invalid_url(url: &str, reason: impl Into<String>) -> InvalidUrl {
+    InvalidUrl {
         url: mask_url(url).chars().take(200).collect(),
-        why: why.into(),
+        why: reason.into(),
     }
 }
 
@@ -199,14 +203,14 @@ fn refused(url: &str, why: impl Into<String>) -> UrlRefused {
 mod tests {
     use super::*;
 
-    fn parse(url: &str) -> Result<BaseUrl, UrlRefused> {
+    fn parse(url: &str) -> Result<BaseUrl, InvalidUrl> {
         BaseUrl::parse(url, &Dialect::default())
     }
 
     // rule WIRE-3, rule SIGN-2
     #[test]
-    fn a_base_is_read_into_where_to_connect_and_what_to_ask_for() {
-        for (url, shown, port, target) in [
+    fn parses_address_and_request_target() {
+        for (url, display, port, target) in [
             (
                 "https://agents.example.com",
                 "https://agents.example.com",
@@ -249,7 +253,7 @@ mod tests {
             let base = parse(url).unwrap();
             assert_eq!(
                 (base.to_string().as_str(), base.port()),
-                (shown, port),
+                (display, port),
                 "{url}"
             );
             assert_eq!(base.target("/agent/v1/sync").unwrap(), target, "{url}");
@@ -258,8 +262,8 @@ mod tests {
 
     // rule WIRE-3
     #[test]
-    fn what_must_not_be_called_is_refused_with_the_reason() {
-        for (url, says) in [
+    fn rejects_invalid_urls_with_reason() {
+        for (url, expected) in [
             ("", "https://"),
             ("agents.example.com", "https://"),
             ("ftp://agents.example.com", "https://"),
@@ -281,15 +285,15 @@ mod tests {
             ("https://exa mple.com", ""),
         ] {
             let error = parse(url).unwrap_err().to_string();
-            assert!(error.contains(says), "{url}: {error}");
+            assert!(error.contains(expected), "{url}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
     }
 
     // rule WIRE-3
     #[test]
-    fn a_name_for_loopback_that_resolves_elsewhere_is_not_called_in_clear() {
-        let plain = parse("http://localhost:8470").unwrap();
+    fn plain_http_requires_localhost_to_resolve_to_loopback() {
+        let plain_http = parse("http://localhost:8470").unwrap();
         let secure = parse("https://localhost:8470").unwrap();
         for (address, allowed) in [
             ("127.0.0.1:8470", true),
@@ -297,7 +301,7 @@ mod tests {
             ("10.0.0.1:8470", false),
         ] {
             let address = address.parse().unwrap();
-            assert_eq!(plain.allows(&address), allowed, "{address}");
+            assert_eq!(plain_http.allows(&address), allowed, "{address}");
             assert!(secure.allows(&address));
         }
     }

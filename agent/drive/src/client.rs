@@ -117,7 +117,7 @@ impl Client {
     /// If it is not a plain `http` URL.
     pub fn proxy(&self) -> Result<Option<BaseUrl>, String> {
         let parse = |url: &str| {
-            BaseUrl::of_manager(url)
+            BaseUrl::parse_manager(url)
                 .ok()
                 .filter(|it| !it.is_secure())
                 .ok_or_else(|| "--proxy: expected http://HOST:PORT, without credentials".to_owned())
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_dialect_is_reported_with_its_line() {
+    fn invalid_dialect_is_reported_with_its_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for (text, line, cause) in [
             ("\n\nbase_path = 'x'", 3, "must begin with /"),

@@ -1,8 +1,9 @@
-//! A live world's clocks.
+//! Real-time clocks.
 //!
-//! The monotonic one is tokio's, so that a test with paused time sees paused time. The wall clock is read once and goes
-//! on with the monotonic one, by the offset and the drift of the node that is modelled: a fleet's clocks are wrong as its
-//! scenario says and not as the machine's time service happens to slew.
+//! The monotonic clock is tokio's, so it follows paused time in tests. [`SystemClock`] reads the
+//! wall clock once and then advances it with the monotonic clock, plus the simulated node's offset
+//! and drift. A fleet's clock errors therefore come from its scenario and not from the machine's
+//! time service.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,7 +11,7 @@ use agent_core::port::Clock;
 use agent_core::time::{Monotonic, Now, Wall};
 use tokio::time::Instant;
 
-/// Clocks that begin at the start of a run. Copies share that start.
+/// Clocks that start at the beginning of a run. Copies share the start time.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemClock {
     start: Instant,
@@ -20,16 +21,17 @@ pub struct SystemClock {
 }
 
 impl SystemClock {
-    /// Starts them: monotonic zero is now, and the wall clock is right.
+    /// Starts the clocks now, with no offset or drift.
     pub fn start() -> Self {
         Self::starting_at(Instant::now())
     }
 
-    /// Starts them at a moment, which may be to come: until then monotonic time stands at zero.
+    /// Starts the clocks at `start`. If that is in the future, monotonic time stays at zero until
+    /// then.
     pub fn starting_at(start: Instant) -> Self {
         #[expect(
             clippy::disallowed_methods,
-            reason = "the one reading of the system's time in a live world"
+            reason = "the only place where a live run reads the system time"
         )]
         let wall = SystemTime::now();
         let now = Instant::now();
@@ -44,8 +46,8 @@ impl SystemClock {
         }
     }
 
-    /// The same start, with a wall clock that is `offset_ms` ahead (behind, if negative) and gains `drift_ppm`
-    /// microseconds a second.
+    /// Returns a clock with the same start whose wall time is `offset_ms` ahead (behind, if
+    /// negative) and gains `drift_ppm` microseconds per second.
     #[must_use]
     pub fn with_wall(self, offset_ms: i64, drift_ppm: i64) -> Self {
         Self {
@@ -55,26 +57,27 @@ impl SystemClock {
         }
     }
 
-    /// Its present reading, with a monotonic clock that has begun at another moment.
-    fn seen_since(&self, start: Instant) -> Now {
+    /// The current time, with monotonic time measured from `start`.
+    fn now_since(&self, start: Instant) -> Now {
         Now {
             monotonic: Monotonic::from_ms(ms_since(start)),
             wall: self.now().wall,
         }
     }
 
-    /// When monotonic zero was.
+    /// The instant of monotonic zero.
     pub fn started(&self) -> Instant {
         self.start
     }
 }
 
-/// The clocks of a node. Its wall clock is what the machine says now: a time service may set it right while the agent runs.
+/// The clocks of a real node. Reads the system's wall clock every time, because a time service may
+/// correct it while the agent runs.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeClock(Instant);
 
 impl NodeClock {
-    /// Starts them: monotonic zero is now.
+    /// Starts the monotonic clock at zero.
     pub fn start() -> Self {
         Self(Instant::now())
     }
@@ -82,7 +85,7 @@ impl NodeClock {
 
 impl Clock for NodeClock {
     fn now(&self) -> Now {
-        SystemClock::starting_at(Instant::now()).seen_since(self.0)
+        SystemClock::starting_at(Instant::now()).now_since(self.0)
     }
 
     async fn sleep_until(&self, at: Monotonic) {
@@ -116,7 +119,7 @@ fn ms_since(start: Instant) -> u64 {
 }
 
 async fn sleep_until(start: Instant, at: Monotonic) {
-    // A wake that is centuries away is none; tokio would panic on an instant that does not exist.
+    // Cap the deadline at a century, because an `Instant` that overflows would panic.
     const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
     tokio::time::sleep_until(start + Duration::from_millis(at.as_ms()).min(FOREVER)).await;
 }
@@ -126,21 +129,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_wall_goes_on_with_the_monotonic_clock_as_wrong_as_it_is_told() {
+    async fn wall_clock_follows_monotonic_clock_with_offset_and_drift() {
         let clock = SystemClock::start();
-        let wrong = clock.with_wall(-90_000, 500);
+        let skewed = clock.with_wall(-90_000, 500);
         let before = clock.now();
         assert_eq!(before.monotonic, Monotonic::from_ms(0));
         clock.sleep_until(Monotonic::from_ms(20_000)).await;
-        let (now, wrong) = (clock.now(), wrong.now());
+        let (now, skewed) = (clock.now(), skewed.now());
         assert_eq!(now.monotonic, Monotonic::from_ms(20_000));
         assert_eq!(now.wall.unix_ms() - before.wall.unix_ms(), 20_000);
-        assert_eq!(wrong.monotonic, now.monotonic);
-        assert_eq!(wrong.wall.unix_ms() - now.wall.unix_ms(), -90_000 + 10);
+        assert_eq!(skewed.monotonic, now.monotonic);
+        assert_eq!(skewed.wall.unix_ms() - now.wall.unix_ms(), -90_000 + 10);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn before_its_start_a_clock_stands_at_zero() {
+    async fn monotonic_time_is_zero_before_start() {
         let reference = SystemClock::start().now();
         let later = Instant::now() + Duration::from_millis(3_000);
         let clock = SystemClock::starting_at(later);
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_wake_in_the_past_is_now_and_one_without_end_is_never() {
+    async fn past_deadline_fires_immediately_and_max_deadline_never() {
         let clock = SystemClock::start();
         clock.sleep_until(Monotonic::from_ms(5)).await;
         clock.sleep_until(Monotonic::from_ms(1)).await;

@@ -1,16 +1,17 @@
-//! Points at which a test has the program die, as the power or the kernel would have it: each names a moment between two effects,
-//! and what is replaced in between ([`files`](crate::files)) its file as well.
+//! Fault injection points for tests. A crash point kills the process between two effects, like a
+//! power loss or the OOM killer. A fail point makes a disk operation fail. Points in
+//! [`files`](crate::files) also include the file's name.
 //!
-//! They are there in builds with the feature `lab` only; no program that is given away has one. Such a program reads
-//! variables of its environment:
+//! The points exist only with the `lab` feature, never in a release build. Environment variables
+//! control them:
 //!
-//! | Variable | What it says |
+//! | Variable | Meaning |
 //! |---|---|
-//! | `PBX_CRASH_ONCE` | a folder that it shares with those after it: it dies at each point where none was yet |
-//! | `PBX_FAIL_ONCE` | such a folder: each step of replacing a file fails that none has come to yet, as disks do |
-//! | `PBX_TROUBLE_SEED` | which visit of each point meets trouble instead, and the next one: what comes back from it meets it again |
+//! | `PBX_CRASH_ONCE` | A directory shared across restarts. The process is killed at the first visit of each crash point. |
+//! | `PBX_FAIL_ONCE` | A directory of the same kind. Each step of replacing a file fails at its first visit. |
+//! | `PBX_TROUBLE_SEED` | Selects the visit that triggers each point. The next visit triggers too, so recovery meets the same fault. |
 
-/// The program may die here, about this file.
+/// Marks a point where a test may kill the process, optionally for a specific file.
 #[cfg(not(feature = "lab"))]
 #[macro_export]
 macro_rules! crash_point {
@@ -19,7 +20,7 @@ macro_rules! crash_point {
     };
 }
 
-/// The program may die here, about this file.
+/// Marks a point where a test may kill the process, optionally for a specific file.
 #[cfg(feature = "lab")]
 #[macro_export]
 macro_rules! crash_point {
@@ -31,7 +32,7 @@ macro_rules! crash_point {
     };
 }
 
-/// The disk may fail here, about this file.
+/// Marks a point where a test may inject an I/O error for a file.
 #[cfg(not(feature = "lab"))]
 #[macro_export]
 macro_rules! fail_point {
@@ -40,7 +41,7 @@ macro_rules! fail_point {
     };
 }
 
-/// The disk may fail here, about this file.
+/// Marks a point where a test may inject an I/O error for a file.
 #[cfg(feature = "lab")]
 #[macro_export]
 macro_rules! fail_point {
@@ -61,11 +62,11 @@ mod lab {
 
     use rustix::io::Errno;
 
-    /// The latest visit of a point that can be the first to meet trouble.
-    const LATEST: u64 = 4;
+    /// The highest visit number at which a point can first trigger.
+    const FIRST_TRIGGER_MAX: u64 = 4;
 
-    /// A point's name with that of the file that it is about, as it is once it is whole, less the parts of it that are another
-    /// one each time: IDs and times.
+    /// Combines a point's name with the file's final name, omitting parts that vary between runs
+    /// (IDs and timestamps).
     pub fn about(name: &str, file: &Path) -> String {
         const DIGITS_MAX: usize = 2;
         let file = file.file_name().unwrap_or_default().to_string_lossy();
@@ -75,51 +76,52 @@ mod lab {
         format!("{name} {}", parts.collect::<Vec<_>>().join("-"))
     }
 
-    /// Dies, if it is to die here.
+    /// Kills the process if this crash point triggers.
     pub fn reached(name: &str) {
-        if strikes("PBX_CRASH_ONCE", name).is_some() {
+        if record_visit("PBX_CRASH_ONCE", name).is_some() {
             die();
         }
     }
 
-    /// Whether a step of the disk works, or how it fails.
-    ///
-    /// # Errors
-    /// One after the other of those that disks have.
+    /// Returns an error if this fail point triggers. The error cycles through common disk errors.
     pub fn works(name: &str) -> io::Result<()> {
-        const WAYS: [Errno; 4] = [Errno::NOSPC, Errno::IO, Errno::ROFS, Errno::MFILE];
-        match strikes("PBX_FAIL_ONCE", name) {
-            Some(number) => Err(WAYS[number % WAYS.len()].into()),
+        const ERRORS: [Errno; 4] = [Errno::NOSPC, Errno::IO, Errno::ROFS, Errno::MFILE];
+        match record_visit("PBX_FAIL_ONCE", name) {
+            Some(number) => Err(ERRORS[number % ERRORS.len()].into()),
             None => Ok(()),
         }
     }
 
-    /// Counts a visit of a point in the folder that a variable names; how many points were visited, if trouble strikes now.
-    #[expect(clippy::disallowed_methods, reason = "knobs of a lab's program only")]
-    fn strikes(variable: &str, name: &str) -> Option<usize> {
-        let folder = std::env::var_os(variable)?;
-        let visits = Path::new(&folder).join(name);
+    /// Records a visit to a point in the directory named by `variable`. If the point triggers,
+    /// returns the number of distinct points visited so far.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "these variables are read only in test builds"
+    )]
+    fn record_visit(variable: &str, name: &str) -> Option<usize> {
+        let dir = std::env::var_os(variable)?;
+        let visits = Path::new(&dir).join(name);
         let visits = OpenOptions::new().append(true).create(true).open(visits);
         let mut visits = visits.ok()?;
         visits.write_all(b".").ok()?;
         let visit = visits.metadata().ok()?.len();
-        let meant = match std::env::var("PBX_TROUBLE_SEED") {
+        let trigger_visits = match std::env::var("PBX_TROUBLE_SEED") {
             Err(_) => 1..=1,
             Ok(seed) => {
                 let mut hash = DefaultHasher::new();
                 (seed, name).hash(&mut hash);
-                let first = 1 + hash.finish() % LATEST;
+                let first = 1 + hash.finish() % FIRST_TRIGGER_MAX;
                 first..=first + 1
             }
         };
-        let points = std::fs::read_dir(&folder).map_or(0, Iterator::count);
-        meant.contains(&visit).then_some(points)
+        let points = std::fs::read_dir(&dir).map_or(0, Iterator::count);
+        trigger_visits.contains(&visit).then_some(points)
     }
 
     fn die() -> ! {
-        let own = rustix::process::getpid();
-        let _ = rustix::process::kill_process(own, rustix::process::Signal::KILL);
-        // It is on its way.
+        let pid = rustix::process::getpid();
+        let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+        // Wait for the signal to be delivered.
         loop {
             std::hint::spin_loop();
         }

@@ -66,9 +66,9 @@ async fn resolve_name(name: &str) -> io::Result<Resolved> {
 }
 
 async fn resolve_with_libc(name: &str) -> io::Result<Resolved> {
-    let found = tokio::net::lookup_host((name, 0)).await?;
+    let addresses = tokio::net::lookup_host((name, 0)).await?;
     Ok(Resolved {
-        addresses: found.map(|address| address.ip()).collect(),
+        addresses: addresses.map(|address| address.ip()).collect(),
         ttl: None,
     })
 }

@@ -1,11 +1,11 @@
-//! The driver: feeds one machine and carries out what it asks for, until it is told to stop.
+//! The event loop that feeds inputs to one state machine and executes its actions.
 //!
-//! It waits, and decides nothing. Calls, records, tasks, looks at the node and the lease each have a lane of their own, so
-//! a sync goes on while a task runs, and a lease is renewed; in a lane one thing is done after the other. Lanes are asked in a fixed order, so that the
-//! same world gives the same run.
+//! The driver makes no decisions. Calls, writes, tasks, observations, lease requests and decryption
+//! each have their own serial queue, so syncs and lease renewals continue while a task runs. The
+//! queues are polled in a fixed order to keep runs deterministic.
 //!
-//! A crash is dropping the future of [`Driver::run`]: the call under way is cut off with its connection, the task with
-//! it, and whatever the store had is what the next boot begins with.
+//! Dropping the future of [`Driver::run`] models a crash: the call in flight, its connection and
+//! the running task are cancelled, and the next boot starts from the stored state.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -24,22 +24,18 @@ use protocol::limits::LOG_TAIL_LINES_MAX;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-/// What a machine lives in.
+/// The I/O implementations that a machine runs against.
 #[derive(Debug)]
 pub struct World<P, H, S, C, W> {
-    /// The portal.
     pub portal: P,
-    /// The node.
     pub host: H,
-    /// The disk.
     pub store: S,
-    /// The clocks.
     pub clock: C,
-    /// Whoever watches.
+    /// Receives every input and action, for metrics and invariant checks.
     pub watch: W,
 }
 
-/// A machine in its world.
+/// Runs a state machine against a [`World`].
 #[derive(Debug)]
 pub struct Driver<M, P, H, S, C, W> {
     machine: M,
@@ -55,7 +51,7 @@ where
     C: Clock + Clone + Sync,
     W: Watch<M>,
 {
-    /// Starts a machine from what is on disk; `seed` is another one at each boot.
+    /// Boots a machine from its stored state. `seed` must differ for each boot.
     pub fn boot(
         durable: Arc<M::Durable>,
         facts: M::Facts,
@@ -70,132 +66,136 @@ where
         }
     }
 
-    /// Drives the agent of a node until `stop` resolves, as [`Driver::run`]; a call whose answer has not come five seconds later
-    /// is cut off, as by a crash.
-    pub async fn run_until(self, stop: impl Future<Output = ()>) -> Ended {
-        let (told, stops) = oneshot::channel();
-        let driven = self.run(async move {
-            let _ = stops.await;
+    /// Like [`Driver::run`], for a real node: a call that is still in flight five seconds after
+    /// `stop` is cancelled as in a crash.
+    pub async fn run_until(self, stop: impl Future<Output = ()>) -> ExitReason {
+        let (stop_tx, stop_rx) = oneshot::channel();
+        let run = self.run(async move {
+            let _ = stop_rx.await;
         });
-        let cut_off = async {
+        let grace_period = async {
             stop.await;
-            let _ = told.send(());
-            sleep_until(Instant::now() + LAST_CALL).await;
+            let _ = stop_tx.send(());
+            sleep_until(Instant::now() + STOP_GRACE_PERIOD).await;
         };
         tokio::select! {
             biased;
-            ended = driven => ended,
-            () = cut_off => Ended::Stopped,
+            reason = run => reason,
+            () = grace_period => ExitReason::Stopped,
         }
     }
 
-    /// Drives the machine until `stop` resolves; then lets the call under way end, if there is one, keeps what the machine makes
-    /// of its answer, and returns. What else is under way is cut off.
+    /// Drives the machine until `stop` resolves. Then waits for the call in flight, if any, and
+    /// stores the state that results from its response. All other work in flight is cancelled.
     #[expect(
         clippy::manual_async_fn,
-        reason = "what an `async fn` is given takes memory twice, for as long as the agent lives"
+        reason = "an `async fn` would store its arguments twice for the agent's lifetime"
     )]
-    pub fn run(mut self, stop: impl Future<Output = ()>) -> impl Future<Output = Ended> {
-        // Its parts are used where they are, for the same reason.
+    pub fn run(mut self, stop: impl Future<Output = ()>) -> impl Future<Output = ExitReason> {
+        // Use the fields of `self` in place, also to keep the future small.
         async move {
-            let log = Log::default();
+            let log = TaskLog::default();
 
-            let mut calls = Lane::new(self.world.portal, async |mut portal: P, (ticket, call)| {
-                let reply = portal.call(call).await;
-                (portal, Input::Reply(ticket, reply))
-            });
-            let mut records =
-                Lane::new(self.world.store, async |mut store: S, (ticket, durable)| {
+            let mut calls =
+                SerialQueue::new(self.world.portal, async |mut portal: P, (ticket, call)| {
+                    let reply = portal.call(call).await;
+                    (portal, Input::Reply(ticket, reply))
+                });
+            let mut writes =
+                SerialQueue::new(self.world.store, async |mut store: S, (ticket, durable)| {
                     let stored = store.store(durable).await;
                     (store, Input::Stored(ticket, stored))
                 });
-            let mut tasks = Lane::new(self.world.host.clone(), async |host: H, job: Job<M>| {
-                let input = job.done(&host, &self.world.clock, &log).await;
-                (host, input)
-            });
-            let mut looks = Lane::new(self.world.host.clone(), async |host: H, ticket| {
-                let seen = host.observe().await;
-                (host, Input::Observed(ticket, seen))
-            });
-            let mut leases = Lane::new(
+            let mut tasks =
+                SerialQueue::new(self.world.host.clone(), async |host: H, job: Job<M>| {
+                    let input = job.run(&host, &self.world.clock, &log).await;
+                    (host, input)
+                });
+            let mut observations =
+                SerialQueue::new(self.world.host.clone(), async |host: H, ticket| {
+                    let observation = host.observe().await;
+                    (host, Input::Observed(ticket, observation))
+                });
+            let mut leases = SerialQueue::new(
                 self.world.host.clone(),
                 async |host: H, (ticket, call, deadline)| {
                     let deadline: Deadline = deadline;
-                    let replied = tokio::select! {
+                    let result = tokio::select! {
                         biased;
                         reply = host.lease(call) => reply,
                         () = self.world.clock.sleep_until(deadline.0) => Err(LeaseFailure {
                             why: "the request timed out".into(),
                         }),
                     };
-                    (host, Input::Leased(ticket, replied))
+                    (host, Input::Leased(ticket, result))
                 },
             );
-            let mut openings = Lane::new(self.world.host, async |host: H, (ticket, values)| {
-                let opened = host.open(values).await;
-                (host, Input::Opened(ticket, opened))
-            });
+            let mut decryptions =
+                SerialQueue::new(self.world.host, async |host: H, (ticket, values)| {
+                    let opened = host.open(values).await;
+                    (host, Input::Opened(ticket, opened))
+                });
 
             let mut stop = pin!(stop);
-            let mut alarm = None;
-            let mut set_for = None;
-            let mut after_its_log = None;
+            let mut timer = None;
+            let mut timer_deadline = None;
+            let mut deferred_result = None;
             let mut now = self.world.clock.now();
             loop {
                 while let Some(action) = self.machine.poll_action() {
                     self.world.watch.action(now, &action);
                     match action {
                         Action::Call(ticket, call) => calls.push((ticket, call)),
-                        Action::Store(ticket, durable) => records.push((ticket, durable)),
+                        Action::Store(ticket, durable) => writes.push((ticket, durable)),
                         Action::Perform(ticket, task, deadline) => {
                             tasks.push(Job::Perform(ticket, task, deadline));
                         }
                         Action::Probe(ticket, task) => tasks.push(Job::Probe(ticket, task)),
-                        Action::Observe(ticket) => looks.push(ticket),
-                        Action::Open(ticket, values) => openings.push((ticket, values)),
+                        Action::Observe(ticket) => observations.push(ticket),
+                        Action::Open(ticket, values) => decryptions.push((ticket, values)),
                         Action::Lease(ticket, call, deadline) => {
                             leases.push((ticket, call, deadline));
                         }
-                        Action::Exit => return Ended::Exited,
-                        Action::Note(note) => tell(&note),
+                        Action::Exit => return ExitReason::Exited,
+                        Action::Note(event) => log_event(&event),
                     }
                 }
                 let wake = self.machine.poll_wake();
                 self.world.watch.wake(now, wake);
                 let at = wake.map(|wake| wake.at);
-                if set_for != at {
-                    set_for = at;
-                    alarm = at.map(|at| Box::pin(self.world.clock.sleep_until(at)));
+                if timer_deadline != at {
+                    timer_deadline = at;
+                    timer = at.map(|at| Box::pin(self.world.clock.sleep_until(at)));
                 }
 
                 let next = poll_fn(|context| {
                     if stop.as_mut().poll(context).is_ready() {
                         return Poll::Ready(None);
                     }
-                    let input = calls.poll(context).or(|| records.poll(context));
+                    let input = calls.poll(context).or(|| writes.poll(context));
                     let input = input.or(|| leases.poll(context));
                     let input = input.or(|| {
-                        if let Some(input) = after_its_log.take() {
+                        if let Some(input) = deferred_result.take() {
                             return Poll::Ready(input);
                         }
-                        let ended = tasks.poll(context);
-                        match (log.take(), ended) {
-                            (None, ended) => ended,
-                            (Some((ticket, lines)), ended) => {
-                                if let Poll::Ready(input) = ended {
-                                    after_its_log = Some(input);
+                        let result = tasks.poll(context);
+                        match (log.take(), result) {
+                            (None, result) => result,
+                            (Some((ticket, lines)), result) => {
+                                if let Poll::Ready(input) = result {
+                                    deferred_result = Some(input);
                                 }
                                 Poll::Ready(Input::Progress(ticket, lines))
                             }
                         }
                     });
                     let input = input
-                        .or(|| looks.poll(context))
-                        .or(|| openings.poll(context));
-                    let input = input.or(|| match &mut alarm {
-                        Some(rings) => rings.as_mut().poll(context).map(|()| {
-                            // Set again if the machine still wants it.
-                            (alarm, set_for) = (None, None);
+                        .or(|| observations.poll(context))
+                        .or(|| decryptions.poll(context));
+                    let input = input.or(|| match &mut timer {
+                        Some(sleep) => sleep.as_mut().poll(context).map(|()| {
+                            // The timer is re-armed if the machine still requests this wake-up.
+                            (timer, timer_deadline) = (None, None);
                             Input::Tick
                         }),
                         None => Poll::Pending,
@@ -214,19 +214,19 @@ where
             loop {
                 while let Some(action) = self.machine.poll_action() {
                     if let Action::Store(ticket, durable) = action {
-                        records.push((ticket, durable));
+                        writes.push((ticket, durable));
                     }
                 }
-                if !calls.is_busy() && records.is_done() {
-                    return Ended::Stopped;
+                if !calls.is_busy() && writes.is_idle() {
+                    return ExitReason::Stopped;
                 }
                 let input = poll_fn(|context| {
-                    // One that waits for its turn is not begun any more.
-                    let answered = match calls.is_busy() {
+                    // Do not start calls that are still queued.
+                    let reply = match calls.is_busy() {
                         true => calls.poll(context),
                         false => Poll::Pending,
                     };
-                    answered.or(|| records.poll(context))
+                    reply.or(|| writes.poll(context))
                 })
                 .await;
                 let now = self.world.clock.now();
@@ -237,24 +237,26 @@ where
     }
 }
 
-/// How long an agent that is told to stop waits for the answer to its last call: whoever stops a service waits for it.
-const LAST_CALL: Duration = Duration::from_secs(5);
+/// How long a stopping agent waits for its last response. This delays the command that stops the
+/// service.
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// How a run of a machine has ended.
+/// The reason that a driver returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
-    /// It was told to stop.
+pub enum ExitReason {
+    /// The `stop` future resolved.
     Stopped,
-    /// It has ended itself, to be started again as what is in its place now; what was under way is cut off.
+    /// The machine exited so that the newly installed binary can start. Work in flight was
+    /// cancelled.
     Exited,
 }
 
-/// The first of several things that is there.
-trait Or<T> {
+/// Returns the first `Poll` that is ready.
+trait PollExt<T> {
     fn or(self, other: impl FnOnce() -> Poll<T>) -> Poll<T>;
 }
 
-impl<T> Or<T> for Poll<T> {
+impl<T> PollExt<T> for Poll<T> {
     fn or(self, other: impl FnOnce() -> Poll<T>) -> Poll<T> {
         match self {
             Poll::Ready(value) => Poll::Ready(value),
@@ -263,23 +265,24 @@ impl<T> Or<T> for Poll<T> {
     }
 }
 
-/// Does one thing after the other with one tool, which each of them hands back.
-struct Lane<T, A, G, F> {
-    tool: Option<T>,
-    begin: G,
+/// Runs jobs one at a time. Each job takes ownership of the resource `T` and returns it on
+/// completion.
+struct SerialQueue<T, A, G, F> {
+    resource: Option<T>,
+    start: G,
     running: Option<Pin<Box<F>>>,
     waiting: VecDeque<A>,
 }
 
-impl<T, A, I, G, F> Lane<T, A, G, F>
+impl<T, A, I, G, F> SerialQueue<T, A, G, F>
 where
     G: FnMut(T, A) -> F,
     F: Future<Output = (T, I)>,
 {
-    fn new(tool: T, begin: G) -> Self {
+    fn new(resource: T, start: G) -> Self {
         Self {
-            tool: Some(tool),
-            begin,
+            resource: Some(resource),
+            start,
             running: None,
             waiting: VecDeque::new(),
         }
@@ -293,7 +296,7 @@ where
         self.running.is_some()
     }
 
-    fn is_done(&self) -> bool {
+    fn is_idle(&self) -> bool {
         !self.is_busy() && self.waiting.is_empty()
     }
 
@@ -303,24 +306,27 @@ where
                 return Poll::Pending;
             };
             if self.waiting.is_empty() {
-                // Given back: a lane is idle most of the time, and there are six of them in each agent.
+                // Free the buffer: each agent has six queues, and they are idle most of the time.
                 self.waiting = VecDeque::new();
             }
-            let tool = self.tool.take().expect("nothing runs, so the tool is back");
-            self.running = Some(Box::pin((self.begin)(tool, work)));
+            let resource = self
+                .resource
+                .take()
+                .expect("the resource is available while no job runs");
+            self.running = Some(Box::pin((self.start)(resource, work)));
         }
         let Some(running) = &mut self.running else {
             return Poll::Pending;
         };
-        running.as_mut().poll(context).map(|(tool, input)| {
+        running.as_mut().poll(context).map(|(resource, input)| {
             self.running = None;
-            self.tool = Some(tool);
+            self.resource = Some(resource);
             input
         })
     }
 }
 
-/// What a host is asked to do to its node, or to look at there.
+/// A task for the host to perform or probe.
 enum Job<M: Machine> {
     Perform(
         Ticket,
@@ -331,79 +337,79 @@ enum Job<M: Machine> {
 }
 
 impl<M: Machine> Job<M> {
-    async fn done(self, host: &impl Host<M>, clock: &impl Clock, log: &Log) -> Input<M> {
+    async fn run(self, host: &impl Host<M>, clock: &impl Clock, log: &TaskLog) -> Input<M> {
         match self {
             Job::Perform(ticket, task, deadline) => {
                 log.begin(ticket);
                 let performed = host.perform(&task, |lines| log.push(lines));
-                let done = tokio::select! {
+                let result = tokio::select! {
                     biased;
-                    done = performed => done,
+                    result = performed => result,
                     () = clock.sleep_until(deadline.0) => Err(TaskFailure {
                         message: "the task timed out and was cancelled".to_owned(),
                         log_tail: log.tail(),
                     }),
                 };
-                Input::Performed(ticket, done)
+                Input::Performed(ticket, result)
             }
             Job::Probe(ticket, task) => Input::Probed(ticket, host.probe(&task).await),
         }
     }
 }
 
-/// The log of the task that runs: what was not handed over yet, and the tail of it all.
+/// The running task's log: the lines not yet delivered to the machine, and the tail of all lines.
 #[derive(Default)]
-struct Log(Mutex<Lines>);
+struct TaskLog(Mutex<TaskLogState>);
 
 #[derive(Default)]
-struct Lines {
+struct TaskLogState {
     ticket: Option<Ticket>,
-    fresh: Vec<LogLine>,
+    undelivered: Vec<LogLine>,
     tail: VecDeque<LogLine>,
 }
 
-impl Log {
-    fn lines<R>(&self, with: impl FnOnce(&mut Lines) -> R) -> R {
-        with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+impl TaskLog {
+    fn with_state<R>(&self, f: impl FnOnce(&mut TaskLogState) -> R) -> R {
+        f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn begin(&self, ticket: Ticket) {
-        self.lines(|lines| {
-            *lines = Lines {
+        self.with_state(|lines| {
+            *lines = TaskLogState {
                 ticket: Some(ticket),
-                ..Lines::default()
+                ..TaskLogState::default()
             };
         });
     }
 
-    fn push(&self, more: Vec<LogLine>) {
-        self.lines(|lines| {
-            lines.tail.extend(more.iter().cloned());
-            let beyond = lines.tail.len().saturating_sub(LOG_TAIL_LINES_MAX);
-            lines.tail.drain(..beyond);
-            lines.fresh.extend(more);
+    fn push(&self, new_lines: Vec<LogLine>) {
+        self.with_state(|lines| {
+            lines.tail.extend(new_lines.iter().cloned());
+            let excess = lines.tail.len().saturating_sub(LOG_TAIL_LINES_MAX);
+            lines.tail.drain(..excess);
+            lines.undelivered.extend(new_lines);
         });
     }
 
     fn take(&self) -> Option<(Ticket, Vec<LogLine>)> {
-        self.lines(|lines| match lines.ticket {
-            Some(ticket) if !lines.fresh.is_empty() => {
-                Some((ticket, std::mem::take(&mut lines.fresh)))
+        self.with_state(|lines| match lines.ticket {
+            Some(ticket) if !lines.undelivered.is_empty() => {
+                Some((ticket, std::mem::take(&mut lines.undelivered)))
             }
             _ => None,
         })
     }
 
     fn tail(&self) -> Vec<LogLine> {
-        self.lines(|lines| lines.tail.iter().cloned().collect())
+        self.with_state(|lines| lines.tail.iter().cloned().collect())
     }
 }
 
-/// A note as an event of the log. Counting them is the watch's.
-pub fn tell(note: &LogEvent) {
-    // Notes quote the portal and the Manager.
-    let text = || protocol::text::printable(&note.to_string());
-    match note.severity() {
+/// Writes a log event to `tracing`. Counting events is left to the [`Watch`].
+pub fn log_event(event: &LogEvent) {
+    // Events can quote untrusted text from the portal or the Manager.
+    let text = || protocol::text::printable(&event.to_string());
+    match event.severity() {
         Severity::Debug => tracing::debug!("{}", text()),
         Severity::Info => tracing::info!("{}", text()),
         Severity::Warn => tracing::warn!("{}", text()),

@@ -1,21 +1,21 @@
-//! The ways in which an exchange ends without an answer, told apart by what a reader of a run would do about them.
+//! The ways that a request can fail without a response, classified by how an operator would react.
 //!
-//! Each is one [`Outcome`] of `record`; which of them is whose fault is decided here, once.
+//! Each maps to one [`Outcome`]. This mapping is the only place that attributes a failure to the
+//! client or the server.
 
 use std::io;
 
 use record::Outcome;
 
-/// Why there is no answer. The text says what happened, not what to do: the agent's pace does that.
+/// The reason that a request got no response. Messages describe only the cause; the agent decides
+/// when to retry.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The portal's name did not resolve.
     #[error("cannot resolve the host name: {0}")]
     Dns(io::Error),
-    /// Nobody listens there.
     #[error("the connection was refused")]
     ConnectRefused,
-    /// No connection, for another reason.
+    /// The connection failed for a reason not listed here.
     #[error("cannot connect: {0}")]
     ConnectOther(io::Error),
     /// No source port is left on this machine.
@@ -24,34 +24,34 @@ pub enum Failure {
     /// No file descriptor is left in this process.
     #[error("no file descriptor is left for a connection")]
     ClientFiles,
-    /// The TLS handshake failed, or TLS broke later.
+    /// The TLS handshake failed, or a TLS error occurred later.
     #[error("TLS failed: {0}")]
     Tls(io::Error),
-    /// No connection within the time-out (WIRE-7).
+    /// The connect timeout expired (WIRE-7).
     #[error("timed out while connecting")]
     TimedOutConnect,
     /// The connection broke after the request had begun.
     #[error("the connection broke: {0}")]
     Reset(io::Error),
-    /// The connection ended inside the answer, or before it on a new connection.
+    /// The connection closed during the response, or a new connection closed before it.
     #[error("the connection closed before the response was complete")]
     ClosedEarly,
-    /// A kept connection ended before any byte of the answer: the portal closed it while the request was on its way.
+    /// A reused connection closed before the first byte of the response, because the portal closed
+    /// it while the request was in flight.
     #[error("the reused connection closed before the response began")]
     StaleConnection,
-    /// The answer is larger than WIRE-2 allows; nothing more of it was read.
+    /// The response exceeds the limit of WIRE-2. The rest was not read.
     #[error("the response is too large")]
     AnswerTooLarge,
-    /// What came is no HTTP.
     #[error("the response is not valid HTTP: {0}")]
     NotHttp(hyper::Error),
-    /// No whole answer within the time-out (WIRE-7).
+    /// The request timeout expired before the response was complete (WIRE-7).
     #[error("timed out waiting for the response")]
     TimedOutAnswer,
 }
 
 impl Failure {
-    /// How the request counts in a run.
+    /// The outcome that a run records for this failure.
     pub fn outcome(&self) -> Outcome {
         match self {
             Failure::Dns(_) => Outcome::Dns,
@@ -70,16 +70,16 @@ impl Failure {
         }
     }
 
-    /// A connection that broke under a request. `fresh`: no byte had come since the request began. `kept`: the
-    /// connection had served an earlier request.
-    pub(crate) fn exchanging(error: hyper::Error, kept: bool, fresh: bool) -> Self {
+    /// Classifies an error that occurred during a request. `reused` means that the connection
+    /// served an earlier request.
+    pub(crate) fn from_hyper(error: hyper::Error, reused: bool, no_bytes_received: bool) -> Self {
         if error.is_parse_too_large() {
             return Failure::AnswerTooLarge;
         }
         if error.is_parse() {
             return Failure::NotHttp(error);
         }
-        let cause = broken_by(&error);
+        let cause = io_cause(&error);
         if cause
             .get_ref()
             .is_some_and(|inner| inner.is::<rustls::Error>())
@@ -87,22 +87,23 @@ impl Failure {
             return Failure::Tls(cause);
         }
         match cause.kind() {
-            _ if kept && fresh => Failure::StaleConnection,
+            _ if reused && no_bytes_received => Failure::StaleConnection,
             io::ErrorKind::UnexpectedEof => Failure::ClosedEarly,
             _ => Failure::Reset(cause),
         }
     }
 }
 
-/// What the socket said; an end of stream where hyper says only that a message was not complete.
-fn broken_by(error: &hyper::Error) -> io::Error {
+/// The underlying I/O error, or `UnexpectedEof` if hyper reports only an incomplete message.
+fn io_cause(error: &hyper::Error) -> io::Error {
     use std::error::Error;
     let mut cause = error.source();
     while let Some(inner) = cause {
         if let Some(io) = inner.downcast_ref::<io::Error>() {
-            // An io::Error is not Clone: its kind, its number or its text is kept.
+            // `io::Error` is not `Clone`, so rebuild it from its OS code, or from its kind and
+            // cause.
             return match (io.raw_os_error(), tls_error(io)) {
-                (Some(number), _) => io::Error::from_raw_os_error(number),
+                (Some(code), _) => io::Error::from_raw_os_error(code),
                 (None, Some(tls)) => io::Error::new(io.kind(), tls),
                 (None, None) => io::Error::new(io.kind(), io.to_string()),
             };

@@ -1,9 +1,10 @@
-//! Files that are whole or not there, whenever the power goes (FILE-12): the one way in which this project replaces a file;
-//! and the root that an agent's paths hang off (FILE-14).
+//! Atomic file replacement (FILE-12), which the whole project uses, and the root directory of an
+//! agent's paths (FILE-14).
 //!
-//! The steps are those that POSIX needs for it: another file in the same folder with its final mode, the content, `fsync`,
-//! `rename`, `fsync` of the folder. Without the first `fsync` the name may come to stand for an empty file, without the
-//! second one the old content may come back after it was said to be replaced.
+//! Replacement follows the POSIX sequence: create a temporary file with the final mode in the same
+//! directory, write, `fsync`, `rename`, and `fsync` the directory. Without the first `fsync`, a
+//! power loss could leave an empty file. Without the second, the old content could reappear after
+//! the call returned.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -13,51 +14,50 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::{crash_point, fail_point};
 
-/// Where the paths of an agent hang: `/` on a node, a folder for one that is simulated or tested (FILE-14).
+/// The root of an agent's paths: `/` on a real node, or a directory in tests and simulations
+/// (FILE-14).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root(PathBuf);
 
 impl Root {
-    /// Everything beneath this folder.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self(folder.into())
+    pub fn new(dir: impl Into<PathBuf>) -> Self {
+        Self(dir.into())
     }
 
-    /// A path beneath it, written as it is on a node. Its names alone count, so that none leads out.
-    pub fn path(&self, of_node: impl AsRef<Path>) -> PathBuf {
-        let names = of_node.as_ref().components();
+    /// Maps an absolute node path to a path under this root. Ignores `..` and `.`, so the result
+    /// cannot escape the root.
+    pub fn path(&self, node_path: impl AsRef<Path>) -> PathBuf {
+        let names = node_path.as_ref().components();
         let names = names.filter(|it| matches!(it, Component::Normal(_)));
         names.fold(self.0.clone(), |path, name| path.join(name))
     }
 
-    /// Whether it is a node's own, beneath which its services run.
-    pub fn is_of_node(&self) -> bool {
+    /// Whether this is `/`, the root under which the node's services run.
+    pub fn is_system_root(&self) -> bool {
         self.0 == Path::new("/")
     }
 }
 
-/// What a replaced file outlives.
+/// The kind of interruption that a file replacement must survive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outlives {
-    /// The loss of power, at any point.
+pub enum Durability {
+    /// A power loss at any point.
     PowerLoss,
-    /// The end of the program, at any point; what the power takes with it, the file included, is not waited for.
+    /// A process exit at any point. Skips `fsync`, so a power loss can lose the file.
     ProgramEnd,
 }
 
-/// Replaces a file, or makes it, with these permission bits, less the umask's, from its first byte on: afterwards it has
-/// this content, and after an end in between the old or the new one.
+/// Creates or replaces a file atomically. The file has `mode` (minus the umask) from its first
+/// byte. An interruption leaves either the old or the new content.
 ///
 /// # Errors
-/// As the file system has it; the file is as it was before.
-pub fn replace(file: &Path, mode: u32, content: &[u8], outlives: Outlives) -> io::Result<()> {
-    replace_on(&mut System, file, mode, content, outlives)
+/// On an I/O error. The file is unchanged, unless only the final directory `fsync` failed.
+pub fn replace(file: &Path, mode: u32, content: &[u8], durability: Durability) -> io::Result<()> {
+    replace_on(&mut RealDisk, file, mode, content, durability)
 }
 
-/// Gives a file another name, in the place of what had that one. A file that is not there is no error.
-///
-/// # Errors
-/// As the file system has it; both are as they were before.
+/// Renames `file` to `aside`, overwriting it. A missing `file` is not an error. On error, both
+/// paths are unchanged.
 pub fn set_aside(file: &Path, aside: &Path) -> io::Result<()> {
     match fs::rename(file, aside) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -65,59 +65,59 @@ pub fn set_aside(file: &Path, aside: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives a whole file the place of another one.
+/// Renames a complete file to `target`, overwriting it.
 ///
 /// # Errors
-/// As the file system has it; both are as they were before, unless only the last `fsync` failed.
-pub fn rename(file: &Path, place: &Path, outlives: Outlives) -> io::Result<()> {
-    fail_point!("rename", place);
-    fs::rename(file, place)?;
-    crash_point!("renamed", place);
-    match outlives {
-        Outlives::PowerLoss => System.sync_folder(folder_of(place)),
-        Outlives::ProgramEnd => Ok(()),
+/// On an I/O error. Both paths are unchanged, unless only the final `fsync` failed.
+pub fn rename(file: &Path, target: &Path, durability: Durability) -> io::Result<()> {
+    fail_point!("rename", target);
+    fs::rename(file, target)?;
+    crash_point!("renamed", target);
+    match durability {
+        Durability::PowerLoss => RealDisk.sync_dir(parent_dir(target)),
+        Durability::ProgramEnd => Ok(()),
     }
 }
 
-/// Gives a file a second name, in the place of what had that one. Nothing is copied; a file that is replaced later keeps its old
-/// content under the second name.
+/// Atomically replaces `link_path` with a hard link to `file`. If `file` is replaced later, the
+/// link keeps the old content.
 ///
 /// # Errors
-/// As the file system has it; what had the second name is there then.
-pub fn link(file: &Path, second: &Path, outlives: Outlives) -> io::Result<()> {
-    let new = unfinished(second);
-    match fs::remove_file(&new) {
+/// On an I/O error. An existing `link_path` is never left missing.
+pub fn link(file: &Path, link_path: &Path, durability: Durability) -> io::Result<()> {
+    let temp = temp_path(link_path);
+    match fs::remove_file(&temp) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    fail_point!("link", second);
-    fs::hard_link(file, &new)?;
-    crash_point!("linked", second);
-    rename(&new, second, outlives)?;
-    // Two names of one file are the same to `rename`, which then does nothing.
-    match fs::remove_file(&new) {
+    fail_point!("link", link_path);
+    fs::hard_link(file, &temp)?;
+    crash_point!("linked", link_path);
+    rename(&temp, link_path, durability)?;
+    // `rename` does nothing if both paths link to the same file, so the temporary link may remain.
+    match fs::remove_file(&temp) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-/// The name that a file has until it is whole.
-pub fn unfinished(file: &Path) -> PathBuf {
+/// The temporary path that `file` has while it is being written.
+pub fn temp_path(file: &Path) -> PathBuf {
     let mut name = file.file_name().map(OsString::from).unwrap_or_default();
     name.push(".new");
     file.with_file_name(name)
 }
 
-/// The steps of a file system that a replacement is made of.
+/// The file system operations of a replacement. Tests substitute a disk that loses power.
 trait Disk {
-    type Open;
+    type Handle;
 
-    /// A new file, and none that was there before.
-    fn create(&mut self, file: &Path, mode: u32) -> io::Result<Self::Open>;
-    fn write(&mut self, open: &mut Self::Open, content: &[u8]) -> io::Result<()>;
-    fn sync(&mut self, open: &Self::Open) -> io::Result<()>;
+    /// Creates a new file. Never reuses an existing one.
+    fn create(&mut self, file: &Path, mode: u32) -> io::Result<Self::Handle>;
+    fn write(&mut self, handle: &mut Self::Handle, content: &[u8]) -> io::Result<()>;
+    fn sync(&mut self, handle: &Self::Handle) -> io::Result<()>;
     fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()>;
-    fn sync_folder(&mut self, folder: &Path) -> io::Result<()>;
+    fn sync_dir(&mut self, dir: &Path) -> io::Result<()>;
     fn remove(&mut self, file: &Path);
 }
 
@@ -126,49 +126,49 @@ fn replace_on<D: Disk>(
     file: &Path,
     mode: u32,
     content: &[u8],
-    outlives: Outlives,
+    durability: Durability,
 ) -> io::Result<()> {
-    let new = unfinished(file);
-    let done = (|| {
+    let temp = temp_path(file);
+    let result = (|| {
         fail_point!("make", file);
-        let mut open = disk.create(&new, mode)?;
+        let mut handle = disk.create(&temp, mode)?;
         crash_point!("made", file);
         fail_point!("write", file);
-        disk.write(&mut open, content)?;
+        disk.write(&mut handle, content)?;
         crash_point!("written", file);
-        if outlives == Outlives::PowerLoss {
+        if durability == Durability::PowerLoss {
             fail_point!("sync", file);
-            disk.sync(&open)?;
+            disk.sync(&handle)?;
         }
         fail_point!("rename", file);
-        disk.rename(&new, file)
+        disk.rename(&temp, file)
     })();
-    if done.is_err() {
-        disk.remove(&new);
+    if result.is_err() {
+        disk.remove(&temp);
     }
-    done?;
+    result?;
     crash_point!("replaced", file);
-    match outlives {
-        Outlives::PowerLoss => disk.sync_folder(folder_of(file)),
-        Outlives::ProgramEnd => Ok(()),
+    match durability {
+        Durability::PowerLoss => disk.sync_dir(parent_dir(file)),
+        Durability::ProgramEnd => Ok(()),
     }
 }
 
-fn folder_of(file: &Path) -> &Path {
+fn parent_dir(file: &Path) -> &Path {
     match file.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         Some(_) | None => Path::new("."),
     }
 }
 
-/// The system's.
-struct System;
+/// The real file system.
+struct RealDisk;
 
-impl Disk for System {
-    type Open = File;
+impl Disk for RealDisk {
+    type Handle = File;
 
     fn create(&mut self, file: &Path, mode: u32) -> io::Result<File> {
-        // What a run before has left there may be a link, or readable by others.
+        // A leftover from an earlier run could be a symlink or be readable by others.
         if let Err(error) = fs::remove_file(file)
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -181,24 +181,24 @@ impl Disk for System {
             .open(file)
     }
 
-    fn write(&mut self, open: &mut File, content: &[u8]) -> io::Result<()> {
-        open.write_all(content)
+    fn write(&mut self, handle: &mut File, content: &[u8]) -> io::Result<()> {
+        handle.write_all(content)
     }
 
-    fn sync(&mut self, open: &File) -> io::Result<()> {
-        open.sync_all()
+    fn sync(&mut self, handle: &File) -> io::Result<()> {
+        handle.sync_all()
     }
 
     fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
     }
 
-    fn sync_folder(&mut self, folder: &Path) -> io::Result<()> {
-        File::open(folder)?.sync_all()
+    fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
+        File::open(dir)?.sync_all()
     }
 
     fn remove(&mut self, file: &Path) {
-        // It is only in the way of nobody: the next replacement removes it first.
+        // A leftover is harmless, because the next replacement removes it first.
         let _ = fs::remove_file(file);
     }
 }
@@ -213,17 +213,17 @@ mod tests {
     const OLD: &[u8] = b"the old content";
     const NEW: &[u8] = b"the new content";
 
-    /// A disk that does so many steps, and keeps of what was not synced whatever it likes.
-    struct Losing {
+    /// A disk that loses power after `steps` operations and may then lose any unsynced data.
+    struct PowerLossDisk {
         steps: usize,
-        /// Each file's content, and how much of it is synced.
+        /// Each file's content and its synced length.
         files: Vec<(Vec<u8>, usize)>,
         names: BTreeMap<PathBuf, usize>,
-        /// The names as they were when their folder was synced last.
+        /// The directory entries at the last directory sync.
         synced_names: BTreeMap<PathBuf, usize>,
     }
 
-    impl Losing {
+    impl PowerLossDisk {
         fn with(file: &Path, content: &[u8], steps: usize) -> Self {
             let names = BTreeMap::from([(file.to_owned(), 0)]);
             Self {
@@ -242,16 +242,16 @@ mod tests {
             Ok(())
         }
 
-        /// Everything that the file may hold once the power is back: under its old name or its new one, and of what was
-        /// not synced all, nothing or some.
-        fn survivors(&self, file: &Path) -> Vec<Option<Vec<u8>>> {
+        /// All contents that the file can have after power returns: the old or new directory entry,
+        /// with all, some or none of the unsynced data.
+        fn possible_contents(&self, file: &Path) -> Vec<Option<Vec<u8>>> {
             let mut all = Vec::new();
             for names in [&self.names, &self.synced_names] {
-                let Some(at) = names.get(file) else {
+                let Some(index) = names.get(file) else {
                     all.push(None);
                     continue;
                 };
-                let (content, synced) = &self.files[*at];
+                let (content, synced) = &self.files[*index];
                 let lengths = [*synced, (synced + content.len()).div_ceil(2), content.len()];
                 all.extend(lengths.map(|length| Some(content[..length].to_owned())));
             }
@@ -259,38 +259,38 @@ mod tests {
         }
     }
 
-    impl Disk for Losing {
-        type Open = usize;
+    impl Disk for PowerLossDisk {
+        type Handle = usize;
 
         fn create(&mut self, file: &Path, _: u32) -> io::Result<usize> {
             self.step()?;
             self.files.push((Vec::new(), 0));
-            let at = self.files.len() - 1;
-            self.names.insert(file.to_owned(), at);
-            Ok(at)
+            let index = self.files.len() - 1;
+            self.names.insert(file.to_owned(), index);
+            Ok(index)
         }
 
-        fn write(&mut self, open: &mut usize, content: &[u8]) -> io::Result<()> {
+        fn write(&mut self, handle: &mut usize, content: &[u8]) -> io::Result<()> {
             self.step()?;
-            self.files[*open].0.extend_from_slice(content);
+            self.files[*handle].0.extend_from_slice(content);
             Ok(())
         }
 
-        fn sync(&mut self, open: &usize) -> io::Result<()> {
+        fn sync(&mut self, handle: &usize) -> io::Result<()> {
             self.step()?;
-            let (content, synced) = &mut self.files[*open];
+            let (content, synced) = &mut self.files[*handle];
             *synced = content.len();
             Ok(())
         }
 
         fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
             self.step()?;
-            let at = self.names.remove(from).expect("a file to rename");
-            self.names.insert(to.to_owned(), at);
+            let index = self.names.remove(from).expect("a file to rename");
+            self.names.insert(to.to_owned(), index);
             Ok(())
         }
 
-        fn sync_folder(&mut self, _: &Path) -> io::Result<()> {
+        fn sync_dir(&mut self, _: &Path) -> io::Result<()> {
             self.step()?;
             self.synced_names = self.names.clone();
             Ok(())
@@ -303,31 +303,35 @@ mod tests {
         }
     }
 
-    // rule FILE-12: wherever the power goes, the old or the new content is there, and after the last step the new one.
+    // rule FILE-12: a power loss at any step leaves the old or the new content, and only the new
+    // after the last step.
     #[test]
-    fn file_12_the_loss_of_power_leaves_the_old_or_the_new_content() {
+    fn file_12_power_loss_leaves_old_or_new_content() {
         let file = Path::new("folder/state.json");
-        let mut was_cut = true;
+        let mut interrupted = true;
         for steps in 0.. {
-            let mut disk = Losing::with(file, OLD, steps);
-            let done = replace_on(&mut disk, file, 0o600, NEW, Outlives::PowerLoss);
-            was_cut = done.is_err();
-            for survivor in disk.survivors(file) {
-                let content = survivor.as_deref();
-                let is_whole = content == Some(NEW) || was_cut && content == Some(OLD);
-                assert!(is_whole, "after {steps} steps: {content:?}");
+            let mut disk = PowerLossDisk::with(file, OLD, steps);
+            let result = replace_on(&mut disk, file, 0o600, NEW, Durability::PowerLoss);
+            interrupted = result.is_err();
+            for candidate in disk.possible_contents(file) {
+                let content = candidate.as_deref();
+                let is_intact = content == Some(NEW) || interrupted && content == Some(OLD);
+                assert!(is_intact, "after {steps} steps: {content:?}");
             }
-            if !was_cut {
-                assert_eq!(steps, 5, "five steps, each of which may be the last");
+            if !interrupted {
+                assert_eq!(
+                    steps, 5,
+                    "a replacement has five steps, and each can be interrupted"
+                );
                 break;
             }
         }
-        assert!(!was_cut);
+        assert!(!interrupted);
     }
 
-    // rule FILE-14: whatever a path is written like, it lies beneath the root.
+    // rule FILE-14: every path resolves under the root, however it is written.
     #[test]
-    fn file_14_every_path_hangs_off_one_root() {
+    fn file_14_paths_stay_under_root() {
         let rows = [
             (
                 "/",
@@ -347,37 +351,37 @@ mod tests {
             ),
             ("node-1", "/", "node-1"),
         ];
-        for (root, of_node, path) in rows {
-            assert_eq!(Root::new(root).path(of_node), Path::new(path));
+        for (root, node_path, path) in rows {
+            assert_eq!(Root::new(root).path(node_path), Path::new(path));
         }
     }
 
-    // rule FILE-12: it has its own mode, whatever lay there before.
+    // rule FILE-12: the file gets the requested mode, regardless of leftovers.
     #[test]
-    fn file_12_a_file_has_its_mode_and_replaces_what_was_left_half_done() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("state.json");
-        let elsewhere = folder.path().join("elsewhere");
+    fn file_12_replace_sets_mode_and_removes_leftover() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("state.json");
+        let elsewhere = dir.path().join("elsewhere");
         fs::write(&elsewhere, "somebody else's").unwrap();
-        std::os::unix::fs::symlink(&elsewhere, unfinished(&file)).unwrap();
+        std::os::unix::fs::symlink(&elsewhere, temp_path(&file)).unwrap();
         for (mode, content) in [(0o600, OLD), (0o400, NEW)] {
-            replace(&file, mode, content, Outlives::PowerLoss).unwrap();
+            replace(&file, mode, content, Durability::PowerLoss).unwrap();
             assert_eq!(fs::read(&file).unwrap(), content);
-            let found = fs::metadata(&file).unwrap().permissions().mode();
-            assert_eq!(found & 0o777, mode);
+            let actual_mode = fs::metadata(&file).unwrap().permissions().mode();
+            assert_eq!(actual_mode & 0o777, mode);
         }
         assert_eq!(fs::read(&elsewhere).unwrap(), b"somebody else's");
-        assert!(!unfinished(&file).exists());
+        assert!(!temp_path(&file).exists());
     }
 
     #[test]
-    fn a_replacement_that_fails_leaves_the_file_and_nothing_beside_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("state.json");
-        // A folder cannot be replaced by a file.
+    fn failed_replace_keeps_target_and_removes_temp_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("state.json");
+        // A file cannot replace a directory.
         fs::create_dir(&file).unwrap();
-        replace(&file, 0o600, NEW, Outlives::PowerLoss).unwrap_err();
+        replace(&file, 0o600, NEW, Durability::PowerLoss).unwrap_err();
         assert!(file.is_dir());
-        assert!(!unfinished(&file).exists());
+        assert!(!temp_path(&file).exists());
     }
 }

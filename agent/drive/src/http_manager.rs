@@ -1,6 +1,7 @@
-//! The Manager as a check-in reaches it over a network.
+//! The HTTP client for check-ins with a Manager.
 //!
-//! There is no cookie, on purpose: a Manager gives one to whoever shows a key, and refuses whoever shows both (CHK-10).
+//! It deliberately stores no cookies: a Manager sets a cookie for a client that presents a key, and
+//! rejects requests that carry both (CHK-10).
 
 use agent_core::machine::{Call, Machine, Unreachable};
 use agent_core::port::Portal;
@@ -12,30 +13,27 @@ use protocol::endpoint::Endpoint;
 use record::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
-use crate::meter::{Meter, Underway};
-use crate::transport::{Connection, Exchange, Patience, Transport};
+use crate::meter::{InFlightCall, Meter};
+use crate::transport::{Connection, Exchange, TimeoutMode, Transport};
 
-/// One agent's way to its Manager.
+/// One agent's HTTP client for its Manager.
 #[derive(Debug)]
 pub struct HttpManager<M = ()> {
     connection: Connection,
     interceptor: Option<Box<dyn Interceptor>>,
-    /// What it is shown; nothing from the Manager's own machine (ENV-3).
+    /// The API key header. An agent on the Manager's own machine needs none (ENV-3).
     authorization: Option<HeaderValue>,
     meter: M,
 }
 
-/// A key that cannot stand in a header.
+/// An API key that is not a valid header value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an API key must be printable ASCII")]
-pub struct KeyRefused;
+pub struct InvalidApiKey;
 
 impl<M: Meter> HttpManager<M> {
-    /// A way over a connection of its own, which the first call opens.
-    ///
-    /// # Errors
-    /// When the key cannot be sent.
-    pub fn new(transport: &Transport, key: Option<&str>, meter: M) -> Result<Self, KeyRefused> {
+    /// Creates a client with its own connection, which the first call opens.
+    pub fn new(transport: &Transport, key: Option<&str>, meter: M) -> Result<Self, InvalidApiKey> {
         let authorization = key.map(|key| {
             let mut value = HeaderValue::from_str(&format!("Bearer {key}"))?;
             value.set_sensitive(true);
@@ -45,7 +43,7 @@ impl<M: Meter> HttpManager<M> {
         Ok(Self {
             connection: transport.connection(),
             interceptor: None,
-            authorization: authorization.map_err(|_| KeyRefused)?,
+            authorization: authorization.map_err(|_| InvalidApiKey)?,
             meter,
         })
     }
@@ -63,7 +61,7 @@ impl<M: Meter> HttpManager<M> {
         let mut headers = HeaderMap::with_capacity(4);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let tag = request.tag.as_ref().map(|tag| {
-            HeaderValue::from_str(tag.as_str()).expect("a tag is checked to be printable")
+            HeaderValue::from_str(tag.as_str()).expect("tags are validated as printable ASCII")
         });
         let authorization = self.authorization.clone();
         for (name, value) in [(IF_NONE_MATCH, tag), (AUTHORIZATION, authorization)] {
@@ -90,14 +88,14 @@ where
             path: checkin::PATH,
             headers: self.headers(&request),
             body: Bytes::from(request.report.to_json()),
-            patience: Patience::Whole,
+            patience: TimeoutMode::Whole,
         };
-        let mut underway = Underway::start(&mut self.meter, Endpoint::CheckIn, intended);
+        let mut in_flight = InFlightCall::start(&mut self.meter, Endpoint::CheckIn, intended);
         let call = Intercepted {
             connection: &mut self.connection,
             exchange,
             stamp: None,
-            observer: &mut underway,
+            observer: &mut in_flight,
         };
         match call.send(&mut self.interceptor).await {
             Ok(raw) => {
@@ -106,11 +104,11 @@ where
                     .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
                 let reply = read_reply(raw.status, &headers, &raw.body);
-                underway.end(Outcome::of_check_in(&reply));
+                in_flight.end(Outcome::of_check_in(&reply));
                 Ok(reply)
             }
             Err(failure) => {
-                underway.end(failure.outcome);
+                in_flight.end(failure.outcome);
                 Err(Unreachable {
                     why: failure.reason.into(),
                 })

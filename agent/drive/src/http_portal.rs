@@ -1,7 +1,7 @@
-//! The portal as an agent reaches it over a network: encode, hash, sign, exchange, read.
+//! The HTTP client for the portal. It encodes, signs and sends a request, and parses the response.
 //!
-//! The machine has decided what is sent, when, and which second is signed; the private halves of its keys are a
-//! [`Signer`]'s. One call is one request: nothing is tried again here.
+//! The state machine decides the content, the timing and the signed timestamp. A [`Signer`] holds
+//! the private keys. Each call is exactly one request, with no retries.
 
 use std::sync::Arc;
 
@@ -19,35 +19,34 @@ use protocol::sign::Signature;
 use record::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
-use crate::meter::{Meter, Underway};
-use crate::transport::{Connection, Exchange, Patience, Raw, Transport};
+use crate::meter::{InFlightCall, Meter};
+use crate::transport::{Connection, Exchange, RawResponse, TimeoutMode, Transport};
 
-/// Who has the private halves of an agent's keys.
+/// Holds an agent's private keys.
 pub trait Signer: Send {
-    /// Signs `bytes` with a key; none if there is no such key.
+    /// Signs `bytes`. Returns `None` if the key is unknown.
     fn sign(&self, key: &KeyHandle, bytes: &[u8]) -> Option<Signature>;
 }
 
-/// What all agents that speak one dialect share: names, made once.
+/// A dialect with its header names parsed once, shared by all agents that use it.
 #[derive(Debug, Clone)]
-pub struct Spoken(Arc<Names>);
+pub struct DialectHeaders(Arc<HeaderNames>);
 
 #[derive(Debug)]
-struct Names {
+struct HeaderNames {
     dialect: Dialect,
     agent_id: HeaderName,
     timestamp: HeaderName,
     signature: HeaderName,
 }
 
-impl Spoken {
-    /// Prepares a dialect.
+impl DialectHeaders {
     pub fn new(dialect: Dialect) -> Self {
         let name = |text: &str| {
             HeaderName::from_bytes(text.as_bytes())
-                .expect("a dialect is checked to hold header names when it is read")
+                .expect("header names are validated when the dialect is parsed")
         };
-        Self(Arc::new(Names {
+        Self(Arc::new(HeaderNames {
             agent_id: name(dialect.header_agent_id()),
             timestamp: name(dialect.header_timestamp()),
             signature: name(dialect.header_signature()),
@@ -55,7 +54,6 @@ impl Spoken {
         }))
     }
 
-    /// The dialect.
     pub fn dialect(&self) -> &Dialect {
         &self.0.dialect
     }
@@ -83,41 +81,45 @@ impl Spoken {
             why: "the signing key is missing on this node".into(),
         })?;
         let headers = &mut exchange.headers;
-        headers.insert(&names.agent_id, value(stamp.agent.as_str()));
-        headers.insert(&names.timestamp, value(&timestamp));
+        headers.insert(&names.agent_id, header_value(stamp.agent.as_str()));
+        headers.insert(&names.timestamp, header_value(&timestamp));
         headers.insert(
             &names.signature,
-            value(&names.dialect.format_signature(&signature)),
+            header_value(&names.dialect.format_signature(&signature)),
         );
         Ok(())
     }
 }
 
-impl Default for Spoken {
-    /// This protocol.
+impl Default for DialectHeaders {
     fn default() -> Self {
         Self::new(Dialect::default())
     }
 }
 
-/// One agent's way to its portal.
+/// One agent's HTTP client for its portal.
 #[derive(Debug)]
 pub struct HttpPortal<S, M = ()> {
     connection: Connection,
     interceptor: Option<Box<dyn Interceptor>>,
-    spoken: Spoken,
+    dialect_headers: DialectHeaders,
     signer: S,
     meter: M,
     replies: Option<ReplyReader>,
 }
 
 impl<S: Signer, M: Meter> HttpPortal<S, M> {
-    /// A way over a connection of its own, which the first call opens.
-    pub fn new(transport: &Transport, spoken: Spoken, signer: S, meter: M) -> Self {
+    /// Creates a client with its own connection, which the first call opens.
+    pub fn new(
+        transport: &Transport,
+        dialect_headers: DialectHeaders,
+        signer: S,
+        meter: M,
+    ) -> Self {
         Self {
             connection: transport.connection(),
             interceptor: None,
-            spoken,
+            dialect_headers,
             signer,
             meter,
             replies: None,
@@ -131,14 +133,14 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
         self
     }
 
-    /// A call while the way to the portal is cut: it is waited for as long as for any connection, counted, and given up. What
-    /// was open is closed.
-    pub async fn call_in_vain(&mut self, call: &Call<Request>) -> Unreachable {
+    /// Simulates a call during a network partition: closes the connection, waits for the connect
+    /// timeout and records the failure.
+    pub async fn call_while_partitioned(&mut self, call: &Call<Request>) -> Unreachable {
         let endpoint = call.request.endpoint();
         self.meter.planned(endpoint, call.intended);
-        let underway = Underway::start(&mut self.meter, endpoint, call.intended);
-        let failure = self.connection.finds_nobody().await;
-        underway.end(failure.outcome());
+        let in_flight = InFlightCall::start(&mut self.meter, endpoint, call.intended);
+        let failure = self.connection.simulate_connect_timeout().await;
+        in_flight.end(failure.outcome());
         Unreachable {
             why: failure.to_string().into(),
         }
@@ -168,7 +170,7 @@ where
         } = call;
         let endpoint = request.endpoint();
         self.meter.planned(endpoint, intended);
-        let dialect = &self.spoken.0.dialect;
+        let dialect = &self.dialect_headers.0.dialect;
         let path = request.path(dialect);
         let body = dialect.request_to_wire(endpoint, request.body());
         let mut exchange = Exchange {
@@ -176,20 +178,22 @@ where
             path: &path,
             headers: headers(&request),
             body: Bytes::from(body),
-            patience: patience(endpoint),
+            patience: timeout_mode(endpoint),
         };
         if let Some(stamp) = &stamp
-            && let Err(unsigned) = self.spoken.sign(&mut exchange, stamp, &self.signer)
+            && let Err(error) = self
+                .dialect_headers
+                .sign(&mut exchange, stamp, &self.signer)
         {
             self.meter.dropped(endpoint);
-            return Err(unsigned);
+            return Err(error);
         }
-        let mut underway = Underway::start(&mut self.meter, endpoint, intended);
+        let mut in_flight = InFlightCall::start(&mut self.meter, endpoint, intended);
         let call = Intercepted {
             connection: &mut self.connection,
             exchange,
             stamp: stamp.as_ref(),
-            observer: &mut underway,
+            observer: &mut in_flight,
         };
         match call.send(&mut self.interceptor).await {
             Ok(raw) => {
@@ -202,12 +206,12 @@ where
                     Some(cache) => cache.read(dialect, endpoint, raw.status, &headers, &raw.body),
                     None => read_reply(dialect, endpoint, raw.status, &headers, &raw.body),
                 };
-                name_obstacle(&mut reply, &raw);
-                underway.end(Outcome::of(&reply));
+                explain_unreadable_response(&mut reply, &raw);
+                in_flight.end(Outcome::of(&reply));
                 Ok(reply)
             }
             Err(failure) => {
-                underway.end(failure.outcome);
+                in_flight.end(failure.outcome);
                 Err(Unreachable {
                     why: failure.reason.into(),
                 })
@@ -217,7 +221,7 @@ where
 }
 
 /// Names a redirect or a compressed body, which the parser reports only as a status or as invalid JSON.
-fn name_obstacle(reply: &mut Reply, raw: &Raw) {
+fn explain_unreadable_response(reply: &mut Reply, raw: &RawResponse) {
     match reply {
         Reply::Done(_) => {}
         Reply::Refused(error) => error.detail = raw.describe_obstacle().or(error.detail.take()),
@@ -232,15 +236,15 @@ fn name_obstacle(reply: &mut Reply, raw: &Raw) {
     }
 }
 
-/// A download is limited by how long it stands still (WIRE-7).
-fn patience(endpoint: Endpoint) -> Patience {
+/// A download times out only when it stalls (WIRE-7).
+fn timeout_mode(endpoint: Endpoint) -> TimeoutMode {
     match endpoint {
-        Endpoint::Manifest => Patience::Stall,
+        Endpoint::Manifest => TimeoutMode::Stall,
         Endpoint::Enroll
         | Endpoint::Sync
         | Endpoint::Events
         | Endpoint::RotateKey
-        | Endpoint::CheckIn => Patience::Whole,
+        | Endpoint::CheckIn => TimeoutMode::Whole,
     }
 }
 
@@ -260,7 +264,7 @@ fn method(request: &Request) -> Method {
     }
 }
 
-/// A header's value from a word of a checked alphabet.
-fn value(word: &str) -> HeaderValue {
-    HeaderValue::from_str(word).expect("IDs, times and encoded signatures are printable ASCII")
+/// Converts text that is already validated as printable ASCII into a header value.
+fn header_value(text: &str) -> HeaderValue {
+    HeaderValue::from_str(text).expect("IDs, times and encoded signatures are printable ASCII")
 }

@@ -9,7 +9,7 @@ use record::Outcome;
 
 use crate::failure::Failure;
 use crate::observe::Observer;
-use crate::transport::{Connection, Exchange, Raw};
+use crate::transport::{Connection, Exchange, RawResponse};
 
 /// Performs exchanges in place of the connection.
 pub trait Interceptor: Debug + Send + Sync {
@@ -17,14 +17,12 @@ pub trait Interceptor: Debug + Send + Sync {
     fn exchange<'a>(
         &'a mut self,
         call: Intercepted<'a>,
-    ) -> Pin<Box<dyn Future<Output = Result<Raw, NoResponse>> + Send + 'a>>;
+    ) -> Pin<Box<dyn Future<Output = Result<RawResponse, NoResponse>> + Send + 'a>>;
 }
 
 /// A request that is ready to be sent.
 pub struct Intercepted<'a> {
-    /// The agent's connection.
     pub connection: &'a mut Connection,
-    /// The request.
     pub exchange: Exchange<'a>,
     /// The key and timestamp of its signature, if it is signed.
     pub stamp: Option<&'a Stamp>,
@@ -55,7 +53,7 @@ impl Intercepted<'_> {
     pub(crate) async fn send(
         self,
         interceptor: &mut Option<Box<dyn Interceptor>>,
-    ) -> Result<Raw, NoResponse> {
+    ) -> Result<RawResponse, NoResponse> {
         let Self {
             connection,
             exchange,

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_timeout_parameter_is_parsed() {
+    fn parses_timeout_parameter() {
         for (value, seconds) in [
             ("timeout=5", Some(5)),
             ("max=100, Timeout = \"75\"", Some(75)),

@@ -24,12 +24,14 @@ pub mod tls;
 pub mod transport;
 pub mod unmeasured;
 
-pub use base_url::{BaseUrl, UrlRefused};
+pub use base_url::{BaseUrl, InvalidUrl};
 pub use clock::{NodeClock, SystemClock};
-pub use driver::{Driver, Ended, World};
+pub use driver::{Driver, ExitReason, World};
 pub use failure::Failure;
 pub use http_manager::HttpManager;
-pub use http_portal::{HttpPortal, Signer, Spoken};
+pub use http_portal::{DialectHeaders, HttpPortal, Signer};
 pub use meter::{CallRecord, Connect, Meter};
 pub use observe::Observer;
-pub use transport::{Connection, Exchange, Patience, Raw, Settings, TimeOuts, Transport};
+pub use transport::{
+    Connection, Exchange, RawResponse, Settings, TimeoutMode, Timeouts, Transport,
+};

@@ -1,7 +1,7 @@
-//! What is counted of calls: each one when it is due, when it is started, and how it ended.
+//! Per-call metrics: when a call is due, when it starts and how it ends.
 //!
-//! A meter is told every call exactly once in each of these, also when the call is cut off. It counts; it decides
-//! nothing. `()` counts nothing.
+//! A meter receives each of these events exactly once per call, even if the call is cancelled. It
+//! cannot influence the call. `()` is the no-op meter.
 
 use std::time::Duration;
 
@@ -12,24 +12,24 @@ use tokio::time::Instant;
 
 use crate::observe::Observer;
 
-/// Told about the calls of one agent.
+/// Receives the call events of one agent.
 pub trait Meter: Send {
     /// A call is due.
     fn planned(&mut self, endpoint: Endpoint, intended: Monotonic) {
         let _ = (endpoint, intended);
     }
 
-    /// A call that was due cannot be made, and never will be.
+    /// A due call could not be sent and is abandoned.
     fn dropped(&mut self, endpoint: Endpoint) {
         let _ = endpoint;
     }
 
-    /// A call is made: it is encoded and signed, and handed to the transport.
+    /// A call was encoded, signed and passed to the transport.
     fn started(&mut self, endpoint: Endpoint, at: Instant) {
         let _ = (endpoint, at);
     }
 
-    /// A call that was made has ended.
+    /// A started call has ended.
     fn ended(&mut self, call: &CallRecord) {
         let _ = call;
     }
@@ -37,46 +37,44 @@ pub trait Meter: Send {
 
 impl Meter for () {}
 
-/// One call that has ended.
+/// The outcome and timing of a finished call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallRecord {
-    /// What was called.
     pub endpoint: Endpoint,
-    /// How it ended.
     pub outcome: Outcome,
-    /// When it was due, by the machine's clock.
+    /// When the call was due, on the machine's clock.
     pub intended: Monotonic,
-    /// When it was handed to the transport.
+    /// When the call was passed to the transport.
     pub started: Instant,
-    /// When its first byte left; none if it never came to that.
+    /// When the first byte was sent, if any was.
     pub first_byte_out: Option<Instant>,
-    /// When it ended: the last byte of the answer, the failure, the end of the wait, or the cut.
+    /// The time of the last response byte, the failure, the timeout or the cancellation.
     pub ended: Instant,
-    /// The connection that was made for it; none on a kept one, and none where it could not be made.
+    /// The timing of a new connection. `None` if a connection was reused or connecting failed.
     pub connect: Option<Connect>,
 }
 
-/// A connection that was made, by phase.
+/// The duration of each phase of opening a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Connect {
-    /// Resolving the name; none for an address.
+    /// The DNS lookup. `None` for an IP address.
     pub dns: Option<Duration>,
-    /// TCP's handshake.
+    /// The TCP handshake.
     pub tcp: Duration,
-    /// TLS's handshake, and whether it resumed a session; none for plain HTTP.
+    /// The TLS handshake, and whether it resumed a session. `None` for plain HTTP.
     pub tls: Option<(Duration, bool)>,
 }
 
 impl Connect {
-    /// All phases together.
+    /// The sum of all phases.
     pub fn total(&self) -> Duration {
-        let tls = self.tls.map_or(Duration::ZERO, |(took, _)| took);
+        let tls = self.tls.map_or(Duration::ZERO, |(elapsed, _)| elapsed);
         self.dns.unwrap_or_default() + self.tcp + tls
     }
 }
 
-/// A call that is under way: it counts as aborted unless it is said to have ended.
-pub(crate) struct Underway<'a, M: Meter> {
+/// A call in flight. Dropping it without calling `end` records the call as aborted.
+pub(crate) struct InFlightCall<'a, M: Meter> {
     meter: &'a mut M,
     call: CallRecord,
     last_byte_in: Option<Instant>,
@@ -84,7 +82,7 @@ pub(crate) struct Underway<'a, M: Meter> {
     ended: bool,
 }
 
-impl<'a, M: Meter> Underway<'a, M> {
+impl<'a, M: Meter> InFlightCall<'a, M> {
     pub(crate) fn start(meter: &'a mut M, endpoint: Endpoint, intended: Monotonic) -> Self {
         let started = Instant::now();
         meter.started(endpoint, started);
@@ -108,10 +106,10 @@ impl<'a, M: Meter> Underway<'a, M> {
     pub(crate) fn end(mut self, outcome: Outcome) {
         self.call.outcome = outcome;
         self.ended = true;
-        self.tell();
+        self.report();
     }
 
-    fn tell(&mut self) {
+    fn report(&mut self) {
         self.call.ended = match (self.ended, self.last_byte_in) {
             (true, Some(at)) => at,
             _ => Instant::now(),
@@ -120,29 +118,29 @@ impl<'a, M: Meter> Underway<'a, M> {
     }
 }
 
-impl<M: Meter> Drop for Underway<'_, M> {
+impl<M: Meter> Drop for InFlightCall<'_, M> {
     fn drop(&mut self) {
         if !self.ended {
-            self.tell();
+            self.report();
         }
     }
 }
 
-impl<M: Meter> Observer for Underway<'_, M> {
-    fn dns(&mut self, took: Duration) {
-        self.connecting.dns = Some(took);
+impl<M: Meter> Observer for InFlightCall<'_, M> {
+    fn dns(&mut self, elapsed: Duration) {
+        self.connecting.dns = Some(elapsed);
     }
 
-    fn tcp(&mut self, took: Duration) {
-        self.connecting.tcp = took;
+    fn tcp(&mut self, elapsed: Duration) {
+        self.connecting.tcp = elapsed;
     }
 
-    fn tls(&mut self, took: Duration, resumed: bool) {
-        self.connecting.tls = Some((took, resumed));
+    fn tls(&mut self, elapsed: Duration, resumed: bool) {
+        self.connecting.tls = Some((elapsed, resumed));
     }
 
-    fn connected(&mut self, kept: bool) {
-        if !kept {
+    fn connected(&mut self, reused: bool) {
+        if !reused {
             self.call.connect = Some(self.connecting);
         }
     }

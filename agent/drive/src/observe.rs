@@ -1,40 +1,43 @@
-//! What a transport lets be seen of a request: the phases of its connection, the first byte out, the last byte in.
+//! Timing hooks of the transport: connection phases, the first byte sent and the last byte
+//! received.
 //!
-//! An observer is told; it cannot change anything. Moments are of tokio's clock, so that a test with paused time sees
-//! paused time. `()` observes nothing and costs nothing.
+//! An observer cannot influence the request. Instants come from tokio's clock, so they follow
+//! paused time in tests. `()` is the no-op observer.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Told about one exchange, in the order of these methods; a kept connection skips the first three.
+/// Receives the events of one exchange in the order of these methods. A reused connection skips the
+/// first three.
 pub trait Observer {
-    /// The name was resolved; not called for an address.
-    fn dns(&mut self, took: Duration) {
-        let _ = took;
+    /// The host name was resolved. Not called for an IP address.
+    fn dns(&mut self, elapsed: Duration) {
+        let _ = elapsed;
     }
 
-    /// TCP's handshake is done.
-    fn tcp(&mut self, took: Duration) {
-        let _ = took;
+    /// The TCP handshake completed.
+    fn tcp(&mut self, elapsed: Duration) {
+        let _ = elapsed;
     }
 
-    /// TLS's handshake is done; not called for plain HTTP. `resumed`: with a session of an earlier connection.
-    fn tls(&mut self, took: Duration, resumed: bool) {
-        let _ = (took, resumed);
+    /// The TLS handshake completed, possibly by resuming an earlier session. Not called for plain
+    /// HTTP.
+    fn tls(&mut self, elapsed: Duration, resumed: bool) {
+        let _ = (elapsed, resumed);
     }
 
-    /// The connection is ready for the request. `kept`: it served an earlier one.
-    fn connected(&mut self, kept: bool) {
-        let _ = kept;
+    /// The connection is ready for the request. `reused` means that it served an earlier request.
+    fn connected(&mut self, reused: bool) {
+        let _ = reused;
     }
 
-    /// The first byte of the request was handed to the connection.
+    /// The first byte of the request was written to the connection.
     fn first_byte_out(&mut self, at: Instant) {
         let _ = at;
     }
 
-    /// The last byte of the answer's body was read.
+    /// The last byte of the response body was read.
     fn last_byte_in(&mut self, at: Instant) {
         let _ = at;
     }

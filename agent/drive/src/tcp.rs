@@ -45,7 +45,8 @@ fn alternate_versions(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     ranked.into_iter().map(|(_, address)| address).collect()
 }
 
-/// A local limit invalidates a measurement, so it comes first. A refusal says more than an unreachable address.
+/// A local limit invalidates a measurement, so it ranks first. A refused connection is more
+/// informative than an unreachable address.
 fn most_relevant(failures: Vec<Failure>) -> Failure {
     let rank = |failure: &Failure| match failure {
         Failure::ClientFiles | Failure::ClientPorts => 0,
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unusable_address_is_not_port_exhaustion() {
+    async fn unusable_address_is_not_port_exhaustion() {
         let (_socket, refused) = refusing();
         // The machine does not have this source address, so `bind` fails with EADDRNOTAVAIL and nothing is sent.
         let source = Some("2001:db8::1".parse().unwrap());

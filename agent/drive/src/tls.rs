@@ -1,8 +1,8 @@
-//! TLS of the client: the one place of this crate that chooses its cryptography, and whom it trusts.
+//! Client TLS configuration: the crate's only choice of cryptography and trust roots.
 //!
-//! An agent proves itself by its signatures; a client certificate is only for a gateway in front of the portal. A session is resumed by the connection
-//! that made it and by no other: two agents of one process are two strangers to the portal, as they would be on two
-//! nodes (case L34).
+//! Agents authenticate with signatures. A client certificate is only for a gateway in front of the
+//! portal. Sessions are not shared between connections, so two agents in one process look as
+//! unrelated to the portal as agents on two nodes (case L34).
 
 mod self_signed;
 
@@ -19,108 +19,100 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, NamedGroup, RootCertStore, SupportedCipherSuite};
 use rustls_platform_verifier::{BuilderVerifierExt, Verifier};
 
-/// Whose certificates the portal may show.
+/// The certificate authorities trusted for the portal.
 #[derive(Debug, Clone, Default)]
 pub enum Trust {
-    /// What the machine trusts.
+    /// The platform's trust store.
     #[default]
     Platform,
-    /// These authorities and nobody else: a portal's private one.
+    /// Only these authorities, such as a portal's private CA.
     Only(Vec<CertificateDer<'static>>),
-    /// What the machine trusts, and these as well.
+    /// The platform's trust store and these authorities.
     Also(Vec<CertificateDer<'static>>),
 }
 
-/// A TLS configuration that cannot be made.
+/// An error in building a TLS configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum TlsRefused {
-    /// The text holds no certificate.
+pub enum TlsConfigError {
+    /// The PEM text contains no certificate.
     #[error("no certificate in it: expected PEM with BEGIN CERTIFICATE")]
     NoCertificate,
-    /// A block of the text is not what it says.
     #[error("invalid PEM: {0}")]
     Pem(rustls::pki_types::pem::Error),
-    /// A certificate cannot be an authority, or the platform's cannot be read.
+    /// A certificate is not usable as a CA, or the platform's trust store is unreadable.
     #[error("cannot load trusted CAs: {0}")]
     Roots(rustls::Error),
 }
 
 impl Trust {
-    /// Reads the authorities of a PEM text.
-    ///
-    /// # Errors
-    /// [`TlsRefused::NoCertificate`], [`TlsRefused::Pem`].
-    pub fn only_pem(text: &[u8]) -> Result<Self, TlsRefused> {
-        authorities(text).map(Trust::Only)
+    /// Trusts only the authorities in a PEM text.
+    pub fn only_pem(text: &[u8]) -> Result<Self, TlsConfigError> {
+        parse_certificates(text).map(Trust::Only)
     }
 
-    /// The machine's, and the authorities of a PEM text.
-    ///
-    /// # Errors
-    /// [`TlsRefused::NoCertificate`], [`TlsRefused::Pem`].
-    pub fn also_pem(text: &[u8]) -> Result<Self, TlsRefused> {
-        authorities(text).map(Trust::Also)
+    /// Trusts the platform's authorities and those in a PEM text.
+    pub fn also_pem(text: &[u8]) -> Result<Self, TlsConfigError> {
+        parse_certificates(text).map(Trust::Also)
     }
 }
 
-fn authorities(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsRefused> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    match read {
-        Ok(authorities) if authorities.is_empty() => Err(TlsRefused::NoCertificate),
-        Ok(authorities) => Ok(authorities),
-        Err(error) => Err(TlsRefused::Pem(error)),
+fn parse_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    match parsed {
+        Ok(certificates) if certificates.is_empty() => Err(TlsConfigError::NoCertificate),
+        Ok(certificates) => Ok(certificates),
+        Err(error) => Err(TlsConfigError::Pem(error)),
     }
 }
 
-/// Why a server could not show this certificate, as far as its files tell; nothing where they tell nothing against it.
-pub fn against_pair(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
-    let Ok(chain) = authorities(certificate) else {
+/// Checks a server's PEM certificate and key. Returns the reason if they are certainly unusable.
+pub fn key_pair_problem(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
+    let Ok(chain) = parse_certificates(certificate) else {
         return Some("there is no certificate in its file");
     };
     let Ok(key) = PrivateKeyDer::from_pem_slice(key) else {
         return Some("there is no key in its file");
     };
-    // A key of a kind that is unknown here may be one of the server's.
+    // The server may support key types that this provider does not, so other errors are ignored.
     match CertifiedKey::from_der(chain, key, &provider()) {
         Err(rustls::Error::InconsistentKeys(_)) => Some("the key does not match the certificate"),
         _ => None,
     }
 }
 
-/// The cryptography of every TLS connection of an agent: ring, with AES-128 and SHA-256 asked for first. What SHA-256 takes
-/// of a handshake has instructions of its own in most processors; SHA-384, which rustls asks for first, has none.
+/// The crypto provider for all of an agent's TLS connections: ring, preferring AES-128 with
+/// SHA-256. Most processors accelerate SHA-256 but not SHA-384, which rustls prefers by default.
 pub fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    let others = |suite: &SupportedCipherSuite| suite.suite() != FIRST_SUITE;
-    provider.cipher_suites.sort_by_key(others);
+    let is_not_preferred = |suite: &SupportedCipherSuite| suite.suite() != PREFERRED_SUITE;
+    provider.cipher_suites.sort_by_key(is_not_preferred);
     Arc::new(provider)
 }
 
-const FIRST_SUITE: CipherSuite = CipherSuite::TLS13_AES_128_GCM_SHA256;
+const PREFERRED_SUITE: CipherSuite = CipherSuite::TLS13_AES_128_GCM_SHA256;
 
-/// A client's configuration: rustls's safe versions, HTTP/1.1 only, no session yet. Control calls and downloads can be
-/// made with it as well.
-///
-/// # Errors
-/// [`TlsRefused::Roots`].
-pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsRefused> {
+/// Builds a client configuration with rustls's safe protocol versions, HTTP/1.1 only and no session
+/// resumption. Also suitable for control calls and downloads.
+pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsConfigError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(TlsRefused::Roots)?;
+        .map_err(TlsConfigError::Roots)?;
     let builder = match trust {
         Trust::Platform => builder
             .with_platform_verifier()
-            .map_err(TlsRefused::Roots)?,
+            .map_err(TlsConfigError::Roots)?,
         Trust::Only(authorities) => {
             let mut roots = RootCertStore::empty();
             for authority in authorities {
-                roots.add(authority.clone()).map_err(TlsRefused::Roots)?;
+                roots
+                    .add(authority.clone())
+                    .map_err(TlsConfigError::Roots)?;
             }
             builder.with_root_certificates(roots)
         }
         Trust::Also(authorities) => {
             let verifier = Verifier::new_with_extra_roots(authorities.iter().cloned(), provider())
-                .map_err(TlsRefused::Roots)?;
+                .map_err(TlsConfigError::Roots)?;
             let verifier = self_signed::SelfSigned {
                 verifier,
                 trusted: authorities.clone(),
@@ -138,7 +130,7 @@ pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsRefused> {
 
 /// Makes `config` present a client certificate. `pem` holds the chain and its private key.
 pub(crate) fn present_certificate(config: &mut ClientConfig, pem: &[u8]) -> Result<(), String> {
-    let chain = authorities(pem).map_err(|error| error.to_string())?;
+    let chain = parse_certificates(pem).map_err(|error| error.to_string())?;
     let key = PrivateKeyDer::from_pem_slice(pem)
         .map_err(|_| "no unencrypted PEM private key found; name its file with --client-key")?;
     let certified = CertifiedKey::from_der(chain, key, &provider())
@@ -147,64 +139,64 @@ pub(crate) fn present_certificate(config: &mut ClientConfig, pem: &[u8]) -> Resu
     Ok(())
 }
 
-/// The same configuration with a place for the sessions of one connection.
-pub(crate) fn with_own_session(shared: &ClientConfig) -> Arc<ClientConfig> {
-    let mut own = shared.clone();
-    own.resumption = Resumption::store(Arc::new(OwnSession::default()));
-    Arc::new(own)
+/// Clones the configuration and gives it a session store for one connection.
+pub(crate) fn with_session_store(shared: &ClientConfig) -> Arc<ClientConfig> {
+    let mut config = shared.clone();
+    config.resumption = Resumption::store(Arc::new(ConnectionSessionStore::default()));
+    Arc::new(config)
 }
 
-/// The last session of one connection to one server. A ticket of TLS 1.3 is used once, so one is enough: the next
-/// connection brings the next.
+/// The latest session of one connection to one server. One TLS 1.3 ticket is enough: it is
+/// single-use, and each handshake supplies a new one.
 #[derive(Default)]
-struct OwnSession {
-    kept: Mutex<Kept>,
+struct ConnectionSessionStore {
+    state: Mutex<SessionState>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct SessionState {
     group: Option<NamedGroup>,
     tls12: Option<Tls12ClientSessionValue>,
     tls13: Option<Tls13ClientSessionValue>,
 }
 
-impl OwnSession {
-    fn kept<R>(&self, with: impl FnOnce(&mut Kept) -> R) -> R {
-        with(&mut self.kept.lock().unwrap_or_else(PoisonError::into_inner))
+impl ConnectionSessionStore {
+    fn with_state<R>(&self, f: impl FnOnce(&mut SessionState) -> R) -> R {
+        f(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl ClientSessionStore for OwnSession {
+impl ClientSessionStore for ConnectionSessionStore {
     fn set_kx_hint(&self, _: ServerName<'static>, group: NamedGroup) {
-        self.kept(|kept| kept.group = Some(group));
+        self.with_state(|state| state.group = Some(group));
     }
 
     fn kx_hint(&self, _: &ServerName<'_>) -> Option<NamedGroup> {
-        self.kept(|kept| kept.group)
+        self.with_state(|state| state.group)
     }
 
     fn set_tls12_session(&self, _: ServerName<'static>, session: Tls12ClientSessionValue) {
-        self.kept(|kept| kept.tls12 = Some(session));
+        self.with_state(|state| state.tls12 = Some(session));
     }
 
     fn tls12_session(&self, _: &ServerName<'_>) -> Option<Tls12ClientSessionValue> {
-        self.kept(|kept| kept.tls12.clone())
+        self.with_state(|state| state.tls12.clone())
     }
 
     fn remove_tls12_session(&self, _: &ServerName<'static>) {
-        self.kept(|kept| kept.tls12 = None);
+        self.with_state(|state| state.tls12 = None);
     }
 
     fn insert_tls13_ticket(&self, _: ServerName<'static>, ticket: Tls13ClientSessionValue) {
-        self.kept(|kept| kept.tls13 = Some(ticket));
+        self.with_state(|state| state.tls13 = Some(ticket));
     }
 
     fn take_tls13_ticket(&self, _: &ServerName<'static>) -> Option<Tls13ClientSessionValue> {
-        self.kept(|kept| kept.tls13.take())
+        self.with_state(|state| state.tls13.take())
     }
 }
 
-impl fmt::Debug for OwnSession {
+impl fmt::Debug for ConnectionSessionStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("OwnSession(secrets redacted)")
     }
@@ -215,25 +207,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_suite_that_costs_least_is_asked_for_first_and_none_is_left_out() {
+    fn cheapest_cipher_suite_is_preferred_and_none_is_dropped() {
         let (ours, all) = (provider(), rustls::crypto::ring::default_provider());
         let first = ours.cipher_suites.first().map(SupportedCipherSuite::suite);
-        assert_eq!(first, Some(FIRST_SUITE));
+        assert_eq!(first, Some(PREFERRED_SUITE));
         assert_eq!(ours.cipher_suites.len(), all.cipher_suites.len());
     }
 
     #[test]
-    fn what_is_no_authority_is_refused() {
+    fn rejects_invalid_ca_certificates() {
         assert!(matches!(
             Trust::only_pem(b""),
-            Err(TlsRefused::NoCertificate)
+            Err(TlsConfigError::NoCertificate)
         ));
         let broken = b"-----BEGIN CERTIFICATE-----\n*\n-----END CERTIFICATE-----\n";
-        assert!(matches!(Trust::only_pem(broken), Err(TlsRefused::Pem(_))));
-        let nonsense = Trust::Only(vec![CertificateDer::from(vec![1, 2, 3])]);
         assert!(matches!(
-            client_config(&nonsense),
-            Err(TlsRefused::Roots(_))
+            Trust::only_pem(broken),
+            Err(TlsConfigError::Pem(_))
+        ));
+        let invalid = Trust::Only(vec![CertificateDer::from(vec![1, 2, 3])]);
+        assert!(matches!(
+            client_config(&invalid),
+            Err(TlsConfigError::Roots(_))
         ));
     }
 }

@@ -1,14 +1,15 @@
-//! The one client transport to a portal: HTTP/1.1 over TLS, one connection an agent, kept open between calls.
+//! The client transport: HTTP/1.1 over TLS, with one persistent connection per agent.
 //!
-//! It decides where a connection may go, how long it is waited for, how much of an answer is read, and how an exchange
-//! that failed is called. It does not retry, does not follow redirects, does not sign and does not read bodies: one
-//! request in, one raw answer or one [`Failure`] out. A request that was sent once is never sent again here; the portal
-//! would take the second one for a replay.
+//! The transport enforces the allowed destinations, timeouts and response size, and classifies
+//! failures. Each request yields one raw response or one [`Failure`]. It does not sign, parse
+//! bodies or follow redirects. It never resends a request, because the portal would reject the copy
+//! as a replay.
 //!
-//! A connection is driven by the call that uses it, not by a task of its own: a call wakes one task, and dropping the
-//! call closes the socket. Between two calls only the stream is kept, without the buffers of HTTP, which are most of what
-//! an open connection takes; what the portal did to it meanwhile is looked at when the next call begins, before a byte of
-//! it is sent. A connection that is close to the server's announced idle timeout is not reused.
+//! The calling future drives the connection, with no background task, so a call wakes only one task
+//! and dropping it closes the socket. Between calls only the stream is kept, because hyper's
+//! buffers are most of a connection's memory. The next call checks that the stream is still usable
+//! before it sends anything. A connection that is close to the server's announced idle timeout is
+//! not reused.
 
 use std::fmt;
 use std::future::{Future, poll_fn, ready};
@@ -47,22 +48,23 @@ use crate::keep_alive::IdleTimeout;
 use crate::observe::Observer;
 use crate::{dns, tcp, tls};
 
-/// Bytes of an answer's head; a proxy's cookies fit in, a flood does not.
+/// The size limit of a response head. It leaves room for a proxy's cookies.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Ends the message of a [`Failure::StaleConnection`] whose likely cause is an idle timeout that the server did not announce.
 pub const NO_KEEP_ALIVE: &str = "the server announces no Keep-Alive timeout";
 
-/// How long a portal may keep a call waiting.
+/// The connect and request timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TimeOuts {
-    /// For the connection: name, TCP and TLS together.
+pub struct Timeouts {
+    /// Covers DNS, TCP and TLS together.
     pub connect: Duration,
-    /// For a whole request, its connection included; for a download, between two pieces of it.
+    /// Covers a whole request, including connecting. For a download, limits the gap between two
+    /// chunks.
     pub request: Duration,
 }
 
-impl Default for TimeOuts {
+impl Default for Timeouts {
     /// WIRE-7: 10 s to connect, 30 s for a request.
     fn default() -> Self {
         Self {
@@ -72,11 +74,8 @@ impl Default for TimeOuts {
     }
 }
 
-/// Finds out whether anybody takes connections there; nothing is said to whoever does.
-///
-/// # Errors
-/// When nobody does, or not in the time that a connection has (WIRE-7).
-pub async fn knock(host: &str, port: u16) -> io::Result<()> {
+/// Checks that a TCP connection can be opened within the connect timeout (WIRE-7). Sends no data.
+pub async fn check_reachable(host: &str, port: u16) -> io::Result<()> {
     reachable_address(host, port).await.map(drop)
 }
 
@@ -85,7 +84,7 @@ pub async fn knock(host: &str, port: u16) -> io::Result<()> {
 /// # Errors
 /// If none does within the connect timeout (WIRE-7).
 pub async fn reachable_address(host: &str, port: u16) -> io::Result<SocketAddr> {
-    let opened = tokio::time::timeout(TimeOuts::default().connect, async {
+    let opened = tokio::time::timeout(Timeouts::default().connect, async {
         let addresses = dns::lookup(host, port).await?;
         match tcp::connect(None, &addresses).await {
             Ok(stream) => stream.peer_addr(),
@@ -97,63 +96,61 @@ pub async fn reachable_address(host: &str, port: u16) -> io::Result<SocketAddr> 
     opened.await?
 }
 
-/// How connections are made; the default is what a node does.
+/// Connection settings. The default is the configuration of a real node.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// How long they are waited for.
-    pub time_outs: TimeOuts,
-    /// A proxy that they are tunnelled through (HTTP `CONNECT`): `http://proxy:3128`. A portal on this machine is reached without.
+    pub time_outs: Timeouts,
+    /// An HTTP `CONNECT` proxy, such as `http://proxy:3128`. Used only for `https`.
     pub proxy: Option<Uri>,
-    /// Bytes of an answer's body; a larger one is no answer (WIRE-2, CHK-10).
+    /// The size limit of a response body. A larger response is a failure (WIRE-2, CHK-10).
     pub answer_bytes_max: usize,
 }
 
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            time_outs: TimeOuts::default(),
+            time_outs: Timeouts::default(),
             proxy: None,
             answer_bytes_max: limits::BODY_BYTES_MAX,
         }
     }
 }
 
-/// What the time-out of a request counts (WIRE-7).
+/// How the request timeout is applied (WIRE-7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
-    /// The whole request.
+pub enum TimeoutMode {
+    /// The timeout covers the whole request.
     Whole,
-    /// The time without a byte: for downloads, which may be slow but must not stand still.
+    /// The timeout restarts with each received byte. For downloads, which may be slow but must not
+    /// stall.
     Stall,
 }
 
-/// One request.
+/// An HTTP request to send.
 #[derive(Debug, Clone)]
 pub struct Exchange<'a> {
-    /// The method.
     pub method: Method,
-    /// What follows the base URL: what is signed (SIGN-2). Begins with `/`.
+    /// The signed path, relative to the base URL (SIGN-2). Begins with `/`.
     pub path: &'a str,
-    /// Headers beside `Host` and `Content-Length`.
+    /// Headers other than `Host` and `Content-Length`.
     pub headers: HeaderMap,
     /// The body, empty for a `GET`.
     pub body: Bytes,
-    /// What its time-out counts.
-    pub patience: Patience,
+    /// How the request timeout is applied.
+    pub patience: TimeoutMode,
 }
 
-/// An answer as it came, whatever its status.
+/// An unparsed HTTP response with any status.
 #[derive(Debug, Clone)]
-pub struct Raw {
-    /// The status, a redirect's too: none is followed (WIRE-3).
+pub struct RawResponse {
+    /// May be a redirect status, since redirects are not followed (WIRE-3).
     pub status: u16,
-    /// The headers, every line of them.
+    /// All header lines, including repeated ones.
     pub headers: HeaderMap,
-    /// The whole body.
     pub body: Bytes,
 }
 
-impl Raw {
+impl RawResponse {
     /// Names a redirect's destination, or the compression of a body that is not JSON.
     pub fn describe_obstacle(&self) -> Option<String> {
         let headers: Vec<(&str, &[u8])> = (self.headers.iter())
@@ -166,7 +163,7 @@ impl Raw {
     }
 }
 
-/// What the connections to one portal share.
+/// The state shared by all connections to one portal.
 #[derive(Debug, Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
@@ -177,62 +174,56 @@ struct Shared {
     base: BaseUrl,
     /// Headers of every request, including `Host`.
     headers: HeaderMap,
-    /// Source addresses that connections use in turn, and the next turn.
+    /// Source addresses for round-robin assignment, and the index of the next one.
     sources: (Vec<IpAddr>, AtomicUsize),
-    secure: Option<Secure>,
-    time_outs: TimeOuts,
+    secure: Option<TlsTarget>,
+    timeouts: Timeouts,
     proxy: Option<Uri>,
     /// The addresses of the proxy if connections are tunnelled, otherwise of the portal.
     addresses: dns::Cache,
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
     http: http1::Builder,
-    /// Moments of [`Seen`] count from here.
+    /// The epoch of the timestamps in [`IoTimes`].
     start: Instant,
 }
 
-struct Secure {
+struct TlsTarget {
     config: ClientConfig,
     name: ServerName<'static>,
 }
 
-/// A host name that TLS cannot ask for.
+/// A host name that is not a valid TLS server name.
 #[derive(Debug, thiserror::Error)]
 #[error("portal URL {base}: the host is not a valid TLS server name")]
-pub struct HostRefused {
+pub struct InvalidHost {
     base: BaseUrl,
 }
 
 impl Transport {
-    /// A transport to the portal at `base`; no connection is opened yet. `tls` is used for `https` only; its sessions
-    /// are not: each connection keeps its own.
-    ///
-    /// # Errors
-    /// [`HostRefused`].
-    pub fn new(base: BaseUrl, tls: &ClientConfig, settings: Settings) -> Result<Self, HostRefused> {
+    /// Creates a transport to `base` without connecting. `tls` applies only to `https`. Its session
+    /// store is ignored, because each connection has its own.
+    pub fn new(base: BaseUrl, tls: &ClientConfig, settings: Settings) -> Result<Self, InvalidHost> {
         Self::customized(base, tls, settings, HeaderMap::new(), Vec::new())
     }
 
-    /// Like [`Transport::new`]. `headers` replace those of the same name in every request, and connections are spread over
-    /// `sources`.
-    ///
-    /// # Errors
-    /// [`HostRefused`].
+    /// Like [`Transport::new`]. `headers` replace those of the same name in every request, and
+    /// connections are spread over `sources`.
     pub fn customized(
         base: BaseUrl,
         tls: &ClientConfig,
         settings: Settings,
         mut headers: HeaderMap,
         sources: Vec<IpAddr>,
-    ) -> Result<Self, HostRefused> {
+    ) -> Result<Self, InvalidHost> {
         let name = match base.host() {
             Host::Address(address) => Some(ServerName::from(*address)),
             Host::Name(name) => ServerName::try_from(name.clone()).ok(),
         };
         let host = HeaderValue::from_str(base.authority()).ok();
         let (Some(name), Some(host)) = (name, host) else {
-            return Err(HostRefused { base });
+            return Err(InvalidHost { base });
         };
-        let secure = base.is_secure().then(|| Secure {
+        let secure = base.is_secure().then(|| TlsTarget {
             config: tls.clone(),
             name,
         });
@@ -245,10 +236,10 @@ impl Transport {
             headers,
             sources: (sources, AtomicUsize::new(0)),
             secure,
-            time_outs: settings.time_outs,
+            timeouts: settings.time_outs,
             proxy: settings.proxy,
             addresses: dns::Cache::default(),
-            answer_bytes_max: settings.answer_bytes_max,
+            response_bytes_max: settings.answer_bytes_max,
             http,
             start: Instant::now(),
         };
@@ -258,34 +249,33 @@ impl Transport {
         })
     }
 
-    /// The same for connections that leave from this address of the machine, in place of the system's choice. Those over IPv6
-    /// do not.
+    /// Returns a transport whose IPv4 connections use this source address. IPv6 connections are
+    /// unaffected.
     #[must_use]
-    pub fn leaving_from(&self, source: Ipv4Addr) -> Self {
+    pub fn with_source_address(&self, source: Ipv4Addr) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
             source: Some(source.into()),
         }
     }
 
-    /// Where it leads.
     pub fn base(&self) -> &BaseUrl {
         &self.shared.base
     }
 
-    /// A connection of one agent; opened by its first exchange.
+    /// Creates a connection for one agent. Its first exchange opens it.
     pub fn connection(&self) -> Connection {
         let secure = self.shared.secure.as_ref();
-        let session = secure.map(|it| tls::with_own_session(&it.config));
-        let (sources, turn) = &self.shared.sources;
+        let session = secure.map(|it| tls::with_session_store(&it.config));
+        let (sources, next_index) = &self.shared.sources;
         Connection {
             shared: Arc::clone(&self.shared),
             source: match sources.len() {
                 0 => self.source,
-                count => Some(sources[turn.fetch_add(1, Relaxed) % count]),
+                count => Some(sources[next_index.fetch_add(1, Relaxed) % count]),
             },
             tls: session.map(TlsConnector::from),
-            kept: None,
+            idle_stream: None,
             idle_timeout: None,
         }
     }
@@ -295,17 +285,17 @@ impl fmt::Debug for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Transport")
             .field("base", &self.base)
-            .field("time_outs", &self.time_outs)
+            .field("time_outs", &self.timeouts)
             .finish_non_exhaustive()
     }
 }
 
-/// One agent's connection. It is open or it is not; the next exchange opens it again.
+/// One agent's connection. If it is closed, the next exchange reopens it.
 pub struct Connection {
     shared: Arc<Shared>,
     source: Option<IpAddr>,
     tls: Option<TlsConnector>,
-    kept: Option<Tap>,
+    idle_stream: Option<TimedStream>,
     /// The timeout that the server announced on the latest connection.
     idle_timeout: Option<IdleTimeout>,
 }
@@ -315,110 +305,109 @@ impl Connection {
     pub fn is_open(&self) -> bool {
         match self.idle_timeout {
             Some(timeout) => self.idle_time().is_some_and(|idle| timeout.allows(idle)),
-            None => self.kept.is_some(),
+            None => self.idle_stream.is_some(),
         }
     }
 
     /// The time since the last response, if its connection is still held.
     pub fn idle_time(&self) -> Option<Duration> {
-        Some(self.kept.as_ref()?.seen.last_in()?.elapsed())
+        Some(self.idle_stream.as_ref()?.io_times.last_in()?.elapsed())
     }
 
     /// Describes the failure of this connection's latest exchange.
     pub fn describe(&self, failure: Failure) -> NoResponse {
         let is_unannounced =
             matches!(failure, Failure::StaleConnection) && self.idle_timeout.is_none();
-        let mut described = NoResponse::from(failure);
+        let mut no_response = NoResponse::from(failure);
         if is_unannounced {
-            described.reason = format!("{}; {NO_KEEP_ALIVE}", described.reason);
+            no_response.reason = format!("{}; {NO_KEEP_ALIVE}", no_response.reason);
         }
-        described
+        no_response
     }
 
     /// Closes the connection. The next exchange opens a new one.
     pub fn close(&mut self) {
-        self.kept = None;
+        self.idle_stream = None;
     }
 
-    /// Sends one request and reads its answer. Dropping the future closes the connection.
-    ///
-    /// # Errors
-    /// [`Failure`]; the connection is closed then.
+    /// Sends one request and reads its response. An error or dropping the future closes the
+    /// connection.
     pub async fn exchange(
         &mut self,
         exchange: Exchange<'_>,
         observer: &mut (impl Observer + ?Sized),
-    ) -> Result<Raw, Failure> {
+    ) -> Result<RawResponse, Failure> {
         let shared = Arc::clone(&self.shared);
-        let begun = Instant::now();
-        let patience = exchange.patience;
-        let deadline = begun + shared.time_outs.request;
+        let started = Instant::now();
+        let mode = exchange.patience;
+        let deadline = started + shared.timeouts.request;
         let mut request = shared.request(exchange)?;
         loop {
-            let (stream, kept) = match self.take_kept().await {
+            let (stream, reused) = match self.take_idle_stream().await {
                 Some(stream) => (stream, true),
                 // Boxed, because the handshake's state would otherwise be allocated and moved for every request.
-                None => (Box::pin(self.connect(begun, observer)).await?, false),
+                None => (Box::pin(self.connect(started, observer)).await?, false),
             };
-            if !kept {
+            if !reused {
                 self.idle_timeout = None;
             }
-            observer.connected(kept);
-            let mut open = Open::new(stream, &shared.http).await?;
-            open.seen.begin();
-            let wait = Wait {
-                patience,
+            observer.connected(reused);
+            let mut active = ActiveConnection::new(stream, &shared.http).await?;
+            active.io_times.reset();
+            let timeout = RequestTimeout {
+                mode,
                 deadline,
-                limit: shared.time_outs.request,
+                limit: shared.timeouts.request,
             };
-            let seen = Arc::clone(&open.seen);
-            let answered = wait
-                .over(&seen, open.answer(request, shared.answer_bytes_max))
+            let io_times = Arc::clone(&active.io_times);
+            let result = timeout
+                .run(&io_times, active.send(request, shared.response_bytes_max))
                 .await
-                .unwrap_or(Err(Broken::TimedOut));
-            if let Some(at) = seen.first_out() {
+                .unwrap_or(Err(ExchangeError::TimedOut));
+            if let Some(at) = io_times.first_out() {
                 observer.first_byte_out(at);
             }
-            let failure = match answered {
+            let failure = match result {
                 Ok(raw) => {
-                    if let Some(at) = seen.last_in() {
+                    if let Some(at) = io_times.last_in() {
                         observer.last_byte_in(at);
                     }
                     self.idle_timeout = IdleTimeout::announced(&raw.headers).or(self.idle_timeout);
-                    self.kept = open.at_rest().await;
+                    self.idle_stream = active.into_reusable_stream().await;
                     return Ok(raw);
                 }
-                // Closed while it was idle: nothing of the request has left, so this is no second sending of it.
-                Err(Broken::Unsent(unsent)) if kept && seen.first_out().is_none() => {
+                // The connection closed while idle. No byte of the request was sent, so this is not
+                // a resend.
+                Err(ExchangeError::Unsent(unsent)) if reused && io_times.first_out().is_none() => {
                     request = *unsent;
                     continue;
                 }
-                Err(Broken::Unsent(_)) if kept => Failure::StaleConnection,
-                Err(Broken::Unsent(_)) => Failure::ClosedEarly,
-                Err(Broken::Hyper(error)) => {
-                    Failure::exchanging(error, kept, seen.last_in().is_none())
+                Err(ExchangeError::Unsent(_)) if reused => Failure::StaleConnection,
+                Err(ExchangeError::Unsent(_)) => Failure::ClosedEarly,
+                Err(ExchangeError::Hyper(error)) => {
+                    Failure::from_hyper(error, reused, io_times.last_in().is_none())
                 }
-                Err(Broken::TooLarge) => Failure::AnswerTooLarge,
-                Err(Broken::TimedOut) => Failure::TimedOutAnswer,
+                Err(ExchangeError::TooLarge) => Failure::AnswerTooLarge,
+                Err(ExchangeError::TimedOut) => Failure::TimedOutAnswer,
             };
             return Err(failure);
         }
     }
 
-    /// What comes of an exchange while nothing gets through: what is open ends, and another connection does not come about in
-    /// time.
-    pub async fn finds_nobody(&mut self) -> Failure {
-        self.kept = None;
-        let time_outs = self.shared.time_outs;
-        let deadline = Instant::now() + time_outs.connect.min(time_outs.request);
+    /// Simulates an exchange during a network partition: closes the connection and waits for the
+    /// connect timeout.
+    pub async fn simulate_connect_timeout(&mut self) -> Failure {
+        self.idle_stream = None;
+        let timeouts = self.shared.timeouts;
+        let deadline = Instant::now() + timeouts.connect.min(timeouts.request);
         sleep_until(deadline).await;
         Failure::TimedOutConnect
     }
 
-    /// The kept stream, if the portal has neither closed it meanwhile nor said anything that nobody asked for.
-    async fn take_kept(&mut self) -> Option<Tap> {
+    /// Takes the idle stream, unless the portal has closed it or sent unsolicited data.
+    async fn take_idle_stream(&mut self) -> Option<TimedStream> {
         let is_reusable = self.is_open();
-        let mut stream = self.kept.take().filter(|_| is_reusable)?;
+        let mut stream = self.idle_stream.take().filter(|_| is_reusable)?;
         let is_silent = poll_fn(|context| {
             let mut byte = [0];
             let read = Pin::new(&mut stream).poll_read(context, &mut ReadBuf::new(&mut byte));
@@ -427,30 +416,29 @@ impl Connection {
         is_silent.await.then_some(stream)
     }
 
-    /// Opens a connection.
     async fn connect(
         &self,
-        begun: Instant,
+        started: Instant,
         observer: &mut (impl Observer + ?Sized),
-    ) -> Result<Tap, Failure> {
-        let time_outs = self.shared.time_outs;
-        let deadline = begun + time_outs.connect.min(time_outs.request);
+    ) -> Result<TimedStream, Failure> {
+        let timeouts = self.shared.timeouts;
+        let deadline = started + timeouts.connect.min(timeouts.request);
         let connected = timeout_at(deadline, self.dial(observer)).await;
         let stream = connected.unwrap_or(Err(Failure::TimedOutConnect))?;
-        Ok(Tap {
+        Ok(TimedStream {
             stream,
-            seen: Arc::new(Seen::new(self.shared.start)),
+            io_times: Arc::new(IoTimes::new(self.shared.start)),
         })
     }
 
-    /// Name, TCP, TLS.
+    /// Resolves the name, connects and performs the TLS handshake.
     async fn dial(&self, observer: &mut (impl Observer + ?Sized)) -> Result<Stream, Failure> {
         let shared = &*self.shared;
         let started = Instant::now();
         if let (Some(proxy), Some(_)) = (&shared.proxy, &shared.secure) {
             let tcp = Box::pin(shared.tunnel(proxy, self.source)).await?;
             observer.tcp(started.elapsed());
-            return self.secured(tcp, observer).await;
+            return self.handshake_tls(tcp, observer).await;
         }
         let mut addresses = shared.addresses(observer).await?;
         let Some(&first) = addresses.first() else {
@@ -468,11 +456,11 @@ impl Connection {
         let started = Instant::now();
         let tcp = tcp::connect(self.source, &addresses).await?;
         observer.tcp(started.elapsed());
-        self.secured(tcp, observer).await
+        self.handshake_tls(tcp, observer).await
     }
 
-    /// TLS over a connection, where the portal's address asks for it.
-    async fn secured(
+    /// Performs the TLS handshake if the base URL is `https`.
+    async fn handshake_tls(
         &self,
         tcp: TcpStream,
         observer: &mut (impl Observer + ?Sized),
@@ -493,7 +481,7 @@ impl Connection {
 
 impl Shared {
     fn request(&self, exchange: Exchange<'_>) -> Result<Request<Full<Bytes>>, Failure> {
-        // A path is made of checked words, so this says no only if that stops being true.
+        // Paths are built from validated segments, so this should never fail.
         let target = self
             .base
             .target(exchange.path)
@@ -511,7 +499,7 @@ impl Shared {
         Ok(request)
     }
 
-    /// The portal's addresses, in the resolver's order, without those that must not be called (WIRE-3).
+    /// The portal's addresses in the resolver's order, without those that WIRE-3 forbids.
     async fn addresses(
         &self,
         observer: &mut (impl Observer + ?Sized),
@@ -522,16 +510,16 @@ impl Shared {
             Host::Name(name) => name,
         };
         let started = Instant::now();
-        let found = self.addresses.lookup(name, port).await;
-        let found = found.map_err(Failure::Dns)?;
+        let resolved = self.addresses.lookup(name, port).await;
+        let resolved = resolved.map_err(Failure::Dns)?;
         observer.dns(started.elapsed());
-        Ok(found
+        Ok(resolved
             .into_iter()
             .filter(|address| self.base.allows(address))
             .collect())
     }
 
-    /// A way through a proxy to the portal, whose name the proxy looks up.
+    /// Opens a tunnel to the portal through a proxy. The proxy resolves the portal's name.
     async fn tunnel(&self, proxy: &Uri, source: Option<IpAddr>) -> Result<TcpStream, Failure> {
         let host = proxy.host().unwrap_or_default();
         let port = proxy.port_u16().unwrap_or(80);
@@ -559,44 +547,45 @@ impl Shared {
 }
 
 /// A connection in use.
-struct Open {
+struct ActiveConnection {
     sender: http1::SendRequest<Full<Bytes>>,
-    http: Http,
-    seen: Arc<Seen>,
+    http: HttpDriver,
+    io_times: Arc<IoTimes>,
 }
 
-/// Why an open connection gave no answer.
-enum Broken {
-    /// hyper gave the request back: it had not begun to write it.
+/// The reason that an open connection produced no response.
+enum ExchangeError {
+    /// hyper returned the request without having started to write it.
     Unsent(Box<Request<Full<Bytes>>>),
     Hyper(hyper::Error),
     TooLarge,
     TimedOut,
 }
 
-impl From<hyper::Error> for Broken {
+impl From<hyper::Error> for ExchangeError {
     fn from(error: hyper::Error) -> Self {
-        Broken::Hyper(error)
+        ExchangeError::Hyper(error)
     }
 }
 
-impl Open {
-    /// Nothing is sent here: hyper's handshake of HTTP/1.1 makes values only.
-    async fn new(stream: Tap, http: &http1::Builder) -> Result<Self, Failure> {
-        let seen = Arc::clone(&stream.seen);
+impl ActiveConnection {
+    /// Sends nothing: hyper's HTTP/1.1 handshake only sets up state.
+    async fn new(stream: TimedStream, http: &http1::Builder) -> Result<Self, Failure> {
+        let io_times = Arc::clone(&stream.io_times);
         let (sender, http) = http
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| Failure::ConnectOther(io::Error::other(error)))?;
         Ok(Self {
             sender,
-            http: Http(Some(http)),
-            seen,
+            http: HttpDriver(Some(http)),
+            io_times,
         })
     }
 
-    /// The stream, if another request may follow on it: both sides are through with this one and neither closes.
-    async fn at_rest(mut self) -> Option<Tap> {
+    /// Returns the stream if it is reusable: both sides have finished this request and neither is
+    /// closing.
+    async fn into_reusable_stream(mut self) -> Option<TimedStream> {
         let ready = poll_fn(|context| Poll::Ready(self.sender.poll_ready(context)));
         let Poll::Ready(Ok(())) = self.http.drive(ready).await else {
             return None;
@@ -605,37 +594,37 @@ impl Open {
         parts.read_buf.is_empty().then(|| parts.io.into_inner())
     }
 
-    async fn answer(
+    async fn send(
         &mut self,
         request: Request<Full<Bytes>>,
         bytes_max: usize,
-    ) -> Result<Raw, Broken> {
+    ) -> Result<RawResponse, ExchangeError> {
         let sent = self.sender.try_send_request(request);
         let response = match self.http.drive(sent).await {
             Ok(response) => response,
             Err(mut error) => {
                 return Err(match error.take_message() {
-                    Some(request) => Broken::Unsent(Box::new(request)),
-                    None => Broken::Hyper(error.into_error()),
+                    Some(request) => ExchangeError::Unsent(Box::new(request)),
+                    None => ExchangeError::Hyper(error.into_error()),
                 });
             }
         };
         let (head, body) = response.into_parts();
         if declared_length(&head.headers) > bytes_max as u64 {
-            return Err(Broken::TooLarge);
+            return Err(ExchangeError::TooLarge);
         }
         let body = self.body(body, bytes_max).await?;
-        Ok(Raw {
+        Ok(RawResponse {
             status: head.status.as_u16(),
             headers: head.headers,
             body,
         })
     }
 
-    /// The whole body. Most come in one piece, which is handed on as it is.
-    async fn body(&mut self, mut body: Incoming, bytes_max: usize) -> Result<Bytes, Broken> {
+    /// Reads the whole body. Most bodies arrive in one chunk, which is returned without copying.
+    async fn body(&mut self, mut body: Incoming, bytes_max: usize) -> Result<Bytes, ExchangeError> {
         let mut first = Bytes::new();
-        let mut whole = BytesMut::new();
+        let mut buffer = BytesMut::new();
         loop {
             let frame = self
                 .http
@@ -644,25 +633,25 @@ impl Open {
             let Some(frame) = frame.transpose()? else {
                 break;
             };
-            let Ok(piece) = frame.into_data() else {
+            let Ok(chunk) = frame.into_data() else {
                 continue; // trailers
             };
-            if first.len().max(whole.len()) + piece.len() > bytes_max {
-                return Err(Broken::TooLarge);
+            if first.len().max(buffer.len()) + chunk.len() > bytes_max {
+                return Err(ExchangeError::TooLarge);
             }
             if first.is_empty() {
-                first = piece;
+                first = chunk;
                 continue;
             }
-            if whole.is_empty() {
-                whole.extend_from_slice(&first);
+            if buffer.is_empty() {
+                buffer.extend_from_slice(&first);
             }
-            whole.extend_from_slice(&piece);
+            buffer.extend_from_slice(&chunk);
         }
-        Ok(if whole.is_empty() {
+        Ok(if buffer.is_empty() {
             first
         } else {
-            whole.freeze()
+            buffer.freeze()
         })
     }
 }
@@ -676,7 +665,7 @@ impl fmt::Debug for Connection {
     }
 }
 
-/// `Content-Length`, or 0 where there is none; hyper has refused one that is no number.
+/// `Content-Length`, or 0 if it is absent. hyper has already rejected a non-numeric value.
 fn declared_length(headers: &HeaderMap) -> u64 {
     headers
         .get(CONTENT_LENGTH)
@@ -684,63 +673,64 @@ fn declared_length(headers: &HeaderMap) -> u64 {
         .unwrap_or(0)
 }
 
-/// hyper's side of the connection, which does nothing unless it is polled. Gone when it has ended: whoever still waits
-/// for it is told by its drop.
-struct Http(Option<http1::Connection<TokioIo<Tap>, Full<Bytes>>>);
+/// hyper's connection future, which makes progress only while polled. It is dropped on completion,
+/// which notifies pending requests.
+struct HttpDriver(Option<http1::Connection<TokioIo<TimedStream>, Full<Bytes>>>);
 
-impl Http {
-    /// Waits for `wanted` and keeps the connection going meanwhile.
-    async fn drive<F: Future>(&mut self, wanted: F) -> F::Output {
-        let mut wanted = pin!(wanted);
+impl HttpDriver {
+    /// Awaits `future` while also polling the connection.
+    async fn drive<F: Future>(&mut self, future: F) -> F::Output {
+        let mut future = pin!(future);
         poll_fn(|context| {
             if let Some(http) = &mut self.0
                 && Pin::new(http).poll(context).is_ready()
             {
                 self.0 = None;
             }
-            wanted.as_mut().poll(context)
+            future.as_mut().poll(context)
         })
         .await
     }
 }
 
-/// A time-out that knows whether bytes are still coming.
-struct Wait {
-    patience: Patience,
+/// A timeout that received bytes can extend.
+struct RequestTimeout {
+    mode: TimeoutMode,
     deadline: Instant,
     limit: Duration,
 }
 
-impl Wait {
-    /// `None` when it took too long.
-    async fn over<F: Future>(self, seen: &Seen, wanted: F) -> Option<F::Output> {
-        let mut wanted = pin!(wanted);
+impl RequestTimeout {
+    /// Returns `None` on timeout.
+    async fn run<F: Future>(self, io_times: &IoTimes, future: F) -> Option<F::Output> {
+        let mut future = pin!(future);
         let mut deadline = self.deadline;
         loop {
-            if let Ok(done) = timeout_at(deadline, wanted.as_mut()).await {
-                return Some(done);
+            if let Ok(output) = timeout_at(deadline, future.as_mut()).await {
+                return Some(output);
             }
-            let still_moving = seen.last_in().map(|last| last + self.limit);
-            match (self.patience, still_moving) {
-                (Patience::Stall, Some(next)) if next > deadline => deadline = next,
+            let extended_deadline = io_times.last_in().map(|last| last + self.limit);
+            match (self.mode, extended_deadline) {
+                (TimeoutMode::Stall, Some(next)) if next > deadline => deadline = next,
                 _ => return None,
             }
         }
     }
 }
 
-/// When bytes went and came, since the request began. Shared by the socket's side and the request's side.
+/// The times of the current request's first write and last read. Shared between the stream and the
+/// request.
 #[derive(Debug)]
-struct Seen {
+struct IoTimes {
     start: Instant,
     first_out: AtomicU64,
     last_in: AtomicU64,
 }
 
-/// No byte yet. Other values are nanoseconds since the start of the transport.
+/// No byte has been transferred yet. Other values are nanoseconds since the transport was created.
 const NEVER: u64 = u64::MAX;
 
-impl Seen {
+impl IoTimes {
     fn new(start: Instant) -> Self {
         Self {
             start,
@@ -749,7 +739,7 @@ impl Seen {
         }
     }
 
-    fn begin(&self) {
+    fn reset(&self) {
         self.first_out.store(NEVER, Relaxed);
         self.last_in.store(NEVER, Relaxed);
     }
@@ -758,19 +748,19 @@ impl Seen {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(NEVER - 1)
     }
 
-    fn at(&self, moment: &AtomicU64) -> Option<Instant> {
-        match moment.load(Relaxed) {
+    fn load(&self, timestamp: &AtomicU64) -> Option<Instant> {
+        match timestamp.load(Relaxed) {
             NEVER => None,
             nanos => Some(self.start + Duration::from_nanos(nanos)),
         }
     }
 
     fn first_out(&self) -> Option<Instant> {
-        self.at(&self.first_out)
+        self.load(&self.first_out)
     }
 
     fn last_in(&self) -> Option<Instant> {
-        self.at(&self.last_in)
+        self.load(&self.last_in)
     }
 }
 
@@ -779,21 +769,23 @@ enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// A stream that notes when its bytes move; it changes none.
-struct Tap {
+/// A pass-through stream that records when bytes are written and read.
+struct TimedStream {
     stream: Stream,
-    seen: Arc<Seen>,
+    io_times: Arc<IoTimes>,
 }
 
-impl Tap {
-    fn writing(&self) {
-        if self.seen.first_out.load(Relaxed) == NEVER {
-            self.seen.first_out.store(self.seen.nanos(), Relaxed);
+impl TimedStream {
+    fn record_write(&self) {
+        if self.io_times.first_out.load(Relaxed) == NEVER {
+            self.io_times
+                .first_out
+                .store(self.io_times.nanos(), Relaxed);
         }
     }
 }
 
-impl AsyncRead for Tap {
+impl AsyncRead for TimedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -805,19 +797,19 @@ impl AsyncRead for Tap {
             Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
         };
         if buffer.filled().len() > before {
-            self.seen.last_in.store(self.seen.nanos(), Relaxed);
+            self.io_times.last_in.store(self.io_times.nanos(), Relaxed);
         }
         polled
     }
 }
 
-impl AsyncWrite for Tap {
+impl AsyncWrite for TimedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.writing();
+        self.record_write();
         match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
@@ -829,7 +821,7 @@ impl AsyncWrite for Tap {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.writing();
+        self.record_write();
         match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),

@@ -1,9 +1,7 @@
-//! The driver with a toy machine and a toy world, in paused time: what is done beside what, and what is cut off.
+//! Tests the driver's concurrency and cancellation with a scripted machine and a fake world, in
+//! paused time.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that unwraps fails where it was wrong"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -17,13 +15,13 @@ use agent_core::pbx::durable::EnrollStep;
 use agent_core::port::{Clock, Host, Portal, Store, Watch};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now};
-use agent_drive::driver::Ended;
+use agent_drive::driver::ExitReason;
 use agent_drive::{Driver, SystemClock, World};
 use protocol::seal::Sealed;
 
-/// What the toy does at an event.
+/// An action that the scripted machine takes in response to an event.
 #[derive(Debug, Clone, Copy)]
-enum Do {
+enum Step {
     Call(u64),
     Store,
     Perform {
@@ -41,19 +39,19 @@ enum Do {
     WakeAt(u64),
 }
 
-/// What the toy does at each event, by the event's word.
-type Plan = fn(&str) -> &'static [Do];
+/// Maps an event's description to the machine's actions.
+type Plan = fn(&str) -> &'static [Step];
 
 #[derive(Debug)]
-struct Toy {
+struct ScriptedMachine {
     plan: Plan,
     journal: Journal<Disk>,
-    actions: std::collections::VecDeque<Action<Toy>>,
+    actions: std::collections::VecDeque<Action<ScriptedMachine>>,
     wake: Option<Wake>,
     tickets: u32,
 }
 
-/// A record that holds every step.
+/// Stored state that reports every step as recorded.
 #[derive(Debug, Clone, PartialEq)]
 struct Disk(u32);
 
@@ -71,7 +69,7 @@ struct Task {
     lines: &'static [&'static str],
 }
 
-impl Machine for Toy {
+impl Machine for ScriptedMachine {
     type Durable = Disk;
     type Facts = Plan;
     type Observation = ();
@@ -84,15 +82,15 @@ impl Machine for Toy {
     type LeaseReply = ();
 
     fn boot(durable: Arc<Disk>, plan: Plan, _: Seed, now: Now) -> Self {
-        let mut toy = Toy {
+        let mut machine = ScriptedMachine {
             plan,
             journal: Journal::boot(durable),
             actions: Default::default(),
             wake: None,
             tickets: 0,
         };
-        toy.on("boot", now);
-        toy
+        machine.on("boot", now);
+        machine
     }
 
     fn handle(&mut self, input: Input<Self>, now: Now) {
@@ -102,8 +100,8 @@ impl Machine for Toy {
         if matches!(input, Input::Tick) {
             self.wake = None;
         }
-        let word = word(&input);
-        self.on(&word, now);
+        let event = describe(&input);
+        self.on(&event, now);
     }
 
     fn poll_action(&mut self) -> Option<Action<Self>> {
@@ -115,9 +113,9 @@ impl Machine for Toy {
     }
 }
 
-impl Toy {
+impl ScriptedMachine {
     fn on(&mut self, event: &str, now: Now) {
-        for what in (self.plan)(event) {
+        for step in (self.plan)(event) {
             self.tickets += 1;
             let ticket = Ticket(self.tickets);
             let record = StepRecord {
@@ -126,8 +124,8 @@ impl Toy {
                 },
                 attempt: 1,
             };
-            let action = match *what {
-                Do::Call(request) => Action::Call(
+            let action = match *step {
+                Step::Call(request) => Action::Call(
                     ticket,
                     Call {
                         request,
@@ -135,11 +133,11 @@ impl Toy {
                         intended: now.monotonic,
                     },
                 ),
-                Do::Store => {
+                Step::Store => {
                     self.journal.change().0 += 1;
                     Action::Store(ticket, self.journal.write(ticket).unwrap())
                 }
-                Do::Perform {
+                Step::Perform {
                     cost_ms,
                     deadline_ms,
                     lines,
@@ -150,23 +148,23 @@ impl Toy {
                         .unwrap(),
                     Deadline(Monotonic::from_ms(deadline_ms)),
                 ),
-                Do::Probe => {
+                Step::Probe => {
                     let task = Task {
                         cost_ms: 1,
                         lines: &[],
                     };
                     Action::Probe(ticket, self.journal.recorded(record, task).unwrap())
                 }
-                Do::Observe => Action::Observe(ticket),
-                Do::Open => Action::Open(ticket, Vec::new()),
-                Do::Lease {
+                Step::Observe => Action::Observe(ticket),
+                Step::Open => Action::Open(ticket, Vec::new()),
+                Step::Lease {
                     cost_ms,
                     deadline_ms,
                 } => {
                     let deadline = Deadline(Monotonic::from_ms(deadline_ms));
                     Action::Lease(ticket, cost_ms, deadline)
                 }
-                Do::WakeAt(ms) => {
+                Step::WakeAt(ms) => {
                     self.wake = Some(Wake {
                         at: Monotonic::from_ms(ms),
                         why: WakeReason::SyncDue,
@@ -179,7 +177,7 @@ impl Toy {
     }
 }
 
-fn word(input: &Input<Toy>) -> String {
+fn describe(input: &Input<ScriptedMachine>) -> String {
     match input {
         Input::Tick => "tick".to_owned(),
         Input::Observed(..) => "observed".to_owned(),
@@ -203,30 +201,30 @@ fn word(input: &Input<Toy>) -> String {
     }
 }
 
-/// A world in which everything takes the milliseconds that it says.
+/// A world in which each operation takes the number of milliseconds that it specifies.
 #[derive(Clone)]
-struct Toys {
+struct FakeWorld {
     clock: SystemClock,
     disk: Arc<Mutex<u32>>,
     trace: Arc<Mutex<Vec<String>>>,
 }
 
-impl Toys {
+impl FakeWorld {
     fn new() -> Self {
-        Toys {
+        FakeWorld {
             clock: SystemClock::start(),
             disk: Arc::default(),
             trace: Arc::default(),
         }
     }
 
-    async fn pass(&self, ms: u64) {
+    async fn sleep_ms(&self, ms: u64) {
         let until = self.clock.now().monotonic.plus_ms(ms);
         self.clock.sleep_until(until).await;
     }
 
-    fn note(&self, now: Now, what: &str) {
-        let line = format!("{} {what}", now.monotonic.as_ms());
+    fn record(&self, now: Now, event: &str) {
+        let line = format!("{} {event}", now.monotonic.as_ms());
         self.trace.lock().unwrap().push(line);
     }
 
@@ -245,17 +243,17 @@ impl Toys {
     }
 }
 
-impl Portal<Toy> for Toys {
-    /// A request is how long its answer takes.
+impl Portal<ScriptedMachine> for FakeWorld {
+    /// The request value is the response delay in milliseconds.
     async fn call(&mut self, call: Call<u64>) -> Result<u64, Unreachable> {
-        self.pass(call.request).await;
+        self.sleep_ms(call.request).await;
         Ok(call.request)
     }
 }
 
-impl Host<Toy> for Toys {
+impl Host<ScriptedMachine> for FakeWorld {
     async fn observe(&self) {
-        self.pass(2).await;
+        self.sleep_ms(2).await;
     }
 
     async fn open(&self, _: Vec<(FieldPath, Sealed)>) -> Result<(), Unopenable> {
@@ -270,7 +268,7 @@ impl Host<Toy> for Toys {
         for line in task.lines {
             lines(vec![LogLine::new(*line)]);
         }
-        self.pass(task.cost_ms).await;
+        self.sleep_ms(task.cost_ms).await;
         Ok(())
     }
 
@@ -279,57 +277,57 @@ impl Host<Toy> for Toys {
     }
 
     async fn lease(&self, cost_ms: u64) -> Result<(), LeaseFailure> {
-        self.pass(cost_ms).await;
+        self.sleep_ms(cost_ms).await;
         Ok(())
     }
 }
 
-impl Store<Toy> for Toys {
+impl Store<ScriptedMachine> for FakeWorld {
     async fn store(&mut self, durable: Arc<Disk>) -> Result<(), StoreFailure> {
-        self.pass(5).await;
+        self.sleep_ms(5).await;
         *self.disk.lock().unwrap() = durable.0;
         Ok(())
     }
 }
 
-impl Watch<Toy> for Toys {
+impl Watch<ScriptedMachine> for FakeWorld {
     fn boot(&mut self, now: Now, durable: &Disk) {
-        self.note(now, &format!("boot from {}", durable.0));
+        self.record(now, &format!("boot from {}", durable.0));
     }
 
-    fn input(&mut self, now: Now, input: &Input<Toy>) {
-        self.note(now, &word(input));
+    fn input(&mut self, now: Now, input: &Input<ScriptedMachine>) {
+        self.record(now, &describe(input));
     }
 }
 
-/// Runs the plan until `stop_ms`, in a task of its own, as a fleet does.
-async fn run(toys: &Toys, plan: Plan, stop_ms: u64) -> Vec<String> {
-    let driver = Driver::boot(Arc::new(Disk(0)), plan, Seed(1), toys.world());
-    let clock = toys.clock;
+/// Runs the plan until `stop_ms` in a spawned task, as a fleet does.
+async fn run(world: &FakeWorld, plan: Plan, stop_ms: u64) -> Vec<String> {
+    let driver = Driver::boot(Arc::new(Disk(0)), plan, Seed(1), world.world());
+    let clock = world.clock;
     let stop = async move { clock.sleep_until(Monotonic::from_ms(stop_ms)).await };
     tokio::spawn(driver.run(stop)).await.unwrap();
-    toys.trace()
+    world.trace()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sync_goes_on_while_a_task_runs() {
+async fn sync_continues_while_task_runs() {
     let plan: Plan = |event| match event {
         "boot" => &[
-            Do::Perform {
+            Step::Perform {
                 cost_ms: 100,
                 deadline_ms: 1_000,
                 lines: &["a", "b"],
             },
-            Do::Observe,
+            Step::Observe,
         ],
-        "observed" => &[Do::Call(20)],
-        "replied 20" => &[Do::Store, Do::Open],
-        "stored" => &[Do::WakeAt(60)],
-        "tick" => &[Do::Call(30)],
+        "observed" => &[Step::Call(20)],
+        "replied 20" => &[Step::Store, Step::Open],
+        "stored" => &[Step::WakeAt(60)],
+        "tick" => &[Step::Call(30)],
         _ => &[],
     };
     assert_eq!(
-        run(&Toys::new(), plan, 200).await,
+        run(&FakeWorld::new(), plan, 200).await,
         [
             "0 boot from 0",
             "0 log a b",
@@ -344,29 +342,30 @@ async fn a_sync_goes_on_while_a_task_runs() {
     );
 }
 
-// rule SYNC-6: whoever leads renews its Lease beside a task of half an hour, and hears by the deadline that it could not.
+// rule SYNC-6: the leader renews its Lease during a long task, and learns of a failed renewal by
+// the deadline.
 #[tokio::test(start_paused = true)]
-async fn sync_6_a_lease_is_renewed_while_a_task_runs_and_its_deadline_is_kept() {
+async fn sync_6_lease_is_renewed_during_task_and_times_out() {
     let plan: Plan = |event| match event {
         "boot" => &[
-            Do::Perform {
+            Step::Perform {
                 cost_ms: 100,
                 deadline_ms: 1_000,
                 lines: &[],
             },
-            Do::Lease {
+            Step::Lease {
                 cost_ms: 30,
                 deadline_ms: 50,
             },
         ],
-        "leased" => &[Do::Lease {
+        "leased" => &[Step::Lease {
             cost_ms: 30,
             deadline_ms: 50,
         }],
         _ => &[],
     };
     assert_eq!(
-        run(&Toys::new(), plan, 200).await,
+        run(&FakeWorld::new(), plan, 200).await,
         [
             "0 boot from 0",
             "30 leased",
@@ -377,22 +376,22 @@ async fn sync_6_a_lease_is_renewed_while_a_task_runs_and_its_deadline_is_kept() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_thing_of_a_kind_at_a_time() {
+async fn actions_of_one_kind_run_serially() {
     let plan: Plan = |event| match event {
         "boot" => &[
-            Do::Call(10),
-            Do::Call(11),
-            Do::Perform {
+            Step::Call(10),
+            Step::Call(11),
+            Step::Perform {
                 cost_ms: 7,
                 deadline_ms: 1_000,
                 lines: &[],
             },
-            Do::Probe,
+            Step::Probe,
         ],
         _ => &[],
     };
     assert_eq!(
-        run(&Toys::new(), plan, 100).await,
+        run(&FakeWorld::new(), plan, 100).await,
         [
             "0 boot from 0",
             "7 performed",
@@ -404,9 +403,9 @@ async fn one_thing_of_a_kind_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_misses_its_deadline_is_cut_off_and_keeps_its_log() {
+async fn timed_out_task_is_cancelled_and_keeps_its_log() {
     let plan: Plan = |event| match event {
-        "boot" => &[Do::Perform {
+        "boot" => &[Step::Perform {
             cost_ms: 500,
             deadline_ms: 50,
             lines: &["begun"],
@@ -414,7 +413,7 @@ async fn a_task_that_misses_its_deadline_is_cut_off_and_keeps_its_log() {
         _ => &[],
     };
     assert_eq!(
-        run(&Toys::new(), plan, 1_000).await,
+        run(&FakeWorld::new(), plan, 1_000).await,
         [
             "0 boot from 0",
             "0 log begun",
@@ -424,101 +423,101 @@ async fn a_task_that_misses_its_deadline_is_cut_off_and_keeps_its_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wake_that_moves_is_kept_up_with() {
+async fn timer_follows_changed_wake_time() {
     let plan: Plan = |event| match event {
-        "boot" => &[Do::WakeAt(1_000), Do::Call(10)],
-        "replied 10" => &[Do::WakeAt(40), Do::Call(20)],
+        "boot" => &[Step::WakeAt(1_000), Step::Call(10)],
+        "replied 10" => &[Step::WakeAt(40), Step::Call(20)],
         "tick" => &[],
-        "replied 20" => &[Do::WakeAt(60)],
+        "replied 20" => &[Step::WakeAt(60)],
         _ => &[],
     };
     assert_eq!(
-        run(&Toys::new(), plan, 100).await,
+        run(&FakeWorld::new(), plan, 100).await,
         ["0 boot from 0", "10 replied 10", "30 replied 20", "60 tick"]
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn at_the_end_the_call_under_way_is_waited_for_and_what_comes_of_it_is_kept() {
+async fn stop_waits_for_call_in_flight_and_stores_its_result() {
     let plan: Plan = |event| match event {
         "boot" => &[
-            Do::Call(100),
-            Do::Perform {
+            Step::Call(100),
+            Step::Perform {
                 cost_ms: 90,
                 deadline_ms: 1_000,
                 lines: &[],
             },
         ],
-        "replied 100" => &[Do::Call(1), Do::Store],
-        _ => &[Do::Call(1)],
+        "replied 100" => &[Step::Call(1), Step::Store],
+        _ => &[Step::Call(1)],
     };
-    let toys = Toys::new();
+    let world = FakeWorld::new();
     assert_eq!(
-        run(&toys, plan, 50).await,
+        run(&world, plan, 50).await,
         ["0 boot from 0", "100 replied 100", "105 stored"]
     );
-    assert_eq!(*toys.disk.lock().unwrap(), 1);
+    assert_eq!(*world.disk.lock().unwrap(), 1);
 }
 
-// A portal that takes a request and never answers does not hold up whoever stops the service.
+// A portal that accepts a request and never responds must not block stopping the service.
 #[tokio::test(start_paused = true)]
-async fn an_agent_of_a_node_waits_five_seconds_for_its_last_answer() {
-    for (answer_ms, ends_ms) in [(3_000, 3_000), (30_000, 6_000)] {
-        let plan: Plan = match answer_ms {
+async fn run_until_waits_five_seconds_for_last_response() {
+    for (response_ms, ends_ms) in [(3_000, 3_000), (30_000, 6_000)] {
+        let plan: Plan = match response_ms {
             3_000 => |event| {
                 if event == "boot" {
-                    &[Do::Call(3_000)]
+                    &[Step::Call(3_000)]
                 } else {
                     &[]
                 }
             },
             _ => |event| {
                 if event == "boot" {
-                    &[Do::Call(30_000)]
+                    &[Step::Call(30_000)]
                 } else {
                     &[]
                 }
             },
         };
-        let toys = Toys::new();
-        let driver = Driver::boot(Arc::new(Disk(0)), plan, Seed(1), toys.world());
-        let clock = toys.clock;
-        let ended = driver.run_until(clock.sleep_until(Monotonic::from_ms(1_000)));
-        assert_eq!(ended.await, Ended::Stopped);
+        let world = FakeWorld::new();
+        let driver = Driver::boot(Arc::new(Disk(0)), plan, Seed(1), world.world());
+        let clock = world.clock;
+        let run = driver.run_until(clock.sleep_until(Monotonic::from_ms(1_000)));
+        assert_eq!(run.await, ExitReason::Stopped);
         assert_eq!(clock.now().monotonic.as_ms(), ends_ms);
     }
 }
 
-// A crash is a dropped future; what the store had is what the next boot begins with.
+// A crash drops the future. The next boot starts from the stored state.
 #[tokio::test(start_paused = true)]
-async fn what_was_not_stored_before_a_crash_is_not_there_after_it() {
+async fn crash_loses_unfinished_write() {
     let plan: Plan = |event| match event {
-        "boot" => &[Do::Store],
+        "boot" => &[Step::Store],
         _ => &[],
     };
     for (crash_ms, on_disk) in [(4, 0), (6, 1)] {
-        let toys = Toys::new();
-        let driver = Driver::boot(Arc::new(Disk(0)), plan, Seed(1), toys.world());
+        let world = FakeWorld::new();
+        let driver = Driver::boot(Arc::new(Disk(0)), plan, Seed(1), world.world());
         let running = tokio::spawn(driver.run(std::future::pending()));
-        toys.pass(crash_ms).await;
+        world.sleep_ms(crash_ms).await;
         running.abort();
         assert!(running.await.unwrap_err().is_cancelled());
-        assert_eq!(*toys.disk.lock().unwrap(), on_disk, "after {crash_ms} ms");
+        assert_eq!(*world.disk.lock().unwrap(), on_disk, "after {crash_ms} ms");
     }
 }
 
-/// What a fleet spawns must be able to move between threads.
+/// A fleet spawns drivers on a multi-threaded runtime.
 #[test]
-fn a_driver_may_move_between_threads() {
-    fn moves(_: &(impl Future + Send)) {}
+fn driver_future_is_send() {
+    fn assert_send(_: &(impl Future + Send)) {}
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
         .unwrap();
-    let _inside = runtime.enter();
+    let _guard = runtime.enter();
     let plan: Plan = |_| &[];
-    moves(
-        &Driver::boot(Arc::new(Disk(0)), plan, Seed(1), Toys::new().world())
+    assert_send(
+        &Driver::boot(Arc::new(Disk(0)), plan, Seed(1), FakeWorld::new().world())
             .run(std::future::pending()),
     );
 }

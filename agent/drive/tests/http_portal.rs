@@ -1,9 +1,6 @@
-//! The portal over a network: what is on the wire for a call, what comes back, and what is counted of it.
+//! Tests the HTTP portal client: the request on the wire, the parsed response and the metrics.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that unwraps fails where it was wrong"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,8 +8,8 @@ use std::time::Duration;
 use agent_core::machine::{Action, Call, Input, KeyHandle, Machine, Stamp, Unreachable, Wake};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now};
-use agent_drive::{CallRecord, HttpPortal, Meter, Signer, Spoken, TimeOuts, Transport};
-use portal::{Act, Server, answer, ok};
+use agent_drive::{CallRecord, DialectHeaders, HttpPortal, Meter, Signer, Timeouts, Transport};
+use portal::{Server, ServerAction, http_response, ok};
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
@@ -27,16 +24,16 @@ use tokio::time::Instant;
 
 mod portal;
 
-const LONG: TimeOuts = TimeOuts {
+const LONG: Timeouts = Timeouts {
     connect: Duration::from_secs(10),
     request: Duration::from_secs(30),
 };
 
-/// A machine that speaks the portal protocol and wants nothing.
+/// A machine that uses the portal protocol and takes no action.
 #[derive(Debug)]
-struct Silent;
+struct IdleMachine;
 
-impl Machine for Silent {
+impl Machine for IdleMachine {
     type Durable = ();
     type Facts = ();
     type Observation = ();
@@ -49,7 +46,7 @@ impl Machine for Silent {
     type LeaseReply = std::convert::Infallible;
 
     fn boot(_: Arc<()>, (): (), _: Seed, _: Now) -> Self {
-        Silent
+        IdleMachine
     }
     fn handle(&mut self, _: Input<Self>, _: Now) {}
     fn poll_action(&mut self) -> Option<Action<Self>> {
@@ -60,7 +57,7 @@ impl Machine for Silent {
     }
 }
 
-/// Holds one key.
+/// A signer with a single key.
 struct OneKey(SigningKey);
 
 impl Signer for OneKey {
@@ -69,19 +66,19 @@ impl Signer for OneKey {
     }
 }
 
-/// What a meter was told, as words.
+/// A meter that records its events as text.
 #[derive(Clone, Default)]
-struct Counted(Arc<Mutex<Vec<String>>>);
+struct RecordingMeter(Arc<Mutex<Vec<String>>>);
 
-impl Meter for Counted {
+impl Meter for RecordingMeter {
     fn planned(&mut self, endpoint: Endpoint, intended: Monotonic) {
-        self.say(format!("planned {endpoint} {}", intended.as_ms()));
+        self.record(format!("planned {endpoint} {}", intended.as_ms()));
     }
     fn dropped(&mut self, endpoint: Endpoint) {
-        self.say(format!("dropped {endpoint}"));
+        self.record(format!("dropped {endpoint}"));
     }
     fn started(&mut self, endpoint: Endpoint, _: Instant) {
-        self.say(format!("started {endpoint}"));
+        self.record(format!("started {endpoint}"));
     }
     fn ended(&mut self, call: &CallRecord) {
         assert!(call.started <= call.ended);
@@ -100,13 +97,13 @@ impl Meter for Counted {
             }
         };
         let (endpoint, outcome) = (call.endpoint, call.outcome);
-        self.say(format!("ended {endpoint} {outcome} {connected}"));
+        self.record(format!("ended {endpoint} {outcome} {connected}"));
     }
 }
 
-impl Counted {
-    fn say(&self, what: String) {
-        self.0.lock().unwrap().push(what);
+impl RecordingMeter {
+    fn record(&self, event: String) {
+        self.0.lock().unwrap().push(event);
     }
 
     fn take(&self) -> Vec<String> {
@@ -137,29 +134,35 @@ fn manifest(signing: &SigningKey) -> Call<Request> {
     }
 }
 
-fn way(transport: &Transport, counted: &Counted) -> HttpPortal<OneKey, Counted> {
-    HttpPortal::new(transport, Spoken::default(), OneKey(key()), counted.clone())
+fn new_client(transport: &Transport, meter: &RecordingMeter) -> HttpPortal<OneKey, RecordingMeter> {
+    HttpPortal::new(
+        transport,
+        DialectHeaders::default(),
+        OneKey(key()),
+        meter.clone(),
+    )
 }
 
 async fn call(
-    way: &mut HttpPortal<OneKey, Counted>,
+    client: &mut HttpPortal<OneKey, RecordingMeter>,
     call: Call<Request>,
 ) -> Result<Reply, Unreachable> {
-    agent_core::port::Portal::<Silent>::call(way, call).await
+    agent_core::port::Portal::<IdleMachine>::call(client, call).await
 }
 
-// rule SIGN-1, rule SIGN-2, rule SIGN-3: three headers, each once, over the path below the base.
+// rule SIGN-1, rule SIGN-2, rule SIGN-3: each of the three headers appears once, and the signature
+// covers the path after the base URL.
 #[tokio::test]
-async fn a_call_is_signed_over_what_follows_the_base() {
-    let server = Server::tls([answer_404(), answer_404()]).await;
+async fn signature_covers_path_after_base_url() {
+    let server = Server::tls([not_found(), not_found()]).await;
     for prefix in ["", "/stripped/by/a/proxy"] {
-        let counted = Counted::default();
-        let transport = server.transport_below(prefix, LONG);
-        let reply = call(&mut way(&transport, &counted), manifest(&key()))
+        let meter = RecordingMeter::default();
+        let transport = server.transport_with_prefix(prefix, LONG);
+        let reply = call(&mut new_client(&transport, &meter), manifest(&key()))
             .await
             .unwrap();
         assert!(
-            matches!(reply, Reply::Refused(refusal) if refusal.code == Some(ProblemCode::NotFound))
+            matches!(reply, Reply::Refused(error) if error.code == Some(ProblemCode::NotFound))
         );
 
         let request = server.requests().pop().unwrap();
@@ -194,10 +197,11 @@ async fn a_call_is_signed_over_what_follows_the_base() {
     }
 }
 
-// rule WIRE-7: a manifest may take longer than a request, as long as something of it comes; nothing else may.
+// rule WIRE-7: only a manifest download may exceed the request timeout, as long as data keeps
+// arriving.
 #[tokio::test]
-async fn a_manifest_may_come_slowly_and_nothing_else() {
-    let second = TimeOuts {
+async fn only_manifest_download_may_be_slow() {
+    let one_second = Timeouts {
         request: Duration::from_secs(1),
         ..LONG
     };
@@ -205,66 +209,70 @@ async fn a_manifest_may_come_slowly_and_nothing_else() {
         operation: "op_1".parse().unwrap(),
         body: Arc::new(OperationEvents::new(Vec::new()).unwrap()),
     };
-    for (request, comes) in [(manifest(&key()).request, true), (events, false)] {
-        let mut head = answer("404 Not Found", "{\"code\": \"not_found\"}");
+    for (request, succeeds) in [(manifest(&key()).request, true), (events, false)] {
+        let mut head = http_response("404 Not Found", "{\"code\": \"not_found\"}");
         let body = head.split_off(head.len() - 20);
-        let slowly = Act::Drip(head, body, Duration::from_millis(80));
-        let server = Server::tls([slowly]).await;
+        let drip = ServerAction::Drip(head, body, Duration::from_millis(80));
+        let server = Server::tls([drip]).await;
         let slow = Call {
             request,
             ..manifest(&key())
         };
-        let transport = server.transport(second);
-        let reply = call(&mut way(&transport, &Counted::default()), slow).await;
-        assert_eq!(reply.is_ok(), comes, "{reply:?}");
+        let transport = server.transport(one_second);
+        let reply = call(
+            &mut new_client(&transport, &RecordingMeter::default()),
+            slow,
+        )
+        .await;
+        assert_eq!(reply.is_ok(), succeeds, "{reply:?}");
     }
 }
 
-fn answer_404() -> Act {
+fn not_found() -> ServerAction {
     let body = r#"{"type":"about:blank","title":"Not found","status":404,"code":"not_found"}"#;
-    Act::Send(answer("404 Not Found", body))
+    ServerAction::Send(http_response("404 Not Found", body))
 }
 
 #[tokio::test]
-async fn each_call_is_counted_once_from_plan_to_end() {
+async fn each_call_is_metered_once() {
     let html =
         b"HTTP/1.1 502 Bad Gateway\r\nContent-Type: text/html\r\nContent-Length: 6\r\n\r\n<html>";
     let server = Server::tls([
-        answer_404(),
+        not_found(),
         ok("[]"),
-        Act::Send(html.to_vec()),
-        Act::SendAndClose(Vec::new()),
-        Act::SendAndClose(Vec::new()),
-        Act::Hang,
+        ServerAction::Send(html.to_vec()),
+        ServerAction::SendAndClose(Vec::new()),
+        ServerAction::SendAndClose(Vec::new()),
+        ServerAction::Hang,
     ])
     .await;
-    let counted = Counted::default();
+    let meter = RecordingMeter::default();
     let transport = server.transport(LONG);
-    let mut way = way(&transport, &counted);
-    for ended in [
+    let mut client = new_client(&transport, &meter);
+    for expected in [
         "ended manifest not_found full",
         "ended manifest broken_answer kept",
         "ended manifest other_5xx kept",
         "ended manifest stale_connection kept",
         "ended manifest closed_early resumed",
     ] {
-        let _ = call(&mut way, manifest(&key())).await;
+        let _ = call(&mut client, manifest(&key())).await;
         assert_eq!(
-            counted.take(),
-            ["planned manifest 5", "started manifest", ended]
+            meter.take(),
+            ["planned manifest 5", "started manifest", expected]
         );
     }
 
-    // Cut off while it waits: a crash, or the end of the run.
-    let mut cut = Box::pin(call(&mut way, manifest(&key())));
+    // Cancel the call while it waits, as a crash or the end of a run does.
+    let mut cancelled = Box::pin(call(&mut client, manifest(&key())));
     tokio::select! {
         biased;
-        _ = &mut cut => unreachable!("nobody answers"),
+        _ = &mut cancelled => unreachable!("the server never responds"),
         () = async { while server.requests().len() < 6 { tokio::task::yield_now().await; } } => {}
     }
-    drop(cut);
+    drop(cancelled);
     assert_eq!(
-        counted.take(),
+        meter.take(),
         [
             "planned manifest 5",
             "started manifest",
@@ -274,16 +282,16 @@ async fn each_call_is_counted_once_from_plan_to_end() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_not_there_sends_nothing_and_is_accounted_for() {
+async fn missing_key_sends_nothing_and_counts_as_dropped() {
     let server = Server::plain([]).await;
-    let counted = Counted::default();
-    let mut way = way(&server.transport(LONG), &counted);
-    let stranger = SigningKey::from_seed([9; 32]);
-    let why = call(&mut way, manifest(&stranger))
+    let meter = RecordingMeter::default();
+    let mut client = new_client(&server.transport(LONG), &meter);
+    let unknown_key = SigningKey::from_seed([9; 32]);
+    let error = call(&mut client, manifest(&unknown_key))
         .await
         .unwrap_err()
         .to_string();
-    assert!(why.contains("signing key is missing"), "{why}");
-    assert_eq!(counted.take(), ["planned manifest 5", "dropped manifest"]);
+    assert!(error.contains("signing key is missing"), "{error}");
+    assert_eq!(meter.take(), ["planned manifest 5", "dropped manifest"]);
     assert_eq!(server.connections(), 0);
 }

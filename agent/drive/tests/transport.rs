@@ -1,20 +1,18 @@
-//! The transport against a server that does exactly what a row says: what comes back, how often it was sent, and what
-//! an observer was told.
+//! Tests the transport against a scripted server: results, the number of requests sent and observer
+//! events.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that unwraps fails where it was wrong"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use agent_drive::{
-    BaseUrl, Connection, Exchange, Failure, Observer, Patience, Raw, Settings, TimeOuts, Transport,
+    BaseUrl, Connection, Exchange, Failure, Observer, RawResponse, Settings, TimeoutMode, Timeouts,
+    Transport,
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
-use portal::{Act, Server, answer, ok};
+use portal::{Server, ServerAction, http_response, ok};
 use protocol::dialect::Dialect;
 use protocol::limits::BODY_BYTES_MAX;
 use record::Outcome;
@@ -24,7 +22,7 @@ use tokio::time::Instant;
 
 mod portal;
 
-const LONG: TimeOuts = TimeOuts {
+const LONG: Timeouts = Timeouts {
     connect: Duration::from_secs(10),
     request: Duration::from_secs(30),
 };
@@ -37,11 +35,11 @@ fn post(body: &'static str) -> Exchange<'static> {
         path: "/agent/v1/sync",
         headers,
         body: Bytes::from_static(body.as_bytes()),
-        patience: Patience::Whole,
+        patience: TimeoutMode::Whole,
     }
 }
 
-async fn send(connection: &mut Connection, body: &'static str) -> Result<Raw, Failure> {
+async fn send(connection: &mut Connection, body: &'static str) -> Result<RawResponse, Failure> {
     connection.exchange(post(body), &mut ()).await
 }
 
@@ -52,27 +50,27 @@ async fn outcome(connection: &mut Connection) -> Outcome {
     }
 }
 
-/// What an observer was told, as words, and the moments.
+/// An observer that records event names and timestamps.
 #[derive(Debug, Default)]
-struct Told {
-    words: Vec<&'static str>,
+struct RecordingObserver {
+    events: Vec<&'static str>,
     first_byte_out: Option<Instant>,
     last_byte_in: Option<Instant>,
 }
 
-impl Observer for Told {
+impl Observer for RecordingObserver {
     fn dns(&mut self, _: Duration) {
-        self.words.push("dns");
+        self.events.push("dns");
     }
     fn tcp(&mut self, _: Duration) {
-        self.words.push("tcp");
+        self.events.push("tcp");
     }
     fn tls(&mut self, _: Duration, resumed: bool) {
-        self.words
+        self.events
             .push(if resumed { "tls resumed" } else { "tls full" });
     }
-    fn connected(&mut self, kept: bool) {
-        self.words.push(if kept { "kept" } else { "new" });
+    fn connected(&mut self, reused: bool) {
+        self.events.push(if reused { "kept" } else { "new" });
     }
     fn first_byte_out(&mut self, at: Instant) {
         self.first_byte_out = Some(at);
@@ -82,23 +80,29 @@ impl Observer for Told {
     }
 }
 
-// rule WIRE-1: and one connection serves call after call.
+// rule WIRE-1: one connection serves consecutive calls.
 #[tokio::test]
-async fn a_connection_is_kept_and_each_call_says_what_it_took() {
+async fn connection_is_reused_and_timings_are_reported() {
     let server = Server::tls([ok("1"), ok("2"), ok("3")]).await;
     let mut connection = server.transport(LONG).connection();
     assert!(!connection.is_open());
-    for (body, words) in [
+    for (body, events) in [
         ("1", &["tcp", "tls full", "new"][..]),
         ("2", &["kept"]),
         ("3", &["kept"]),
     ] {
-        let mut told = Told::default();
+        let mut observer = RecordingObserver::default();
         let before = Instant::now();
-        let raw = connection.exchange(post("{}"), &mut told).await.unwrap();
+        let raw = connection
+            .exchange(post("{}"), &mut observer)
+            .await
+            .unwrap();
         assert_eq!((raw.status, &raw.body[..]), (200, body.as_bytes()));
-        assert_eq!(told.words, words);
-        let (out, last) = (told.first_byte_out.unwrap(), told.last_byte_in.unwrap());
+        assert_eq!(observer.events, events);
+        let (out, last) = (
+            observer.first_byte_out.unwrap(),
+            observer.last_byte_in.unwrap(),
+        );
         assert!(before <= out && out <= last && last <= Instant::now());
     }
     assert!(connection.is_open());
@@ -114,11 +118,11 @@ async fn a_connection_is_kept_and_each_call_says_what_it_took() {
     );
 }
 
-// rule SIGN-2: a prefix inside the base is asked for; what is signed begins after it.
+// rule SIGN-2: the base URL's prefix is part of the request target, but not of the signed path.
 #[tokio::test]
-async fn a_prefix_of_the_base_stands_before_the_path() {
+async fn base_url_prefix_precedes_path() {
     let server = Server::plain([ok("1")]).await;
-    let transport = server.transport_below("/some/prefix/agent/v1", LONG);
+    let transport = server.transport_with_prefix("/some/prefix/agent/v1", LONG);
     send(&mut transport.connection(), "{}").await.unwrap();
     let first = &server.requests()[0];
     assert!(
@@ -127,23 +131,26 @@ async fn a_prefix_of_the_base_stands_before_the_path() {
     );
 }
 
-// case L34: a session is resumed by the connection that made it, and by no other.
+// case L34: only the connection that created a session resumes it.
 #[tokio::test]
-async fn full_and_resumed_handshakes_are_told_apart() {
-    let close = || Act::SendAndClose(answer("200 OK", "1"));
+async fn distinguishes_full_and_resumed_handshakes() {
+    let close = || ServerAction::SendAndClose(http_response("200 OK", "1"));
     let server = Server::tls([close(), close(), close()]).await;
     let transport = server.transport(LONG);
     let (mut one, mut other) = (transport.connection(), transport.connection());
     let mut rows = Vec::new();
-    for (at, connection) in [&mut one, &mut other].into_iter().chain([]).enumerate() {
-        let mut told = Told::default();
-        connection.exchange(post("{}"), &mut told).await.unwrap();
-        server.closed(at + 1).await;
-        rows.push(told.words);
+    for (index, connection) in [&mut one, &mut other].into_iter().chain([]).enumerate() {
+        let mut observer = RecordingObserver::default();
+        connection
+            .exchange(post("{}"), &mut observer)
+            .await
+            .unwrap();
+        server.wait_closed(index + 1).await;
+        rows.push(observer.events);
     }
-    let mut told = Told::default();
-    one.exchange(post("{}"), &mut told).await.unwrap();
-    rows.push(told.words);
+    let mut observer = RecordingObserver::default();
+    one.exchange(post("{}"), &mut observer).await.unwrap();
+    rows.push(observer.events);
     assert_eq!(
         rows,
         [
@@ -154,44 +161,45 @@ async fn full_and_resumed_handshakes_are_told_apart() {
     );
 }
 
-// case L35: closed while idle is no failure; closed under the request is a class of its own. Neither is sent twice.
+// case L35: a close while idle is not a failure, and a close during a request has its own outcome.
+// Neither causes a resend.
 #[tokio::test]
-async fn a_request_is_never_sent_twice() {
+async fn request_is_never_sent_twice() {
     let rows = [
-        // Closed after the first answer, and we could know it: a new connection, nothing lost.
+        // Closed detectably after the first response: the client reconnects and loses nothing.
         (
-            Act::SendAndClose(answer("200 OK", "1")),
+            ServerAction::SendAndClose(http_response("200 OK", "1")),
             ok("2"),
             Outcome::Ok,
             2,
         ),
-        // Closed while the second request was on its way.
+        // Closed while the second request was in flight.
         (
             ok("1"),
-            Act::SendAndClose(Vec::new()),
+            ServerAction::SendAndClose(Vec::new()),
             Outcome::StaleConnection,
             1,
         ),
-        (ok("1"), Act::Reset, Outcome::StaleConnection, 1),
-        // A byte of the answer came: not the race.
+        (ok("1"), ServerAction::Reset, Outcome::StaleConnection, 1),
+        // Part of the response arrived, so this is not the idle-close race.
         (
             ok("1"),
-            Act::SendAndClose(b"HTTP/1.1 2".to_vec()),
+            ServerAction::SendAndClose(b"HTTP/1.1 2".to_vec()),
             Outcome::ClosedEarly,
             1,
         ),
     ];
     for (first, second, expected, connections) in rows {
         for secure in [true, false] {
-            let acts = [first.clone(), second.clone()];
+            let actions = [first.clone(), second.clone()];
             let server = match secure {
-                true => Server::tls(acts).await,
-                false => Server::plain(acts).await,
+                true => Server::tls(actions).await,
+                false => Server::plain(actions).await,
             };
             let mut connection = server.transport(LONG).connection();
             assert_eq!(outcome(&mut connection).await, Outcome::Ok);
-            if matches!(first, Act::SendAndClose(_)) {
-                server.closed(1).await;
+            if matches!(first, ServerAction::SendAndClose(_)) {
+                server.wait_closed(1).await;
             }
             let context = format!("{first:?} then {second:?}, secure {secure}");
             assert_eq!(outcome(&mut connection).await, expected, "{context}");
@@ -202,15 +210,20 @@ async fn a_request_is_never_sent_twice() {
     }
 }
 
-// Between two calls nobody asks anything, so what comes then is no answer: the next request goes where it gets its own.
+// Data that arrives between two calls is not a response. The next request must use a new
+// connection.
 #[tokio::test]
-async fn what_nobody_asked_for_is_no_answer() {
-    let two_at_once = [answer("200 OK", "1"), answer("200 OK", "forged")].concat();
+async fn unsolicited_data_is_not_a_response() {
+    let two_at_once = [
+        http_response("200 OK", "1"),
+        http_response("200 OK", "forged"),
+    ]
+    .concat();
     for secure in [true, false] {
-        let acts = [Act::Send(two_at_once.clone()), ok("2")];
+        let actions = [ServerAction::Send(two_at_once.clone()), ok("2")];
         let server = match secure {
-            true => Server::tls(acts).await,
-            false => Server::plain(acts).await,
+            true => Server::tls(actions).await,
+            false => Server::plain(actions).await,
         };
         let mut connection = server.transport(LONG).connection();
         for (body, connections) in [("1", 1), ("2", 2)] {
@@ -222,76 +235,78 @@ async fn what_nobody_asked_for_is_no_answer() {
 }
 
 #[tokio::test]
-async fn a_new_connection_that_breaks_is_no_race() {
-    for (act, expected) in [
-        (Act::SendAndClose(Vec::new()), Outcome::ClosedEarly),
+async fn broken_new_connection_is_not_stale() {
+    for (action, expected) in [
+        (ServerAction::SendAndClose(Vec::new()), Outcome::ClosedEarly),
         (
-            Act::SendAndClose(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n123".to_vec()),
+            ServerAction::SendAndClose(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n123".to_vec()),
             Outcome::ClosedEarly,
         ),
-        (Act::Reset, Outcome::Reset),
+        (ServerAction::Reset, Outcome::Reset),
         (
-            Act::SendAndClose(b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()),
+            ServerAction::SendAndClose(b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()),
             Outcome::BrokenAnswer,
         ),
         (
-            Act::SendAndClose(b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n".to_vec()),
+            ServerAction::SendAndClose(b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n".to_vec()),
             Outcome::BrokenAnswer,
         ),
     ] {
-        let server = Server::plain([act.clone()]).await;
+        let server = Server::plain([action.clone()]).await;
         assert_eq!(
             outcome(&mut server.transport(LONG).connection()).await,
             expected,
-            "{act:?}"
+            "{action:?}"
         );
-        assert_eq!(server.requests().len(), 1, "{act:?}");
+        assert_eq!(server.requests().len(), 1, "{action:?}");
     }
 }
 
 // rule WIRE-2
 #[tokio::test]
-async fn an_answer_of_256_kib_is_read_and_one_byte_more_is_not() {
+async fn response_body_limit_is_256_kib() {
     let max = "x".repeat(BODY_BYTES_MAX);
     let chunked = |bytes: usize| {
         let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
-        Act::Send(format!("{head}{bytes:x}\r\n{}\r\n0\r\n\r\n", "x".repeat(bytes)).into_bytes())
+        ServerAction::Send(
+            format!("{head}{bytes:x}\r\n{}\r\n0\r\n\r\n", "x".repeat(bytes)).into_bytes(),
+        )
     };
-    for (act, expected) in [
+    for (action, expected) in [
         (ok(&max), Ok(BODY_BYTES_MAX)),
         (ok(&format!("{max}x")), Err(Outcome::AnswerTooLarge)),
         (chunked(BODY_BYTES_MAX), Ok(BODY_BYTES_MAX)),
         (chunked(BODY_BYTES_MAX + 1), Err(Outcome::AnswerTooLarge)),
     ] {
-        let server = Server::tls([act]).await;
-        let answered = send(&mut server.transport(LONG).connection(), "{}").await;
-        let got = answered
+        let server = Server::tls([action]).await;
+        let result = send(&mut server.transport(LONG).connection(), "{}").await;
+        let actual = result
             .map(|raw| raw.body.len())
             .map_err(|failure| failure.outcome());
-        assert_eq!(got, expected);
+        assert_eq!(actual, expected);
     }
 }
 
-// rule WIRE-2: reading stops, it does not only forget.
+// rule WIRE-2: the client stops reading instead of discarding the rest.
 #[tokio::test]
-async fn an_endless_answer_is_not_read_on() {
-    let piece = || {
-        let mut piece = b"10000\r\n".to_vec();
-        piece.extend_from_slice(&[b'x'; 0x10000]);
-        piece.extend_from_slice(b"\r\n");
-        piece
+async fn stops_reading_endless_response() {
+    let chunk = || {
+        let mut chunk = b"10000\r\n".to_vec();
+        chunk.extend_from_slice(&[b'x'; 0x10000]);
+        chunk.extend_from_slice(b"\r\n");
+        chunk
     };
     let chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n".to_vec();
     let header = b"HTTP/1.1 200 OK\r\nX-Endless: ".to_vec();
-    for act in [
-        Act::Flood(chunked, piece()),
-        Act::Flood(header, vec![b'y'; 4096]),
+    for action in [
+        ServerAction::Flood(chunked, chunk()),
+        ServerAction::Flood(header, vec![b'y'; 4096]),
     ] {
-        let server = Server::plain([act]).await;
+        let server = Server::plain([action]).await;
         let mut connection = server.transport(LONG).connection();
         assert_eq!(outcome(&mut connection).await, Outcome::AnswerTooLarge);
-        server.closed(1).await;
-        // What was read, and what the kernel's buffers took before they saw the close.
+        server.wait_closed(1).await;
+        // Includes the bytes that the kernel buffered before the close.
         assert!(
             server.flooded_bytes() < 16 << 20,
             "{}",
@@ -302,7 +317,7 @@ async fn an_endless_answer_is_not_read_on() {
 
 // rule WIRE-3
 #[tokio::test]
-async fn a_redirect_is_an_answer_and_is_not_followed() {
+async fn redirect_is_returned_and_not_followed() {
     for status in [
         "301 Moved",
         "302 Found",
@@ -315,7 +330,7 @@ async fn a_redirect_is_an_answer_and_is_not_followed() {
             "HTTP/1.1 {status}\r\nLocation: {}\r\nContent-Length: 0\r\n\r\n",
             target.url("/agent/v1/sync")
         );
-        let server = Server::plain([Act::Send(redirect.into_bytes())]).await;
+        let server = Server::plain([ServerAction::Send(redirect.into_bytes())]).await;
         let raw = send(&mut server.transport(LONG).connection(), "{}")
             .await
             .unwrap();
@@ -330,17 +345,17 @@ async fn a_redirect_is_an_answer_and_is_not_followed() {
 }
 
 #[tokio::test]
-async fn a_portal_that_is_not_there_is_told_by_what_was_missing() {
+async fn classifies_connection_failures() {
     let free = TcpListener::bind("127.0.0.1:0")
         .await
         .unwrap()
         .local_addr()
         .unwrap();
     let untrusted = Server::tls([]).await;
-    let clear = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let in_clear = clear.local_addr().unwrap();
+    let plain_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let plain_address = plain_listener.local_addr().unwrap();
     tokio::spawn(async move {
-        let (mut stream, _) = clear.accept().await.unwrap();
+        let (mut stream, _) = plain_listener.accept().await.unwrap();
         stream
             .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
             .await
@@ -351,15 +366,15 @@ async fn a_portal_that_is_not_there_is_told_by_what_was_missing() {
         ("https://portal.invalid".to_owned(), Outcome::Dns),
         (untrusted.url(""), Outcome::Tls),
         (
-            format!("https://localhost:{}", in_clear.port()),
+            format!("https://localhost:{}", plain_address.port()),
             Outcome::Tls,
         ),
     ];
-    let nobody =
+    let no_roots =
         agent_drive::tls::client_config(&agent_drive::tls::Trust::Only(Vec::new())).unwrap();
     for (url, expected) in rows {
         let base = BaseUrl::parse(&url, &Dialect::default()).unwrap();
-        let transport = Transport::new(base, &nobody, Settings::default()).unwrap();
+        let transport = Transport::new(base, &no_roots, Settings::default()).unwrap();
         assert_eq!(
             outcome(&mut transport.connection()).await,
             expected,
@@ -370,103 +385,106 @@ async fn a_portal_that_is_not_there_is_told_by_what_was_missing() {
 
 // rule WIRE-7
 #[tokio::test]
-async fn nobody_is_waited_for_longer_than_said() {
-    let of_a_node = Settings::default().time_outs;
-    assert_eq!(of_a_node.connect, Duration::from_secs(10));
-    assert_eq!(of_a_node.request, Duration::from_secs(30));
+async fn enforces_connect_and_request_timeouts() {
+    let defaults = Settings::default().time_outs;
+    assert_eq!(defaults.connect, Duration::from_secs(10));
+    assert_eq!(defaults.request, Duration::from_secs(30));
 
-    let short = TimeOuts {
+    let short = Timeouts {
         connect: Duration::from_millis(100),
         request: Duration::from_millis(200),
     };
     let head = || b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n".to_vec();
-    // Accepts TCP, never speaks TLS.
+    // Accepts TCP but never starts TLS.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let base = BaseUrl::parse(
         &format!("https://{}", silent.local_addr().unwrap()),
         &Dialect::default(),
     );
-    let nobody =
+    let no_roots =
         agent_drive::tls::client_config(&agent_drive::tls::Trust::Only(Vec::new())).unwrap();
     let never = Duration::from_secs(3600);
-    let connects_soon = TimeOuts {
+    let short_connect = Timeouts {
         request: never,
         ..short
     };
     let settings = Settings {
-        time_outs: connects_soon,
+        time_outs: short_connect,
         ..Settings::default()
     };
-    let silent = Transport::new(base.unwrap(), &nobody, settings).unwrap();
+    let silent = Transport::new(base.unwrap(), &no_roots, settings).unwrap();
     let mut connection = silent.connection();
-    let ended = tokio::time::timeout(LONG.request, outcome(&mut connection)).await;
+    let result = tokio::time::timeout(LONG.request, outcome(&mut connection)).await;
     assert_eq!(
-        ended.expect("a connection has its own limit"),
+        result.expect("connecting has its own timeout"),
         Outcome::TimedOutConnect
     );
 
-    for act in [Act::Hang, Act::Drip(head(), b"12".to_vec(), never)] {
-        let server = Server::tls([act.clone()]).await;
+    for action in [
+        ServerAction::Hang,
+        ServerAction::Drip(head(), b"12".to_vec(), never),
+    ] {
+        let server = Server::tls([action.clone()]).await;
         let mut connection = server.transport(short).connection();
         let before = Instant::now();
         assert_eq!(
             outcome(&mut connection).await,
             Outcome::TimedOutAnswer,
-            "{act:?}"
+            "{action:?}"
         );
-        assert!(before.elapsed() >= short.request, "{act:?}");
+        assert!(before.elapsed() >= short.request, "{action:?}");
         assert!(
             !connection.is_open(),
-            "{act:?}: its answer would be taken for the next one's"
+            "{action:?}: a late response would be mistaken for the next one"
         );
     }
 }
 
-// rule WIRE-7: a download is limited by how long it stands still, not by its total time.
+// rule WIRE-7: a download is limited by stall time, not by total time.
 #[tokio::test]
-async fn a_slow_download_goes_on_and_a_stalled_one_does_not() {
-    let second = TimeOuts {
+async fn slow_download_succeeds_and_stalled_download_times_out() {
+    let one_second = Timeouts {
         connect: Duration::from_secs(1),
         request: Duration::from_secs(1),
     };
     let drip = |bytes: &str, length: usize| {
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n");
-        Act::Drip(head.into_bytes(), bytes.into(), Duration::from_millis(250))
+        ServerAction::Drip(head.into_bytes(), bytes.into(), Duration::from_millis(250))
     };
-    for (patience, act, expected) in [
-        (Patience::Stall, drip("1234567", 7), Ok(7)),
+    for (patience, action, expected) in [
+        (TimeoutMode::Stall, drip("1234567", 7), Ok(7)),
         (
-            Patience::Whole,
+            TimeoutMode::Whole,
             drip("1234567", 7),
             Err(Outcome::TimedOutAnswer),
         ),
         (
-            Patience::Stall,
+            TimeoutMode::Stall,
             drip("1234", 7),
             Err(Outcome::TimedOutAnswer),
         ),
     ] {
-        let server = Server::plain([act, Act::Hang]).await;
+        let server = Server::plain([action, ServerAction::Hang]).await;
         let request = Exchange {
             patience,
             ..post("{}")
         };
-        let answered = server
-            .transport(second)
+        let result = server
+            .transport(one_second)
             .connection()
             .exchange(request, &mut ())
             .await;
-        let got = answered
+        let actual = result
             .map(|raw| raw.body.len())
             .map_err(|failure| failure.outcome());
-        assert_eq!(got, expected, "{patience:?}");
+        assert_eq!(actual, expected, "{patience:?}");
     }
 }
 
-// rule WIRE-2: a portal answers 413 before it has the whole body, and the agent can read it.
+// rule WIRE-2: the agent can read a 413 that the portal sends before receiving the whole body.
 #[tokio::test]
-async fn an_answer_that_comes_before_the_request_is_sent_is_read() {
-    let early = Act::SendAfterHead(answer("413 Content Too Large", "{}"));
+async fn reads_response_sent_before_request_completes() {
+    let early = ServerAction::SendAfterHead(http_response("413 Content Too Large", "{}"));
     let server = Server::plain([early]).await;
     let big = Exchange {
         body: Bytes::from(vec![b'x'; 8 << 20]),
@@ -482,9 +500,10 @@ async fn an_answer_that_comes_before_the_request_is_sent_is_read() {
 }
 
 #[tokio::test]
-async fn an_answer_that_ends_with_its_connection_is_whole() {
-    let ends = || Act::SendAndClose(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n123".to_vec());
-    let server = Server::plain([ends(), ends()]).await;
+async fn reads_close_delimited_response() {
+    let close_delimited =
+        || ServerAction::SendAndClose(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n123".to_vec());
+    let server = Server::plain([close_delimited(), close_delimited()]).await;
     let mut connection = server.transport(LONG).connection();
     for connections in 1..=2 {
         assert_eq!(send(&mut connection, "{}").await.unwrap().body, "123");
@@ -492,15 +511,15 @@ async fn an_answer_that_ends_with_its_connection_is_whole() {
     }
 }
 
-// A crash of an agent is a dropped future: its socket goes with it.
+// An agent crash drops the future, which must close the socket.
 #[tokio::test]
-async fn a_dropped_exchange_closes_its_connection() {
-    let server = Server::tls([Act::Hang]).await;
+async fn dropped_exchange_closes_connection() {
+    let server = Server::tls([ServerAction::Hang]).await;
     let mut connection = server.transport(LONG).connection();
     let mut exchange = Box::pin(send(&mut connection, "{}"));
     tokio::select! {
         biased;
-        _ = &mut exchange => unreachable!("nobody answers"),
+        _ = &mut exchange => unreachable!("the server never responds"),
         () = async { while server.requests().is_empty() { tokio::task::yield_now().await; } } => {}
     }
     drop(exchange);
@@ -508,29 +527,34 @@ async fn a_dropped_exchange_closes_its_connection() {
 }
 
 #[tokio::test]
-async fn a_connection_leaves_from_the_address_that_it_was_given() {
+async fn connection_uses_given_source_address() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let base = BaseUrl::parse(
         &format!("http://{}", listener.local_addr().unwrap()),
         &Dialect::default(),
     );
-    let nobody =
+    let no_roots =
         agent_drive::tls::client_config(&agent_drive::tls::Trust::Only(Vec::new())).unwrap();
-    let transport = Transport::new(base.unwrap(), &nobody, Settings::default()).unwrap();
+    let transport = Transport::new(base.unwrap(), &no_roots, Settings::default()).unwrap();
     for source in [[127, 0, 0, 2], [127, 3, 2, 1]] {
-        let mut connection = transport.leaving_from(source.into()).connection();
+        let mut connection = transport.with_source_address(source.into()).connection();
         let accept = async { listener.accept().await.unwrap().1.ip() };
         tokio::select! {
             biased;
-            _ = send(&mut connection, "{}") => unreachable!("nobody answers"),
+            _ = send(&mut connection, "{}") => unreachable!("the server never responds"),
             from = accept => assert_eq!(from, IpAddr::from(source)),
         }
     }
 }
 
 #[tokio::test]
-async fn a_connection_is_not_reused_near_the_announced_idle_timeout() {
-    let response = || Act::Send(answer("200 OK\r\nKeep-Alive: timeout=600, max=100", "{}"));
+async fn connection_is_not_reused_near_announced_idle_timeout() {
+    let response = || {
+        ServerAction::Send(http_response(
+            "200 OK\r\nKeep-Alive: timeout=600, max=100",
+            "{}",
+        ))
+    };
     let server = Server::plain([response(), response(), response()]).await;
     let mut connection = server.transport(LONG).connection();
     for (idle_seconds, connections) in [(0, 1), (500, 1), (599, 2)] {
@@ -544,12 +568,16 @@ async fn a_connection_is_not_reused_near_the_announced_idle_timeout() {
 }
 
 #[tokio::test]
-async fn a_stale_connection_names_a_missing_keep_alive_timeout() {
+async fn stale_connection_reports_missing_keep_alive_timeout() {
     for (head, is_named) in [
         ("200 OK", true),
         ("200 OK\r\nKeep-Alive: timeout=600", false),
     ] {
-        let server = Server::plain([Act::Send(answer(head, "{}")), Act::Reset]).await;
+        let server = Server::plain([
+            ServerAction::Send(http_response(head, "{}")),
+            ServerAction::Reset,
+        ])
+        .await;
         let mut connection = server.transport(LONG).connection();
         send(&mut connection, "{}").await.unwrap();
         let failure = send(&mut connection, "{}").await.unwrap_err();

@@ -60,7 +60,7 @@ use agent_core::pbx::k3s::{Value, secrets};
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
 use agent_core::pbx::task::{KeySlot, Secrets, Task, TaskOutput};
 use agent_core::port::{self, Clock as _};
-use agent_drive::files::{Outlives, Root, replace};
+use agent_drive::files::{Durability, Root, replace};
 use agent_drive::http_portal::Signer;
 use agent_drive::{NodeClock, crash_point};
 use protocol::hash::Sha256Hex;
@@ -291,7 +291,7 @@ impl<'a> Node<'a> {
                 let text = fs::read_to_string(&path).map_err(|error| in_file(&path, &error))?;
                 let without = config::without_token(&text)?;
                 if without != text {
-                    replace(&path, 0o600, without.as_bytes(), Outlives::PowerLoss)
+                    replace(&path, 0o600, without.as_bytes(), Durability::PowerLoss)
                         .map_err(|error| in_file(&path, &error))?;
                 }
                 crash_point!("enroll.token.dropped");
@@ -336,7 +336,7 @@ impl<'a> Node<'a> {
                     passed.store(false, Ordering::Relaxed);
                 }
                 // Beneath another root no k3s runs that could go through them.
-                let is_read = !addons.is_empty() && self.0.root.is_of_node();
+                let is_read = !addons.is_empty() && self.0.root.is_system_root();
                 if is_read && !passed.load(Ordering::Relaxed) {
                     wait(Duration::from_secs(MANIFESTS_PASS_SECONDS)).await;
                     passed.store(true, Ordering::Relaxed);

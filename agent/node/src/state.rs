@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use agent_drive::files::{Outlives, Root, link, replace, set_aside};
+use agent_drive::files::{Durability, Root, link, replace, set_aside};
 use protocol::hash::Sha256Hex;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use serde::de::DeserializeOwned;
@@ -294,12 +294,12 @@ impl RecordFile<'_> {
 
     fn replace(&self, text: &[u8]) -> io::Result<()> {
         self.keep_previous()?;
-        replace(&self.path, 0o600, text, Outlives::PowerLoss)
+        replace(&self.path, 0o600, text, Durability::PowerLoss)
     }
 
     /// The record that is there gets a second name, under which it outlives the next one.
     fn keep_previous(&self) -> io::Result<()> {
-        match link(&self.path, &self.before, Outlives::ProgramEnd) {
+        match link(&self.path, &self.before, Durability::ProgramEnd) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             linked => linked,
         }

@@ -12,7 +12,7 @@ use agent_core::pbx::Agent;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
 use agent_core::port::Watch;
 use agent_core::time::Now;
-use agent_drive::files::{Outlives, Root, replace};
+use agent_drive::files::{Durability, Root, replace};
 use protocol::id::{AgentId, AgentVersion};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{ApiState, DocumentReport, DocumentResult, OperationReport, SyncReport};
@@ -247,7 +247,7 @@ impl Reporting {
     fn write(&self, path: &str, content: &[u8]) {
         let file = self.root.path(path);
         let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
-        let _ = folder.and_then(|()| replace(&file, 0o600, content, Outlives::ProgramEnd));
+        let _ = folder.and_then(|()| replace(&file, 0o600, content, Durability::ProgramEnd));
     }
 }
 

@@ -17,7 +17,7 @@ use agent_core::port::{Clock as _, Watch};
 use agent_core::seed::Seed;
 use agent_core::time::Now;
 use agent_drive::clock::NodeClock;
-use agent_drive::driver::{Driver, Ended, World};
+use agent_drive::driver::{Driver, ExitReason, World};
 use agent_drive::files::Root;
 use agent_drive::http_manager::HttpManager;
 use agent_drive::tls::{Trust, client_config};
@@ -134,8 +134,8 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
             }
         };
         match driver.run_until(stop).await {
-            Ended::Exited => Ok(()),
-            Ended::Stopped => {
+            ExitReason::Exited => Ok(()),
+            ExitReason::Stopped => {
                 bail!("the run was interrupted or took longer than {RUN:?}; the next run continues")
             }
         }

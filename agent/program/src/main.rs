@@ -199,7 +199,7 @@ fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
 
 /// What changes a node, or reads its secrets, needs its root (CMD-8). A directory in a node's place is its owner's.
 fn needs_root(command: &str, root: &Root) -> Result<(), Failure> {
-    match root.is_of_node() && !rustix::process::geteuid().is_root() {
+    match root.is_system_root() && !rustix::process::geteuid().is_root() {
         true => Err(Failure::Failed(anyhow!(
             "`{command}` needs root; run it with sudo"
         ))),

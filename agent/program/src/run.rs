@@ -13,7 +13,7 @@ use agent_drive::client::read_dialect;
 use agent_drive::clock::NodeClock;
 use agent_drive::driver::{Driver, World};
 use agent_drive::files::Root;
-use agent_drive::http_portal::{HttpPortal, Spoken};
+use agent_drive::http_portal::{DialectHeaders, HttpPortal};
 use agent_drive::tls::{Trust, client_config};
 use agent_drive::transport::{Settings, Transport};
 use agent_node::config::Config;
@@ -51,7 +51,7 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
         &folder,
         config,
         facts,
-        Spoken::new(dialect),
+        DialectHeaders::new(dialect),
         records,
         remembered,
     ))?;
@@ -73,7 +73,7 @@ async fn drive<'a>(
     folder: &'a StateFolder,
     config: Config,
     facts: BootFacts,
-    spoken: Spoken,
+    spoken: DialectHeaders,
     records: Records<'a>,
     remembered: Remembered,
 ) -> anyhow::Result<()> {

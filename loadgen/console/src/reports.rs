@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use agent_drive::files::{Outlives, replace};
+use agent_drive::files::{Durability, replace};
 use record::RunResult;
 use report::FaultBand;
 use scenario::Scenario;
@@ -24,7 +24,7 @@ pub(crate) fn write(result: &RunResult, directory: &Path) -> io::Result<()> {
             &directory.join(name),
             0o666,
             text.as_bytes(),
-            Outlives::ProgramEnd,
+            Durability::ProgramEnd,
         )
         .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
     }

@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
-use agent_drive::files::{Outlives, replace, set_aside};
+use agent_drive::files::{Durability, replace, set_aside};
 use fleet::foreign::TokenCommand;
 use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::room_for_threads;
@@ -372,7 +372,7 @@ impl Kept {
         // One that has come since this run began is of a run beside it.
         set_result_aside(out);
         let text = result.to_text() + "\n";
-        let written = replace(&file, 0o666, text.as_bytes(), Outlives::PowerLoss);
+        let written = replace(&file, 0o666, text.as_bytes(), Durability::PowerLoss);
         if written.is_ok()
             && let Err(error) = reports::write(result, out)
         {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::{BaseUrl, Connection, Exchange, Patience, Settings, TimeOuts, Transport};
+use agent_drive::{BaseUrl, Connection, Exchange, Settings, TimeoutMode, Timeouts, Transport};
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
@@ -59,7 +59,7 @@ fn portal(phase: watch::Receiver<Phase>) -> (Transport, Struck) {
     tokio::spawn(serve::serve(listener, face, phase, service));
 
     let settings = Settings {
-        time_outs: TimeOuts {
+        time_outs: Timeouts {
             connect: Duration::from_secs(60),
             request: Duration::from_secs(60),
         },
@@ -76,7 +76,7 @@ async fn ask(connection: &mut Connection) -> Outcome {
         path: "/agent/v1/sync",
         headers: HeaderMap::new(),
         body: Bytes::from("{}"),
-        patience: Patience::Whole,
+        patience: TimeoutMode::Whole,
     };
     match connection.exchange(exchange, &mut ()).await {
         Ok(raw) => Outcome::of_status(raw.status),

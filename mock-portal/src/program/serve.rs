@@ -39,7 +39,8 @@ pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
     let url = url
         .strip_suffix(config.settings.dialect.base_path())
         .unwrap_or(url);
-    let base = BaseUrl::of_manager(url).map_err(|error| usage(format!("--upstream: {error}")))?;
+    let base =
+        BaseUrl::parse_manager(url).map_err(|error| usage(format!("--upstream: {error}")))?;
     if base.is_loopback() && base.port() == config.agents.port() {
         return Err(usage(format!(
             "--upstream {base} is the proxy's own port; choose another with --listen"

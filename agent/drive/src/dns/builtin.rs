@@ -31,8 +31,8 @@ pub(super) async fn resolve(name: &str) -> io::Result<Resolved> {
     let parsed: Name = name.parse().map_err(io::Error::other)?;
     let mut addresses = Vec::new();
     for kind in [RecordType::A, RecordType::AAAA] {
-        if let Some(found) = hosts.lookup_static_host(&Query::query(parsed.clone(), kind)) {
-            addresses.extend(found.answers().iter().filter_map(|it| it.data.ip_addr()));
+        if let Some(lookup) = hosts.lookup_static_host(&Query::query(parsed.clone(), kind)) {
+            addresses.extend(lookup.answers().iter().filter_map(|it| it.data.ip_addr()));
         }
     }
     if !addresses.is_empty() {
@@ -92,10 +92,10 @@ async fn query_server(
     let resolver = TokioResolver::builder_with_config(config, Default::default())
         .with_options(options)
         .build()?;
-    let found = resolver.lookup_ip(name).await?;
-    let mut addresses: Vec<IpAddr> = found.iter().collect();
+    let lookup = resolver.lookup_ip(name).await?;
+    let mut addresses: Vec<IpAddr> = lookup.iter().collect();
     addresses.sort_by_key(IpAddr::is_ipv6);
-    let ttl = found.as_lookup().answers().iter().map(|it| it.ttl).min();
+    let ttl = lookup.as_lookup().answers().iter().map(|it| it.ttl).min();
     Ok(Resolved {
         addresses,
         ttl: ttl.map(|seconds| Duration::from_secs(seconds.into())),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failing_name_server_does_not_hide_the_next() {
+    async fn failing_name_server_does_not_hide_the_next() {
         for first in [
             Server::Silent,
             Server::Error(REFUSED),
@@ -193,13 +193,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_name_server_is_preferred() {
+    async fn first_name_server_is_preferred() {
         let resolved = query(&[Server::Address(1), Server::Address(2)]).await;
         assert_eq!(resolved.unwrap().addresses, [Ipv4Addr::LOCALHOST]);
     }
 
     #[tokio::test]
-    async fn an_error_names_the_servers_that_failed() {
+    async fn error_names_failed_servers() {
         let error = query(&[Server::Error(NXDOMAIN)]).await.unwrap_err();
         assert_eq!(error.to_string(), "no address found for portal.test");
         let error = query(&[Server::Error(REFUSED)]).await.unwrap_err();

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_result_expires_with_its_ttl() {
+    async fn result_expires_with_its_ttl() {
         for (ttl, lifetime) in [(Some(60), 60), (Some(86_400), 300), (None, 1)] {
             let (cache, count) = Default::default();
             for (wait_ms, lookups) in [(0, 1), (lifetime * 1_000 - 1, 1), (1, 2)] {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cancelled_lookup_is_taken_over() {
+    async fn cancelled_lookup_is_taken_over() {
         let (cache, count) = Default::default();
         let (cancelled, waiting) = tokio::join!(
             timeout(Duration::from_millis(1), lookup(&cache, &count, Some(60))),

@@ -42,12 +42,12 @@ impl ServerCertVerifier for SelfSigned {
         ) {
             // `Other` wraps "CA used as end entity". Both errors are reported only after the validity period has passed its check.
             Err(Error::InvalidCertificate(Other(_) | UnknownIssuer)) => {}
-            dated => dated?,
+            result => result?,
         }
         match verify_server_name(&parsed, name) {
             Err(Error::InvalidCertificate(NotValidForNameContext { presented, .. }))
                 if presented.is_empty() => {}
-            named => named?,
+            result => result?,
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_certificate_needs_a_valid_date_and_no_other_name() {
+    fn listed_certificate_needs_valid_date_and_matching_name() {
         for (names, expires, expected) in [
             (&["portal.test"][..], 2030, true),
             (&[], 2030, true),

@@ -1,11 +1,12 @@
-//! A server that does exactly what a test tells it to, byte by byte, over TLS or in clear.
+//! A scripted HTTP server with byte-level control, over TLS or plain TCP.
 //!
-//! It is no portal: it reads whole requests and plays one act for each. What it saw is what the tests judge.
+//! It has no portal logic. It reads each request, records it for the test and performs the next
+//! scripted action.
 
 #![allow(
     dead_code,
     clippy::allow_attributes,
-    reason = "each test file uses its own part of it"
+    reason = "each test file uses only part of this module"
 )]
 
 use std::net::SocketAddr;
@@ -14,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::{BaseUrl, Settings, TimeOuts, Transport};
+use agent_drive::{BaseUrl, Settings, Timeouts, Transport};
 use protocol::dialect::Dialect;
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -22,31 +23,31 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-/// What the server does with the next request.
+/// The server's reaction to one request.
 #[derive(Debug, Clone)]
-pub(crate) enum Act {
+pub(crate) enum ServerAction {
     /// Sends these bytes and waits for the next request.
     Send(Vec<u8>),
-    /// Sends these bytes and closes the connection in peace.
+    /// Sends these bytes and closes the connection gracefully.
     SendAndClose(Vec<u8>),
-    /// Waits for the head only, then sends and closes.
+    /// Reads only the request head, then sends these bytes and closes.
     SendAfterHead(Vec<u8>),
     /// Closes the connection with a reset.
     Reset,
-    /// Never answers.
+    /// Never responds.
     Hang,
-    /// Sends the first part, then the second one again and again, until nobody takes it any more.
+    /// Sends the first part, then repeats the second until the client disconnects.
     Flood(Vec<u8>, Vec<u8>),
-    /// Sends the first part, then these bytes with a pause before each.
+    /// Sends the first part, then each byte of the second after a pause.
     Drip(Vec<u8>, Vec<u8>, Duration),
 }
 
-/// An answer with a body of JSON.
-pub(crate) fn ok(body: &str) -> Act {
-    Act::Send(answer("200 OK", body))
+/// A 200 response with a JSON body.
+pub(crate) fn ok(body: &str) -> ServerAction {
+    ServerAction::Send(http_response("200 OK", body))
 }
 
-pub(crate) fn answer(status: &str, body: &str) -> Vec<u8> {
+pub(crate) fn http_response(status: &str, body: &str) -> Vec<u8> {
     format!(
         "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
@@ -54,18 +55,18 @@ pub(crate) fn answer(status: &str, body: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// A running server, and what it saw.
+/// A running server and the requests that it received.
 #[derive(Clone)]
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) trust: Trust,
     pub(crate) secure: bool,
-    seen: Arc<Seen>,
+    state: Arc<ServerState>,
 }
 
 #[derive(Default)]
-struct Seen {
-    acts: Mutex<std::collections::VecDeque<Act>>,
+struct ServerState {
+    actions: Mutex<std::collections::VecDeque<ServerAction>>,
     requests: Mutex<Vec<String>>,
     connections: AtomicUsize,
     closed: AtomicUsize,
@@ -73,12 +74,12 @@ struct Seen {
 }
 
 impl Server {
-    /// Over TLS, with a certificate of its own.
-    pub(crate) async fn tls(acts: impl IntoIterator<Item = Act>) -> Self {
-        let made =
+    /// Starts a TLS server with a self-signed certificate.
+    pub(crate) async fn tls(actions: impl IntoIterator<Item = ServerAction>) -> Self {
+        let certified =
             rcgen::generate_simple_self_signed(["localhost".into(), "127.0.0.1".into()]).unwrap();
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-        let certificate: CertificateDer<'static> = made.cert.der().clone();
+        let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
+        let certificate: CertificateDer<'static> = certified.cert.der().clone();
         let mut config = ServerConfig::builder_with_provider(agent_drive::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -86,16 +87,21 @@ impl Server {
             .with_single_cert(vec![certificate.clone()], key)
             .unwrap();
         config.ticketer = rustls::crypto::ring::Ticketer::new().unwrap();
-        Self::start(acts, Some(Arc::new(config)), Trust::Only(vec![certificate])).await
+        Self::start(
+            actions,
+            Some(Arc::new(config)),
+            Trust::Only(vec![certificate]),
+        )
+        .await
     }
 
-    /// In clear.
-    pub(crate) async fn plain(acts: impl IntoIterator<Item = Act>) -> Self {
-        Self::start(acts, None, Trust::Only(Vec::new())).await
+    /// Starts a plain HTTP server.
+    pub(crate) async fn plain(actions: impl IntoIterator<Item = ServerAction>) -> Self {
+        Self::start(actions, None, Trust::Only(Vec::new())).await
     }
 
     async fn start(
-        acts: impl IntoIterator<Item = Act>,
+        actions: impl IntoIterator<Item = ServerAction>,
         tls: Option<Arc<ServerConfig>>,
         trust: Trust,
     ) -> Self {
@@ -104,27 +110,27 @@ impl Server {
             address: listener.local_addr().unwrap(),
             trust,
             secure: tls.is_some(),
-            seen: Arc::default(),
+            state: Arc::default(),
         };
-        *server.seen.acts.lock().unwrap() = acts.into_iter().collect();
-        let seen = Arc::clone(&server.seen);
+        *server.state.actions.lock().unwrap() = actions.into_iter().collect();
+        let state = Arc::clone(&server.state);
         tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                seen.connections.fetch_add(1, SeqCst);
-                let (seen, tls) = (Arc::clone(&seen), tls.clone());
+                state.connections.fetch_add(1, SeqCst);
+                let (state, tls) = (Arc::clone(&state), tls.clone());
                 tokio::spawn(async move {
                     stream.set_nodelay(true).unwrap();
                     let reset = Reset::of(&stream);
                     match tls {
-                        None => play(stream, &seen, &reset).await,
+                        None => serve(stream, &state, &reset).await,
                         Some(tls) => {
                             if let Ok(stream) = TlsAcceptor::from(tls).accept(stream).await {
-                                play(stream, &seen, &reset).await;
+                                serve(stream, &state, &reset).await;
                             }
                         }
                     }
-                    seen.closed.fetch_add(1, SeqCst);
+                    state.closed.fetch_add(1, SeqCst);
                 });
             }
         });
@@ -136,36 +142,35 @@ impl Server {
         format!("{scheme}://{}{prefix}", self.address)
     }
 
-    /// A transport to it.
-    pub(crate) fn transport(&self, time_outs: TimeOuts) -> Transport {
-        self.transport_below("", time_outs)
+    pub(crate) fn transport(&self, timeouts: Timeouts) -> Transport {
+        self.transport_with_prefix("", timeouts)
     }
 
-    pub(crate) fn transport_below(&self, prefix: &str, time_outs: TimeOuts) -> Transport {
+    pub(crate) fn transport_with_prefix(&self, prefix: &str, timeouts: Timeouts) -> Transport {
         let base = BaseUrl::parse(&self.url(prefix), &Dialect::default()).unwrap();
         let settings = Settings {
-            time_outs,
+            time_outs: timeouts,
             ..Settings::default()
         };
         Transport::new(base, &client_config(&self.trust).unwrap(), settings).unwrap()
     }
 
-    /// Whole requests, in the order in which they came.
+    /// The complete requests, in order of arrival.
     pub(crate) fn requests(&self) -> Vec<String> {
-        self.seen.requests.lock().unwrap().clone()
+        self.state.requests.lock().unwrap().clone()
     }
 
     pub(crate) fn connections(&self) -> usize {
-        self.seen.connections.load(SeqCst)
+        self.state.connections.load(SeqCst)
     }
 
     pub(crate) fn flooded_bytes(&self) -> usize {
-        self.seen.flooded_bytes.load(SeqCst)
+        self.state.flooded_bytes.load(SeqCst)
     }
 
-    /// Waits until so many connections have ended on this side.
-    pub(crate) async fn closed(&self, connections: usize) {
-        while self.seen.closed.load(SeqCst) < connections {
+    /// Waits until this many connections have closed on the server side.
+    pub(crate) async fn wait_closed(&self, connections: usize) {
+        while self.state.closed.load(SeqCst) < connections {
             tokio::task::yield_now().await;
         }
     }
@@ -184,38 +189,42 @@ impl Reset {
     }
 }
 
-async fn play<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, seen: &Seen, reset: &Reset) {
+async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+    mut stream: S,
+    state: &ServerState,
+    reset: &Reset,
+) {
     loop {
         let head_only = matches!(
-            seen.acts.lock().unwrap().front(),
-            Some(Act::SendAfterHead(_))
+            state.actions.lock().unwrap().front(),
+            Some(ServerAction::SendAfterHead(_))
         );
         let Some(request) = read_request(&mut stream, head_only).await else {
             return;
         };
-        seen.requests.lock().unwrap().push(request);
-        let act = seen.acts.lock().unwrap().pop_front();
-        match act.expect("the script is as long as the test's requests") {
-            Act::Send(bytes) => stream.write_all(&bytes).await.unwrap(),
-            Act::SendAndClose(bytes) | Act::SendAfterHead(bytes) => {
+        state.requests.lock().unwrap().push(request);
+        let action = state.actions.lock().unwrap().pop_front();
+        match action.expect("the script has an action for every request") {
+            ServerAction::Send(bytes) => stream.write_all(&bytes).await.unwrap(),
+            ServerAction::SendAndClose(bytes) | ServerAction::SendAfterHead(bytes) => {
                 stream.write_all(&bytes).await.unwrap();
                 stream.shutdown().await.unwrap();
                 return;
             }
-            Act::Reset => return reset.arm(),
-            Act::Hang => std::future::pending().await,
-            Act::Flood(head, piece) => {
+            ServerAction::Reset => return reset.arm(),
+            ServerAction::Hang => std::future::pending().await,
+            ServerAction::Flood(head, chunk) => {
                 stream.write_all(&head).await.unwrap();
-                while stream.write_all(&piece).await.is_ok() {
-                    seen.flooded_bytes.fetch_add(piece.len(), SeqCst);
+                while stream.write_all(&chunk).await.is_ok() {
+                    state.flooded_bytes.fetch_add(chunk.len(), SeqCst);
                 }
                 return;
             }
-            Act::Drip(head, bytes, pause) => {
+            ServerAction::Drip(head, bytes, pause) => {
                 stream.write_all(&head).await.unwrap();
-                let mut drops = tokio::time::interval(pause);
+                let mut interval = tokio::time::interval(pause);
                 for byte in bytes {
-                    drops.tick().await;
+                    interval.tick().await;
                     if stream.write_all(&[byte]).await.is_err() || stream.flush().await.is_err() {
                         return;
                     }
@@ -225,10 +234,10 @@ async fn play<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, seen: &Seen, res
     }
 }
 
-/// One request, or none when the connection has ended.
+/// Reads one request. Returns `None` if the connection closed.
 async fn read_request<S: AsyncRead + Unpin>(stream: &mut S, head_only: bool) -> Option<String> {
     let mut bytes = Vec::new();
-    let whole = loop {
+    let total_length = loop {
         if let Some(head) = bytes.windows(4).position(|w| w == b"\r\n\r\n") {
             let text = String::from_utf8_lossy(&bytes[..head]).to_ascii_lowercase();
             let length = text
@@ -239,7 +248,7 @@ async fn read_request<S: AsyncRead + Unpin>(stream: &mut S, head_only: bool) -> 
         }
         read_some(stream, &mut bytes).await?;
     };
-    while bytes.len() < whole {
+    while bytes.len() < total_length {
         read_some(stream, &mut bytes).await?;
     }
     Some(String::from_utf8_lossy(&bytes).into_owned())

@@ -30,8 +30,8 @@ use agent_core::machine::{
 };
 use agent_core::port;
 use agent_drive::crash_point;
-use agent_drive::files::{self, Outlives, Root, replace, unfinished};
-use agent_drive::tls::against_pair;
+use agent_drive::files::{self, Durability, Root, replace, temp_path};
+use agent_drive::tls::key_pair_problem;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use protocol::checkin::{Service, UnitState};
@@ -151,7 +151,7 @@ impl<'a> Host<'a> {
     /// Where something of a run may lie beside a file, whole or not.
     fn beside(&self, path: &str) -> [PathBuf; 4] {
         let [staged, kept] = [staged(path), backup_path(path)].map(|it| self.path(&it));
-        [unfinished(&staged), staged, unfinished(&kept), kept]
+        [temp_path(&staged), staged, temp_path(&kept), kept]
     }
 
     /// Says what there is of what a service's files depend on; changes nothing of it.
@@ -176,7 +176,7 @@ impl<'a> Host<'a> {
             );
             let (certificate, key) = seen.certificate_files(domain);
             let why = match (plain(&self.path(&certificate)), plain(&self.path(&key))) {
-                (Ok(certificate), Ok(key)) => match against_pair(&certificate, &key) {
+                (Ok(certificate), Ok(key)) => match key_pair_problem(&certificate, &key) {
                     Some(why) => why.to_owned(),
                     None => {
                         let mark = Sha256Hex::of(&[certificate, key].concat()).to_string();
@@ -361,7 +361,7 @@ impl<'a> Host<'a> {
             gone(&self.path(&backup_path(&file.path)))?;
             let bytes = file.content.as_bytes();
             let (user, group) = owners.numbers(file.owner)?;
-            replace(&place, file.mode, bytes, Outlives::PowerLoss)
+            replace(&place, file.mode, bytes, Durability::PowerLoss)
                 .and_then(|()| chown(&place, Some(user.as_raw()), Some(group.as_raw())))
                 .and_then(|()| fs::set_permissions(&place, Permissions::from_mode(file.mode)))
                 .map_err(in_file)?;
@@ -376,14 +376,14 @@ impl<'a> Host<'a> {
             |place: &FileReplacement, error: io::Error| Undone(format!("{}: {error}", place.path));
         for place in places.iter().filter(|place| place.was_there) {
             let (live, kept) = (self.path(&place.path), self.path(&backup_path(&place.path)));
-            files::link(&live, &kept, Outlives::PowerLoss)
+            files::link(&live, &kept, Durability::PowerLoss)
                 .and_then(|()| self.keep_original(&place.path))
                 .map_err(|error| in_file(place, error))?;
         }
         crash_point!("site.kept");
         for place in places {
             let (live, staged) = (self.path(&place.path), self.path(&staged(&place.path)));
-            files::rename(&staged, &live, Outlives::PowerLoss)
+            files::rename(&staged, &live, Durability::PowerLoss)
                 .map_err(|error| in_file(place, error))?;
             crash_point!("site.replaced");
         }
@@ -408,7 +408,7 @@ impl<'a> Host<'a> {
         });
         for place in names.map(|name| self.path(&name)) {
             if !is_there(&place) {
-                return files::link(&live, &place, Outlives::PowerLoss);
+                return files::link(&live, &place, Durability::PowerLoss);
             }
             // A run before has kept it, and gone back.
             if fs::read(&place).is_ok_and(|it| it == content) {
@@ -423,7 +423,7 @@ impl<'a> Host<'a> {
             let (live, kept) = (self.path(&place.path), self.path(&backup_path(&place.path)));
             let done = match place.was_there {
                 // Where nothing was kept, nothing was replaced.
-                true if is_there(&kept) => files::rename(&kept, &live, Outlives::PowerLoss),
+                true if is_there(&kept) => files::rename(&kept, &live, Durability::PowerLoss),
                 true => Ok(()),
                 // Nothing has come to its place yet: what is there now is somebody else's.
                 false if self.path(&staged(&place.path)).exists() => Ok(()),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::mailboxes::{CollectionPlan, MailboxScan, Uptime};
-use agent_drive::files::{Outlives, Root, replace};
+use agent_drive::files::{Durability, Root, replace};
 use rustix::time::{ClockId, clock_gettime};
 
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";
@@ -51,6 +51,6 @@ pub(super) fn collect(
         &root.path(&settings.unclaimed),
         0o600,
         &record,
-        Outlives::PowerLoss,
+        Durability::PowerLoss,
     )
 }

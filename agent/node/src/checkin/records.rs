@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use agent_core::checkin::durable::Durable;
-use agent_drive::files::{Outlives, replace};
+use agent_drive::files::{Durability, replace};
 use protocol::checkin::{EntityTag, RawSnapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
@@ -121,7 +121,7 @@ impl<'a> Records<'a> {
             &self.nginx_build,
             0o600,
             text.as_bytes(),
-            Outlives::PowerLoss,
+            Durability::PowerLoss,
         );
     }
 }

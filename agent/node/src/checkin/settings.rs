@@ -88,7 +88,7 @@ impl Settings {
             .ok_or(
                 "not set; expected the Manager's URL, such as http://192.168.1.10:3000".to_owned(),
             )
-            .and_then(|url| BaseUrl::of_manager(&url).map_err(|refused| refused.why));
+            .and_then(|url| BaseUrl::parse_manager(&url).map_err(|refused| refused.why));
         taken(
             "MANAGER_URL",
             manager.as_ref().map(drop).map_err(Clone::clone),

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use agent_core::checkin::durable::{Durable, ServiceStatus};
-use agent_drive::files::{Outlives, link};
+use agent_drive::files::{Durability, link};
 use protocol::checkin::{Group, LastApply, Service, VolumeId, VolumeResult};
 use serde::Deserialize;
 
@@ -34,12 +34,15 @@ pub(super) fn inherit(path: &Path, keep_copy: bool) -> Result<Option<Durable>, U
         return Ok(None);
     };
     if keep_copy {
-        link(path, &path.with_extension("node.json"), Outlives::PowerLoss).map_err(|error| {
-            Unusable::Io {
-                path: path.to_owned(),
-                what: "saving a copy",
-                error,
-            }
+        link(
+            path,
+            &path.with_extension("node.json"),
+            Durability::PowerLoss,
+        )
+        .map_err(|error| Unusable::Io {
+            path: path.to_owned(),
+            what: "saving a copy",
+            error,
         })?;
     }
     let services = Service::ALL.iter().copied();

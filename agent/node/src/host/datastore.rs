@@ -14,7 +14,7 @@ use agent_core::limits::OPERATION_LOG_BYTES_MAX;
 use agent_core::machine::Evidence;
 use agent_core::pbx::task::TaskOutput;
 use agent_drive::crash_point;
-use agent_drive::files::{self, Outlives, Root, replace};
+use agent_drive::files::{self, Durability, Root, replace};
 use protocol::hash::Sha256Hex;
 use protocol::id::{OperationId, SnapshotName};
 use protocol::pbx::sync::UnitState;
@@ -299,7 +299,7 @@ StandardOutput=append:{}
         );
         (units.put(&self.0.path(UNITS), &reset.unit, &text)).await?;
         crash_point!("restore.begun");
-        let ended = match self.0.is_of_node() {
+        let ended = match self.0.is_system_root() {
             true => units
                 .start(&reset.unit)
                 .await
@@ -334,7 +334,7 @@ StandardOutput=append:{}
                 &reset.log,
                 0o600,
                 format!("{log}\n{marker}\n").as_bytes(),
-                Outlives::PowerLoss,
+                Durability::PowerLoss,
             );
         }
         ended?;
@@ -404,13 +404,13 @@ StandardOutput=append:{}
                 aside.add_extension("again");
             }
             if directory.exists() {
-                files::rename(&directory, &aside, Outlives::PowerLoss)
+                files::rename(&directory, &aside, Durability::PowerLoss)
                     .map_err(failed(&directory, "setting it aside"))?;
             }
         }
         let (data, aside) = (self.0.path(DATA), self.set_aside_for(operation));
         if data.exists() {
-            files::rename(&data, &aside, Outlives::PowerLoss)
+            files::rename(&data, &aside, Durability::PowerLoss)
                 .map_err(failed(&data, "setting it aside"))?;
         }
         Ok(())
@@ -454,7 +454,7 @@ StandardOutput=append:{}
         let path = self.0.path(JOIN);
         let folder = path.parent().map_or(Ok(()), fs::create_dir_all);
         let written =
-            folder.and_then(|()| replace(&path, 0o600, text.as_bytes(), Outlives::PowerLoss));
+            folder.and_then(|()| replace(&path, 0o600, text.as_bytes(), Durability::PowerLoss));
         written.map_err(failed(&path, "writing it"))
     }
 }

@@ -56,7 +56,7 @@ async fn units(units: &Units) -> String {
 
 /// The last lines of a unit's log. A directory in a node's place has none.
 async fn journal(root: &Root, unit: &str) -> String {
-    if !root.is_of_node() {
+    if !root.is_system_root() {
         return format!("{unit} has no journal under --root");
     }
     let run = child::output(

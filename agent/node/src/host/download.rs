@@ -11,8 +11,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_drive::files::{self, Outlives};
-use agent_drive::tls::{TlsRefused, Trust, client_config};
+use agent_drive::files::{self, Durability};
+use agent_drive::tls::{TlsConfigError, Trust, client_config};
 use agent_drive::unmeasured::client_builder;
 use protocol::hash::Sha256Hex;
 use protocol::limits::REQUEST_SECONDS_MAX;
@@ -89,7 +89,7 @@ impl Downloads {
     /// When the node has no certificates to trust, or the proxy is no address.
     pub fn new(trust: &Trust, proxy: Option<&str>) -> Result<Self, DownloadRefused> {
         let client = |why: String| DownloadRefused::Client(why);
-        let tls = client_config(trust).map_err(|why: TlsRefused| client(why.to_string()))?;
+        let tls = client_config(trust).map_err(|why: TlsConfigError| client(why.to_string()))?;
         let builder = || {
             client_builder()
                 .tls_backend_preconfigured(tls.clone())
@@ -205,7 +205,7 @@ impl Downloads {
             open.write_all(&chunk).map_err(on_disk)?;
         }
         open.sync_all().map_err(on_disk)?;
-        files::rename(&part, file, Outlives::PowerLoss).map_err(on_disk)?;
+        files::rename(&part, file, Durability::PowerLoss).map_err(on_disk)?;
         let sha256 = Sha256Hex::from_bytes(hash.finalize().into());
         Ok(Fetched { size, sha256 })
     }

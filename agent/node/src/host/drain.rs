@@ -4,7 +4,7 @@ use std::fs;
 
 use agent_core::journal::Recorded;
 use agent_core::pbx::task::{Task, TaskOutput};
-use agent_drive::files::{Outlives, replace};
+use agent_drive::files::{Durability, replace};
 use protocol::id::{NodeName, OperationId};
 use protocol::pbx::operation::DrainOptions;
 
@@ -29,7 +29,7 @@ impl Node<'_> {
             self.0.folder.path().join(PLAN),
             serde_json::to_vec(&(operation(task)?, &pods))?,
         );
-        replace(&path, 0o600, &plan, Outlives::PowerLoss)
+        replace(&path, 0o600, &plan, Durability::PowerLoss)
             .map_err(|error| in_file(&path, &error))?;
         Ok(TaskOutput::Cordoned {
             pods: pods.into_keys().collect(),

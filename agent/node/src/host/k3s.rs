@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use agent_core::pbx::task::DropIns;
 use agent_drive::crash_point;
-use agent_drive::files::{Outlives, Root, replace};
+use agent_drive::files::{Durability, Root, replace};
 use protocol::id::AddonName;
 use protocol::pbx::enroll::EnrollResponse;
 use protocol::seal::{Sealed, Secret};
@@ -115,7 +115,11 @@ impl K3sFiles {
         disabled.retain(|it| it != SERVICELB);
         disabled.extend(is_disabled.then(|| SERVICELB.to_owned()));
         let text = format!("disable: {}\n", Value::from(disabled));
-        write(&self.0.path(JOINING), text.as_bytes(), Outlives::PowerLoss)
+        write(
+            &self.0.path(JOINING),
+            text.as_bytes(),
+            Durability::PowerLoss,
+        )
     }
 
     /// Returns to the server's own settings, which k3s compares only when it joins. `run` then needs a restart (SYNC-5).
@@ -125,7 +129,7 @@ impl K3sFiles {
             return Ok(());
         }
         if let Some(run) = run {
-            write(&self.0.path(UNREAD), run.as_bytes(), Outlives::ProgramEnd)?;
+            write(&self.0.path(UNREAD), run.as_bytes(), Durability::ProgramEnd)?;
         }
         fs::remove_file(&path).map_err(|error| FileRefused::Io { path, error })
     }
@@ -182,10 +186,10 @@ impl K3sFiles {
             // First, so that no crash can have it forgotten.
             if let Some(run) = run {
                 let unread = self.0.path(UNREAD);
-                write(&unread, run.as_bytes(), Outlives::ProgramEnd)?;
+                write(&unread, run.as_bytes(), Durability::ProgramEnd)?;
             }
             crash_point!("k3s.drop_in.noted");
-            write(&file, drop_in.content.as_bytes(), Outlives::PowerLoss)?;
+            write(&file, drop_in.content.as_bytes(), Durability::PowerLoss)?;
         }
         Ok(())
     }
@@ -204,7 +208,7 @@ impl K3sFiles {
             let manifest = folder.join(format!("pbx-{addon}.yaml"));
             let skip = folder.join(format!("pbx-{addon}.yaml.skip"));
             if manifest.exists() && !skip.exists() {
-                write(&skip, b"", Outlives::PowerLoss)?;
+                write(&skip, b"", Durability::PowerLoss)?;
                 has_laid = true;
             }
         }
@@ -242,11 +246,11 @@ fn is(file: &Path, content: &[u8]) -> bool {
 fn write_if_other(file: &Path, content: &[u8]) -> Result<(), FileRefused> {
     match is(file, content) {
         true => Ok(()),
-        false => write(file, content, Outlives::PowerLoss),
+        false => write(file, content, Durability::PowerLoss),
     }
 }
 
-fn write(file: &Path, content: &[u8], outlives: Outlives) -> Result<(), FileRefused> {
+fn write(file: &Path, content: &[u8], outlives: Durability) -> Result<(), FileRefused> {
     let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
     let written = folder.and_then(|()| replace(file, 0o600, content, outlives));
     written.map_err(|error| FileRefused::Io {

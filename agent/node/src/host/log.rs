@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use agent_core::journal::{StepRecord, Work};
 use agent_core::limits::{OPERATION_LOG_BYTES_MAX, OPERATION_LOGS_BYTES_MAX};
 use agent_core::machine::LogLine;
-use agent_drive::files::{Outlives, replace};
+use agent_drive::files::{Durability, replace};
 use protocol::limits::LOG_TAIL_LINES_MAX;
 
 /// The log of the work that a task is a step of.
@@ -91,7 +91,7 @@ fn shorten(file: &Path) -> io::Result<()> {
     let later = &text[text.len() - OPERATION_LOG_BYTES_MAX / 2..];
     let ends = later.iter().position(|byte| *byte == b'\n');
     let whole_lines = &later[ends.map_or(0, |at| at + 1)..];
-    replace(file, 0o600, whole_lines, Outlives::ProgramEnd)
+    replace(file, 0o600, whole_lines, Durability::ProgramEnd)
 }
 
 fn drop_oldest(folder: &Path) -> io::Result<()> {

@@ -9,7 +9,7 @@ use agent_core::pbx::boot::{Health, Image, NodeFacts};
 use agent_core::pbx::k3s::token_hash;
 use agent_core::pbx::task::{Bucket as BucketOf, RestoreSource, StopReason, Task, TaskOutput};
 use agent_drive::crash_point;
-use agent_drive::transport::knock;
+use agent_drive::transport::check_reachable;
 use jiff::Timestamp;
 use protocol::id::{EntryName, OperationId, SnapshotName};
 use protocol::pbx::enroll::{K3sBootstrap, S3Access};
@@ -183,7 +183,7 @@ impl Node<'_> {
         };
         // Who it is, k3s checks by the token.
         let host = host.trim_matches(['[', ']']);
-        knock(host, port)
+        check_reachable(host, port)
             .await
             .map_err(|why| refused(why.to_string()))?;
         Ok(token)

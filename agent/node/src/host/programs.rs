@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use agent_core::pbx::task::Program;
 use agent_drive::crash_point;
-use agent_drive::files::{self, Outlives, Root, replace};
+use agent_drive::files::{self, Durability, Root, replace};
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentVersion;
 use serde::{Deserialize, Serialize};
@@ -139,7 +139,7 @@ impl Programs {
         let bytes = (downloads.whole(&program.url, program.size, program.sha256)).await?;
         crash_point!("update.fetch.heard");
         fs::create_dir_all(&self.folder).map_err(failed(&self.folder, "creating it"))?;
-        replace(&new, 0o700, &bytes, Outlives::PowerLoss).map_err(failed(&new, "writing it"))?;
+        replace(&new, 0o700, &bytes, Durability::PowerLoss).map_err(failed(&new, "writing it"))?;
         crash_point!("update.fetch.kept");
         Ok(())
     }
@@ -175,7 +175,7 @@ impl Programs {
     /// Keeps the running program as the previous one.
     pub(super) fn keep(&self) -> Result<(), ProgramRefused> {
         let previous = self.path(PREVIOUS);
-        files::link(&self.path(RUNNING), &previous, Outlives::PowerLoss)
+        files::link(&self.path(RUNNING), &previous, Durability::PowerLoss)
             .map_err(failed(&previous, "linking it"))?;
         crash_point!("update.keep.kept");
         Ok(())
@@ -219,7 +219,7 @@ impl Programs {
         if hash_of(&new).ok() != Some(sha256) {
             return Err(ProgramRefused::NotFetched(new));
         }
-        files::rename(&new, &running, Outlives::PowerLoss)
+        files::rename(&new, &running, Durability::PowerLoss)
             .map_err(failed(&running, "replacing it"))?;
         crash_point!("update.swap.swapped");
         Ok(())
@@ -265,7 +265,7 @@ impl Programs {
                 return Ok(false);
             }
             let (running, previous) = (self.path(RUNNING), self.path(PREVIOUS));
-            files::link(&previous, &running, Outlives::PowerLoss)
+            files::link(&previous, &running, Durability::PowerLoss)
                 .map_err(failed(&running, "restoring it"))?;
             crash_point!("rollback.put_back");
             if let Some(trial) = trial {

@@ -16,7 +16,7 @@ use agent_core::machine::Evidence;
 use agent_core::pbx::boot::{BootId, Booted, Image};
 use agent_core::pbx::task::TaskOutput;
 use agent_drive::crash_point;
-use agent_drive::files::{self, Outlives, Root};
+use agent_drive::files::{self, Durability, Root};
 use protocol::id::{EntryName, OperationId};
 use rustix::fs::{Advice, fadvise, statvfs, syncfs};
 use serde::{Deserialize, Serialize};
@@ -277,7 +277,7 @@ impl Slots {
         crash_point!("upgrade.copied");
         // Nothing is replaced: what lies there is a part of another try.
         remove(place)?;
-        files::rename(&part, place, Outlives::PowerLoss).map_err(failed(place, "renaming it"))?;
+        files::rename(&part, place, Durability::PowerLoss).map_err(failed(place, "renaming it"))?;
         let folder = File::open(&staging).and_then(|folder| Ok(syncfs(&folder)?));
         folder.map_err(failed(&staging, "syncing it"))?;
         Ok(())

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use agent_drive::crash_point;
-use agent_drive::files::{Outlives, Root, replace};
+use agent_drive::files::{Durability, Root, replace};
 use futures_util::StreamExt as _;
 use protocol::pbx::sync::UnitState;
 use rustix::time::{ClockId, clock_gettime};
@@ -170,7 +170,7 @@ impl Units {
     /// # Errors
     /// When systemd does not answer.
     pub async fn of(root: &Root) -> Result<Self, UnitRefused> {
-        if !root.is_of_node() {
+        if !root.is_system_root() {
             return Ok(Self::Noted(root.path(NOTED)));
         }
         Ok(Self::Systemd(zbus::Connection::system().await?))
@@ -296,7 +296,7 @@ impl Units {
     pub async fn put(&self, folder: &Path, unit: &str, text: &str) -> Result<(), UnitRefused> {
         let path = folder.join(unit);
         let written = fs::create_dir_all(folder)
-            .and_then(|()| replace(&path, 0o644, text.as_bytes(), Outlives::PowerLoss))
+            .and_then(|()| replace(&path, 0o644, text.as_bytes(), Durability::PowerLoss))
             // The program's umask has closed it, of which systemd warns at each look.
             .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)));
         written.map_err(|error| UnitRefused::File { path, error })?;
@@ -398,7 +398,7 @@ impl Units {
 
 /// Queues a reboot. `systemctl` uses systemd's private socket, which also works in emergency mode and after D-Bus has stopped.
 pub(super) async fn reboot(root: &Root) -> Result<(), UnitRefused> {
-    if !root.is_of_node() {
+    if !root.is_system_root() {
         return Units::Noted(root.path(NOTED)).start(REBOOT).await;
     }
     let result = match systemctl(&REBOOT_ARGUMENTS).await {
@@ -414,7 +414,7 @@ pub(super) async fn reboot(root: &Root) -> Result<(), UnitRefused> {
 }
 
 pub(super) async fn is_shutting_down(root: &Root) -> bool {
-    root.is_of_node()
+    root.is_system_root()
         && (systemctl(&["is-system-running"]).await)
             .is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
 }
@@ -480,7 +480,7 @@ fn note(folder: &PathBuf, verb: Verb, unit: &str) -> io::Result<()> {
         &file,
         0o600,
         run.to_string().as_bytes(),
-        Outlives::ProgramEnd,
+        Durability::ProgramEnd,
     )
 }
 

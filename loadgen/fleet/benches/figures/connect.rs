@@ -5,7 +5,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::{BaseUrl, Connection, Exchange, Patience, Settings, Transport};
+use agent_drive::{BaseUrl, Connection, Exchange, Settings, TimeoutMode, Transport};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use fleet::usage::raise_files_limit;
@@ -43,7 +43,7 @@ pub(crate) fn measure() -> Result<Figures> {
     // Each from an address of its own, as the nodes of a run.
     let connection = |number: u64| {
         let source = Ipv4Addr::from_bits((127 << 24) + number as u32);
-        transport.leaving_from(source).connection()
+        transport.with_source_address(source).connection()
     };
     let mut connections: Vec<Connection> = (1..=CONNECTIONS).map(connection).collect();
     // The first exchange opens each; the second is without that, and what it takes is taken off.
@@ -108,7 +108,7 @@ async fn post(mut connection: Connection, report: Bytes) -> Result<Connection> {
         path: "/sync",
         headers: HeaderMap::from_iter([(CONTENT_TYPE, json)]),
         body: report,
-        patience: Patience::Whole,
+        patience: TimeoutMode::Whole,
     };
     let raw = connection.exchange(exchange, &mut ()).await;
     let status = raw.context("the exchange failed")?.status;

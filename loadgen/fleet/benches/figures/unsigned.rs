@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::{BaseUrl, Exchange, Patience, Settings, Transport};
+use agent_drive::{BaseUrl, Exchange, Settings, TimeoutMode, Transport};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use fleet::usage::raise_files_limit;
@@ -52,7 +52,7 @@ async fn post(transport: Transport, report: Bytes, answer_bytes: usize) -> Resul
             path: "/sync",
             headers: headers.clone(),
             body: report.clone(),
-            patience: Patience::Whole,
+            patience: TimeoutMode::Whole,
         };
         let raw = connection.exchange(exchange, &mut ()).await?;
         ensure!(

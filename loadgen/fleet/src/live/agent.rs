@@ -18,7 +18,7 @@ use agent_core::port::Clock as _;
 use agent_core::seed::Seed;
 use agent_core::time::Monotonic;
 use agent_drive::intercept::Interceptor;
-use agent_drive::{Driver, Ended, HttpPortal, Spoken, SystemClock, Transport, World};
+use agent_drive::{DialectHeaders, Driver, ExitReason, HttpPortal, SystemClock, Transport, World};
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::host::SimHost;
 use protocol::checkin::SiteId;
@@ -123,7 +123,7 @@ pub struct Home {
     /// The way to the portal.
     pub transport: Transport,
     /// The names that it speaks by.
-    pub spoken: Spoken,
+    pub spoken: DialectHeaders,
     /// What is shown to a Manager.
     pub api_key: Option<String>,
     /// The run's clock.
@@ -159,7 +159,9 @@ impl Home {
     /// A node's way to the portal.
     fn way(&self, member: &Member) -> Transport {
         match self.transport.base().is_loopback() {
-            true => self.transport.leaving_from(self.kind.address(member)),
+            true => self
+                .transport
+                .with_source_address(self.kind.address(member)),
             false => self.transport.clone(),
         }
     }
@@ -393,8 +395,8 @@ async fn life(
         tokio::select! {
             biased;
             ended = running => match ended {
-                Ended::Stopped => return,
-                Ended::Exited => is_restart = true,
+                ExitReason::Stopped => return,
+                ExitReason::Exited => is_restart = true,
             },
             () = crashes => {
                 crash = None;

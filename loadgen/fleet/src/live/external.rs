@@ -9,7 +9,7 @@ use std::time::Duration;
 use agent_core::port::Clock as _;
 use agent_core::time::Monotonic;
 use agent_drive::client::{Client, read_headers};
-use agent_drive::{BaseUrl, Exchange, Failure, Patience, SystemClock, Transport};
+use agent_drive::{BaseUrl, Exchange, Failure, SystemClock, TimeoutMode, Transport};
 use portal_core::control::TokenLine;
 use protocol::hash::Sha256Hex;
 use record::label::Label as _;
@@ -131,7 +131,7 @@ impl Checked {
             true => (
                 "--manager",
                 Protocol::CheckIn,
-                BaseUrl::of_manager(&portal.url),
+                BaseUrl::parse_manager(&portal.url),
             ),
             false => (
                 "--portal",
@@ -375,7 +375,7 @@ async fn reach(transport: &Transport, within: Duration) -> Result<(), NotStarted
                 path: "/",
                 headers: http::HeaderMap::new(),
                 body: Default::default(),
-                patience: Patience::Whole,
+                patience: TimeoutMode::Whole,
             };
             // What is under way at the end says more than how it was before.
             last = "it did not respond".to_owned();

@@ -45,7 +45,7 @@ pub struct Shelved {
 impl Portal<Agent> for Shelved {
     async fn call(&mut self, call: Call<Request>) -> Result<Reply, Unreachable> {
         if !self.node.reaches_portal(call.request.endpoint()) {
-            return Err(self.portal.call_in_vain(&call).await);
+            return Err(self.portal.call_while_partitioned(&call).await);
         }
         let reply = Portal::<Agent>::call(&mut self.portal, call).await?;
         Ok(match reply {

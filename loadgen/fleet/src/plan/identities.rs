@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use agent_core::pbx::durable::Durable;
 
 use agent_core::time::Monotonic;
-use agent_drive::files::{self, Outlives, Root};
+use agent_drive::files::{self, Durability, Root};
 use fleet_sim::faults::NodeFaults;
 use fleet_sim::host::{Server, SimHost};
 use protocol::hash::Sha256Hex;
@@ -196,7 +196,7 @@ impl Kept {
         };
         let written = serde_json::to_vec(&form)
             .map_err(io::Error::from)
-            .and_then(|form| files::replace(&self.file, 0o600, &form, Outlives::ProgramEnd));
+            .and_then(|form| files::replace(&self.file, 0o600, &form, Durability::ProgramEnd));
         if let Err(error) = written {
             tracing::error!(file = %self.file.display(), %error, "an identity could not be saved");
         }

@@ -2,7 +2,7 @@
 
 use agent_drive::client::Client;
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::{BaseUrl, Settings, TimeOuts, Transport};
+use agent_drive::{BaseUrl, Settings, Timeouts, Transport};
 use protocol::checkin::{self};
 use protocol::dialect::Dialect;
 use protocol::sign::{SigningPublicKey, VerifyingKey};
@@ -35,14 +35,14 @@ impl Way {
             None => Trust::Platform,
         };
         let base = match self.is_manager {
-            true => BaseUrl::of_manager(&self.url),
+            true => BaseUrl::parse_manager(&self.url),
             false => BaseUrl::parse(&self.url, &Dialect::default()),
         };
         let base = base.map_err(|why| why.to_string())?;
         let tls = client_config(&trust).map_err(|why| why.to_string())?;
         let settings = Settings {
             proxy: None,
-            time_outs: TimeOuts::default(),
+            time_outs: Timeouts::default(),
             answer_bytes_max: self.response_bytes_max(),
         };
         Transport::new(base, &tls, settings).map_err(|why| why.to_string())
@@ -51,7 +51,7 @@ impl Way {
     /// The transport to an external target, with the user's client options.
     pub(crate) fn transport_with(&self, client: &Client) -> Result<Transport, String> {
         let base = match self.is_manager {
-            true => BaseUrl::of_manager(&self.url),
+            true => BaseUrl::parse_manager(&self.url),
             false => BaseUrl::parse(&self.url, client.dialect()),
         };
         client.transport(

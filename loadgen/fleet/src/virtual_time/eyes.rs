@@ -8,7 +8,7 @@ use agent_core::machine::{Action, Input, Wake};
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::{Monotonic, Now};
-use agent_drive::driver::tell;
+use agent_drive::driver::log_event;
 use fleet_sim::host::SimHost;
 use fleet_sim::simulation::Onlooker;
 use protocol::endpoint::Endpoint;
@@ -120,7 +120,7 @@ impl Onlooker for Eyes {
         self.traced(member, now.monotonic, EventKind::Wants, action);
         if let Action::Note(note) = action {
             let node = &self.names[member];
-            error_span!(target: "agent_drive", "agent", %node).in_scope(|| tell(note));
+            error_span!(target: "agent_drive", "agent", %node).in_scope(|| log_event(note));
         }
         let (tally, seat) = self.tally(member);
         tally.action(seat, now, action);

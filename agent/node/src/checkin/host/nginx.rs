@@ -21,7 +21,7 @@ const INCLUDE_DEPTH_MAX: u32 = 3;
 impl Host<'_> {
     pub(super) async fn inspect_nginx(&self, look: &InspectRequest, seen: &mut HostState) {
         self.read_tuning("conf.d/*.conf", INCLUDE_DEPTH_MAX, &mut seen.nginx_tuning);
-        if self.0.root.is_of_node() && !look.ports.is_empty() {
+        if self.0.root.is_system_root() && !look.ports.is_empty() {
             seen.busy_ports = ports::busy(&look.ports, seen.nginx_runs);
         }
 

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use agent_core::pbx::durable::StepData;
-use agent_drive::files::{Outlives, Root, replace};
+use agent_drive::files::{Durability, Root, replace};
 use protocol::id::EntryName;
 use serde::{Deserialize, Serialize};
 
@@ -65,7 +65,7 @@ impl Uncommitted {
     pub(super) fn write(&self, root: &Root) -> Result<(), SlotRefused> {
         let path = root.path(UNCOMMITTED);
         let json = serde_json::to_vec(self).expect("names are JSON");
-        replace(&path, 0o600, &json, Outlives::PowerLoss).map_err(failed(&path, "writing it"))
+        replace(&path, 0o600, &json, Durability::PowerLoss).map_err(failed(&path, "writing it"))
     }
 
     pub(super) fn clear(root: &Root) -> Result<(), SlotRefused> {

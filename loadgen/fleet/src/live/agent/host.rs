@@ -17,7 +17,7 @@ use agent_core::machine::{
 use agent_core::port;
 use agent_core::port::Clock as _;
 use agent_core::seed::Seed;
-use agent_drive::{Driver, Ended, HttpManager, SystemClock, World};
+use agent_drive::{Driver, ExitReason, HttpManager, SystemClock, World};
 use fleet_sim::site::SimSite;
 use protocol::checkin::{Group, SiteId};
 use protocol::seal::Sealed;
@@ -119,8 +119,8 @@ pub(super) async fn life(
         tokio::select! {
             biased;
             ended = running => match ended {
-                Ended::Stopped => return,
-                Ended::Exited => {
+                ExitReason::Stopped => return,
+                ExitReason::Exited => {
                     due = began + interval + ACCURACY.mul_f64(leeway * tempo);
                     due = due.max(home.since_start());
                 }

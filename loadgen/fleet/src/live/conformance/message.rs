@@ -1,6 +1,6 @@
 //! Requests that a case can alter freely, and assertions on responses.
 
-use agent_drive::Raw;
+use agent_drive::RawResponse;
 use http::Method;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, Route, route};
@@ -102,7 +102,7 @@ impl Request {
 
 /// A response in canonical form.
 pub(super) struct Response {
-    pub(super) raw: Raw,
+    pub(super) raw: RawResponse,
     /// Null unless the body is JSON.
     pub(super) json: Value,
     pub(super) code: String,

@@ -10,7 +10,7 @@ mod responses;
 mod settings;
 mod variants;
 
-use agent_drive::Raw;
+use agent_drive::RawResponse;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::time::UnixSeconds;
@@ -226,7 +226,7 @@ impl Probe {
         endpoint: Endpoint,
         dialects: Vec<Dialect>,
         build: impl Fn(&mut Session) -> Request,
-    ) -> Check<Raw> {
+    ) -> Check<RawResponse> {
         let before = self.session.dialect.clone();
         let mut rejections = Vec::new();
         for dialect in dialects {
@@ -253,7 +253,12 @@ impl Probe {
     }
 
     /// Sends a request, and prints it and its response.
-    fn exchange(&mut self, endpoint: Endpoint, changes: &str, request: &Request) -> Check<Raw> {
+    fn exchange(
+        &mut self,
+        endpoint: Endpoint,
+        changes: &str,
+        request: &Request,
+    ) -> Check<RawResponse> {
         self.requests += 1;
         let dialect = &self.session.dialect;
         let with = if changes.is_empty() { "" } else { " with " };

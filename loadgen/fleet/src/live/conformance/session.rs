@@ -5,7 +5,7 @@ pub(super) mod wire;
 use std::collections::BTreeSet;
 
 use agent_core::port::Clock as _;
-use agent_drive::{Connection, Exchange, Patience, Raw, SystemClock, Transport};
+use agent_drive::{Connection, Exchange, RawResponse, SystemClock, TimeoutMode, Transport};
 use futures_util::future::join_all;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
@@ -348,7 +348,7 @@ impl Session {
     }
 
     /// Sends a canonical request in the dialect, and returns the response as it was received.
-    pub(super) fn transmit(&self, request: &Request) -> Check<Raw> {
+    pub(super) fn transmit(&self, request: &Request) -> Check<RawResponse> {
         self.runtime
             .block_on(self.exchange(&mut self.transport.connection(), request))
     }
@@ -370,7 +370,7 @@ impl Session {
             .collect()
     }
 
-    async fn exchange(&self, connection: &mut Connection, request: &Request) -> Check<Raw> {
+    async fn exchange(&self, connection: &mut Connection, request: &Request) -> Check<RawResponse> {
         let mut headers = HeaderMap::new();
         if request.method != Method::GET {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(request.content_type));
@@ -387,7 +387,7 @@ impl Session {
             path: &path,
             headers,
             body: wire::body(&self.dialect, request).into(),
-            patience: Patience::Whole,
+            patience: TimeoutMode::Whole,
         };
         (connection.exchange(exchange, &mut ()).await)
             .map_err(|error| untested(format!("{} {path}: {error}", request.method)))
@@ -398,7 +398,7 @@ impl Session {
         self.response(request, self.transmit(request)?)
     }
 
-    fn response(&self, request: &Request, raw: Raw) -> Check<Response> {
+    fn response(&self, request: &Request, raw: RawResponse) -> Check<Response> {
         let endpoint = canonical_route(&request.path).map_or(Endpoint::Sync, |it| it.endpoint);
         let request = format!("{} {}", request.method, wire::path(&self.dialect, request));
         if raw.status == 429 {
@@ -407,7 +407,7 @@ impl Session {
         let raw = (self
             .dialect
             .response_to_canonical(endpoint, raw.status, &raw.body))
-        .map(|(status, body)| Raw {
+        .map(|(status, body)| RawResponse {
             status,
             headers: raw.headers.clone(),
             body: body.into_owned().into(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use agent_drive::Spoken;
+use agent_drive::DialectHeaders;
 use agent_drive::client::Client;
 use portal_core::fault::relay::Relay;
 use portal_core::{Control, Portal, Settings};
@@ -58,7 +58,7 @@ impl Ask<Shard> for UseExternal {
         }
         shard.external = Some(Arc::new(Interception {
             relay,
-            spoken: Spoken::new(client.dialect().clone()),
+            spoken: DialectHeaders::new(client.dialect().clone()),
             release_keys: Arc::clone(&shard.release_keys),
             uses_tls: shard.transport.base().is_secure(),
         }));

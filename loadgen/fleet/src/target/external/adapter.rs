@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use agent_drive::client::Client;
 use agent_drive::unmeasured::IDLE_MAX;
-use agent_drive::{BaseUrl, Connection, Exchange, Failure, Patience, Settings, Transport};
+use agent_drive::{BaseUrl, Connection, Exchange, Failure, Settings, TimeoutMode, Transport};
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
 use rustix::process::Pid;
@@ -37,7 +37,7 @@ impl FromStr for ControlSource {
         match text.strip_prefix("cmd:").map(str::trim) {
             Some("") => Err("the command after `cmd:` is missing".to_owned()),
             Some(command) => Ok(Self::Command(command.to_owned())),
-            None => BaseUrl::of_manager(text)
+            None => BaseUrl::parse_manager(text)
                 .map(Self::Url)
                 .map_err(|error| format!("expected a URL or cmd:COMMAND; as a URL, {}", error.why)),
         }
@@ -141,7 +141,7 @@ impl HttpAdapter {
             path: &call.path,
             headers: HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("*/*"))]),
             body: Default::default(),
-            patience: Patience::Whole,
+            patience: TimeoutMode::Whole,
         };
         if !call.body.is_null() {
             exchange.headers.insert(CONTENT_TYPE, json);

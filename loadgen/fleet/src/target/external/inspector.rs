@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use agent_drive::Raw;
+use agent_drive::RawResponse;
 use http::header::ETAG;
 use protocol::checkin::EntityTag;
 use protocol::dialect::Dialect;
@@ -37,7 +37,7 @@ impl Inspector {
     pub(super) fn inspect(
         &mut self,
         route: &Route,
-        response: &Raw,
+        response: &RawResponse,
         keys: &ReleaseKeys,
     ) -> Vec<Finding> {
         let known: &[&str] = match route.endpoint {

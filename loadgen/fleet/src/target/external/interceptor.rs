@@ -9,7 +9,9 @@ use std::sync::Arc;
 use agent_core::machine::Stamp;
 use agent_core::port::Clock as _;
 use agent_drive::intercept::{Intercepted, Interceptor, NoResponse};
-use agent_drive::{Connection, Exchange, Observer, Raw, Signer, Spoken, SystemClock, TimeOuts};
+use agent_drive::{
+    Connection, DialectHeaders, Exchange, Observer, RawResponse, Signer, SystemClock, Timeouts,
+};
 use fleet_sim::simulation::Delivery;
 use http::HeaderMap;
 use portal_core::PortalNow;
@@ -32,7 +34,7 @@ use crate::plan::population::Member;
 pub(crate) struct Interception {
     /// Absent if the scenario has no fault for requests or connections.
     pub(crate) relay: Option<Relay>,
-    pub(crate) spoken: Spoken,
+    pub(crate) spoken: DialectHeaders,
     pub(crate) release_keys: Arc<ReleaseKeys>,
     pub(crate) uses_tls: bool,
 }
@@ -64,14 +66,14 @@ pub(crate) fn relay_time(clock: SystemClock) -> PortalNow {
 fn canonical_response<'a>(
     dialect: &Dialect,
     endpoint: Endpoint,
-    response: &'a Raw,
-) -> Option<Cow<'a, Raw>> {
+    response: &'a RawResponse,
+) -> Option<Cow<'a, RawResponse>> {
     match dialect
         .response_to_canonical(endpoint, response.status, &response.body)
         .ok()?
     {
         (status, Cow::Borrowed(_)) if status == response.status => Some(Cow::Borrowed(response)),
-        (status, body) => Some(Cow::Owned(Raw {
+        (status, body) => Some(Cow::Owned(RawResponse {
             status,
             headers: response.headers.clone(),
             body: body.into_owned().into(),
@@ -90,7 +92,7 @@ impl<S: Signer + Sync + std::fmt::Debug> Interceptor for AgentInterceptor<S> {
     fn exchange<'a>(
         &'a mut self,
         call: Intercepted<'a>,
-    ) -> Pin<Box<dyn Future<Output = Result<Raw, NoResponse>> + Send + 'a>> {
+    ) -> Pin<Box<dyn Future<Output = Result<RawResponse, NoResponse>> + Send + 'a>> {
         Box::pin(async move {
             let Intercepted {
                 connection,
@@ -144,7 +146,11 @@ impl<S: Signer> AgentInterceptor<S> {
         }
     }
 
-    async fn relayed(&mut self, relay: &Relay, call: Intercepted<'_>) -> Result<Raw, NoResponse> {
+    async fn relayed(
+        &mut self,
+        relay: &Relay,
+        call: Intercepted<'_>,
+    ) -> Result<RawResponse, NoResponse> {
         let Intercepted {
             connection,
             mut exchange,
@@ -153,7 +159,7 @@ impl<S: Signer> AgentInterceptor<S> {
         } = call;
         let (began, clock) = (Instant::now(), self.clock);
         let now = || relay_time(clock);
-        let time_left = || TimeOuts::default().request.saturating_sub(began.elapsed());
+        let time_left = || Timeouts::default().request.saturating_sub(began.elapsed());
         self.attribute(Micros::ZERO, Origin::Fault);
         self.connection_faults(relay, connection, now())?;
         let was_open = connection.is_open();
@@ -231,7 +237,7 @@ impl<S: Signer> AgentInterceptor<S> {
         let response = heard
             .map_err(|outcome| injected(if hangs { Outcome::ClosedEarly } else { outcome }))?;
         response.append_headers(&mut headers);
-        Ok(Raw {
+        Ok(RawResponse {
             status: response.status,
             headers,
             body: response.body.into(),
@@ -286,7 +292,7 @@ impl<S: Signer> AgentInterceptor<S> {
         connection: &mut Connection,
         exchange: Exchange<'_>,
         observer: &mut (dyn Observer + Send),
-    ) -> Result<Raw, NoResponse> {
+    ) -> Result<RawResponse, NoResponse> {
         let route = route(
             self.shared.spoken.dialect(),
             exchange.method.as_str(),

@@ -1,6 +1,6 @@
 //! Fits a dialect to a successful response, and checks the response as an agent would.
 
-use agent_drive::Raw;
+use agent_drive::RawResponse;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
@@ -44,14 +44,14 @@ const UNMAPPED_MAX: usize = 20;
 /// A response with a 2xx status.
 pub(super) struct Response<'a> {
     endpoint: Endpoint,
-    raw: &'a Raw,
+    raw: &'a RawResponse,
     pub(super) message: Message,
     /// The body as it was received; null unless it is JSON.
     pub(super) json: Value,
 }
 
 impl<'a> Response<'a> {
-    pub(super) fn new(endpoint: Endpoint, raw: &'a Raw) -> Self {
+    pub(super) fn new(endpoint: Endpoint, raw: &'a RawResponse) -> Self {
         Self {
             endpoint,
             raw,

@@ -1,6 +1,6 @@
 //! The fixed lists of ways to write a request, and the meaning of their rejections.
 
-use agent_drive::Raw;
+use agent_drive::RawResponse;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use serde_json::Value;
@@ -78,7 +78,7 @@ pub(super) struct Rejection {
 }
 
 impl Rejection {
-    pub(super) fn new(dialect: &Dialect, raw: &Raw, changes: String) -> Self {
+    pub(super) fn new(dialect: &Dialect, raw: &RawResponse, changes: String) -> Self {
         let body = dialect
             .to_canonical(Message::Error, &raw.body)
             .unwrap_or_default();
