@@ -11,7 +11,7 @@ use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet::usage::rss_bytes;
-use fleet_sim::referee::{Context, Referees, Seat};
+use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use fleet_sim::simulation::{Nodes, Settings, Simulation};
 use protocol::endpoint::Endpoint;
 use protocol::pbx::call::Reply;
@@ -31,13 +31,13 @@ const GROWTH_MAX: u64 = 1 << 20;
 /// What a run keeps of its agents.
 struct Kept {
     recorder: Recorder,
-    referees: Referees,
+    referees: InvariantCheckers,
 }
 
 /// The eyes on one agent.
 struct Eyes {
     kept: Rc<RefCell<Kept>>,
-    seat: Seat,
+    seat: AgentMonitor,
     under_way: Option<(Endpoint, Micros)>,
 }
 
@@ -105,7 +105,7 @@ fn a_week_takes_no_more_memory_than_its_first_days() {
     };
     let kept = Rc::new(RefCell::new(Kept {
         recorder: Recorder::new(window),
-        referees: Referees::new(context),
+        referees: InvariantCheckers::new(context),
     }));
     let mut clusters = Vec::new();
     Nodes::new(AGENTS)
@@ -114,7 +114,7 @@ fn a_week_takes_no_more_memory_than_its_first_days() {
             clusters.push(config.cluster_id.clone());
             let limits = Arc::clone(&member.facts.limits);
             let referees = &mut kept.borrow_mut().referees;
-            let seat = Seat::new(referees.admit(config.node_name.clone(), number, limits));
+            let seat = AgentMonitor::new(referees.admit(config.node_name.clone(), number, limits));
             let kept = Rc::clone(&kept);
             Eyes {
                 kept,

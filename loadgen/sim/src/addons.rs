@@ -1,8 +1,9 @@
-//! The add-ons of a simulated cluster: objects with UIDs, the charts that helm-controller installs from them in its own
-//! time, the Platform and what Flux installs for it.
+//! The add-ons of a simulated cluster: Kubernetes objects with UIDs, the charts that
+//! helm-controller installs asynchronously, and the Platform that Flux reconciles.
 //!
-//! Nothing happens by itself here: what a controller would have done by a moment is worked out when the cluster is looked at.
-//! Data, volumes and CRDs of a release stay when it goes, as they do with Helm.
+//! There are no background controllers. Their progress is computed from the elapsed time whenever
+//! the cluster is observed. As with Helm, a release's data, volumes and CRDs remain after it is
+//! uninstalled.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
@@ -23,23 +24,23 @@ use protocol::id::AddonName;
 use protocol::pbx::release::DeploymentRef;
 use protocol::seal::{Sealed, Secret};
 
-/// How long what happens to add-ons takes, in milliseconds.
+/// The durations of add-on operations, in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddonCosts {
-    /// Between two passes of k3s over its manifests.
+    /// The interval at which k3s scans its manifests.
     pub manifests_pass_ms: u64,
-    /// A job of Helm that installs or upgrades a chart.
+    /// A Helm job that installs or upgrades a chart.
     pub install_ms: u64,
-    /// One that uninstalls it.
+    /// A Helm job that uninstalls a chart.
     pub uninstall_ms: u64,
-    /// From there until its Deployments are available.
+    /// From the end of the installation until the chart's Deployments are available.
     pub rollout_ms: u64,
-    /// Until Flux has installed, or removed, what the Platform says.
+    /// The time that Flux takes to install or remove the Platform's components.
     pub flux_ms: u64,
 }
 
 impl Default for AddonCosts {
-    /// A small cluster.
+    /// Typical values for a small cluster.
     fn default() -> Self {
         Self {
             manifests_pass_ms: 15_000,
@@ -51,35 +52,35 @@ impl Default for AddonCosts {
     }
 }
 
-/// What etcd holds of add-ons.
+/// The add-on state in etcd.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Addons {
     objects: LiteMap<ObjectId, SimObject>,
-    /// The releases that were there once: their data, volumes and CRDs.
+    /// Every release that was ever installed, since its data, volumes and CRDs remain.
     releases: LiteMap<Release, Installed>,
     /// The `SaaSApplication` objects, as `namespace/name`.
     applications: BTreeSet<String>,
 }
 
-/// What stands in the way of an add-on in a cluster; a test's hand.
+/// Add-on failures that a test can inject into a cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Obstacles {
     /// Charts whose jobs fail.
     pub broken_charts: BTreeSet<String>,
-    /// Why the Platform refuses to be removed.
+    /// If set, the Platform rejects its removal with this message.
     pub platform_refuses: Option<String>,
     /// Deployments that never become available.
     pub unavailable: BTreeSet<(String, String)>,
-    /// The helm-controller knows nothing of the failure policy `retry`.
+    /// Whether the helm-controller lacks the `retry` failure policy.
     pub is_old_controller: bool,
 }
 
-/// What is left of a release but its data.
+/// The state of a Helm release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Installed {
-    /// It has a Secret of Helm's.
+    /// Helm's release Secret exists.
     There,
-    /// Its HelmChart is gone, and its last resources and the Secret go until then.
+    /// The HelmChart is deleted. The remaining resources and the Secret disappear at this time.
     Leaving(Monotonic),
     Gone,
 }
@@ -89,7 +90,7 @@ struct SimObject {
     uid: u64,
     is_managed: bool,
     addon: String,
-    /// An agent has applied it.
+    /// Whether an agent has applied the object.
     is_applied: bool,
     fingerprint: Fingerprint,
     changed_at: Monotonic,
@@ -104,8 +105,9 @@ enum Body {
     Platform { is_empty: bool },
 }
 
-/// What the API server knows of a HelmChart's `spec`; another member is refused by strict validation.
-const CHART_MEMBERS: [&str; 25] = [
+/// The fields of a HelmChart's `spec` that the API server knows. Strict validation rejects any
+/// other.
+const CHART_SPEC_FIELDS: [&str; 25] = [
     "authPassCredentials",
     "authSecret",
     "backOffLimit",
@@ -133,7 +135,7 @@ const CHART_MEMBERS: [&str; 25] = [
     "version",
 ];
 
-/// The Kubernetes API, as far as add-ons go.
+/// The add-on part of the Kubernetes API.
 #[derive(Debug)]
 pub struct AddonsApi<'a> {
     pub(crate) addons: &'a mut Addons,
@@ -141,12 +143,13 @@ pub struct AddonsApi<'a> {
     pub(crate) uids: &'a mut u64,
 }
 
-/// What an agent asks of it.
+/// Requests from an agent.
 impl AddonsApi<'_> {
-    /// What a look shows.
-    pub fn look(
+    /// Returns the current state of the managed objects and of the requested releases and
+    /// Deployments.
+    pub fn observe(
         &mut self,
-        look: &AddonQuery,
+        request: &AddonQuery,
         now: Monotonic,
         costs: &AddonCosts,
     ) -> ObservedAddons {
@@ -154,12 +157,12 @@ impl AddonsApi<'_> {
             addons, obstacles, ..
         } = self;
         let obstacles = *obstacles;
-        addons.pass_time(now, costs, obstacles);
+        addons.advance(now, costs, obstacles);
         let objects = addons
             .objects
             .iter()
             .filter(|(id, it)| it.is_managed || it.is_applied || id.kind() == ObjectKind::Secret);
-        let seen = |(id, object): (&ObjectId, &SimObject)| ObservedObject {
+        let to_observed = |(id, object): (&ObjectId, &SimObject)| ObservedObject {
             id: id.clone(),
             addon: object.addon.clone(),
             is_applied: object.is_applied,
@@ -171,18 +174,28 @@ impl AddonsApi<'_> {
         let has_chart = |release: &Release| {
             let mut charts = addons.objects.values();
             charts.any(
-                |it| matches!(&it.body, Body::Chart { release: of, .. } if of.name == release.name),
+                |it| matches!(&it.body, Body::Chart { release: chart_release, .. } if chart_release.name == release.name),
             )
         };
-        let is_there = |release: &&Release| {
+        let is_orphaned = |release: &&Release| {
             let installed = addons.releases.get(*release);
             installed.is_some_and(|it| *it != Installed::Gone) && !has_chart(release)
         };
         let is_down = |it: &&DeploymentRef| !addons.is_available(it, now, costs, obstacles);
         ObservedAddons {
-            objects: objects.map(seen).collect(),
-            releases: look.releases.iter().filter(is_there).cloned().collect(),
-            unavailable: look.deployments.iter().filter(is_down).cloned().collect(),
+            objects: objects.map(to_observed).collect(),
+            releases: request
+                .releases
+                .iter()
+                .filter(is_orphaned)
+                .cloned()
+                .collect(),
+            unavailable: request
+                .deployments
+                .iter()
+                .filter(is_down)
+                .cloned()
+                .collect(),
             applications: addons.applications.iter().cloned().collect(),
             offers_retry: !obstacles.is_old_controller,
         }
@@ -193,7 +206,7 @@ impl AddonsApi<'_> {
         self.addons.applications.iter().cloned().collect()
     }
 
-    /// Applies an object that was admitted.
+    /// Applies an object that passed validation.
     pub fn apply(
         &mut self,
         object: &Object,
@@ -203,16 +216,16 @@ impl AddonsApi<'_> {
         let label = |key: &str| object.labels.get(key).map(String::as_str);
         let is_managed = label(MANAGED_LABEL.0) == Some(MANAGED_LABEL.1);
         let addon = label(ADDON_LABEL).unwrap_or_default().to_owned();
-        let there = self.write(&object.id, fingerprint, body(object), now);
-        (there.is_managed, there.addon, there.is_applied) = (is_managed, addon, true);
+        let stored = self.write(&object.id, fingerprint, body(object), now);
+        (stored.is_managed, stored.addon, stored.is_applied) = (is_managed, addon, true);
         AppliedObject {
-            uid: uid(there.uid),
+            uid: uid(stored.uid),
             fingerprint,
         }
     }
 
-    /// k3s applies a first-start manifest: a HelmChart of that name, as it was in the beginning. The labels that others have
-    /// set stay.
+    /// Applies a first-start manifest as k3s does: resets the add-on's HelmChart to its initial
+    /// content and keeps labels set by others.
     pub fn apply_first_manifest(
         &mut self,
         addon: &AddonName,
@@ -233,7 +246,7 @@ impl AddonsApi<'_> {
         self.write(&id, content, body, now).is_managed = true;
     }
 
-    /// An object is there, and holds this; nothing happens to one that held it before.
+    /// Creates or updates an object. Writing identical content changes nothing.
     fn write(
         &mut self,
         id: &ObjectId,
@@ -245,7 +258,7 @@ impl AddonsApi<'_> {
             (self.addons.releases).insert(release.clone(), Installed::There);
         }
         let uids = &mut *self.uids;
-        let there = self.addons.objects.entry(id.clone()).or_insert_with(|| {
+        let stored = self.addons.objects.entry(id.clone()).or_insert_with(|| {
             *uids += 1;
             SimObject {
                 uid: *uids,
@@ -258,18 +271,19 @@ impl AddonsApi<'_> {
                 body: body.clone(),
             }
         });
-        if there.fingerprint != fingerprint {
-            (there.fingerprint, there.body, there.changed_at) = (fingerprint, body, now);
+        if stored.fingerprint != fingerprint {
+            (stored.fingerprint, stored.body, stored.changed_at) = (fingerprint, body, now);
         }
-        there
+        stored
     }
 
-    /// Deletes an object that still has this UID; what has a controller goes when that is through.
-    pub fn delete(&mut self, doomed: &DeletionTarget, now: Monotonic) {
+    /// Deletes an object if its UID still matches. A HelmChart remains until its controller has
+    /// finished uninstalling.
+    pub fn delete(&mut self, target: &DeletionTarget, now: Monotonic) {
         let objects = &mut self.addons.objects;
         let Some(object) = objects
-            .get_mut(&doomed.id)
-            .filter(|it| uid(it.uid) == doomed.uid)
+            .get_mut(&target.id)
+            .filter(|it| uid(it.uid) == target.uid)
         else {
             return;
         };
@@ -278,15 +292,15 @@ impl AddonsApi<'_> {
                 object.deleting_since.get_or_insert(now);
             }
             Body::Plain | Body::Platform { .. } => {
-                objects.remove(&doomed.id);
+                objects.remove(&target.id);
             }
         }
     }
 }
 
-/// Other hands than an agent's.
+/// Manual changes, as made by a cluster administrator.
 impl AddonsApi<'_> {
-    /// Somebody changes an object, if it is there.
+    /// Modifies an object if it exists.
     pub fn edit(&mut self, id: &ObjectId, now: Monotonic) {
         if let Some(object) = self.addons.objects.get_mut(id) {
             object.fingerprint.0 = !object.fingerprint.0;
@@ -294,7 +308,6 @@ impl AddonsApi<'_> {
         }
     }
 
-    /// Somebody deletes an object.
     pub fn delete_by_hand(&mut self, id: &ObjectId, now: Monotonic) {
         if let Some(uid) = self.addons.objects.get(id).map(|object| uid(object.uid)) {
             self.delete(
@@ -307,37 +320,35 @@ impl AddonsApi<'_> {
         }
     }
 
-    /// Somebody makes an object with an add-on's labels, of a name that no template has.
+    /// Creates an object that has an add-on's labels but appears in no template.
     pub fn create_by_hand(&mut self, id: &ObjectId, addon: &AddonName, now: Monotonic) {
-        let there = self.write(id, Fingerprint(0), Body::Plain, now);
-        (there.is_managed, there.addon) = (true, addon.to_string());
+        let stored = self.write(id, Fingerprint(0), Body::Plain, now);
+        (stored.is_managed, stored.addon) = (true, addon.to_string());
     }
 
-    /// Somebody makes an application on the Platform.
+    /// Creates an application on the Platform.
     pub fn create_application(&mut self, name: &str) {
         self.addons.applications.insert(name.to_owned());
     }
 
-    /// Somebody deletes it.
     pub fn delete_application(&mut self, name: &str) {
         self.addons.applications.remove(name);
     }
 
-    /// The objects that are there.
     pub fn objects(&self) -> impl Iterator<Item = &ObjectId> {
         self.addons.objects.keys()
     }
 
-    /// The releases whose data, volumes and CRDs are there.
+    /// The releases whose data, volumes and CRDs exist.
     pub fn left_behind(&self) -> impl Iterator<Item = &Release> {
         self.addons.releases.keys()
     }
 }
 
 impl Addons {
-    /// What controllers have done by now.
-    fn pass_time(&mut self, now: Monotonic, costs: &AddonCosts, obstacles: &Obstacles) {
-        // The object goes before the release does.
+    /// Applies the controllers' progress up to `now`.
+    fn advance(&mut self, now: Monotonic, costs: &AddonCosts, obstacles: &Obstacles) {
+        // The HelmChart disappears before its release does.
         let releases = &mut self.releases;
         self.objects.retain(|_, object| {
             let Some(since) = object.deleting_since else {
@@ -349,12 +360,12 @@ impl Addons {
             if obstacles.broken_charts.contains(chart) {
                 return true;
             }
-            let goes = since.plus_ms(costs.uninstall_ms / 2) <= now;
-            if goes {
+            let is_expired = since.plus_ms(costs.uninstall_ms / 2) <= now;
+            if is_expired {
                 let until = since.plus_ms(costs.uninstall_ms);
                 releases.insert(release.clone(), Installed::Leaving(until));
             }
-            !goes
+            !is_expired
         });
         for (_, installed) in self.releases.iter_mut() {
             if matches!(*installed, Installed::Leaving(until) if until <= now) {
@@ -371,7 +382,7 @@ impl Addons {
         obstacles: &Obstacles,
     ) -> bool {
         let DeploymentRef { namespace, name } = deployment;
-        let never = (namespace.clone(), name.clone());
+        let key = (namespace.clone(), name.clone());
         let is_rolled_out = |object: &SimObject| match &object.body {
             Body::Chart { release, .. } => {
                 let is_deployed = matches!(
@@ -388,7 +399,7 @@ impl Addons {
             }
             Body::Plain | Body::Platform { .. } => false,
         };
-        !obstacles.unavailable.contains(&never) && self.objects.values().any(is_rolled_out)
+        !obstacles.unavailable.contains(&key) && self.objects.values().any(is_rolled_out)
     }
 }
 
@@ -400,45 +411,43 @@ fn status(object: &SimObject, now: Monotonic, costs: &AddonCosts, obstacles: &Ob
     match &object.body {
         Body::Plain => Status::None,
         Body::Chart { chart, release } => {
-            let is_over = object.changed_at.plus_ms(costs.install_ms) <= now;
+            let job_finished = object.changed_at.plus_ms(costs.install_ms) <= now;
             let is_broken = obstacles.broken_charts.contains(chart);
             Status::Chart {
-                is_deployed: is_over && !is_broken,
+                is_deployed: job_finished && !is_broken,
                 // The uninstall Job of a broken chart does not fail.
-                failed: (is_over && is_broken && object.deleting_since.is_none())
+                failed: (job_finished && is_broken && object.deleting_since.is_none())
                     .then(|| format!("the job of {chart} failed")),
                 namespace: release.namespace.clone(),
             }
         }
         Body::Platform { is_empty } => {
-            let is_taken_up = object.changed_at.plus_ms(costs.flux_ms) <= now;
-            let refuses = obstacles.platform_refuses.clone();
+            let is_reconciled = object.changed_at.plus_ms(costs.flux_ms) <= now;
+            let rejection = obstacles.platform_refuses.clone();
             Status::Platform {
                 is_empty: *is_empty,
-                is_cleared: *is_empty && is_taken_up && refuses.is_none(),
-                refuses,
+                is_cleared: *is_empty && is_reconciled && rejection.is_none(),
+                refuses: rejection,
             }
         }
     }
 }
 
-/// Strict validation, and what the API server will have of an object, its secrets opened.
+/// Validates an object strictly, decrypts its secrets and returns the fingerprint of the content.
 ///
 /// # Errors
-/// With what the API server refuses, or the secret that does not open.
-pub(crate) fn admit(
+/// The API server's message for an unknown field, or the secret that cannot be decrypted.
+pub(crate) fn validate(
     object: &Object,
     mut open: impl FnMut(&Sealed) -> Option<Arc<Secret>>,
 ) -> Result<Fingerprint, String> {
     let content = match &object.content {
         Content::Spec(spec) => {
             let is_chart = object.id.kind() == ObjectKind::HelmChart;
-            let is_strange = |member: &&String| !CHART_MEMBERS.contains(&member.as_str());
-            if let Some(member) = spec.keys().find(is_strange).filter(|_| is_chart) {
+            let is_unknown = |field: &&String| !CHART_SPEC_FIELDS.contains(&field.as_str());
+            if let Some(field) = spec.keys().find(is_unknown).filter(|_| is_chart) {
                 let id = &object.id;
-                return Err(format!(
-                    "{id}: .spec.{member}: field not declared in schema"
-                ));
+                return Err(format!("{id}: .spec.{field}: field not declared in schema"));
             }
             serde_json::to_vec(spec).unwrap_or_default()
         }
@@ -446,7 +455,7 @@ pub(crate) fn admit(
             let mut content = kind.clone().into_bytes();
             for (key, text) in data {
                 let text = text.open(&mut open);
-                let text = text.map_err(|why| format!("{}: {key}: {why}", object.id))?;
+                let text = text.map_err(|error| format!("{}: {key}: {error}", object.id))?;
                 content.extend_from_slice(key.as_bytes());
                 content.extend_from_slice(Sha256Hex::of(text.expose()).as_bytes());
             }
@@ -464,7 +473,7 @@ fn body(object: &Object) -> Body {
     let Content::Spec(spec) = &object.content else {
         return Body::Plain;
     };
-    let text = |member: &str| spec.get(member).and_then(|value| value.as_str());
+    let text = |field: &str| spec.get(field).and_then(|value| value.as_str());
     match object.id.kind() {
         ObjectKind::HelmChart => Body::Chart {
             release: Release {

@@ -1,7 +1,7 @@
-//! Virtual time: a queue of what is to happen, and clocks on nodes that are wrong as they are told.
+//! Virtual time: an event queue, and node clocks with configurable errors.
 //!
-//! Nothing here waits. Time passes when the next thing happens, to the moment at which it does; of two things at one
-//! moment the one that was scheduled first is first, so the same run is the same in every order of its parts.
+//! Nothing sleeps. Time jumps to the next event. Events with the same time run in the order in
+//! which they were scheduled, which keeps runs deterministic.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -9,37 +9,37 @@ use std::collections::BinaryHeap;
 use agent_core::time::{Monotonic, Now, Wall};
 use protocol::time::Timestamp;
 
-/// What is to happen, and when; and the moment that it is now.
+/// The current virtual time and the queue of future events.
 #[derive(Debug, Clone)]
 pub struct VirtualClock<T> {
     now: Monotonic,
-    due: BinaryHeap<Due<T>>,
-    /// How many things were scheduled.
+    queue: BinaryHeap<QueuedEvent<T>>,
+    /// The number of events scheduled so far.
     scheduled: u64,
 }
 
-/// Something that is to happen. The first of two is the greater one, as the heap wants it.
+/// A queued event. The ordering is reversed, because `BinaryHeap` is a max-heap.
 #[derive(Debug, Clone)]
-struct Due<T> {
-    /// When, above how many things were scheduled before it: one number, since the heap's comparisons cannot be foreseen, and
-    /// numbers are compared without a branch.
+struct QueuedEvent<T> {
+    /// The time in the high 64 bits and a sequence number in the low 64. A single integer compares
+    /// without branches, which the heap's comparisons would mispredict.
     order: u128,
-    what: T,
+    event: T,
 }
 
-impl<T> Due<T> {
+impl<T> QueuedEvent<T> {
     fn at(&self) -> Monotonic {
         Monotonic::from_ms((self.order >> 64) as u64)
     }
 }
 
-impl<T> Ord for Due<T> {
+impl<T> Ord for QueuedEvent<T> {
     fn cmp(&self, other: &Self) -> Ordering {
         other.order.cmp(&self.order)
     }
 }
 
-impl<T> PartialOrd for Due<T> {
+impl<T> PartialOrd for QueuedEvent<T> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -49,74 +49,75 @@ impl<T> PartialOrd for Due<T> {
     }
 }
 
-impl<T> PartialEq for Due<T> {
+impl<T> PartialEq for QueuedEvent<T> {
     fn eq(&self, other: &Self) -> bool {
         self.order == other.order
     }
 }
 
-impl<T> Eq for Due<T> {}
+impl<T> Eq for QueuedEvent<T> {}
 
 impl<T> Default for VirtualClock<T> {
-    /// Monotonic zero, and nothing is to happen.
+    /// An empty queue at monotonic zero.
     fn default() -> Self {
         Self {
             now: Monotonic::default(),
-            due: BinaryHeap::new(),
+            queue: BinaryHeap::new(),
             scheduled: 0,
         }
     }
 }
 
 impl<T> VirtualClock<T> {
-    /// The moment.
     pub fn now(&self) -> Monotonic {
         self.now
     }
 
-    /// When the next thing happens, if anything does.
+    /// The time of the next event, if there is one.
     pub fn next_at(&self) -> Option<Monotonic> {
-        self.due.peek().map(Due::at)
+        self.queue.peek().map(QueuedEvent::at)
     }
 
-    /// Something is to happen; what should have happened already happens now, after everything that was scheduled for now.
-    pub fn schedule(&mut self, at: Monotonic, what: T) {
+    /// Schedules an event. A time in the past means now, after all events that are already
+    /// scheduled for now.
+    pub fn schedule(&mut self, at: Monotonic, event: T) {
         let at_ms = at.max(self.now).as_ms();
         let order = u128::from(at_ms) << 64 | u128::from(self.scheduled);
         self.scheduled += 1;
-        self.due.push(Due { order, what });
+        self.queue.push(QueuedEvent { order, event });
     }
 
-    /// The next thing, if it happens by `until`; time passes to its moment. Else time passes to `until`.
+    /// Pops the next event that is due by `until` and advances to its time. If there is none,
+    /// advances to `until`.
     pub fn next_by(&mut self, until: Monotonic) -> Option<T> {
         let Some(at) = self.next_at().filter(|at| *at <= until) else {
             self.now = self.now.max(until);
             return None;
         };
         self.now = at;
-        self.due.pop().map(|due| due.what)
+        self.queue.pop().map(|queued| queued.event)
     }
 }
 
-/// A node's clocks over a run's virtual time. The monotonic one is the run's; the wall clock is off by an offset, drifts,
-/// and can be set.
+/// A node's clocks in virtual time. The monotonic clock is the run's. The wall clock has an offset
+/// and a drift, and can jump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeClock {
-    /// The right time at monotonic zero.
+    /// The true time at monotonic zero.
     started_at: Timestamp,
     offset_ms: i64,
     drift_ppm: i64,
 }
 
 impl NodeClock {
-    /// A right clock of a run that begins at this time.
-    pub fn right(started_at: Timestamp) -> Self {
-        Self::wrong(started_at, 0, 0)
+    /// An accurate clock for a run that starts at `started_at`.
+    pub fn accurate(started_at: Timestamp) -> Self {
+        Self::skewed(started_at, 0, 0)
     }
 
-    /// A clock that is `offset_ms` ahead at monotonic zero (behind, if negative) and gains `drift_ppm` microseconds a
-    /// second.
-    pub fn wrong(started_at: Timestamp, offset_ms: i64, drift_ppm: i64) -> Self {
+    /// A clock that is `offset_ms` ahead at monotonic zero (behind, if negative) and gains
+    /// `drift_ppm` microseconds per second.
+    pub fn skewed(started_at: Timestamp, offset_ms: i64, drift_ppm: i64) -> Self {
         Self {
             started_at,
             offset_ms,
@@ -124,12 +125,12 @@ impl NodeClock {
         }
     }
 
-    /// Somebody sets the wall clock by so much; what others measure durations with goes on.
+    /// Steps the wall clock by `by_ms`. The monotonic clock is unaffected.
     pub fn jump(&mut self, by_ms: i64) {
         self.offset_ms = self.offset_ms.saturating_add(by_ms);
     }
 
-    /// Both clocks at a moment of the run.
+    /// Reads both clocks at a time in the run.
     pub fn read(&self, at: Monotonic) -> Now {
         let elapsed_ms = i64::try_from(at.as_ms()).unwrap_or(i64::MAX);
         let drift_ms = elapsed_ms.saturating_mul(self.drift_ppm) / 1_000_000;
@@ -153,17 +154,17 @@ mod tests {
     }
 
     #[test]
-    fn things_happen_in_the_order_of_their_moments_and_at_one_moment_as_they_were_scheduled() {
+    fn events_fire_in_time_order_then_in_scheduling_order() {
         let mut clock = VirtualClock::default();
-        for (ms, what) in [(30, "d"), (10, "a"), (20, "b"), (20, "c")] {
-            clock.schedule(at(ms), what);
+        for (ms, event) in [(30, "d"), (10, "a"), (20, "b"), (20, "c")] {
+            clock.schedule(at(ms), event);
         }
-        let mut happened = Vec::new();
-        while let Some(what) = clock.next_by(at(25)) {
-            happened.push((clock.now().as_ms(), what));
+        let mut fired = Vec::new();
+        while let Some(event) = clock.next_by(at(25)) {
+            fired.push((clock.now().as_ms(), event));
         }
-        assert_eq!(happened, [(10, "a"), (20, "b"), (20, "c")]);
-        assert_eq!(clock.now(), at(25), "time passes without anything too");
+        assert_eq!(fired, [(10, "a"), (20, "b"), (20, "c")]);
+        assert_eq!(clock.now(), at(25), "time advances without events");
         clock.schedule(at(1), "late");
         assert_eq!((clock.next_by(at(25)), clock.now()), (Some("late"), at(25)));
         assert_eq!((clock.next_by(at(24)), clock.now()), (None, at(25)));
@@ -171,16 +172,16 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_is_as_wrong_as_it_is_told_and_the_monotonic_one_is_nobodys_to_set() {
+    fn offset_drift_and_jump_affect_only_wall_clock() {
         let started_at = Timestamp::from_unix_ms(1_000_000);
-        // (offset, drift, set by) and the wall clock after 20 s
+        // (offset, drift, jump), and the expected wall clock after 20 s.
         for ((offset_ms, drift_ppm, jump_ms), wall_ms) in [
             ((0, 0, 0), 1_020_000),
             ((-90_000, 500, 0), 930_010),
             ((250, -500_000, 3_600_000), 4_610_250),
             ((i64::MAX, i64::MAX, i64::MAX), i64::MAX),
         ] {
-            let mut clock = NodeClock::wrong(started_at, offset_ms, drift_ppm);
+            let mut clock = NodeClock::skewed(started_at, offset_ms, drift_ppm);
             clock.jump(jump_ms);
             let now = clock.read(at(20_000));
             assert_eq!(now.monotonic, at(20_000));

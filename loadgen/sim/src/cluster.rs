@@ -1,8 +1,8 @@
-//! The Kubernetes API of a cluster and what lies behind it: Nodes with their heartbeats and what runs on them, Secrets,
-//! add-ons, the leader's Lease, ServiceAccounts with their tokens, the bucket of the snapshots, and the epoch of the data,
-//! which a restore sets back.
+//! A simulated Kubernetes API and its state: Nodes with their heartbeats and pods, Secrets,
+//! add-ons, the leader's Lease, ServiceAccounts with their tokens, and the snapshot bucket. A
+//! restore resets the data to a snapshot.
 //!
-//! The API answers while the k3s of at least one server is up, and nobody has paused it.
+//! The API is up while k3s runs on at least one server and the API is not paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,37 +19,38 @@ use protocol::time::Timestamp;
 
 use crate::addons::{Addons, AddonsApi, Obstacles};
 
-/// A cluster's API, and the bucket that it keeps its snapshots in.
+/// A cluster's API and its snapshot bucket.
 #[derive(Debug, Clone, Default)]
 pub struct SimCluster {
     data: Data,
-    /// What stands in the way of its add-ons.
+    /// Injected add-on failures.
     pub obstacles: Obstacles,
     serving: BTreeSet<NodeName>,
     up_since: Option<Monotonic>,
-    /// Until when it answers nobody, whatever serves it.
+    /// The API does not respond until this time, even if a server is up.
     paused_until: Option<Monotonic>,
     bucket: Bucket,
-    /// Tokens that were issued; whether one works is asked of the data (OP-7).
+    /// Issued tokens. Their validity depends on the ServiceAccounts in `data` (OP-7).
     tokens: Vec<Token>,
     /// The holder of the restart Lease, and when the Lease expires.
     restarting: Option<Box<(NodeName, Monotonic)>>,
     uids: u64,
 }
 
-/// What etcd holds; a snapshot is a copy of it.
+/// The contents of etcd. A snapshot is a copy of it, and its size and hash are computed from the
+/// `Debug` output.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Data {
     nodes: LiteMap<NodeName, Node>,
-    /// Secrets by `namespace/name`, as the hash of what is in them.
+    /// The hash of each Secret's content, by `namespace/name`.
     secrets: LiteMap<String, Sha256Hex>,
     accounts: BTreeMap<AccountName, ServiceAccount>,
-    /// What runs on a node, made when somebody looks at it first.
+    /// The pods of each node, created on first access.
     pods: BTreeMap<NodeName, Vec<Pod>>,
     addons: Addons,
     /// The Lease `pbx-system/pbx-agent-leader`.
     lease: Option<Arc<Lease>>,
-    /// The last version that was given to it.
+    /// The Lease's latest resource version.
     version: u64,
 }
 
@@ -57,27 +58,26 @@ pub struct Data {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Node {
     uid: u64,
-    /// The last time that its kubelet reported.
+    /// The time of the kubelet's last heartbeat.
     seen: Monotonic,
     cordoned: bool,
 }
 
-/// A ServiceAccount of access. Another one of the same name has another UID.
+/// A ServiceAccount for issued access. Recreating it under the same name gives it a new UID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ServiceAccount {
     uid: u64,
     asked_at: Timestamp,
 }
 
-/// What runs on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Pod {
     name: String,
-    /// A disruption budget keeps it where it is.
+    /// Whether a disruption budget prevents eviction.
     guarded: bool,
 }
 
-/// A token of a ServiceAccount. It ends with the account that it was issued to.
+/// A ServiceAccount token. Deleting the account invalidates it.
 #[derive(Debug, Clone)]
 struct Token {
     hash: Sha256Hex,
@@ -86,36 +86,37 @@ struct Token {
     ends_at: Monotonic,
 }
 
-/// A bucket, as S3 has it: whoever has keys that it does not refuse sees what is in it.
+/// An S3 bucket that any access key can read unless the key is revoked.
 #[derive(Debug, Clone, Default)]
 struct Bucket {
     objects: BTreeMap<SnapshotName, Data>,
-    /// Access keys that were taken back.
-    refused: BTreeSet<Sha256Hex>,
+    /// The hashes of revoked access keys.
+    revoked_keys: BTreeSet<Sha256Hex>,
 }
 
-/// The API does not answer.
+/// The API is not responding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the Kubernetes API is not responding")]
 pub struct ApiDown;
 
 impl SimCluster {
-    /// Whether the API answers (FAIL-2).
+    /// Whether the API responds (FAIL-2).
     pub fn is_up(&self) -> bool {
         !self.serving.is_empty() && self.paused_until.is_none()
     }
 
-    /// It answers nobody until then: its datastore is slow, or the way to it is cut.
+    /// Stops the API from responding until `until`, as a slow datastore or a network partition
+    /// would.
     pub fn pause(&mut self, until: Monotonic) {
         self.paused_until = self.paused_until.max(Some(until));
     }
 
-    /// Time has passed.
-    pub fn pass_time(&mut self, now: Monotonic) {
+    /// Ends a pause that has expired.
+    pub fn advance(&mut self, now: Monotonic) {
         self.paused_until = self.paused_until.filter(|until| *until > now);
     }
 
-    /// A server's k3s serves the API from now on, and its kubelet reports.
+    /// Marks a server's k3s as serving the API, and records a kubelet heartbeat.
     pub fn serve(&mut self, node: &NodeName, now: Monotonic) {
         if self.serving.is_empty() {
             self.up_since = Some(now);
@@ -124,7 +125,7 @@ impl SimCluster {
             self.serving.insert(node.clone());
             self.restarting.take_if(|turn| turn.0 == *node);
         }
-        self.seen(node, now);
+        self.record_heartbeat(node, now);
     }
 
     /// Takes the restart Lease, unless another server holds it or is down. The Lease is released when the server is back.
@@ -144,7 +145,7 @@ impl SimCluster {
         true
     }
 
-    /// A server's k3s no longer serves.
+    /// Marks a server's k3s as stopped.
     pub fn withdraw(&mut self, node: &NodeName) {
         self.serving.remove(node);
         if self.serving.is_empty() {
@@ -152,17 +153,14 @@ impl SimCluster {
         }
     }
 
-    /// The kubelet of a node reports; a Node that was deleted comes back.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Records a kubelet heartbeat. Recreates the Node if it was deleted.
     pub fn report(&mut self, node: &NodeName, now: Monotonic) -> Result<(), ApiDown> {
         self.api()?;
-        self.seen(node, now);
+        self.record_heartbeat(node, now);
         Ok(())
     }
 
-    fn seen(&mut self, node: &NodeName, now: Monotonic) {
+    fn record_heartbeat(&mut self, node: &NodeName, now: Monotonic) {
         match self.data.nodes.get_mut(node) {
             Some(node) => node.seen = now,
             None => {
@@ -182,23 +180,18 @@ impl SimCluster {
         self.uids
     }
 
-    /// Writes a Secret; whether it is another than before.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Writes a Secret and returns whether its content changed.
     pub fn write_secret(&mut self, name: &str, content: Sha256Hex) -> Result<bool, ApiDown> {
         Ok(self.api()?.secrets.insert(name.to_owned(), content) != Some(content))
     }
 
-    /// What a Secret holds.
+    /// The hash of a Secret's content.
     pub fn secret(&self, name: &str) -> Option<Sha256Hex> {
         self.data.secrets.get(name).copied()
     }
 
-    /// Deletes the Nodes, other than `own`, whose kubelet has not reported since the API came up (OP-4).
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Deletes the Nodes, other than `own`, that have sent no heartbeat since the API came up
+    /// (OP-4).
     pub fn forget_stale(&mut self, own: &NodeName) -> Result<Vec<NodeName>, ApiDown> {
         let up_since = self.up_since.ok_or(ApiDown)?;
         let stale: Vec<_> = (self.data.nodes.iter())
@@ -216,10 +209,7 @@ impl SimCluster {
         self.data.nodes.keys()
     }
 
-    /// A copy of the data, as an etcd snapshot is.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Takes an etcd snapshot.
     pub fn snapshot(&self) -> Result<Data, ApiDown> {
         if self.is_up() {
             Ok(self.data.clone())
@@ -228,10 +218,10 @@ impl SimCluster {
         }
     }
 
-    /// Sets the data back, as a cluster reset does; possible only while nothing serves.
+    /// Replaces the data, as a cluster reset does.
     ///
     /// # Errors
-    /// With the server that still serves.
+    /// The name of a server that is still serving. All must be stopped first.
     pub fn reset_to(&mut self, data: Data) -> Result<(), NodeName> {
         match self.serving.first() {
             Some(serving) => Err(serving.clone()),
@@ -242,10 +232,6 @@ impl SimCluster {
         }
     }
 
-    /// The add-ons.
-    ///
-    /// # Errors
-    /// While the API is down.
     pub fn addons(&mut self) -> Result<AddonsApi<'_>, ApiDown> {
         if !self.is_up() {
             return Err(ApiDown);
@@ -257,36 +243,31 @@ impl SimCluster {
         })
     }
 
-    /// The leader's Lease, and which servers there are beside one.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// The leader's Lease, and whether the cluster has servers other than `own`.
     pub fn lease(&self, own: &NodeName) -> Result<(Option<Arc<Lease>>, Servers), ApiDown> {
-        let data = self.asked()?;
+        let data = self.read_data()?;
         Ok((data.lease.clone(), data.servers(own)))
     }
 
-    /// Writes the leader's Lease if it still has this version, or is not there where none is given; `None` if not. Answers as
-    /// [`SimCluster::lease`] does.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Writes the leader's Lease if its version equals `expected_version`, where `None` means that
+    /// it must not exist. Returns `None` on a conflict, and otherwise the same as
+    /// [`SimCluster::lease`].
     pub fn write_lease(
         &mut self,
         own: &NodeName,
         holder: &Holder,
         renewed_at: Timestamp,
-        over: Option<&ResourceVersion>,
+        expected_version: Option<&ResourceVersion>,
     ) -> Result<Option<(Arc<Lease>, Servers)>, ApiDown> {
         let data = self.api()?;
-        if data.lease.as_ref().map(|lease| &lease.version) != over {
+        if data.lease.as_ref().map(|lease| &lease.version) != expected_version {
             return Ok(None);
         }
         data.version += 1;
-        let before = data.lease.as_deref().filter(|lease| holder.holds(lease));
+        let renewed = data.lease.as_deref().filter(|lease| holder.holds(lease));
         let lease = Arc::new(Lease {
-            // A renewal comes every few seconds, and writing a name takes longer than copying it.
-            holder: before.map_or_else(|| holder.to_string().into(), |lease| lease.holder.clone()),
+            // Renewals come every few seconds, and cloning the name is cheaper than formatting it.
+            holder: renewed.map_or_else(|| holder.to_string().into(), |lease| lease.holder.clone()),
             renewed_at,
             version: ResourceVersion(data.version.to_string().into()),
         });
@@ -302,7 +283,7 @@ impl SimCluster {
         }
     }
 
-    fn asked(&self) -> Result<&Data, ApiDown> {
+    fn read_data(&self) -> Result<&Data, ApiDown> {
         if self.is_up() {
             Ok(&self.data)
         } else {
@@ -313,10 +294,7 @@ impl SimCluster {
 
 /// Access (OP-7, OP-8).
 impl SimCluster {
-    /// Makes a ServiceAccount; one that is there stays as it is.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Creates a ServiceAccount unless it exists.
     pub fn ensure_account(&mut self, account: &Account) -> Result<(), ApiDown> {
         let uid = self.next_uid();
         let fresh = ServiceAccount {
@@ -328,10 +306,7 @@ impl SimCluster {
         Ok(())
     }
 
-    /// A token is issued to a ServiceAccount; the caller has made it. `false` if there is no such account.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Registers a token that the caller generated. Returns `false` if the account does not exist.
     pub fn issue_token(
         &mut self,
         account: &AccountName,
@@ -339,7 +314,7 @@ impl SimCluster {
         now: Monotonic,
         ends_at: Monotonic,
     ) -> Result<bool, ApiDown> {
-        let Some(uid) = self.asked()?.accounts.get(account).map(|it| it.uid) else {
+        let Some(uid) = self.read_data()?.accounts.get(account).map(|it| it.uid) else {
             return Ok(false);
         };
         self.tokens.retain(|token| now < token.ends_at);
@@ -352,25 +327,22 @@ impl SimCluster {
         Ok(true)
     }
 
-    /// What somebody may do with a token now.
+    /// The role that a token grants, if it is valid at `now`.
     pub fn role_of(&self, token: &Sha256Hex, now: Monotonic) -> Option<Role> {
         let token = self.tokens.iter().find(|issued| issued.hash == *token)?;
-        let account = self.asked().ok()?.accounts.get(&token.account)?;
+        let account = self.read_data().ok()?.accounts.get(&token.account)?;
         (account.uid == token.uid && now < token.ends_at).then_some(token.account.role)
     }
 
-    /// How many tokens work now.
-    pub fn tokens_that_work(&self, now: Monotonic) -> usize {
-        let works = |token: &&Token| self.role_of(&token.hash, now).is_some();
-        self.tokens.iter().filter(works).count()
+    /// The number of tokens that are valid at `now`.
+    pub fn valid_token_count(&self, now: Monotonic) -> usize {
+        let is_valid = |token: &&Token| self.role_of(&token.hash, now).is_some();
+        self.tokens.iter().filter(is_valid).count()
     }
 
-    /// The ServiceAccounts of access.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// The ServiceAccounts for issued access.
     pub fn accounts(&self) -> Result<Vec<Account>, ApiDown> {
-        let accounts = self.asked()?.accounts.iter();
+        let accounts = self.read_data()?.accounts.iter();
         let account = |(name, account): (&AccountName, &ServiceAccount)| Account {
             name: name.clone(),
             asked_at: account.asked_at,
@@ -378,28 +350,22 @@ impl SimCluster {
         Ok(accounts.map(account).collect())
     }
 
-    /// Deletes a ServiceAccount, if it is there.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Deletes a ServiceAccount if it exists.
     pub fn delete_account(&mut self, name: &AccountName) -> Result<(), ApiDown> {
         self.api()?.accounts.remove(name);
         Ok(())
     }
 }
 
-/// Nodes and what runs on them (OP-12).
+/// Nodes and their pods (OP-12).
 impl SimCluster {
-    /// Lets nothing new onto a node; what runs there and can be moved. None if there is no such Node.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Marks a node as unschedulable and returns its pods. Returns `None` if there is no such Node.
     pub fn cordon(&mut self, node: &NodeName) -> Result<Option<Vec<String>>, ApiDown> {
         let data = self.api()?;
-        let Some(found) = data.nodes.get_mut(node) else {
+        let Some(entry) = data.nodes.get_mut(node) else {
             return Ok(None);
         };
-        found.cordoned = true;
+        entry.cordoned = true;
         Ok(Some(
             data.pods_of(node)
                 .iter()
@@ -414,7 +380,7 @@ impl SimCluster {
             .api()?
             .nodes
             .get_mut(node)
-            .map(|found| found.cordoned = false)
+            .map(|entry| entry.cordoned = false)
             .is_some())
     }
 
@@ -425,12 +391,10 @@ impl SimCluster {
         }
     }
 
-    /// Whether nothing new comes onto a node.
     pub fn is_cordoned(&self, node: &NodeName) -> bool {
         self.data.nodes.get(node).is_some_and(|node| node.cordoned)
     }
 
-    /// What runs on a node.
     pub fn pods(&mut self, node: &NodeName) -> Vec<String> {
         let pods = self.data.pods_of(node).iter();
         pods.map(|pod| pod.name.clone()).collect()
@@ -446,57 +410,56 @@ impl SimCluster {
         Ok(Some(guarded.map(|pod| pod.name.clone()).collect()))
     }
 
-    /// The next pod of a node that may be moved.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// The next pod on a node that may be evicted.
     pub fn next_to_evict(&mut self, node: &NodeName) -> Result<Option<String>, ApiDown> {
         let mut pods = self.api()?.pods_of(node).iter();
         Ok(pods.find(|pod| !pod.guarded).map(|pod| pod.name.clone()))
     }
 
-    /// Evicts a pod: it starts again on another node that takes it, if there is one.
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Evicts a pod. It restarts on another schedulable node, if there is one.
     pub fn evict(&mut self, node: &NodeName, pod: &str) -> Result<(), ApiDown> {
         let data = self.api()?;
         let evicted: Vec<Pod> = match data.pods.get_mut(node) {
-            Some(pods) => pods.extract_if(.., |found| found.name == pod).collect(),
+            Some(pods) => pods.extract_if(.., |entry| entry.name == pod).collect(),
             None => Vec::new(),
         };
         let mut others = data.nodes.iter();
-        let other = others.find(|(name, found)| *name != node && !found.cordoned);
+        let other = others.find(|(name, entry)| *name != node && !entry.cordoned);
         if let Some(other) = other.map(|(name, _)| name.clone()) {
-            let runs_there = data.pods_of(&other);
-            runs_there.extend(evicted);
+            let target_pods = data.pods_of(&other);
+            target_pods.extend(evicted);
         }
         Ok(())
     }
 
-    /// The UID of a Node whose kubelet has not reported since a moment; none if there is no such Node.
+    /// The UID of a Node that has sent no heartbeat after `since`. Returns `None` if there is no
+    /// such Node.
     ///
     /// # Errors
-    /// While the API is down, or when it reports.
-    pub fn silent(&self, node: &NodeName, since: Monotonic) -> Result<Option<Uid>, String> {
-        let data = self.asked().map_err(|down| down.to_string())?;
+    /// If the API is down or the node still sends heartbeats.
+    pub fn silent_node_uid(
+        &self,
+        node: &NodeName,
+        since: Monotonic,
+    ) -> Result<Option<Uid>, String> {
+        let data = self.read_data().map_err(|error| error.to_string())?;
         match data.nodes.get(node) {
             None => Ok(None),
-            Some(found) if self.serving.contains(node) || found.seen > since => {
+            Some(entry) if self.serving.contains(node) || entry.seen > since => {
                 Err(format!("{node} still reports"))
             }
-            Some(found) => Ok(Some(Uid(found.uid.to_string()))),
+            Some(entry) => Ok(Some(Uid(entry.uid.to_string()))),
         }
     }
 
-    /// Deletes a Node, if it is the one with that UID; one that is not there is fine.
+    /// Deletes a Node if its UID matches. A missing Node is not an error.
     ///
     /// # Errors
-    /// While the API is down, or when it is another one.
+    /// If the API is down or the Node has another UID.
     pub fn delete_node(&mut self, node: &NodeName, uid: &Uid) -> Result<(), String> {
-        let data = self.api().map_err(|down| down.to_string())?;
+        let data = self.api().map_err(|error| error.to_string())?;
         match data.nodes.get(node) {
-            Some(found) if found.uid.to_string() != uid.0 => {
+            Some(entry) if entry.uid.to_string() != uid.0 => {
                 Err(format!("{node} has registered again as a new Node"))
             }
             Some(_) => {
@@ -513,14 +476,14 @@ impl SimCluster {
         self.serving.contains(node)
     }
 
-    /// Whether another server than this one serves the API.
-    pub fn is_served_beside(&self, node: &NodeName) -> bool {
+    /// Whether a server other than `node` serves the API.
+    pub fn is_served_by_other(&self, node: &NodeName) -> bool {
         self.serving.iter().any(|serving| serving != node)
     }
 }
 
 impl Data {
-    /// Which servers there are beside one.
+    /// Whether the cluster has servers other than `own`.
     fn servers(&self, own: &NodeName) -> Servers {
         match self.nodes.keys().eq([own]) {
             true => Servers::OnlyThis,
@@ -528,7 +491,7 @@ impl Data {
         }
     }
 
-    /// What runs on a node: initially three pods that can be evicted.
+    /// The pods of a node. Initially there are three, all evictable.
     fn pods_of(&mut self, node: &NodeName) -> &mut Vec<Pod> {
         self.pods.entry(node.clone()).or_insert_with(|| {
             let pod = |name: &str| Pod {
@@ -542,31 +505,26 @@ impl Data {
 
 /// The bucket (OP-1, OP-10).
 impl SimCluster {
-    /// Puts a snapshot into the bucket.
     pub fn upload(&mut self, name: SnapshotName, data: Data) {
         self.bucket.objects.insert(name, data);
     }
 
-    /// A snapshot in the bucket.
     pub fn in_bucket(&self, name: &SnapshotName) -> Option<&Data> {
         self.bucket.objects.get(name)
     }
 
-    /// How many objects an access key sees.
-    ///
-    /// # Errors
-    /// When the bucket refuses the key.
+    /// The number of objects in the bucket. Fails if the access key is revoked.
     pub fn list_bucket(&self, access_key: Sha256Hex) -> Result<u64, String> {
-        if self.bucket.refused.contains(&access_key) {
+        if self.bucket.revoked_keys.contains(&access_key) {
             return Err("the bucket returned 403 AccessDenied".to_owned());
         }
         Ok(self.bucket.objects.len() as u64)
     }
 
-    /// Takes an access key back.
-    pub fn refuse_access_key(&mut self, access_key: &str) {
+    /// Revokes an access key.
+    pub fn revoke_access_key(&mut self, access_key: &str) {
         self.bucket
-            .refused
+            .revoked_keys
             .insert(Sha256Hex::of(access_key.as_bytes()));
     }
 }
@@ -584,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn the_api_answers_while_one_server_serves() {
+    fn api_is_up_while_one_server_serves() {
         let mut cluster = SimCluster::default();
         let content = Sha256Hex::of(b"token");
         assert_eq!(
@@ -607,13 +565,13 @@ mod tests {
         assert_eq!(
             cluster.secret("kube-system/hcloud"),
             Some(content),
-            "etcd keeps what it has"
+            "etcd keeps its data"
         );
     }
 
     // rule OP-4
     #[test]
-    fn after_a_restore_only_nodes_that_stay_silent_are_forgotten() {
+    fn only_silent_nodes_are_forgotten_after_restore() {
         let mut cluster = SimCluster::default();
         for name in ["a", "b", "c"] {
             cluster.serve(&node(name), at(10));
@@ -622,7 +580,7 @@ mod tests {
         assert_eq!(
             cluster.reset_to(snapshot.clone()),
             Err(node("a")),
-            "it still serves"
+            "the server is still serving"
         );
         for name in ["a", "b", "c"] {
             cluster.withdraw(&node(name));

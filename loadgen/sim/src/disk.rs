@@ -1,4 +1,4 @@
-//! A disk that survives a crash: what was written durably is there, what was being written may be or may not.
+//! A simulated disk. Completed writes survive a crash, and a write in flight may or may not.
 
 use std::sync::Arc;
 
@@ -9,17 +9,16 @@ pub struct SimDisk<D> {
     in_flight: Option<Arc<D>>,
 }
 
-/// What a crash does to a write that is under way; a real disk may do either.
+/// The effect of a crash on a write in flight. A real disk can do either.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum InFlight {
     /// The rename did not reach the disk.
     Lost,
-    /// It did, and nobody was told.
+    /// The rename reached the disk, but the writer never learned that.
     Kept,
 }
 
 impl<D> SimDisk<D> {
-    /// A disk with a record on it.
     pub fn new(record: D) -> Self {
         Self {
             durable: Arc::new(record),
@@ -27,24 +26,24 @@ impl<D> SimDisk<D> {
         }
     }
 
-    /// A write begins. One at a time: a second one takes the place of the first.
+    /// Starts a write, replacing any write in flight.
     pub fn begin(&mut self, record: Arc<D>) {
         self.in_flight = Some(record);
     }
 
-    /// The write under way is durable.
+    /// Makes the write in flight durable.
     pub fn finish(&mut self) {
         if let Some(record) = self.in_flight.take() {
             self.durable = record;
         }
     }
 
-    /// The write under way fails; the old record stays.
+    /// Fails the write in flight, keeping the old record.
     pub fn fail(&mut self) {
         self.in_flight = None;
     }
 
-    /// Power is cut.
+    /// Simulates a power loss.
     pub fn crash(&mut self, in_flight: InFlight) {
         match in_flight {
             InFlight::Lost => self.fail(),
@@ -52,7 +51,7 @@ impl<D> SimDisk<D> {
         }
     }
 
-    /// What is on the disk.
+    /// The durable record.
     pub fn read(&self) -> Arc<D> {
         Arc::clone(&self.durable)
     }
@@ -63,11 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_finished_survives_for_certain() {
-        let check = |act: fn(&mut SimDisk<u8>), expected: u8| {
+    fn only_finished_write_is_certain_to_survive() {
+        let check = |action: fn(&mut SimDisk<u8>), expected: u8| {
             let mut disk = SimDisk::new(1);
             disk.begin(Arc::new(2));
-            act(&mut disk);
+            action(&mut disk);
             assert_eq!(*disk.read(), expected);
         };
         check(|_| (), 1);
@@ -75,7 +74,7 @@ mod tests {
         check(|disk| disk.fail(), 1);
         check(|disk| disk.crash(InFlight::Lost), 1);
         check(|disk| disk.crash(InFlight::Kept), 2);
-        // Nothing is under way any more, so a second crash has nothing to decide.
+        // A crash after the write has finished changes nothing.
         check(
             |disk| {
                 disk.finish();

@@ -1,7 +1,8 @@
-//! What goes wrong at nodes, as the fault rules in force say ([`scenario::fault`]): one board for the nodes of a part of a
-//! fleet, whichever world it lives in.
+//! Fault rules ([`scenario::fault`]) for simulated nodes. The nodes of a shard share one rule set,
+//! in live and virtual runs alike.
 //!
-//! A node asks it at each occasion ([`crate::host`]) and does what the fault says. Its agent cannot tell.
+//! A node ([`crate::host`]) consults the rules at each injection site and applies the fault. Its
+//! agent cannot distinguish that from a real failure.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -14,122 +15,123 @@ use protocol::pbx::operation::Step;
 use scenario::fault::rules::{AgentIdentifiers, TooManyRules};
 use scenario::fault::{ActiveRule, FaultContext, FaultRules, FaultSite, Injection, TriggeredFault};
 
-/// The fault rules of nodes. A clone is another handle to the same ones.
+/// A shared handle to the nodes' fault rules.
 #[derive(Debug, Clone, Default)]
-pub struct NodeFaults(Arc<Rules>);
+pub struct NodeFaults(Arc<SharedRules>);
 
 #[derive(Debug, Default)]
-struct Rules {
-    /// Whether there are any: almost always there are none, and then no node waits for another one's look.
-    are_there: AtomicBool,
-    board: Mutex<FaultRules>,
-    /// How often those have struck that were taken back or gave way.
-    earlier: Mutex<BTreeMap<String, u64>>,
+struct SharedRules {
+    /// Lets nodes skip the lock in the common case that there are no rules.
+    has_rules: AtomicBool,
+    rules: Mutex<FaultRules>,
+    /// The injection counts of rules that were cleared.
+    cleared_counts: Mutex<BTreeMap<String, u64>>,
 }
 
-/// A node that something may strike.
+/// The node that a fault may target.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Exposed<'a> {
+pub(crate) struct TargetNode<'a> {
     pub(crate) node: &'a NodeName,
     pub(crate) cluster: &'a ClusterId,
 }
 
-/// What it is about to do.
+/// The request or step that the node is about to perform.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Doing {
+pub(crate) struct Activity {
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) step: Option<Step>,
 }
 
 impl NodeFaults {
-    /// No rules yet. The same seed and the same rules strike the same nodes at the same occasions.
+    /// Creates an empty rule set. The same seed and rules trigger at the same nodes and points.
     pub fn new(seed: u64) -> Self {
-        Self(Arc::new(Rules {
-            are_there: AtomicBool::new(false),
-            board: Mutex::new(FaultRules::new(seed)),
-            earlier: Mutex::default(),
+        Self(Arc::new(SharedRules {
+            has_rules: AtomicBool::new(false),
+            rules: Mutex::new(FaultRules::new(seed)),
+            cleared_counts: Mutex::default(),
         }))
     }
 
     /// Lets rules match an agent by the scenario's names too; see [`FaultRules::alias`].
     pub fn alias(&self, real: (&str, &str), alias: (&str, &str)) {
-        self.board().alias(real, alias);
+        self.rules().alias(real, alias);
     }
 
-    /// Brings a rule into force. One of its name gives way to it.
+    /// Activates a rule, replacing any rule of the same name.
     ///
     /// # Errors
-    /// When there are too many.
+    /// If there are too many rules.
     pub fn inject(&self, injection: Injection, now: Monotonic) -> Result<(), TooManyRules> {
-        self.board().add(injection, now.as_ms())?;
-        self.0.are_there.store(true, Relaxed);
+        self.rules().add(injection, now.as_ms())?;
+        self.0.has_rules.store(true, Relaxed);
         Ok(())
     }
 
-    /// Takes the rule of this name back, or without a name all of them; answers how many there were.
+    /// Removes the named rule, or all rules if `name` is `None`. Returns the number removed.
     pub fn clear(&self, name: Option<&str>) -> usize {
-        let mut board = self.board();
-        let cleared = board.clear(|held| name.is_none_or(|name| held.rule.name == name));
-        self.0.are_there.store(!board.rules().is_empty(), Relaxed);
-        count(&mut self.earlier(), &cleared);
+        let mut rules = self.rules();
+        let cleared = rules.clear(|active| name.is_none_or(|name| active.rule.name == name));
+        self.0.has_rules.store(!rules.rules().is_empty(), Relaxed);
+        add_counts(&mut self.cleared_counts(), &cleared);
         cleared.len()
     }
 
-    /// How often each rule has struck, by its name; those that were taken back as well.
-    pub fn struck(&self) -> BTreeMap<String, u64> {
-        let mut struck = self.earlier().clone();
-        count(&mut struck, self.board().rules());
-        struck
+    /// The number of injections per rule name, including cleared rules.
+    pub fn injection_counts(&self) -> BTreeMap<String, u64> {
+        let mut counts = self.cleared_counts().clone();
+        add_counts(&mut counts, self.rules().rules());
+        counts
     }
 
-    /// Until when something was in force that may have struck somebody, as far as that is behind.
-    pub fn last(&self, now: Monotonic) -> Monotonic {
-        let board = self.board();
-        let ends = board.rules().iter().map(|held| held.active_period());
+    /// The latest time, up to `now`, at which a current rule was active.
+    pub fn last_active(&self, now: Monotonic) -> Monotonic {
+        let rules = self.rules();
+        let ends = rules.rules().iter().map(|active| active.active_period());
         let last = ends
             .filter(|(from_ms, _)| *from_ms <= now.as_ms())
             .map(|(_, until_ms)| until_ms.unwrap_or(u64::MAX).min(now.as_ms()));
         Monotonic::from_ms(last.max().unwrap_or_default())
     }
 
-    /// What strikes a node at an occasion, the first rule that does; of the API it is the node's cluster.
-    pub(crate) fn strike(
+    /// The first rule that triggers at this site. API faults match the node's cluster, not the
+    /// node.
+    pub(crate) fn trigger(
         &self,
         site: FaultSite,
-        exposed: Exposed<'_>,
-        doing: Doing,
+        target: TargetNode<'_>,
+        activity: Activity,
         now: Monotonic,
     ) -> Option<TriggeredFault> {
-        if !self.0.are_there.load(Relaxed) {
+        if !self.0.has_rules.load(Relaxed) {
             return None;
         }
-        let who = AgentIdentifiers {
+        let subject = AgentIdentifiers {
             agent: None,
-            node: (site != FaultSite::Api).then(|| exposed.node.as_str()),
-            cluster: Some(exposed.cluster.as_str()),
+            node: (site != FaultSite::Api).then(|| target.node.as_str()),
+            cluster: Some(target.cluster.as_str()),
         };
-        let meeting = FaultContext {
+        let query = FaultContext {
             site,
-            who,
-            endpoint: doing.endpoint,
-            step: doing.step,
+            who: subject,
+            endpoint: activity.endpoint,
+            step: activity.step,
             at_ms: now.as_ms(),
         };
-        self.board().trigger_first(&meeting)
+        self.rules().trigger_first(&query)
     }
 
-    fn earlier(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        let earlier = self.0.earlier.lock();
-        earlier.unwrap_or_else(PoisonError::into_inner)
+    fn cleared_counts(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        let guard = self.0.cleared_counts.lock();
+        guard.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn board(&self) -> MutexGuard<'_, FaultRules> {
-        self.0.board.lock().unwrap_or_else(PoisonError::into_inner)
+    fn rules(&self) -> MutexGuard<'_, FaultRules> {
+        self.0.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn count(sum: &mut BTreeMap<String, u64>, rules: &[ActiveRule]) {
-    for held in rules {
-        *sum.entry(held.rule.name.clone()).or_default() += held.struck;
+fn add_counts(counts: &mut BTreeMap<String, u64>, rules: &[ActiveRule]) {
+    for active in rules {
+        *counts.entry(active.rule.name.clone()).or_default() += active.struck;
     }
 }

@@ -1,19 +1,21 @@
-//! A simulated server. This module holds its state and dispatches tasks; each task family has a submodule.
+//! A simulated server. This module holds its state and dispatches tasks; each task family has a
+//! submodule.
 //!
-//! [`SimHost::begin`] returns a task's duration, and [`SimHost::finish`] performs it. [`SimHost::interrupt`] simulates a crash in
-//! between by performing only some of the task's durable effects ([`Leftover`]). [`SimHost::probe`] reports the evidence that is
-//! left (OPS-4).
+//! [`SimHost::begin`] returns a task's duration, and [`SimHost::finish`] performs it.
+//! [`SimHost::interrupt`] simulates a crash in between by performing only some of the task's
+//! durable effects ([`Interruption`]). [`SimHost::probe`] reports the evidence that is left
+//! (OPS-4).
 
 mod access;
+mod binaries;
 mod costs;
 mod datastore;
 mod effects;
 mod identity;
+mod injection;
 mod log;
-mod mishaps;
 mod nodes;
 mod objects;
-mod programs;
 mod service;
 mod slots;
 mod upgrade;
@@ -45,62 +47,59 @@ use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 use sha2::{Digest as _, Sha256};
 
-pub use self::costs::{Costs, Said};
-pub use self::effects::{Fall, Leftover};
-pub use self::programs::{Defect, Defects};
+pub use self::binaries::{Defect, Defects};
+pub use self::costs::{Costs, TaskOverrides};
+pub use self::effects::{CrashScope, Interruption};
 
-use self::effects::{Effects, Undone};
+use self::binaries::Binaries;
+use self::effects::{EffectCounter, TaskError};
+use self::injection::InjectedTaskFault;
 use self::log::Logs;
-use self::mishaps::Mishap;
-use self::programs::Programs;
-use self::slots::{Reboot, Slots};
+use self::slots::{RebootEvidence, Slots};
 use crate::addons::{self};
 use crate::cluster::{ApiDown, Data, SimCluster};
 use crate::faults::NodeFaults;
 use crate::signing::NodeKey;
 
-/// What is fixed about a server.
+/// The fixed properties of a server.
 #[derive(Debug, Clone)]
 pub struct Server {
-    /// Its name.
     pub node: NodeName,
-    /// The name of its cluster.
     pub cluster: ClusterId,
-    /// What goes wrong at it.
+    /// The fault rules that apply to the server.
     pub faults: NodeFaults,
-    /// Its number at the provider.
+    /// The server's ID at the cloud provider.
     pub id: ServerId,
-    /// What was booted.
+    /// The image that the server first boots.
     pub boot: BootReport,
-    /// The version of its k3s.
     pub k3s_version: String,
-    /// How long things take on it.
+    /// The durations of tasks.
     pub costs: Arc<Costs>,
-    /// What its keys are made from.
+    /// The seed of the server's keys.
     pub key_seed: u64,
-    /// The agent program that it came with.
+    /// The version of the preinstalled agent.
     pub agent_version: AgentVersion,
-    /// What is wrong with it.
+    /// Built-in defects.
     pub quirks: Arc<Quirks>,
 }
 
-/// What is wrong with a server, or with images and programs on it. By default nothing is.
+/// Defects of a server, or of the images and binaries on it. The default has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Quirks {
     /// Boot entries on which no Deployment ever becomes available.
     pub sick: Vec<EntryName>,
-    /// It forgets the EFI variables that are written.
+    /// Whether EFI variables fail to persist.
     pub forgets_variables: bool,
-    /// Agent programs that are not as they should be.
+    /// Defective agent binaries.
     pub programs: Defects,
 }
 
-/// How a task ends.
+/// The outcome of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
-    /// The agent hears what it came to.
+pub enum TaskOutcome {
+    /// The agent receives this result.
     Told(Result<TaskOutput, TaskFailure>),
-    /// The node went down with the agent on it, and comes back.
+    /// The node rebooted, so the agent receives no result.
     WentDown,
 }
 
@@ -110,58 +109,60 @@ pub struct SimHost {
     server: Server,
     cluster: Arc<Mutex<SimCluster>>,
     keys: Vec<Keys>,
-    keys_made: u64,
-    /// What was opened last: it is written again and again (SYNC-3), and opening is dearer than all else that a node does.
-    opened: Vec<(Sealed, Arc<Secret>)>,
+    keys_generated: u64,
+    /// A cache of the last decrypted secrets. They are rewritten periodically (SYNC-3), and
+    /// decryption is a node's most expensive work.
+    decrypted: Vec<(Sealed, Arc<Secret>)>,
     bootstrap: Option<Bootstrap>,
     token_dropped: bool,
     k3s_configured: bool,
-    /// k3s's drop-ins, each by its name (FILE-16).
+    /// k3s's drop-ins by name (FILE-16).
     drop_ins: LiteMap<&'static str, String>,
     restart_pending: bool,
-    /// The add-ons whose first-start manifest k3s has let go of (FILE-11).
-    let_go: BTreeSet<AddonName>,
-    /// k3s was started, and has not applied its first-start manifests since.
-    owes_manifests: bool,
+    /// The add-ons whose first-start manifest k3s no longer applies (FILE-11).
+    skipped_manifests: BTreeSet<AddonName>,
+    /// Whether k3s has yet to apply its first-start manifests since it was started.
+    manifests_pending: bool,
     k3s: K3s,
-    /// systemd starts k3s at boot.
+    /// Whether systemd starts k3s at boot.
     k3s_enabled: bool,
     /// Whether k3s has a datastore here.
     has_datastore: bool,
-    /// The server that a k3s without a datastore joins; it founds a cluster otherwise.
-    joins: Option<String>,
-    /// Datastores that were set aside, by the operation.
+    /// The server that k3s joins if it has no datastore. Without one, k3s creates a new cluster.
+    join_url: Option<String>,
+    /// The operations that have moved a datastore aside.
     set_aside: BTreeSet<OperationId>,
-    local: BTreeMap<SnapshotName, Data>,
+    local_snapshots: BTreeMap<SnapshotName, Data>,
     resets: BTreeMap<OperationId, Reset>,
     logs: Logs,
     slots: Slots,
-    programs: Programs,
+    programs: Binaries,
     last_effects: u32,
-    /// What goes wrong with the task under way.
-    mishap: Option<Mishap>,
-    drawn: u64,
+    /// The fault injected into the running task.
+    fault: Option<InjectedTaskFault>,
+    rng_count: u64,
 }
 
-/// Of `bootstrap.json` what a node looks at again (FILE-11): a thousand of them are a load generator's, each with its own.
+/// The parts of `bootstrap.json` that a node reads again (FILE-11). The rest is dropped, since a
+/// load generator holds thousands.
 #[derive(Debug)]
 struct Bootstrap {
     token: Sealed,
     agent_token: Sealed,
     secrets: Arc<BootstrapSecrets>,
     drop_ins: Option<Box<DropIns>>,
-    /// The first-start manifests that are an add-on's.
+    /// The first-start manifests that belong to add-ons.
     manifests: Box<[(AddonName, Fingerprint)]>,
 }
 
 impl From<&EnrollResponse> for Bootstrap {
-    fn from(answer: &EnrollResponse) -> Self {
-        let manifests = answer.manifests.iter();
+    fn from(response: &EnrollResponse) -> Self {
+        let manifests = response.manifests.iter();
         Self {
-            token: answer.k3s.token.clone(),
-            agent_token: answer.k3s.agent_token.clone(),
-            secrets: Arc::new(answer.secrets.clone()),
-            drop_ins: answer.host.as_ref().map(|host| Box::new(host.into())),
+            token: response.k3s.token.clone(),
+            agent_token: response.k3s.agent_token.clone(),
+            secrets: Arc::new(response.secrets.clone()),
+            drop_ins: response.host.as_ref().map(|host| Box::new(host.into())),
             manifests: manifests
                 .filter_map(|it| Some((addon_of(it)?, addons::fingerprint_of(&it.content))))
                 .collect(),
@@ -190,29 +191,30 @@ struct Keys {
     handle: KeyHandle,
     signing: NodeKey,
     sealing: SealingSecretKey,
-    /// The portal knows later ones. These open what the node keeps, and nothing that comes (SEAL-3).
+    /// The portal has newer keys. These decrypt only values already stored on the node, not new
+    /// ones (SEAL-3).
     is_retired: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum K3s {
     Stopped,
-    /// The unit is starting: the server that it is to join does not answer.
+    /// The unit is starting, but the server to join does not respond.
     Joining,
-    /// The unit is active or will be in a moment; the API answers from then on.
+    /// The unit is active or about to be. The API responds from `api_at`.
     Up {
         api_at: Monotonic,
     },
 }
 
 impl K3s {
-    /// Stopping, to be started right away.
+    /// Stopping as part of a restart.
     const RESTARTING: Self = Self::Up {
         api_at: Monotonic::from_ms(u64::MAX),
     };
 }
 
-/// What a node shows of a cluster reset: the unit that ran it, and its result file.
+/// The evidence of a cluster reset: the unit that ran it, and its result file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reset {
     Begun,
@@ -220,41 +222,41 @@ enum Reset {
 }
 
 impl SimHost {
-    /// A server that was just installed: no keys, no k3s that runs.
+    /// Creates a freshly installed server, with no keys and k3s stopped.
     pub fn new(server: Server, cluster: Arc<Mutex<SimCluster>>) -> Self {
-        let programs = Programs::new(&server.agent_version);
+        let programs = Binaries::new(&server.agent_version);
         Self {
             slots: Slots::new(&server.boot, &server.k3s_version),
             server,
             cluster,
             keys: Vec::new(),
-            keys_made: 0,
-            opened: Vec::new(),
+            keys_generated: 0,
+            decrypted: Vec::new(),
             bootstrap: None,
             token_dropped: false,
             k3s_configured: false,
             drop_ins: LiteMap::new(),
             restart_pending: false,
-            let_go: BTreeSet::new(),
-            owes_manifests: false,
+            skipped_manifests: BTreeSet::new(),
+            manifests_pending: false,
             k3s: K3s::Stopped,
             k3s_enabled: false,
             has_datastore: false,
-            joins: None,
+            join_url: None,
             set_aside: BTreeSet::new(),
-            local: BTreeMap::new(),
+            local_snapshots: BTreeMap::new(),
             resets: BTreeMap::new(),
             logs: Logs::default(),
             programs,
             last_effects: 0,
-            mishap: None,
-            drawn: 0,
+            fault: None,
+            rng_count: 0,
         }
     }
 
-    /// What the node shows now.
+    /// The node's current state.
     pub fn observe(&mut self, now: Monotonic) -> Observation {
-        let api = self.pass_time(now);
+        let api = self.advance(now);
         Observation {
             boot: self.slots.report(),
             k3s: K3sReport {
@@ -271,46 +273,43 @@ impl SimHost {
         }
     }
 
-    /// Whether all of these open with a key that the portal may know; the first that does not is named (SEAL-3).
+    /// Checks that all values decrypt with a key that is not retired (SEAL-3).
     ///
     /// # Errors
-    /// With the field of the first that does not open.
+    /// Names the first field that does not decrypt.
     pub fn open(&mut self, values: &[(FieldPath, Sealed)]) -> Result<(), Unopenable> {
-        let mut opened = Vec::with_capacity(values.len());
+        let mut decrypted = Vec::with_capacity(values.len());
         for (field, sealed) in values {
             let Some(secret) = self.open_by(sealed, |keys| !keys.is_retired) else {
                 return Err(Unopenable {
                     field: field.clone(),
                 });
             };
-            opened.push((sealed.clone(), secret));
+            decrypted.push((sealed.clone(), secret));
         }
-        self.opened = opened;
+        self.decrypted = decrypted;
         Ok(())
     }
 
-    /// Signs with a key that a task made; none if there is no such key on the node.
+    /// Signs `bytes`. Returns `None` if the node does not have the key.
     pub fn sign(&self, key: &KeyHandle, bytes: &[u8]) -> Option<Signature> {
         let keys = self.keys.iter().find(|keys| keys.handle == *key)?;
         Some(keys.signing.sign(bytes))
     }
 
-    /// Whether a key that a task made is on the node.
+    /// Whether the node has this key.
     pub fn holds(&self, key: &KeyHandle) -> bool {
         self.keys.iter().any(|keys| keys.handle == *key)
     }
 
-    /// Whether the token is gone from the configuration.
+    /// Whether the enrollment token was removed from the configuration.
     pub fn token_dropped(&self) -> bool {
         self.token_dropped
     }
 
-    /// What the API says about the Lease (SYNC-6).
-    ///
-    /// # Errors
-    /// While the API is down.
+    /// Reads or writes the leader's Lease (SYNC-6). Fails while the API is down.
     pub fn lease(&mut self, call: &LeaseCall, now: Monotonic) -> Result<LeaseReply, LeaseFailure> {
-        self.pass_time(now);
+        self.advance(now);
         let mut cluster = self.cluster();
         let reply = match call {
             LeaseCall::Read => cluster
@@ -319,46 +318,51 @@ impl SimHost {
             LeaseCall::Write {
                 holder,
                 renewed_at,
-                over,
+                over: expected_version,
                 ..
             } => cluster
-                .write_lease(&self.server.node, holder, *renewed_at, over.as_ref())
+                .write_lease(
+                    &self.server.node,
+                    holder,
+                    *renewed_at,
+                    expected_version.as_ref(),
+                )
                 .map(|written| match written {
                     Some((lease, servers)) => LeaseReply::Written { lease, servers },
                     None => LeaseReply::Conflict,
                 }),
         };
-        reply.map_err(|down| LeaseFailure {
-            why: down.to_string().into(),
+        reply.map_err(|error| LeaseFailure {
+            why: error.to_string().into(),
         })
     }
 
-    /// How long its agent is away that has ended by itself, in milliseconds.
+    /// The delay in milliseconds before systemd restarts an agent that exited.
     pub fn restart_ms(&self) -> u64 {
         self.server.costs.restart_ms
     }
 
-    /// What a question about the Lease costs in milliseconds.
+    /// The duration of a Lease request in milliseconds.
     pub fn lease_cost_ms(&self) -> u64 {
         self.server.costs.api_call_ms
     }
 
-    /// The API of its cluster answers nobody until then.
+    /// Stops the cluster's API from responding until `until`.
     pub fn pause_api(&self, until: Monotonic) {
         self.cluster().pause(until);
     }
 
-    /// The agent program that is started next, or runs.
+    /// The version of the installed agent binary.
     pub fn agent_version(&self) -> &AgentVersion {
         self.programs.version()
     }
 
-    /// The version that the rollback timer has put back, as the node has noted it (UPD-3).
+    /// The version that the rollback timer reverted, as recorded on the node (UPD-3).
     pub fn rolled_back_from(&self) -> Option<AgentVersion> {
         self.programs.rolled_back_from()
     }
 
-    /// What is wrong with the program that is started next, or runs.
+    /// The defect of the installed agent binary, if any.
     pub fn defect(&self) -> Option<Defect> {
         let hash = self.programs.hash()?;
         self.server.quirks.programs.get(&hash).copied()
@@ -369,20 +373,23 @@ impl SimHost {
         self.programs.fires_at()
     }
 
-    /// Whether a program is on trial or was put back: the agent is stopped when the rollback timer fires.
+    /// Whether an update is uncommitted (pending or rolled back). If so, the rollback timer stops
+    /// the agent when it fires.
     pub fn is_on_trial(&self) -> bool {
         self.programs.is_on_trial()
     }
 
-    /// The rollback timer fires: whether the previous program was put back, and the agent is to be started again (UPD-2).
+    /// Fires the rollback timer. Returns whether the previous binary was restored, so that the
+    /// agent must restart (UPD-2).
     pub fn roll_back(&mut self) -> bool {
         self.programs.fire()
     }
 
-    /// A task begins: what it costs in milliseconds. [`Self::finish`] is due when they are over.
+    /// Starts a task and returns its duration in milliseconds. Call [`Self::finish`] after that
+    /// time.
     pub fn begin(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> u64 {
-        self.pass_time(now);
-        self.mishap = self.mishap_at(record, task, now);
+        self.advance(now);
+        self.fault = self.choose_task_fault(record, task, now);
         let costs = &self.server.costs;
         let cost = match task {
             Task::MakeKeys(_) | Task::PromoteKeys { .. } => costs.keys_ms,
@@ -411,11 +418,13 @@ impl SimHost {
             Task::WriteSecrets(_) | Task::EmptyPlatform(_) => 2 * costs.api_call_ms,
             Task::LookAtAddons(_) => 5 * costs.api_call_ms,
             Task::LetGoOfManifests(addons) => {
-                let mut held = addons.iter().filter(|it| !self.let_go.contains(*it));
-                let is_one_new = held.any(|addon| self.has_first_manifest(addon));
-                costs.file_ms + u64::from(is_one_new) * costs.addons.manifests_pass_ms
+                let mut unskipped = addons
+                    .iter()
+                    .filter(|it| !self.skipped_manifests.contains(*it));
+                let needs_scan = unskipped.any(|addon| self.has_first_manifest(addon));
+                costs.file_ms + u64::from(needs_scan) * costs.addons.manifests_pass_ms
             }
-            // Each for trial, and each in earnest.
+            // Each object takes a dry run and a real request.
             Task::ApplyAddon { objects, .. } => 2 * objects.len() as u64 * costs.api_call_ms,
             Task::DeleteAddon { objects, .. } => objects.len() as u64 * costs.api_call_ms,
             Task::SaveSnapshot { .. } => costs.snapshot_ms,
@@ -441,63 +450,74 @@ impl SimHost {
             Task::Reboot { .. } | Task::Commit { .. } => costs.file_ms,
         };
         let cost = self
-            .said_cost(record, task)
+            .cost_override(record, task)
             .unwrap_or(cost)
             .max(match task {
-                // What others wait for does not come sooner.
+                // An override cannot shorten a wait for an external event.
                 Task::WaitApi | Task::ForgetStaleNodes { .. } | Task::ConfirmGone { .. } => cost,
                 _ => 0,
             });
-        let is_begun = !matches!(self.mishap, Some(Mishap::Fails(_) | Mishap::Crash(0)));
-        if let (Task::RestartK3s, K3s::Up { .. }, true) = (task, self.k3s, is_begun) {
+        let will_run = !matches!(
+            self.fault,
+            Some(InjectedTaskFault::Fails(_) | InjectedTaskFault::Crash(0))
+        );
+        if let (Task::RestartK3s, K3s::Up { .. }, true) = (task, self.k3s, will_run) {
             if !self.cluster().take_restart_turn(&self.server.node, now) {
                 return self.server.costs.api_call_ms;
             }
             self.k3s = K3s::RESTARTING;
             self.cluster().withdraw(&self.server.node);
         }
-        self.tell(record, "begins");
+        self.log_step(record, "begins");
         cost
     }
 
-    /// A line in the log of the operation that a task is a step of.
-    fn tell(&mut self, record: &StepRecord, what: &str) {
+    /// Appends a line to the log of the task's operation, if it has one.
+    fn log_step(&mut self, record: &StepRecord, message: &str) {
         if let Work::Operation { operation, step } = &record.work {
-            let line = format!("{step}, attempt {}: {what}", record.attempt);
+            let line = format!("{step}, attempt {}: {message}", record.attempt);
             self.logs.write(operation, LogLine::new(line));
         }
     }
 
-    /// A task ends: its effect, and what it came to.
-    ///
-    /// # Errors
-    /// What a node would say when the task cannot be done in its state.
-    pub fn finish(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> Ended {
-        let mishap = self.mishap.take();
-        if let Some(Mishap::Crash(effects)) = mishap {
-            let fall = Fall::Power;
-            self.interrupt(record, task, Leftover { effects, fall }, now);
-            return Ended::WentDown;
+    /// Applies a task's effects and returns its outcome. A task that the node's state does not
+    /// allow fails with a realistic message.
+    pub fn finish(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> TaskOutcome {
+        let fault = self.fault.take();
+        if let Some(InjectedTaskFault::Crash(effects)) = fault {
+            let scope = CrashScope::Power;
+            self.interrupt(
+                record,
+                task,
+                Interruption {
+                    effects,
+                    fall: scope,
+                },
+                now,
+            );
+            return TaskOutcome::WentDown;
         }
-        let mut effects = Effects::all();
-        self.pass_time(now);
-        let ended = match mishap {
-            Some(Mishap::Fails(why)) => Err(Undone::Failed(why)),
-            Some(Mishap::Repeats) => self
-                .effect(record, task, now, &mut effects)
-                .and_then(|_| self.effect(record, task, now, &mut effects)),
-            Some(Mishap::Crash(_)) | None => self.effect(record, task, now, &mut effects),
-        };
-        self.last_effects = effects.done;
-        Ended::Told(match ended {
-            Ok(done) => {
-                self.tell(record, "done");
-                Ok(done)
+        let mut effects = EffectCounter::all();
+        self.advance(now);
+        let result = match fault {
+            Some(InjectedTaskFault::Fails(message)) => Err(TaskError::Failed(message)),
+            Some(InjectedTaskFault::Repeats) => self
+                .execute(record, task, now, &mut effects)
+                .and_then(|_| self.execute(record, task, now, &mut effects)),
+            Some(InjectedTaskFault::Crash(_)) | None => {
+                self.execute(record, task, now, &mut effects)
             }
-            Err(Undone::Crashed) => unreachable!("no task has this many effects"),
-            Err(Undone::WentDown) => return Ended::WentDown,
-            Err(Undone::Failed(message)) => {
-                self.tell(record, &message);
+        };
+        self.last_effects = effects.applied;
+        TaskOutcome::Told(match result {
+            Ok(output) => {
+                self.log_step(record, "done");
+                Ok(output)
+            }
+            Err(TaskError::Crashed) => unreachable!("no task has this many effects"),
+            Err(TaskError::Rebooted) => return TaskOutcome::WentDown,
+            Err(TaskError::Failed(message)) => {
+                self.log_step(record, &message);
                 let log_tail = match operation(record) {
                     Some(operation) => self.logs.tail(operation),
                     None => vec![LogLine::new(message.clone())],
@@ -507,48 +527,50 @@ impl SimHost {
         })
     }
 
-    /// How many durable effects the task had that ended last: between any two of them a crash can come.
+    /// The number of durable effects of the last finished task. A crash can occur between any two.
     pub fn last_effects(&self) -> u32 {
         self.last_effects
     }
 
-    /// When the node reboots by itself, if nothing happens until then (OP-6).
-    pub fn goes_back_at(&self) -> Option<Monotonic> {
-        self.slots.goes_back_at()
+    /// When the node will reboot into the previous image, unless the upgrade is committed first
+    /// (OP-6).
+    pub fn image_rollback_at(&self) -> Option<Monotonic> {
+        self.slots.rollback_at()
     }
 
-    /// The boot entries of the node, the one that is the default, and the one that runs.
+    /// All boot entries, the default entry and the running entry.
     pub fn entries(&self) -> (Vec<EntryName>, EntryName, EntryName) {
         let all = self.slots.entries().cloned().collect();
         (all, self.slots.default().clone(), self.slots.booted().entry)
     }
 
-    /// A crash inside a task, and the coming back after it: files are as they were written, and after a power cut k3s is
-    /// started again if it is enabled. Tells how many durable effects were done.
+    /// Simulates a crash during a task, and the recovery. Files keep the effects applied so far.
+    /// After a power cut, k3s restarts if it is enabled. Returns the number of durable effects
+    /// applied.
     pub fn interrupt(
         &mut self,
         record: &StepRecord,
         task: &Task,
-        leftover: Leftover,
+        interruption: Interruption,
         now: Monotonic,
     ) -> u32 {
-        self.mishap = None;
-        self.pass_time(now);
-        let mut effects = Effects::up_to(leftover.effects);
-        // Nobody is there to hear what it came to.
-        if self.effect(record, task, now, &mut effects) != Err(Undone::WentDown) {
-            self.fall(leftover.fall, now);
+        self.fault = None;
+        self.advance(now);
+        let mut effects = EffectCounter::up_to(interruption.effects);
+        // The agent is gone, so the result is discarded.
+        if self.execute(record, task, now, &mut effects) != Err(TaskError::Rebooted) {
+            self.crash(interruption.fall, now);
         }
-        effects.done
+        effects.applied
     }
 
-    /// A crash between two tasks, and the coming back after it.
-    pub fn fall(&mut self, fall: Fall, now: Monotonic) {
-        match fall {
-            // A restart that systemd was told of goes on.
-            Fall::Program if self.k3s == K3s::RESTARTING => self.start_k3s(now),
-            Fall::Program => {}
-            Fall::Power => {
+    /// Simulates a crash between two tasks, and the recovery.
+    pub fn crash(&mut self, scope: CrashScope, now: Monotonic) {
+        match scope {
+            // systemd completes a restart that was already requested.
+            CrashScope::Program if self.k3s == K3s::RESTARTING => self.start_k3s(now),
+            CrashScope::Program => {}
+            CrashScope::Power => {
                 self.stop_k3s();
                 self.slots.boot(now);
                 self.programs.boot(now);
@@ -559,7 +581,7 @@ impl SimHost {
         }
     }
 
-    /// What the node shows of a task that was found started; changes nothing (OPS-4).
+    /// Reports the evidence left by an interrupted task, without changing anything (OPS-4).
     pub fn probe(&self, record: &StepRecord, task: &Task) -> Evidence<TaskOutput> {
         let no_evidence = Evidence::Unclear("this task leaves no evidence".to_owned());
         let Some(operation) = operation(record) else {
@@ -573,10 +595,10 @@ impl SimHost {
                     "the reset unit ran but left no result".to_owned(),
                 ),
             },
-            Task::Reboot { entry, .. } => match self.slots.reboot(operation, entry) {
-                Reboot::NotIssued => Evidence::NotStarted,
-                Reboot::Booted(booted) => Evidence::Completed(TaskOutput::Booted(booted)),
-                Reboot::Unclear => Evidence::Unclear(
+            Task::Reboot { entry, .. } => match self.slots.reboot_evidence(operation, entry) {
+                RebootEvidence::NotIssued => Evidence::NotStarted,
+                RebootEvidence::Booted(booted) => Evidence::Completed(TaskOutput::Booted(booted)),
+                RebootEvidence::Unclear => Evidence::Unclear(
                     "a reboot was about to be issued in this boot, and no entry is set for one boot"
                         .to_owned(),
                 ),
@@ -592,14 +614,15 @@ impl SimHost {
         }
     }
 
-    /// Does a task, up to the crash if there is one: each durable effect is counted right before it.
-    fn effect(
+    /// Performs a task up to the crash, if there is one. Each durable effect is counted just before
+    /// it is applied.
+    fn execute(
         &mut self,
         record: &StepRecord,
         task: &Task,
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         match task {
             Task::MakeKeys(KeySlot::First) => self.make_first_keys(effects),
             Task::MakeKeys(KeySlot::Next { old }) => self.make_next_keys(old, effects),
@@ -613,7 +636,7 @@ impl SimHost {
                 Ok(TaskOutput::Plain)
             }
             Task::KeepProgram => {
-                self.programs.keep(effects)?;
+                self.programs.back_up(effects)?;
                 Ok(TaskOutput::Plain)
             }
             Task::ArmRollback { version, after_ms } => {
@@ -629,11 +652,11 @@ impl SimHost {
                 Ok(TaskOutput::Plain)
             }
             Task::ReadServerId => Ok(TaskOutput::ServerId(self.server.id)),
-            Task::StoreBootstrap(answer) => self.store_bootstrap(answer, effects),
+            Task::StoreBootstrap(response) => self.store_bootstrap(response, effects),
             Task::DropToken => self.drop_token(effects),
             Task::WriteK3sConfig => self.configure_k3s(effects),
             Task::StartK3s => self.enable_k3s(now, effects),
-            Task::StopK3s(what_for) => self.stop_for(what_for, effects),
+            Task::StopK3s(purpose) => self.stop_for(purpose, effects),
             Task::RestartK3s => self.restart_k3s(now, effects),
             Task::WaitApi => match self.cluster().is_served_by(&self.server.node) {
                 true => Ok(TaskOutput::Plain),
@@ -644,9 +667,9 @@ impl SimHost {
                 self.write_secrets(&Arc::clone(&bootstrap.secrets), effects)
             }
             Task::WriteSecrets(Secrets::Document(secrets)) => self.write_secrets(secrets, effects),
-            Task::WriteDropIns(wanted) => self.write_drop_ins(wanted, effects),
+            Task::WriteDropIns(drop_ins) => self.write_drop_ins(drop_ins, effects),
             Task::LetGoOfManifests(addons) => self.skip_manifests(addons, effects),
-            Task::LookAtAddons(look) => self.read_addons(look, now),
+            Task::LookAtAddons(request) => self.read_addons(request, now),
             Task::ApplyAddon { objects, .. } => self.apply_addon(objects, now, effects),
             Task::EmptyPlatform(platform) => self.empty_platform(platform, now, effects),
             Task::DeleteAddon { objects, .. } => self.delete_addon(objects, now, effects),
@@ -688,7 +711,8 @@ impl SimHost {
         }
     }
 
-    /// What a section of a diagnostic bundle has here. k3s says a token now and then; it must not get into a bundle.
+    /// The lines of a diagnostic bundle section. The k3s log contains a token, as real ones
+    /// sometimes do, which must be redacted.
     fn section(&self, section: Section) -> Vec<LogLine> {
         let lines = match section {
             Section::Versions => vec![
@@ -708,19 +732,19 @@ impl SimHost {
         lines.into_iter().map(LogLine::new).collect()
     }
 
-    /// A number from 0 to 1, below 1, that was never drawn before.
-    fn draw(&mut self) -> f64 {
-        // 53 bits are what a double holds exactly.
-        (self.chance().next_u64() >> 11) as f64 / (1_u64 << 53) as f64
+    /// A random number in `[0, 1)`.
+    fn random_fraction(&mut self) -> f64 {
+        // An `f64` holds 53 bits exactly.
+        (self.fork_rng().next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// A stream of draws that was never used before.
-    fn chance(&mut self) -> ChaCha20Rng {
-        self.drawn += 1;
+    /// A new, independent random stream.
+    fn fork_rng(&mut self) -> ChaCha20Rng {
+        self.rng_count += 1;
         let mut hash = Sha256::new();
         hash.update(b"host chance");
         hash.update(self.server.key_seed.to_le_bytes());
-        hash.update(self.drawn.to_le_bytes());
+        hash.update(self.rng_count.to_le_bytes());
         ChaCha20Rng::from_seed(hash.finalize().into())
     }
 
@@ -730,15 +754,15 @@ impl SimHost {
 }
 
 const NO_CONFIG: &str = "k3s.service failed: there is no config.yaml";
-/// What every token of a simulated cluster begins with, to be looked for where none may be.
+/// The prefix of every simulated cluster token, so that leak checks can search for it.
 pub const TOKEN_MARK: &str = "canary-account-token";
 
-/// The Deployments that k3s brings.
+/// The Deployments that k3s installs.
 const KUBE_SYSTEM: [&str; 3] = ["coredns", "local-path-provisioner", "metrics-server"];
 
 const NO_BOOTSTRAP: &str = "there is no bootstrap.json";
 
-/// The add-on that a first-start manifest is of.
+/// The add-on that a first-start manifest belongs to.
 fn addon_of(manifest: &FirstManifest) -> Option<AddonName> {
     let name = manifest.name.as_str().strip_prefix("pbx-")?;
     AddonName::new(name.strip_suffix(".yaml")?).ok()
@@ -748,7 +772,7 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The step of an operation that a task is.
+/// The operation step that a task belongs to, if any.
 fn step(record: &StepRecord) -> Option<Step> {
     match &record.work {
         Work::Operation { step, .. } => Some(*step),

@@ -1,7 +1,8 @@
 //! Simulated nodes, and a deterministic simulation of whole fleets in virtual time.
 //!
-//! [`host`] and [`cluster`] model a server and its Kubernetes API, for live and virtual runs alike. [`simulation`] connects
-//! agents and a portal without I/O, so a seed always gives the same run. [`referee`] checks the invariants.
+//! [`host`] and [`cluster`] model a server and its Kubernetes API, for live and virtual runs alike.
+//! [`simulation`] connects agents and a portal without I/O, so a seed always gives the same run.
+//! [`invariants`] checks the rules that must hold in every run.
 
 pub mod addons;
 pub mod boxes;
@@ -10,7 +11,7 @@ pub mod cluster;
 pub mod disk;
 pub mod faults;
 pub mod host;
-pub mod referee;
+pub mod invariants;
 pub mod signing;
 pub mod simulation;
 pub mod site;

@@ -1,21 +1,22 @@
-//! The signing key of a simulated node. It makes the bytes that every Ed25519 key makes of the same seed (RFC 8032), so
-//! which code makes them is nobody's business but the load generator's, which signs for a thousand nodes: with the
-//! feature `fast-signing` that is aws-lc, which takes half the time. Nothing is verified here.
+//! The signing key of a simulated node. Ed25519 is deterministic (RFC 8032), so every
+//! implementation gives the same signatures. The load generator signs for thousands of nodes, so
+//! the `fast-signing` feature selects aws-lc, which takes half the time. This module does no
+//! verification.
 
 use protocol::sign::{Signature, SigningPublicKey};
 
-/// An Ed25519 private key of a simulated node; `Debug` shows nothing of its private half.
+/// An Ed25519 private key of a simulated node. `Debug` does not print the secret.
 #[derive(Debug)]
 pub struct NodeKey(signer::Key);
 
 impl NodeKey {
-    /// The key of a seed, and its public half.
+    /// Derives the key pair from a seed.
     pub fn from_seed(seed: [u8; 32]) -> (Self, SigningPublicKey) {
         let (key, public) = signer::from_seed(seed);
         (Self(key), public)
     }
 
-    /// Signs; the same bytes always get the same signature.
+    /// Signs `bytes` deterministically.
     pub fn sign(&self, bytes: &[u8]) -> Signature {
         signer::sign(&self.0, bytes)
     }
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_signs_what_any_key_of_that_seed_signs() {
+    fn signatures_match_reference_implementation() {
         for seed in 0..=u8::MAX {
             let (key, public) = NodeKey::from_seed([seed; 32]);
             let peer = SigningKey::from_seed([seed; 32]);

@@ -1,24 +1,25 @@
-//! A fleet in virtual time: many real agents over simulated nodes, one real portal, one thread, no sleeps.
+//! A fleet in virtual time: real agents on simulated nodes and one real portal, on one thread and
+//! without sleeping.
 //!
-//! Everything is an event of one queue: a request that arrives, an answer that comes back, a write or a task that ends, a
-//! wake. The world answers an agent's actions with what they cost in time, and what goes wrong is drawn from the seed
-//! ([`Troubles`]). So the same seed gives the same run, crashes included, and [`Simulation::digest`] says so. Whoever wants
-//! to judge a run looks on: everything that goes through a machine is shown to its [`Onlooker`], as in a live world.
+//! One queue holds all events: arriving requests and responses, completed writes and tasks, and
+//! wake-ups. Each action of an agent completes after its modelled duration, and faults are drawn
+//! from the seed ([`RandomFaults`]). The same seed therefore gives the same run, including its
+//! crashes, which [`Simulation::digest`] verifies. An [`Observer`] sees every input and action of
+//! every machine, as in a live run.
 //!
-//! - [`trouble`](Trouble): what goes wrong, as data.
-//! - [`wire`](Wire): how much of the real wire lies between agents and portal.
-//! - [`nodes`](Nodes): populations.
-//! - [`script`](Planned): crashes that are planned, not drawn.
-//! - [`onlooker`](Onlooker): what is shown of a run.
+//! - [`RandomFault`]: the faults that can be injected.
+//! - [`Wire`]: how much of the real wire format is exercised.
+//! - [`Nodes`]: populations of similar nodes.
+//! - [`PlannedCrash`]: crashes at chosen points.
 
-mod chance;
+mod crash_plan;
+mod delivery;
 mod digest;
-mod life;
+mod lifecycle;
 mod nodes;
-mod onlooker;
-mod script;
-mod trouble;
-mod way;
+mod observer;
+mod random_faults;
+mod rng;
 mod wire;
 
 use core::net::Ipv4Addr;
@@ -53,69 +54,69 @@ use record::{Label as _, Outcome};
 use scenario::Fault;
 use scenario::fault::rules::ClearedFlag;
 
-pub use self::chance::Spread;
+pub use self::crash_plan::{CrashOpportunity, PlannedCrash};
+pub use self::delivery::Delivery;
 pub use self::nodes::Nodes;
-pub use self::onlooker::Onlooker;
-use self::onlooker::show_input;
-pub use self::script::{Occasion, Planned};
-pub use self::trouble::{Blow, Moment, Site, Trouble, Troubles};
-pub use self::way::Way as Delivery;
+pub use self::observer::Observer;
+use self::observer::notify_input;
+pub use self::random_faults::{CrashPoint, CrashTiming, RandomFault, RandomFaults, Site};
+pub use self::rng::UniformRange;
 pub use self::wire::Wire;
 
+use self::crash_plan::CrashPlan;
+use self::delivery::no_response_outcome;
 pub use self::digest::Digest;
 use self::digest::TraceDigest;
-use self::life::{Held, Life};
-use self::script::Script;
-use self::trouble::Odds;
-use self::way::{Way, unanswered};
-use self::wire::{Content, Parcel, Returned};
+use self::lifecycle::{HeldRequest, SimNode};
+use self::random_faults::FaultTable;
+use self::wire::{RequestHash, WireRequest, WireResponse};
 use crate::boxes;
 use crate::clock::{NodeClock, VirtualClock};
 use crate::cluster::SimCluster;
 use crate::disk::InFlight;
 use crate::faults::NodeFaults;
-use crate::host::{self, Defect, Fall, Leftover, Server, SimHost};
+use crate::host::{self, CrashScope, Defect, Interruption, Server, SimHost};
 
-/// The right time at the start of a simulation, unless it is told another: 2026-11-30T01:02:03Z.
+/// The default true time at the start of a simulation: 2026-11-30T01:02:03Z.
 pub const STARTED_AT: Timestamp = Timestamp::from_unix_ms(1_796_000_523_000);
 
-/// What a simulation is made with.
+/// The configuration of a simulation.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Where all of its chance comes from.
+    /// The seed of all randomness.
     pub seed: u64,
-    /// The right time at its start.
+    /// The true time at the start.
     pub started_at: Timestamp,
-    /// How much of the real wire there is.
+    /// How much of the real wire format is exercised.
     pub wire: Wire,
-    /// How long a request, and how long an answer is on its way, in milliseconds.
-    pub one_way_ms: Spread,
+    /// The one-way latency of a request or response, in milliseconds.
+    pub one_way_ms: UniformRange,
     /// From power on to the agent's start, in milliseconds.
-    pub boot_ms: Spread,
+    pub boot_ms: UniformRange,
     /// How long a durable write takes, in milliseconds.
     pub write_ms: u64,
-    /// What goes wrong, drawn at each occasion.
-    pub troubles: Troubles,
-    /// What goes wrong at nodes, by rules.
+    /// Faults that are drawn at random at each injection site.
+    pub troubles: RandomFaults,
+    /// Node faults that are defined by rules.
     pub node_faults: NodeFaults,
 }
 
 impl Settings {
-    /// A typed wire of some tens of milliseconds, and nothing that goes wrong.
+    /// The typed wire with tens of milliseconds of latency, and no faults.
     pub fn new(seed: u64) -> Self {
         Self {
             seed,
             started_at: STARTED_AT,
             wire: Wire::Typed,
-            one_way_ms: Spread::new(5, 40),
-            boot_ms: Spread::new(3_000, 8_000),
+            one_way_ms: UniformRange::new(5, 40),
+            boot_ms: UniformRange::new(3_000, 8_000),
             write_ms: 2,
-            troubles: Troubles::default(),
+            troubles: RandomFaults::default(),
             node_faults: NodeFaults::new(seed),
         }
     }
 
-    /// The portal of the same seed. It seals for show ([`boxes`]).
+    /// Creates a portal from the same seed. It uses fake sealed boxes ([`boxes`]).
     pub fn portal(&self) -> Portal {
         let child = |purpose: &str| {
             let text = format!("simulation {purpose} {}", self.seed);
@@ -131,30 +132,29 @@ impl Settings {
 /// The keys that a portal signs its releases with.
 pub fn release_keys(portal: &Portal) -> ReleaseKeys {
     let public = portal.settings().release_key.public();
-    let key = VerifyingKey::parse(&public).expect("a key that was made from a seed is not weak");
-    let keys = ReleaseKeys::new([key]).expect("one key is not too many");
+    let key = VerifyingKey::parse(&public).expect("a key derived from a seed is not weak");
+    let keys = ReleaseKeys::new([key]).expect("one key is within the limit");
     keys.with_dialect(&portal.settings().dialect)
 }
 
-/// A node that comes into a simulation.
+/// A node to add to a simulation.
 #[derive(Debug, Clone)]
-pub struct NewMember {
-    /// What its agent is told at its first start; later without the token, once that is dropped.
+pub struct NodeSpec {
+    /// The agent's boot facts. Later boots omit the token once it has been dropped.
     pub facts: BootFacts,
-    /// Its server. It shares a cluster with all whose facts name the same.
+    /// The server. Nodes whose facts have the same cluster ID share a cluster.
     pub server: Server,
-    /// Where its connections come from.
+    /// The source address of the node's connections.
     pub address: Ipv4Addr,
-    /// Its clocks.
     pub clock: NodeClock,
-    /// When its power comes on first.
+    /// When the node is first powered on.
     pub starts_at: Monotonic,
-    /// Where the chance of its starts comes from; without, from the simulation's seed.
-    pub starts: Option<Arc<dyn Starts>>,
+    /// The source of per-boot randomness. Defaults to the simulation's seed.
+    pub starts: Option<Arc<dyn BootRandomness>>,
 }
 
-/// The chance of a member's starts, which are numbered from 0.
-pub trait Starts: std::fmt::Debug + Send + Sync {
+/// The random values of each of a node's boots, which are numbered from 0.
+pub trait BootRandomness: std::fmt::Debug + Send + Sync {
     /// The seed of the agent's engine.
     fn seed(&self, start: u32) -> Seed;
 
@@ -162,258 +162,252 @@ pub trait Starts: std::fmt::Debug + Send + Sync {
     fn boot_ms(&self, start: u32) -> u64;
 }
 
-/// A fleet in virtual time, and who looks on.
+/// A fleet in virtual time, with its observer.
 pub struct Simulation<O> {
     settings: Settings,
-    odds: Odds,
-    clock: VirtualClock<Due>,
+    fault_table: FaultTable,
+    clock: VirtualClock<Scheduled>,
     portal: Portal,
-    /// How often the portal has started again.
+    /// The number of portal restarts so far.
     portal_restarts: u32,
     clusters: BTreeMap<ClusterId, Arc<Mutex<SimCluster>>>,
-    lives: Vec<Life>,
-    onlooker: O,
-    /// Answers to the actions that were just drained and that take no time.
-    prompt: VecDeque<Input<Agent>>,
+    nodes: Vec<SimNode>,
+    observer: O,
+    /// The results of just-drained actions that take no time.
+    immediate_inputs: VecDeque<Input<Agent>>,
     digest: TraceDigest,
 }
 
-/// An agent that is told something again and again without any time passing.
+/// An agent kept receiving inputs without any time passing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "agent {member} received more than {INPUTS_MAX} inputs in millisecond {at_ms} and is looping; the last was {last}"
 )]
 pub struct TightLoop {
-    /// Its number.
+    /// The agent's index.
     pub member: usize,
-    /// When.
+    /// The virtual time in milliseconds.
     pub at_ms: u64,
-    /// What it was told last.
+    /// The last input.
     pub last: String,
 }
 
-/// What an agent may be told within a millisecond: what it asks for in a row without any time passing is a handful.
+/// The limit on an agent's inputs within one millisecond. A correct agent needs only a handful.
 const INPUTS_MAX: u32 = 64;
 
-/// A cut of a node's power.
+/// A power cut at a node.
 #[derive(Debug, Clone, Copy)]
 pub struct PowerCut {
-    /// What it leaves of the task under way.
-    pub task: Leftover,
-    /// What it leaves of the write under way.
+    /// The effect on the running task.
+    pub task: Interruption,
+    /// The effect on the write in flight.
     pub write: InFlight,
-    /// How long it lasts, in milliseconds.
+    /// The duration in milliseconds.
     pub lasts_ms: u64,
 }
 
-/// Something that happens to a member. Small, since it is moved a few times before it does.
+/// A scheduled event for one agent. Kept small, because the heap moves it several times.
 #[derive(Debug)]
-struct Due {
-    member: usize,
-    /// The start of the agent that it belongs to.
+struct Scheduled {
+    agent: usize,
+    /// The boot that the event belongs to.
     boot: u32,
-    what: What,
+    kind: EventKind,
 }
 
-/// Its first word says which it is, so that all of it is moved in whole words: what is moved in overlapping pieces is waited
-/// for.
+/// The `u64` tag makes the value move in whole words. Overlapping partial moves would stall store
+/// forwarding.
 #[derive(Debug)]
 #[repr(u64)]
-enum What {
+enum EventKind {
     PowerOn,
-    /// The agent's program starts.
-    Starts,
+    /// The agent's process starts.
+    AgentStart,
     Tick(u32),
-    Arrives(Box<Sent>),
-    Replied(Ticket, Box<Heard>),
-    Stored(Ticket, Box<Written>),
-    Performed(Ticket, Ended),
-    LeaseArrives(Box<Asked>),
+    Arrives(Box<InFlightRequest>),
+    Replied(Ticket, Box<CallResult>),
+    Stored(Ticket, Box<WriteResult>),
+    Performed(Ticket, TaskEnd),
+    LeaseArrives(Box<InFlightLease>),
     Leased(Ticket, Box<Result<LeaseReply, LeaseFailure>>),
     Crash,
-    /// The power is cut.
     PowerCut(Box<PowerCut>),
-    /// The way back of an upgrade, unless it was disarmed.
-    GoesBack,
-    /// The rollback timer of the agent's own update, unless it was disarmed or armed anew.
-    RollsBack,
+    /// The rollback timer of an image upgrade. Ignored if it was disarmed.
+    ImageRollback,
+    /// The rollback timer of a self-update. Ignored if it was disarmed or re-armed.
+    BinaryRollback,
 }
 
-/// A request under way, and what becomes of its answer.
+/// A request in flight.
 #[derive(Debug)]
-struct Sent {
+struct InFlightRequest {
     ticket: Ticket,
     endpoint: Endpoint,
-    parcel: Parcel,
+    payload: WireRequest,
     /// [`Simulation::portal_restarts`] when it was sent.
     portal_restarts: u32,
-    back_ms: u64,
-    fate: Fate,
-    /// What strikes it at the portal, once it is there.
-    strikes: Option<Box<RequestFaults>>,
-    /// How long it has waited there.
+    response_ms: u64,
+    response_fate: ResponseFate,
+    /// The faults that apply at the portal, determined on arrival.
+    faults: Option<Box<RequestFaults>>,
+    /// How long the request has waited at the portal.
     waited_ms: u64,
-    /// Whether its connection was there before.
-    kept: bool,
+    /// Whether the request uses an existing connection.
+    reused: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    Heard,
-    /// Nobody waits for the answer any more.
-    Unheard,
+enum ResponseFate {
+    Delivered,
+    /// The agent has stopped waiting for the response.
+    Abandoned,
     Broken,
     Lost {
         after_ms: u64,
     },
     CrashAfter,
-    CrashAs(Leftover),
+    CrashAs(Interruption),
 }
 
-/// A question about the Lease under way, and what becomes of its answer.
+/// A Lease request in flight.
 #[derive(Debug)]
-struct Asked {
+struct InFlightLease {
     ticket: Ticket,
     call: LeaseCall,
-    fate: Fate,
+    response_fate: ResponseFate,
 }
 
-/// What comes back from a call.
+/// The result of a call as it reaches the agent.
 #[derive(Debug)]
-enum Heard {
+enum CallResult {
     Reply(Reply),
-    /// No answer: the call has ended so.
-    Nothing(Outcome),
-    /// It was never sent.
+    /// The call ended with this outcome and no response.
+    NoResponse(Outcome),
+    /// The request could not be signed and was never sent.
     Unsigned(Unreachable),
     CrashBefore,
-    CrashAs(Leftover),
+    CrashAs(Interruption),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Written {
-    Durably,
-    /// For this reason.
+enum WriteResult {
+    Durable,
     Failed(&'static str),
     CrashAfter,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ended {
-    ByItself,
+enum TaskEnd {
+    Completed,
     Failed,
-    CutOff,
+    TimedOut,
     CrashAfter,
 }
 
 impl<O: Default> Simulation<O> {
-    /// A portal, and no nodes yet.
+    /// Creates a simulation with a portal and no nodes.
     pub fn new(settings: Settings, portal: Portal) -> Self {
-        Self::seen_by(O::default(), settings, portal)
+        Self::with_observer(O::default(), settings, portal)
     }
 }
 
 impl<W> Simulation<Vec<W>> {
-    /// A member's watch.
-    pub fn watch(&self, member: usize) -> &W {
-        &self.onlooker[member]
+    /// An agent's watch.
+    pub fn watch(&self, agent: usize) -> &W {
+        &self.observer[agent]
     }
 }
 
-/// What a simulation is asked.
+/// Queries.
 impl<O> Simulation<O> {
-    /// A portal, no nodes yet, and who looks on.
-    pub fn seen_by(onlooker: O, settings: Settings, portal: Portal) -> Self {
+    /// Like [`Simulation::new`], with the given observer.
+    pub fn with_observer(observer: O, settings: Settings, portal: Portal) -> Self {
         Self {
-            odds: Odds::new(&settings.troubles),
+            fault_table: FaultTable::new(&settings.troubles),
             settings,
             clock: VirtualClock::default(),
             portal,
             portal_restarts: 0,
             clusters: BTreeMap::new(),
-            lives: Vec::new(),
-            onlooker,
-            prompt: VecDeque::new(),
+            nodes: Vec::new(),
+            observer,
+            immediate_inputs: VecDeque::new(),
             digest: TraceDigest::default(),
         }
     }
 
-    /// What it was made with.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// The moment.
+    /// The current virtual time.
     pub fn now(&self) -> Monotonic {
         self.clock.now()
     }
 
-    /// When something happens next.
+    /// The time of the next event.
     pub fn next_at(&self) -> Option<Monotonic> {
         self.clock.next_at()
     }
 
-    /// Who looks on.
-    pub fn onlooker(&self) -> &O {
-        &self.onlooker
+    pub fn observer(&self) -> &O {
+        &self.observer
     }
 
-    /// Who looks on, to be told what the simulation does not know.
-    pub fn onlooker_mut(&mut self) -> &mut O {
-        &mut self.onlooker
+    pub fn observer_mut(&mut self) -> &mut O {
+        &mut self.observer
     }
 
-    /// Who looked on, once the simulation is over.
-    pub fn into_onlooker(self) -> O {
-        self.onlooker
+    /// Ends the simulation and returns its observer.
+    pub fn into_observer(self) -> O {
+        self.observer
     }
 
-    /// The right time.
+    /// The true wall-clock time.
     pub fn wall(&self) -> Timestamp {
         self.portal_now().wall
     }
 
-    /// How many members there are; they are numbered from 0.
-    pub fn members(&self) -> usize {
-        self.lives.len()
+    /// The number of agents. They are indexed from 0.
+    pub fn agent_count(&self) -> usize {
+        self.nodes.len()
     }
 
-    /// The portal's control verbs, at this moment.
+    /// The portal's control interface at the current time.
     pub fn control(&self) -> Control<'_> {
         self.portal.control(self.portal_now())
     }
 
-    /// What is on a member's disk.
-    pub fn durable(&self, member: usize) -> Arc<Durable> {
-        self.lives[member].disk.read()
+    /// An agent's stored state.
+    pub fn durable(&self, agent: usize) -> Arc<Durable> {
+        self.nodes[agent].disk.read()
     }
 
-    /// A member's node.
-    pub fn host(&self, member: usize) -> &SimHost {
-        &self.lives[member].host
+    pub fn host(&self, agent: usize) -> &SimHost {
+        &self.nodes[agent].host
     }
 
-    /// A cluster, if a member is in it.
+    /// A cluster, if any node belongs to it.
     pub fn cluster(&self, id: &ClusterId) -> Option<Arc<Mutex<SimCluster>>> {
         self.clusters.get(id).map(Arc::clone)
     }
 
-    /// The occasions of a member since they are counted.
-    pub fn occasions(&self, member: usize) -> &[Occasion] {
-        (self.lives[member].script.as_ref()).map_or(&[], |script| &script.seen)
+    /// An agent's crash opportunities since [`Simulation::plan`] was called.
+    pub fn crash_opportunities(&self, agent: usize) -> &[CrashOpportunity] {
+        (self.nodes[agent].crash_plan.as_ref()).map_or(&[], |plan| &plan.opportunities)
     }
 
-    /// What went wrong at a member, and how often.
-    pub fn troubles(&self, member: usize) -> &BTreeMap<Trouble, u64> {
-        &self.lives[member].struck
+    /// The number of random faults injected at an agent, by kind.
+    pub fn fault_counts(&self, agent: usize) -> &BTreeMap<RandomFault, u64> {
+        &self.nodes[agent].fault_counts
     }
 
-    /// When something went wrong at a member last.
-    pub fn last_trouble(&self, member: usize) -> Option<Monotonic> {
-        self.lives[member].last_trouble
+    /// The time of the last fault at an agent.
+    pub fn last_fault(&self, agent: usize) -> Option<Monotonic> {
+        self.nodes[agent].last_fault
     }
 
-    /// The digest of the trace so far: two runs with the same one were the same.
+    /// The digest of the trace so far. Equal digests mean identical runs.
     pub fn digest(&self) -> Digest {
         self.digest.value()
     }
@@ -429,70 +423,63 @@ impl<O> Simulation<O> {
     }
 }
 
-/// What happens.
-impl<O: Onlooker> Simulation<O> {
-    /// Brings in a node; answers its number.
-    pub fn add(&mut self, new: NewMember) -> usize {
-        let NewMember {
+/// Event processing and fault injection.
+impl<O: Observer> Simulation<O> {
+    /// Adds a node and returns its agent's index.
+    pub fn add(&mut self, spec: NodeSpec) -> usize {
+        let NodeSpec {
             facts,
             server,
             address,
             clock,
             starts_at,
             starts,
-        } = new;
-        let member = self.lives.len();
+        } = spec;
+        let agent = self.nodes.len();
         let cluster = self
             .clusters
             .entry(facts.config.cluster_id.clone())
             .or_default();
         let host = SimHost::new(server, Arc::clone(cluster));
-        let mut life = Life::new(
-            self.settings.seed,
-            member as u64,
-            facts,
-            host,
-            clock,
-            starts,
-        );
-        life.starts_at = starts_at;
-        life.address = address;
-        let boot_ms = life.boot_ms(self.settings.boot_ms);
+        let mut node = SimNode::new(self.settings.seed, agent as u64, facts, host, clock, starts);
+        node.starts_at = starts_at;
+        node.address = address;
+        let boot_ms = node.boot_ms(self.settings.boot_ms);
         self.clock.schedule(
             starts_at.plus_ms(boot_ms),
-            Due {
-                member,
-                boot: life.boot,
-                what: What::PowerOn,
+            Scheduled {
+                agent,
+                boot: node.boot,
+                kind: EventKind::PowerOn,
             },
         );
-        self.lives.push(life);
-        member
+        self.nodes.push(node);
+        agent
     }
 
-    /// Lets everything happen that happens by a moment.
+    /// Processes all events up to `until`.
     ///
     /// # Errors
-    /// When an agent runs in a loop in which no time passes.
-    pub fn run_until(&mut self, moment: Monotonic) -> Result<(), TightLoop> {
-        while let Some(due) = self.clock.next_by(moment) {
-            self.happen(due)?;
+    /// If an agent loops without time passing.
+    pub fn run_until(&mut self, until: Monotonic) -> Result<(), TightLoop> {
+        while let Some(scheduled) = self.clock.next_by(until) {
+            self.dispatch(scheduled)?;
         }
         Ok(())
     }
 
-    /// The run is over: until then nothing new is begun, and calls that are under way end.
+    /// Ends the run: lets the calls in flight finish by `until`, and starts nothing new.
     pub fn wind_down(&mut self, until: Monotonic) {
-        while let Some(Due { member, boot, what }) = self.clock.next_by(until) {
-            let is_alive = self.lives[member].boot == boot;
-            match what {
-                What::Arrives(sent) => self.arrive(member, boot, *sent),
-                What::Replied(ticket, heard) if is_alive => {
-                    if let Some(input) = self.hears(member, ticket, *heard) {
-                        let now = self.lives[member].read(self.clock.now());
-                        let host = &mut self.lives[member].host;
-                        show_input(&mut self.onlooker, member, now, &input, host);
-                        self.digest.input(member, now, &input);
+        while let Some(Scheduled { agent, boot, kind }) = self.clock.next_by(until) {
+            let is_alive = self.nodes[agent].boot == boot;
+            match kind {
+                EventKind::Arrives(request) => self.arrive(agent, boot, *request),
+                EventKind::Replied(ticket, result) if is_alive => {
+                    if let Some(input) = self.finish_call(agent, ticket, *result) {
+                        let now = self.nodes[agent].now_at(self.clock.now());
+                        let host = &mut self.nodes[agent].host;
+                        notify_input(&mut self.observer, agent, now, &input, host);
+                        self.digest.input(agent, now, &input);
                     }
                 }
                 _ => {}
@@ -500,727 +487,794 @@ impl<O: Onlooker> Simulation<O> {
         }
     }
 
-    /// The portal ends and starts again at once, with what it knew or without: its connections end, and with them what is on
-    /// its way and what it holds.
+    /// Restarts the portal instantly, with or without its data. Drops its connections and all
+    /// requests in flight or held.
     pub fn restart_portal(&mut self, with_data: bool) {
         if !with_data {
             self.control().restart_without_data();
         }
         self.portal_restarts += 1;
-        for life in &mut self.lives {
-            life.has_connection = false;
+        for node in &mut self.nodes {
+            node.has_connection = false;
         }
-        self.let_go_of(|_| true, Outcome::Reset);
+        self.fail_held_requests(|_| true, Outcome::Reset);
     }
 
-    /// Fault rules were taken back: the portal closes the connections that they held.
-    pub fn let_go(&mut self) {
-        let is_over = |held: &Held| {
-            let strikes = held.hangs.as_ref();
-            strikes.is_some_and(|strikes| strikes.removal_flags().any(ClearedFlag::is_set))
+    /// Closes the connections that were held by fault rules that have since been cleared.
+    pub fn release_held_requests(&mut self) {
+        let is_released = |held: &HeldRequest| {
+            let faults = held.hang_faults.as_ref();
+            faults.is_some_and(|faults| faults.removal_flags().any(ClearedFlag::is_set))
         };
-        self.let_go_of(is_over, Outcome::ClosedEarly);
+        self.fail_held_requests(is_released, Outcome::ClosedEarly);
     }
 
-    fn let_go_of(&mut self, is_meant: impl Fn(&Held) -> bool, outcome: Outcome) {
-        for member in 0..self.lives.len() {
-            let life = &mut self.lives[member];
-            if let Some(Held { ticket, kept, .. }) = life.held.take_if(|held| is_meant(held)) {
-                let back_ms = life.latency.within(self.settings.one_way_ms);
-                self.fails(member, ticket, back_ms, unanswered(kept, outcome));
+    fn fail_held_requests(&mut self, predicate: impl Fn(&HeldRequest) -> bool, outcome: Outcome) {
+        for agent in 0..self.nodes.len() {
+            let node = &mut self.nodes[agent];
+            if let Some(HeldRequest { ticket, reused, .. }) =
+                node.held.take_if(|held| predicate(held))
+            {
+                let response_ms = node.latency_rng.within(self.settings.one_way_ms);
+                self.fail_call(
+                    agent,
+                    ticket,
+                    response_ms,
+                    no_response_outcome(reused, outcome),
+                );
             }
         }
     }
 
-    /// A member's power will be cut at a moment; where it is cut already it comes back at the later end of the two.
-    pub fn cut_power_at(&mut self, member: usize, at: Monotonic, cut: PowerCut) {
-        let what = What::PowerCut(Box::new(cut));
-        let boot = self.lives[member].boot;
-        self.clock.schedule(at, Due { member, boot, what });
+    /// Schedules a power cut. If two cuts overlap, power returns at the later end.
+    pub fn cut_power_at(&mut self, agent: usize, at: Monotonic, cut: PowerCut) {
+        let kind = EventKind::PowerCut(Box::new(cut));
+        let boot = self.nodes[agent].boot;
+        self.clock.schedule(at, Scheduled { agent, boot, kind });
     }
 
-    /// Cuts a member's power and gives it back; one without power stays as it is.
-    pub fn crash(&mut self, member: usize) {
-        let life = &mut self.lives[member];
-        if life.machine.is_none() {
+    /// Crashes an agent or its node and boots it again. Does nothing if the agent is not running.
+    pub fn crash(&mut self, agent: usize) {
+        let node = &mut self.nodes[agent];
+        if node.machine.is_none() {
             return;
         }
-        life.crash(life.read(self.clock.now()), None);
-        self.powers_on(member, 0);
+        node.crash(node.now_at(self.clock.now()), None);
+        self.schedule_power_on(agent, 0);
     }
 
-    /// From now on the occasions of a member are counted, and these crashes come at theirs.
-    pub fn plan(&mut self, member: usize, planned: impl IntoIterator<Item = Planned>) {
-        self.lives[member].script = Some(Box::new(Script::new(planned)));
+    /// Starts recording an agent's crash opportunities, and schedules these crashes at them.
+    pub fn plan(&mut self, agent: usize, planned: impl IntoIterator<Item = PlannedCrash>) {
+        self.nodes[agent].crash_plan = Some(Box::new(CrashPlan::new(planned)));
     }
 
-    /// An occasion of a member comes, if its occasions are counted; the crash that is planned at it.
-    fn comes(&mut self, member: usize, site: Site, step: Option<Step>) -> Option<Leftover> {
-        let life = &mut self.lives[member];
-        life.script.as_mut()?.comes(site, step)
+    /// Records a crash opportunity if the agent has a plan, and returns the crash planned for it.
+    fn record_opportunity(
+        &mut self,
+        agent: usize,
+        site: Site,
+        step: Option<Step>,
+    ) -> Option<Interruption> {
+        let node = &mut self.nodes[agent];
+        node.crash_plan.as_mut()?.record(site, step)
     }
 
-    /// The step that a member's operation is at, as its disk has it.
-    fn step_of(&self, member: usize) -> Option<Step> {
-        script::step_of(&self.lives[member].disk.read())
+    /// The current step of an agent's operation, according to its stored state.
+    fn step_of(&self, agent: usize) -> Option<Step> {
+        crash_plan::step_of(&self.nodes[agent].disk.read())
     }
 
-    /// A crash at something beside the task that is under way: nothing of that is done.
-    fn crash_beside(&mut self, member: usize, Leftover { fall, .. }: Leftover) {
-        self.crash_as(member, Leftover { effects: 0, fall });
+    /// Crashes during a call or write. The running task, if any, has no effects.
+    fn crash_outside_task(&mut self, agent: usize, Interruption { fall: scope, .. }: Interruption) {
+        self.crash_as(
+            agent,
+            Interruption {
+                effects: 0,
+                fall: scope,
+            },
+        );
     }
 
-    fn crash_as(&mut self, member: usize, leftover: Leftover) {
-        let life = &mut self.lives[member];
-        life.crash_as(life.read(self.clock.now()), leftover);
-        self.powers_on(member, 0);
+    fn crash_as(&mut self, agent: usize, interruption: Interruption) {
+        let node = &mut self.nodes[agent];
+        node.crash_as(node.now_at(self.clock.now()), interruption);
+        self.schedule_power_on(agent, 0);
     }
 
-    /// A node that has gone down by itself comes back.
-    fn comes_back(&mut self, member: usize) {
-        self.lives[member].went_down();
-        self.powers_on(member, 0);
+    /// Boots a node again after a task rebooted it.
+    fn reboot(&mut self, agent: usize) {
+        self.nodes[agent].on_reboot();
+        self.schedule_power_on(agent, 0);
     }
 
-    /// The power comes back so much later, and the agent with it.
-    fn powers_on(&mut self, member: usize, after_ms: u64) {
-        let boot_ms = self.lives[member].boot_ms(self.settings.boot_ms);
-        self.gone(member);
-        self.after(member, after_ms.saturating_add(boot_ms), What::PowerOn);
+    /// Restores power after `after_ms` and boots the node.
+    fn schedule_power_on(&mut self, agent: usize, after_ms: u64) {
+        let boot_ms = self.nodes[agent].boot_ms(self.settings.boot_ms);
+        self.report_agent_gone(agent);
+        self.schedule_after(agent, after_ms.saturating_add(boot_ms), EventKind::PowerOn);
     }
 
-    /// An agent is gone, and systemd starts it again.
-    fn starts_again(&mut self, member: usize) {
-        self.gone(member);
-        let restart_ms = self.lives[member].host.restart_ms();
-        self.after(member, restart_ms, What::Starts);
+    /// Restarts an agent's process, as systemd does.
+    fn restart_agent(&mut self, agent: usize) {
+        self.report_agent_gone(agent);
+        let restart_ms = self.nodes[agent].host.restart_ms();
+        self.schedule_after(agent, restart_ms, EventKind::AgentStart);
     }
 
-    fn gone(&mut self, member: usize) {
-        self.onlooker.gone(member, self.clock.now());
-        self.prompt.clear();
+    fn report_agent_gone(&mut self, agent: usize) {
+        self.observer.gone(agent, self.clock.now());
+        self.immediate_inputs.clear();
     }
 
-    /// Has a member crash at one certain point.
-    pub fn blow(&mut self, member: usize, blow: Blow) {
-        self.lives[member].blow = Some(Box::new(blow));
+    /// Makes an agent crash at one specific point.
+    pub fn crash_at(&mut self, agent: usize, point: CrashPoint) {
+        self.nodes[agent].crash_point = Some(Box::new(point));
     }
 
-    /// Whether the crash that was ordered has not come yet.
-    pub fn has_blow(&self, member: usize) -> bool {
-        self.lives[member].blow.is_some()
+    /// Whether the crash set by [`Simulation::crash_at`] has yet to occur.
+    pub fn has_pending_crash(&self, agent: usize) -> bool {
+        self.nodes[agent].crash_point.is_some()
     }
 
-    /// Freezes a member's agent until then: its clocks go on, and the node does.
-    pub fn freeze(&mut self, member: usize, until: Monotonic) {
-        self.lives[member].freeze(until);
+    /// Freezes an agent until `until`. Its clocks and its node keep running.
+    pub fn freeze(&mut self, agent: usize, until: Monotonic) {
+        self.nodes[agent].freeze(until);
     }
 
-    /// The API of a member's cluster answers nobody until then; everybody in that cluster is in trouble until then.
-    pub fn pause_api(&mut self, member: usize, until: Monotonic) {
-        self.lives[member].host.pause_api(until);
-        self.pause(member, until);
+    /// Pauses the API of an agent's cluster until `until`. This counts as a fault for every agent
+    /// in the cluster.
+    pub fn pause_api(&mut self, agent: usize, until: Monotonic) {
+        self.nodes[agent].host.pause_api(until);
+        self.mark_cluster_faulted(agent, until);
     }
 
-    fn pause(&mut self, member: usize, until: Monotonic) {
-        let cluster = self.lives[member].cluster().clone();
-        for life in &mut self.lives {
-            if *life.cluster() == cluster {
-                life.last_trouble = life.last_trouble.max(Some(until));
+    fn mark_cluster_faulted(&mut self, agent: usize, until: Monotonic) {
+        let cluster = self.nodes[agent].cluster().clone();
+        for node in &mut self.nodes {
+            if *node.cluster() == cluster {
+                node.last_fault = node.last_fault.max(Some(until));
             }
         }
     }
 
-    /// From now on this goes wrong, and nothing else.
-    pub fn set_troubles(&mut self, troubles: Troubles) {
-        self.odds = Odds::new(&troubles);
-        self.settings.troubles = troubles;
+    /// Replaces the random faults from now on.
+    pub fn set_random_faults(&mut self, faults: RandomFaults) {
+        self.fault_table = FaultTable::new(&faults);
+        self.settings.troubles = faults;
     }
 
-    /// Somebody gives a member another clock.
-    pub fn set_clock(&mut self, member: usize, clock: NodeClock) {
-        self.lives[member].clock = clock;
+    /// Replaces an agent's clock.
+    pub fn set_clock(&mut self, agent: usize, clock: NodeClock) {
+        self.nodes[agent].clock = clock;
     }
 
-    fn happen(&mut self, due: Due) -> Result<(), TightLoop> {
-        let Due { member, boot, what } = due;
-        let is_alive = self.lives[member].boot == boot;
-        // What is on its way arrives, whether or not somebody still waits for the answer.
-        if let What::Arrives(sent) = what {
-            self.arrive(member, boot, *sent);
+    fn dispatch(&mut self, scheduled: Scheduled) -> Result<(), TightLoop> {
+        let Scheduled { agent, boot, kind } = scheduled;
+        let is_alive = self.nodes[agent].boot == boot;
+        // A request in flight arrives even if its sender has crashed.
+        if let EventKind::Arrives(request) = kind {
+            self.arrive(agent, boot, *request);
             return Ok(());
         }
-        if let What::LeaseArrives(asked) = what {
-            self.lease_arrives(member, is_alive, &asked);
+        if let EventKind::LeaseArrives(request) = kind {
+            self.deliver_lease_request(agent, is_alive, &request);
             return Ok(());
         }
-        // Neither a timer of the node nor its power asks whether the agent lives.
-        if let What::RollsBack = what {
-            self.rolls_back(member);
+        // The node's timer and power do not depend on the agent being alive.
+        if let EventKind::BinaryRollback = kind {
+            self.fire_binary_rollback(agent);
             return Ok(());
         }
-        if let What::PowerCut(cut) = what {
-            self.cut_power(member, *cut);
+        if let EventKind::PowerCut(cut) = kind {
+            self.cut_power(agent, *cut);
             return Ok(());
         }
         if !is_alive {
             return Ok(());
         }
-        if let Some(until) = self.lives[member].is_frozen_until(self.clock.now()) {
-            self.clock.schedule(until, Due { member, boot, what });
+        if let Some(until) = self.nodes[agent].freeze_end(self.clock.now()) {
+            self.clock.schedule(until, Scheduled { agent, boot, kind });
             return Ok(());
         }
-        match what {
-            What::PowerOn => {
-                let delay_ms = self.lives[member].host.boot_delay_ms(self.clock.now());
-                self.after(member, delay_ms, What::Starts);
+        match kind {
+            EventKind::PowerOn => {
+                let delay_ms = self.nodes[agent].host.boot_delay_ms(self.clock.now());
+                self.schedule_after(agent, delay_ms, EventKind::AgentStart);
             }
-            What::Starts => return self.start(member),
-            What::Tick(number) => {
-                if self.lives[member].alarm.rings(number) {
-                    return self.tell(member, Input::Tick);
+            EventKind::AgentStart => return self.start(agent),
+            EventKind::Tick(number) => {
+                if self.nodes[agent].timer.fire(number) {
+                    return self.feed_input(agent, Input::Tick);
                 }
             }
-            What::Replied(ticket, heard) => {
-                if let Some(input) = self.hears(member, ticket, *heard) {
-                    return self.tell(member, input);
+            EventKind::Replied(ticket, result) => {
+                if let Some(input) = self.finish_call(agent, ticket, *result) {
+                    return self.feed_input(agent, input);
                 }
             }
-            What::Stored(ticket, written) => {
-                let life = &mut self.lives[member];
-                match *written {
-                    Written::Durably => {
-                        life.disk.finish();
-                        return self.tell(member, Input::Stored(ticket, Ok(())));
+            EventKind::Stored(ticket, result) => {
+                let node = &mut self.nodes[agent];
+                match *result {
+                    WriteResult::Durable => {
+                        node.disk.finish();
+                        return self.feed_input(agent, Input::Stored(ticket, Ok(())));
                     }
-                    Written::Failed(why) => {
-                        life.fail_store();
-                        let message = format!("state.json: {why}");
+                    WriteResult::Failed(message) => {
+                        node.fail_store();
+                        let message = format!("state.json: {message}");
                         let failed = Err(StoreFailure { message });
-                        return self.tell(member, Input::Stored(ticket, failed));
+                        return self.feed_input(agent, Input::Stored(ticket, failed));
                     }
-                    Written::CrashAfter => {
-                        life.disk.finish();
-                        self.crash(member);
+                    WriteResult::CrashAfter => {
+                        node.disk.finish();
+                        self.crash(agent);
                     }
                 }
             }
-            What::Performed(ticket, ended) => return self.task_ends(member, ticket, ended),
-            What::Crash => self.crash(member),
-            What::GoesBack => {
+            EventKind::Performed(ticket, task_end) => {
+                return self.finish_task(agent, ticket, task_end);
+            }
+            EventKind::Crash => self.crash(agent),
+            EventKind::ImageRollback => {
                 let now = self.clock.now();
-                let life = &mut self.lives[member];
-                if life.host.goes_back_at().is_some_and(|at| at <= now) {
-                    life.crash(life.read(now), Some(Fall::Power));
-                    self.powers_on(member, 0);
+                let node = &mut self.nodes[agent];
+                if node.host.image_rollback_at().is_some_and(|at| at <= now) {
+                    node.crash(node.now_at(now), Some(CrashScope::Power));
+                    self.schedule_power_on(agent, 0);
                 }
             }
-            What::Leased(ticket, reply) => return self.tell(member, Input::Leased(ticket, *reply)),
-            What::Arrives(_) | What::LeaseArrives(_) | What::RollsBack | What::PowerCut(_) => {}
+            EventKind::Leased(ticket, reply) => {
+                return self.feed_input(agent, Input::Leased(ticket, *reply));
+            }
+            EventKind::Arrives(_)
+            | EventKind::LeaseArrives(_)
+            | EventKind::BinaryRollback
+            | EventKind::PowerCut(_) => {}
         }
         Ok(())
     }
 
-    fn cut_power(&mut self, member: usize, cut: PowerCut) {
+    fn cut_power(&mut self, agent: usize, cut: PowerCut) {
         let now = self.clock.now();
-        let life = &mut self.lives[member];
-        if now < life.starts_at {
+        let node = &mut self.nodes[agent];
+        if now < node.starts_at {
             return;
         }
-        let until = life.without_power_until.max(now.plus_ms(cut.lasts_ms));
-        life.without_power_until = until;
-        let back = life.read(until);
-        life.leaves = Some((cut.task, cut.write));
-        life.last_trouble = life.last_trouble.max(Some(back.monotonic));
-        // Also a start that is under way ends with it.
-        life.crash(back, None);
-        self.powers_on(member, millis(until.since(now)));
+        let until = node.without_power_until.max(now.plus_ms(cut.lasts_ms));
+        node.without_power_until = until;
+        let power_on_time = node.now_at(until);
+        node.next_crash_effects = Some((cut.task, cut.write));
+        node.last_fault = node.last_fault.max(Some(power_on_time.monotonic));
+        // This also cancels a boot in progress.
+        node.crash(power_on_time, None);
+        self.schedule_power_on(agent, millis(until.since(now)));
     }
 
-    fn rolls_back(&mut self, member: usize) {
+    fn fire_binary_rollback(&mut self, agent: usize) {
         let now = self.clock.now();
-        let life = &mut self.lives[member];
-        if life.host.rolls_back_at().is_none_or(|at| at > now) {
+        let node = &mut self.nodes[agent];
+        if node.host.rolls_back_at().is_none_or(|at| at > now) {
             return;
         }
-        // The agent is stopped before anything is put back: what it was at comes before that, or not at all.
-        if life.host.is_on_trial() && life.machine.is_some() {
-            life.crash(life.read(now), Some(Fall::Program));
-            self.starts_again(member);
+        // The agent is stopped before the rollback, so its current task takes effect earlier or not
+        // at all.
+        if node.host.is_on_trial() && node.machine.is_some() {
+            node.crash(node.now_at(now), Some(CrashScope::Program));
+            self.restart_agent(agent);
         }
-        self.lives[member].host.roll_back();
+        self.nodes[agent].host.roll_back();
     }
 
-    /// Sees to it that the rollback timer fires when it is due.
-    fn watch_rollback(&mut self, member: usize) {
-        let life = &self.lives[member];
-        if let Some(at) = life.host.rolls_back_at() {
-            let (boot, what) = (life.boot, What::RollsBack);
-            self.clock.schedule(at, Due { member, boot, what });
+    /// Schedules the rollback timer's event, if the timer is armed.
+    fn schedule_binary_rollback(&mut self, agent: usize) {
+        let node = &self.nodes[agent];
+        if let Some(at) = node.host.rolls_back_at() {
+            let (boot, kind) = (node.boot, EventKind::BinaryRollback);
+            self.clock.schedule(at, Scheduled { agent, boot, kind });
         }
     }
 
-    fn start(&mut self, member: usize) -> Result<(), TightLoop> {
-        self.watch_rollback(member);
-        let life = &mut self.lives[member];
-        if life.host.defect() == Some(Defect::DiesAtStart) {
-            let restart_ms = life.host.restart_ms();
-            self.after(member, restart_ms, What::Starts);
+    fn start(&mut self, agent: usize) -> Result<(), TightLoop> {
+        self.schedule_binary_rollback(agent);
+        let node = &mut self.nodes[agent];
+        if node.host.defect() == Some(Defect::DiesAtStart) {
+            let restart_ms = node.host.restart_ms();
+            self.schedule_after(agent, restart_ms, EventKind::AgentStart);
             return Ok(());
         }
-        let now = life.read(self.clock.now());
-        let durable = life.disk.read();
-        self.onlooker.boot(member, now, &durable);
-        self.digest.boot(member, now, &durable);
-        let seed = life.boot_seed();
-        life.machine = Some(Agent::boot(durable, life.facts(), seed, now));
-        if let Some(at) = life.host.goes_back_at() {
-            let (boot, what) = (life.boot, What::GoesBack);
+        let now = node.now_at(self.clock.now());
+        let durable = node.disk.read();
+        self.observer.boot(agent, now, &durable);
+        self.digest.boot(agent, now, &durable);
+        let seed = node.boot_seed();
+        node.machine = Some(Agent::boot(durable, node.facts(), seed, now));
+        if let Some(at) = node.host.image_rollback_at() {
+            let (boot, kind) = (node.boot, EventKind::ImageRollback);
             let at = at.max(self.clock.now());
-            self.clock.schedule(at, Due { member, boot, what });
+            self.clock.schedule(at, Scheduled { agent, boot, kind });
         }
-        self.drain(member, now);
-        self.tell_prompt(member)
+        self.drain(agent, now);
+        self.feed_immediate_inputs(agent)
     }
 
-    /// Tells an agent something, and does what it wants then.
-    fn tell(&mut self, member: usize, input: Input<Agent>) -> Result<(), TightLoop> {
+    /// Feeds an input to an agent and executes the resulting actions.
+    fn feed_input(&mut self, agent: usize, input: Input<Agent>) -> Result<(), TightLoop> {
         let at = self.clock.now();
-        let life = &mut self.lives[member];
-        let now = life.read(at);
-        let Some(machine) = &mut life.machine else {
+        let node = &mut self.nodes[agent];
+        let now = node.now_at(at);
+        let Some(machine) = &mut node.machine else {
             return Ok(());
         };
-        show_input(&mut self.onlooker, member, now, &input, &mut life.host);
-        self.digest.input(member, now, &input);
-        if life.busy.is_too_much(at) {
+        notify_input(&mut self.observer, agent, now, &input, &mut node.host);
+        self.digest.input(agent, now, &input);
+        if node.loop_detector.record_input(at) {
             return Err(TightLoop {
-                member,
+                member: agent,
                 at_ms: at.as_ms(),
                 last: format!("{input:?}"),
             });
         }
         machine.handle(input, now);
-        self.drain(member, now);
-        self.tell_prompt(member)
+        self.drain(agent, now);
+        self.feed_immediate_inputs(agent)
     }
 
-    fn tell_prompt(&mut self, member: usize) -> Result<(), TightLoop> {
-        match self.prompt.pop_front() {
-            Some(input) => self.tell(member, input),
+    fn feed_immediate_inputs(&mut self, agent: usize) -> Result<(), TightLoop> {
+        match self.immediate_inputs.pop_front() {
+            Some(input) => self.feed_input(agent, input),
             None => Ok(()),
         }
     }
 
-    /// Carries out what an agent wants, and looks at what it waits for.
-    fn drain(&mut self, member: usize, now: Now) {
+    /// Executes an agent's pending actions and schedules its next wake-up.
+    fn drain(&mut self, agent: usize, now: Now) {
         loop {
-            let life = &mut self.lives[member];
-            // A crash may lie between two actions.
-            let Some(machine) = &mut life.machine else {
+            let node = &mut self.nodes[agent];
+            // The previous action may have crashed the agent.
+            let Some(machine) = &mut node.machine else {
                 return;
             };
             let Some(action) = machine.poll_action() else {
                 break;
             };
-            self.onlooker.action(member, now, &action);
-            self.digest.action(member, now, &action);
-            let answer = match action {
+            self.observer.action(agent, now, &action);
+            self.digest.action(agent, now, &action);
+            let immediate = match action {
                 Action::Observe(ticket) => {
-                    Some(Input::Observed(ticket, life.host.observe(now.monotonic)))
+                    Some(Input::Observed(ticket, node.host.observe(now.monotonic)))
                 }
                 Action::Open(ticket, values) => {
-                    Some(Input::Opened(ticket, life.host.open(&values)))
+                    Some(Input::Opened(ticket, node.host.open(&values)))
                 }
                 Action::Probe(ticket, task) => {
-                    let evidence = life.host.probe(task.record(), &task);
+                    let evidence = node.host.probe(task.record(), &task);
                     Some(Input::Probed(ticket, evidence))
                 }
                 Action::Call(ticket, call) => {
-                    self.call(member, now, ticket, call);
+                    self.call(agent, now, ticket, call);
                     None
                 }
                 Action::Store(ticket, durable) => {
-                    self.store(member, ticket, durable);
+                    self.store(agent, ticket, durable);
                     None
                 }
                 Action::Perform(ticket, task, deadline) => {
-                    self.perform(member, ticket, task, deadline);
+                    self.perform(agent, ticket, task, deadline);
                     None
                 }
                 Action::Lease(ticket, call, deadline) => {
-                    self.lease(member, ticket, call, deadline);
+                    self.lease(agent, ticket, call, deadline);
                     None
                 }
                 Action::Exit => {
-                    self.lives[member].exit();
-                    self.starts_again(member);
+                    self.nodes[agent].exit();
+                    self.restart_agent(agent);
                     None
                 }
                 Action::Note(_) => None,
             };
-            self.prompt.extend(answer);
+            self.immediate_inputs.extend(immediate);
         }
-        // One that is told more without any time passing waits for nothing yet.
-        if !self.prompt.is_empty() {
+        // An agent with immediate inputs pending is not waiting yet.
+        if !self.immediate_inputs.is_empty() {
             return;
         }
-        let life = &mut self.lives[member];
-        let wake = life.machine.as_ref().and_then(Agent::poll_wake);
-        self.onlooker.wake(member, now, wake);
-        self.digest.wake(member, now, wake);
-        if let Some((at, number)) = life.alarm.set(wake.map(|wake| wake.at)) {
-            let (boot, what) = (life.boot, What::Tick(number));
-            self.clock.schedule(at, Due { member, boot, what });
+        let node = &mut self.nodes[agent];
+        let wake = node.machine.as_ref().and_then(Agent::poll_wake);
+        self.observer.wake(agent, now, wake);
+        self.digest.wake(agent, now, wake);
+        if let Some((at, number)) = node.timer.set(wake.map(|wake| wake.at)) {
+            let (boot, kind) = (node.boot, EventKind::Tick(number));
+            self.clock.schedule(at, Scheduled { agent, boot, kind });
         }
     }
 
-    fn after(&mut self, member: usize, ms: u64, what: What) {
-        let boot = self.lives[member].boot;
+    fn schedule_after(&mut self, agent: usize, ms: u64, kind: EventKind) {
+        let boot = self.nodes[agent].boot;
         let at = self.clock.now().plus_ms(ms);
-        self.clock.schedule(at, Due { member, boot, what });
+        self.clock.schedule(at, Scheduled { agent, boot, kind });
     }
 
-    /// Whether something goes wrong at this occasion.
-    fn strike(&mut self, member: usize, site: Site) -> Option<Trouble> {
-        let (life, now) = (&mut self.lives[member], self.clock.now());
-        let drawn = self.odds.draw(site, now, &mut life.trouble);
-        let trouble = life.blow_at(site).or(drawn)?;
-        life.strike(trouble, now);
-        match trouble {
-            Trouble::Frozen(_) => {
-                let until = now.plus_ms(life.trouble.pick(FROZEN_MS));
-                life.freeze(until);
+    /// Draws the fault, if any, for this injection site.
+    fn draw_fault(&mut self, agent: usize, site: Site) -> Option<RandomFault> {
+        let (node, now) = (&mut self.nodes[agent], self.clock.now());
+        let random_fault = self.fault_table.draw(site, now, &mut node.fault_rng);
+        let fault = node.take_crash_at(site).or(random_fault)?;
+        node.record_fault(fault, now);
+        match fault {
+            RandomFault::Frozen(_) => {
+                let until = now.plus_ms(node.fault_rng.pick(FROZEN_MS));
+                node.freeze(until);
             }
-            Trouble::ApiPaused => {
-                let until = now.plus_ms(life.trouble.pick(PAUSED_MS));
-                life.host.pause_api(until);
-                self.pause(member, until);
+            RandomFault::ApiPaused => {
+                let until = now.plus_ms(node.fault_rng.pick(PAUSED_MS));
+                node.host.pause_api(until);
+                self.mark_cluster_faulted(agent, until);
             }
             _ => {}
         }
-        Some(trouble)
+        Some(fault)
     }
 }
 
-/// For how long an agent is frozen: less than a renewal may take, more than that, and longer than the Lease lasts.
+/// Freeze durations: below the renewal deadline, above it, and above the Lease duration.
 const FROZEN_MS: [u64; 4] = [3_000, 60_000, 120_000, 300_000];
-/// For how long the API of a cluster answers nobody.
+/// The durations of an API pause.
 const PAUSED_MS: [u64; 3] = [5_000, 60_000, 180_000];
 
 /// Calls.
-impl<O: Onlooker> Simulation<O> {
-    fn call(&mut self, member: usize, now: Now, ticket: Ticket, call: Call<Request>) {
-        let content = Content::of(&call.request);
-        self.digest.call(member, now, ticket, &call, content);
-        self.lives[member].calling = Some(ticket);
+impl<O: Observer> Simulation<O> {
+    fn call(&mut self, agent: usize, now: Now, ticket: Ticket, call: Call<Request>) {
+        let request_hash = RequestHash::of(&call.request);
+        self.digest.call(agent, now, ticket, &call, request_hash);
+        self.nodes[agent].pending_call = Some(ticket);
         let (endpoint, intended) = (call.request.endpoint(), call.intended);
         let wire = self.settings.wire;
         let dialect = &self.portal.settings().dialect;
-        let parcel = match wire.pack(dialect, &mut self.lives[member], call, content) {
-            Ok(parcel) => parcel,
-            Err(unsigned) => {
-                self.onlooker.call_dropped(member, endpoint, intended);
-                let heard = Box::new(Heard::Unsigned(unsigned));
-                return self.after(member, 0, What::Replied(ticket, heard));
+        let payload = match wire.encode(dialect, &mut self.nodes[agent], call, request_hash) {
+            Ok(payload) => payload,
+            Err(error) => {
+                self.observer.call_dropped(agent, endpoint, intended);
+                let result = Box::new(CallResult::Unsigned(error));
+                return self.schedule_after(agent, 0, EventKind::Replied(ticket, result));
             }
         };
         let now = self.clock.now();
-        self.onlooker.call_sent(member, now, endpoint, intended);
-        let trouble = self.strike(member, Site::Call);
+        self.observer.call_sent(agent, now, endpoint, intended);
+        let fault = self.draw_fault(agent, Site::Call);
         let planned = match endpoint {
             Endpoint::Sync => None,
-            _ => self.comes(member, Site::Call, self.step_of(member)),
+            _ => self.record_opportunity(agent, Site::Call, self.step_of(agent)),
         };
-        if let Some(leftover) = planned.filter(|it| it.effects == 0) {
-            return self.crash_beside(member, leftover);
+        if let Some(interruption) = planned.filter(|it| it.effects == 0) {
+            return self.crash_outside_task(agent, interruption);
         }
         let dialect = &self.portal.settings().dialect;
         let time_now = self.portal_now();
         let time = time_now.wall;
-        let life = &mut self.lives[member];
-        let there_ms = life.latency.within(self.settings.one_way_ms);
-        let back_ms = life.latency.within(self.settings.one_way_ms);
+        let node = &mut self.nodes[agent];
+        let request_ms = node.latency_rng.within(self.settings.one_way_ms);
+        let response_ms = node.latency_rng.within(self.settings.one_way_ms);
 
-        if !life.host.reaches_portal(endpoint, now) {
-            life.has_connection = false;
-            life.last_trouble = life.last_trouble.max(Some(now));
-            let patience_ms = CONNECT_SECONDS_MAX * 1_000;
-            return self.fails(member, ticket, patience_ms, Outcome::TimedOutConnect);
+        if !node.host.reaches_portal(endpoint, now) {
+            node.has_connection = false;
+            node.last_fault = node.last_fault.max(Some(now));
+            let timeout_ms = CONNECT_SECONDS_MAX * 1_000;
+            return self.fail_call(agent, ticket, timeout_ms, Outcome::TimedOutConnect);
         }
         let is_closed = self.portal.is_closed(now.as_ms());
-        let has_connection = std::mem::replace(&mut life.has_connection, !is_closed);
+        let has_connection = std::mem::replace(&mut node.has_connection, !is_closed);
         if is_closed {
-            life.last_trouble = life.last_trouble.max(Some(now));
-            return self.fails(member, ticket, there_ms, Outcome::ConnectRefused);
+            node.last_fault = node.last_fault.max(Some(now));
+            return self.fail_call(agent, ticket, request_ms, Outcome::ConnectRefused);
         }
-        let from = life.address.into();
+        let from = node.address.into();
         if !has_connection
             && let Some(Fault::Tls(_)) = self.portal.select_connection_fault(from, time_now)
         {
-            life.has_connection = false;
-            life.last_trouble = life.last_trouble.max(Some(now));
-            return self.fails(member, ticket, there_ms, Outcome::Tls);
+            node.has_connection = false;
+            node.last_fault = node.last_fault.max(Some(now));
+            return self.fail_call(agent, ticket, request_ms, Outcome::Tls);
         }
-        let fate = match trouble {
-            Some(Trouble::Crash(_, Moment::Before)) => return self.crash(member),
-            Some(Trouble::Unreachable) => {
-                let (after_ms, outcome) = (life.trouble).pick([
-                    (there_ms, Outcome::ConnectRefused),
+        let response_fate = match fault {
+            Some(RandomFault::Crash(_, CrashTiming::Before)) => return self.crash(agent),
+            Some(RandomFault::Unreachable) => {
+                let (after_ms, outcome) = (node.fault_rng).pick([
+                    (request_ms, Outcome::ConnectRefused),
                     (CONNECT_SECONDS_MAX * 1_000, Outcome::TimedOutConnect),
                 ]);
-                return self.fails(member, ticket, after_ms, outcome);
+                return self.fail_call(agent, ticket, after_ms, outcome);
             }
-            Some(Trouble::Refused(code)) => {
-                let answer = trouble::refusal(code, endpoint, time, &mut life.trouble);
-                let returned = Returned::in_place(answer, wire, dialect);
-                let reply = returned.into_reply(dialect, endpoint, &mut life.replies);
-                let what = What::Replied(ticket, Box::new(Heard::Reply(reply)));
-                return self.after(member, there_ms + back_ms, what);
+            Some(RandomFault::Refused(code)) => {
+                let rejection =
+                    random_faults::error_response(code, endpoint, time, &mut node.fault_rng);
+                let response = WireResponse::injected(rejection, wire, dialect);
+                let reply = response.into_reply(dialect, endpoint, &mut node.replies);
+                let kind = EventKind::Replied(ticket, Box::new(CallResult::Reply(reply)));
+                return self.schedule_after(agent, request_ms + response_ms, kind);
             }
-            Some(Trouble::AnswerLost) => Fate::Lost {
-                after_ms: (life.trouble).pick([back_ms, REQUEST_SECONDS_MAX * 1_000 - there_ms]),
+            Some(RandomFault::AnswerLost) => ResponseFate::Lost {
+                after_ms: (node.fault_rng)
+                    .pick([response_ms, REQUEST_SECONDS_MAX * 1_000 - request_ms]),
             },
-            Some(Trouble::AnswerBroken) => Fate::Broken,
-            Some(Trouble::ClockJumps) => {
-                life.clock.jump(life.trouble.pick(JUMPS_MS));
-                Fate::Heard
+            Some(RandomFault::AnswerBroken) => ResponseFate::Broken,
+            Some(RandomFault::ClockJumps) => {
+                node.clock.jump(node.fault_rng.pick(JUMPS_MS));
+                ResponseFate::Delivered
             }
-            Some(Trouble::Crash(_, Moment::After)) => Fate::CrashAfter,
-            _ => planned.map_or(Fate::Heard, Fate::CrashAs),
+            Some(RandomFault::Crash(_, CrashTiming::After)) => ResponseFate::CrashAfter,
+            _ => planned.map_or(ResponseFate::Delivered, ResponseFate::CrashAs),
         };
-        if let Some(Trouble::Crash(_, Moment::Inside)) = trouble {
-            let crash_ms = life.trouble.below(there_ms + back_ms);
-            self.after(member, crash_ms, What::Crash);
+        if let Some(RandomFault::Crash(_, CrashTiming::Inside)) = fault {
+            let crash_ms = node.fault_rng.below(request_ms + response_ms);
+            self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
-        let sent = Box::new(Sent {
+        let request = Box::new(InFlightRequest {
             ticket,
             endpoint,
-            parcel,
+            payload,
             portal_restarts: self.portal_restarts,
-            back_ms,
-            fate,
-            strikes: None,
+            response_ms,
+            response_fate,
+            faults: None,
             waited_ms: 0,
-            kept: has_connection,
+            reused: has_connection,
         });
-        self.after(member, there_ms, What::Arrives(sent));
+        self.schedule_after(agent, request_ms, EventKind::Arrives(request));
     }
 
-    /// A request reaches the portal. What strikes it there may have it wait first.
-    fn arrive(&mut self, member: usize, boot: u32, mut sent: Sent) {
+    /// Handles a request that reaches the portal. A fault may delay it first.
+    fn arrive(&mut self, agent: usize, boot: u32, mut request: InFlightRequest) {
         let (now, portal_now) = (self.clock.now(), self.portal_now());
-        if sent.strikes.is_none() {
-            let strikes = sent.parcel.strikes(&self.portal, portal_now);
-            sent.strikes = strikes.map(Box::new);
+        if request.faults.is_none() {
+            let faults = request.payload.faults(&self.portal, portal_now);
+            request.faults = faults.map(Box::new);
         }
         let mut wait_ms = 0;
-        if let Some(strikes) = &sent.strikes {
-            let life = &mut self.lives[member];
-            life.last_trouble = life.last_trouble.max(Some(now));
-            let delay_ms = millis(strikes.delay()).saturating_sub(sent.waited_ms);
+        if let Some(faults) = &request.faults {
+            let node = &mut self.nodes[agent];
+            node.last_fault = node.last_fault.max(Some(now));
+            let delay_ms = millis(faults.delay()).saturating_sub(request.waited_ms);
             wait_ms = match delay_ms {
                 0 => {
-                    let still = strikes.pause_wait(&self.portal, portal_now);
-                    still.map_or(0, millis)
+                    let stall = faults.pause_wait(&self.portal, portal_now);
+                    stall.map_or(0, millis)
                 }
                 _ => delay_ms.min(millis(FAULT_POLL_INTERVAL)),
             };
         }
         if wait_ms == 0 {
-            return self.is_answered(member, boot, sent);
+            return self.respond(agent, boot, request);
         }
-        // Who has waited as long as it has patience hears nothing of it any more.
-        let left_ms = (REQUEST_SECONDS_MAX * 1_000).saturating_sub(sent.waited_ms);
-        sent.waited_ms += wait_ms;
-        let is_alive = self.lives[member].boot == boot;
-        if is_alive && sent.fate != Fate::Unheard && wait_ms + sent.back_ms > left_ms {
-            sent.fate = Fate::Unheard;
-            self.fails(member, sent.ticket, left_ms, Outcome::TimedOutAnswer);
+        // After its request timeout, the agent no longer receives the response.
+        let remaining_ms = (REQUEST_SECONDS_MAX * 1_000).saturating_sub(request.waited_ms);
+        request.waited_ms += wait_ms;
+        let is_alive = self.nodes[agent].boot == boot;
+        if is_alive
+            && request.response_fate != ResponseFate::Abandoned
+            && wait_ms + request.response_ms > remaining_ms
+        {
+            request.response_fate = ResponseFate::Abandoned;
+            self.fail_call(agent, request.ticket, remaining_ms, Outcome::TimedOutAnswer);
         }
-        if is_alive && sent.fate != Fate::Unheard {
-            self.lives[member].held = Some(Held {
-                ticket: sent.ticket,
-                kept: sent.kept,
-                hangs: None,
+        if is_alive && request.response_fate != ResponseFate::Abandoned {
+            self.nodes[agent].held = Some(HeldRequest {
+                ticket: request.ticket,
+                reused: request.reused,
+                hang_faults: None,
             });
         }
-        let what = What::Arrives(Box::new(sent));
-        (self.clock).schedule(now.plus_ms(wait_ms), Due { member, boot, what });
+        let kind = EventKind::Arrives(Box::new(request));
+        (self.clock).schedule(now.plus_ms(wait_ms), Scheduled { agent, boot, kind });
     }
 
-    fn is_answered(&mut self, member: usize, boot: u32, sent: Sent) {
-        let is_alive = self.lives[member].boot == boot;
-        let Sent {
+    fn respond(&mut self, agent: usize, boot: u32, request: InFlightRequest) {
+        let is_alive = self.nodes[agent].boot == boot;
+        let InFlightRequest {
             ticket,
             endpoint,
-            parcel,
+            payload,
             portal_restarts,
-            mut back_ms,
-            fate,
-            strikes,
+            mut response_ms,
+            response_fate,
+            faults,
             waited_ms: _,
-            kept,
-        } = sent;
-        let held = &mut self.lives[member].held;
+            reused,
+        } = request;
+        let held = &mut self.nodes[agent].held;
         held.take_if(|held| is_alive && held.ticket == ticket);
         if portal_restarts != self.portal_restarts {
             if is_alive {
-                self.fails(member, ticket, back_ms, unanswered(kept, Outcome::Reset));
+                self.fail_call(
+                    agent,
+                    ticket,
+                    response_ms,
+                    no_response_outcome(reused, Outcome::Reset),
+                );
             }
             return;
         }
         let now = self.portal_now();
-        let returned = match strikes {
-            None => parcel.deliver(&self.portal, now),
-            Some(mut strikes) => {
-                let answer = parcel.deliver_struck(&self.portal, now, &mut strikes);
-                let way = Way::of(strikes.script(), answer, kept);
-                back_ms = back_ms.saturating_add(millis(way.later));
-                match way.heard {
-                    Ok(answer) => Returned::Bytes(answer),
+        let response = match faults {
+            None => payload.deliver(&self.portal, now),
+            Some(mut faults) => {
+                let encoded = payload.deliver_with_faults(&self.portal, now, &mut faults);
+                let delivery = Delivery::of(faults.script(), encoded, reused);
+                response_ms = response_ms.saturating_add(millis(delivery.later));
+                match delivery.heard {
+                    Ok(bytes) => WireResponse::Bytes(bytes),
                     Err(_) if !is_alive => return,
                     Err(outcome)
                         if outcome == Outcome::TimedOutAnswer
-                            || back_ms > REQUEST_SECONDS_MAX * 1_000 =>
+                            || response_ms > REQUEST_SECONDS_MAX * 1_000 =>
                     {
-                        self.lives[member].held = Some(Held {
+                        self.nodes[agent].held = Some(HeldRequest {
                             ticket,
-                            kept,
-                            hangs: Some(strikes),
+                            reused,
+                            hang_faults: Some(faults),
                         });
                         let after_ms = REQUEST_SECONDS_MAX * 1_000;
-                        return self.fails(member, ticket, after_ms, Outcome::TimedOutAnswer);
+                        return self.fail_call(agent, ticket, after_ms, Outcome::TimedOutAnswer);
                     }
-                    Err(outcome) => return self.fails(member, ticket, back_ms, outcome),
+                    Err(outcome) => return self.fail_call(agent, ticket, response_ms, outcome),
                 }
             }
         };
-        if !is_alive || fate == Fate::Unheard {
+        if !is_alive || response_fate == ResponseFate::Abandoned {
             return;
         }
-        if back_ms > REQUEST_SECONDS_MAX * 1_000 {
+        if response_ms > REQUEST_SECONDS_MAX * 1_000 {
             let after_ms = REQUEST_SECONDS_MAX * 1_000;
-            return self.fails(member, ticket, after_ms, Outcome::TimedOutAnswer);
+            return self.fail_call(agent, ticket, after_ms, Outcome::TimedOutAnswer);
         }
         let dialect = &self.portal.settings().dialect;
-        let life = &mut self.lives[member];
-        let heard = match fate {
-            Fate::Lost { after_ms } => {
-                let outcome = match after_ms > back_ms {
+        let node = &mut self.nodes[agent];
+        let call_result = match response_fate {
+            ResponseFate::Lost { after_ms } => {
+                let outcome = match after_ms > response_ms {
                     true => Outcome::TimedOutAnswer,
                     false => Outcome::Reset,
                 };
-                return self.fails(member, ticket, after_ms, outcome);
+                return self.fail_call(agent, ticket, after_ms, outcome);
             }
-            Fate::Heard | Fate::Unheard => {
-                Heard::Reply(returned.into_reply(dialect, endpoint, &mut life.replies))
+            ResponseFate::Delivered | ResponseFate::Abandoned => {
+                CallResult::Reply(response.into_reply(dialect, endpoint, &mut node.replies))
             }
-            Fate::Broken => {
-                let broken = trouble::broken(returned.into_bytes(dialect), &mut life.trouble);
-                let broken = Returned::Bytes(broken);
-                Heard::Reply(broken.into_reply(dialect, endpoint, &mut life.replies))
+            ResponseFate::Broken => {
+                let broken =
+                    random_faults::corrupt(response.into_bytes(dialect), &mut node.fault_rng);
+                let broken = WireResponse::Bytes(broken);
+                CallResult::Reply(broken.into_reply(dialect, endpoint, &mut node.replies))
             }
-            Fate::CrashAfter => Heard::CrashBefore,
-            Fate::CrashAs(leftover) => Heard::CrashAs(leftover),
+            ResponseFate::CrashAfter => CallResult::CrashBefore,
+            ResponseFate::CrashAs(interruption) => CallResult::CrashAs(interruption),
         };
-        self.after(member, back_ms, What::Replied(ticket, Box::new(heard)));
+        self.schedule_after(
+            agent,
+            response_ms,
+            EventKind::Replied(ticket, Box::new(call_result)),
+        );
     }
 
-    fn fails(&mut self, member: usize, ticket: Ticket, after_ms: u64, outcome: Outcome) {
-        let heard = Box::new(Heard::Nothing(outcome));
-        self.after(member, after_ms, What::Replied(ticket, heard));
+    fn fail_call(&mut self, agent: usize, ticket: Ticket, after_ms: u64, outcome: Outcome) {
+        let result = Box::new(CallResult::NoResponse(outcome));
+        self.schedule_after(agent, after_ms, EventKind::Replied(ticket, result));
     }
 
-    /// A call has ended; what its machine hears, unless the node crashes first, or the call had ended before.
-    fn hears(&mut self, member: usize, ticket: Ticket, heard: Heard) -> Option<Input<Agent>> {
-        let calling = &mut self.lives[member].calling;
+    /// Ends a call and returns the machine's input. Returns `None` if the node crashes first or the
+    /// call had already ended.
+    fn finish_call(
+        &mut self,
+        agent: usize,
+        ticket: Ticket,
+        result: CallResult,
+    ) -> Option<Input<Agent>> {
+        let calling = &mut self.nodes[agent].pending_call;
         calling.take_if(|calling| *calling == ticket)?;
-        let (outcome, reply) = match heard {
-            Heard::Reply(reply) => (Outcome::of(&reply), Ok(reply)),
-            Heard::Nothing(outcome) => {
-                let why = outcome.label().into();
-                (outcome, Err(Unreachable { why }))
+        let (outcome, reply) = match result {
+            CallResult::Reply(reply) => (Outcome::of(&reply), Ok(reply)),
+            CallResult::NoResponse(outcome) => {
+                let message = outcome.label().into();
+                (outcome, Err(Unreachable { why: message }))
             }
-            Heard::Unsigned(unsigned) => return Some(Input::Reply(ticket, Err(unsigned))),
-            Heard::CrashBefore => {
-                self.crash(member);
+            CallResult::Unsigned(error) => return Some(Input::Reply(ticket, Err(error))),
+            CallResult::CrashBefore => {
+                self.crash(agent);
                 return None;
             }
-            Heard::CrashAs(leftover) => {
-                self.crash_beside(member, leftover);
+            CallResult::CrashAs(interruption) => {
+                self.crash_outside_task(agent, interruption);
                 return None;
             }
         };
-        self.lives[member].has_connection &= outcome.class() == Class::Answered;
-        self.onlooker.call_ended(member, self.clock.now(), outcome);
+        self.nodes[agent].has_connection &= outcome.class() == Class::Answered;
+        self.observer.call_ended(agent, self.clock.now(), outcome);
         Some(Input::Reply(ticket, reply))
     }
 }
 
 /// The Lease.
-impl<O: Onlooker> Simulation<O> {
-    fn lease(&mut self, member: usize, ticket: Ticket, call: LeaseCall, deadline: Deadline) {
+impl<O: Observer> Simulation<O> {
+    fn lease(&mut self, agent: usize, ticket: Ticket, call: LeaseCall, deadline: Deadline) {
         let now = self.clock.now();
-        let trouble = self.strike(member, Site::Lease);
-        let life = &mut self.lives[member];
-        let left_ms = deadline.0.as_ms().saturating_sub(now.as_ms());
-        let there_ms = (life.host.lease_cost_ms() / 2).min(left_ms);
-        let fate = match trouble {
-            Some(Trouble::Crash(_, Moment::Before)) => return self.crash(member),
-            Some(Trouble::LeaseUnheard) => {
-                return self.leased(member, ticket, left_ms, Err(unheard()));
+        let fault = self.draw_fault(agent, Site::Lease);
+        let node = &mut self.nodes[agent];
+        let remaining_ms = deadline.0.as_ms().saturating_sub(now.as_ms());
+        let request_ms = (node.host.lease_cost_ms() / 2).min(remaining_ms);
+        let response_fate = match fault {
+            Some(RandomFault::Crash(_, CrashTiming::Before)) => return self.crash(agent),
+            Some(RandomFault::LeaseUnheard) => {
+                return self.schedule_lease_reply(
+                    agent,
+                    ticket,
+                    remaining_ms,
+                    Err(lease_timeout()),
+                );
             }
-            Some(Trouble::LeaseAnswerLost) => Fate::Lost { after_ms: left_ms },
-            Some(Trouble::Crash(_, Moment::After)) => Fate::CrashAfter,
-            _ => Fate::Heard,
+            Some(RandomFault::LeaseAnswerLost) => ResponseFate::Lost {
+                after_ms: remaining_ms,
+            },
+            Some(RandomFault::Crash(_, CrashTiming::After)) => ResponseFate::CrashAfter,
+            _ => ResponseFate::Delivered,
         };
-        if let Some(Trouble::Crash(_, Moment::Inside)) = trouble {
-            let crash_ms = life.trouble.below(2 * there_ms);
-            self.after(member, crash_ms, What::Crash);
+        if let Some(RandomFault::Crash(_, CrashTiming::Inside)) = fault {
+            let crash_ms = node.fault_rng.below(2 * request_ms);
+            self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
-        let asked = Asked { ticket, call, fate };
-        self.after(member, there_ms, What::LeaseArrives(Box::new(asked)));
+        let request = InFlightLease {
+            ticket,
+            call,
+            response_fate,
+        };
+        self.schedule_after(
+            agent,
+            request_ms,
+            EventKind::LeaseArrives(Box::new(request)),
+        );
     }
 
-    /// A question about the Lease reaches the API, whether or not somebody still waits for the answer.
-    fn lease_arrives(&mut self, member: usize, is_alive: bool, asked: &Asked) {
-        let &Asked {
+    /// Handles a Lease request that reaches the API, even if its sender has crashed.
+    fn deliver_lease_request(&mut self, agent: usize, is_alive: bool, request: &InFlightLease) {
+        let &InFlightLease {
             ticket,
             ref call,
-            fate,
-        } = asked;
-        let life = &mut self.lives[member];
-        let reply = life.host.lease(call, self.clock.now());
-        let back_ms = life.host.lease_cost_ms() / 2;
-        match fate {
+            response_fate,
+        } = request;
+        let node = &mut self.nodes[agent];
+        let reply = node.host.lease(call, self.clock.now());
+        let response_ms = node.host.lease_cost_ms() / 2;
+        match response_fate {
             _ if !is_alive => {}
-            Fate::Heard | Fate::Unheard | Fate::Broken => {
-                self.leased(member, ticket, back_ms, reply);
+            ResponseFate::Delivered | ResponseFate::Abandoned | ResponseFate::Broken => {
+                self.schedule_lease_reply(agent, ticket, response_ms, reply);
             }
-            Fate::Lost { after_ms } => self.leased(member, ticket, after_ms, Err(unheard())),
-            Fate::CrashAfter | Fate::CrashAs(_) => self.after(member, back_ms, What::Crash),
+            ResponseFate::Lost { after_ms } => {
+                self.schedule_lease_reply(agent, ticket, after_ms, Err(lease_timeout()))
+            }
+            ResponseFate::CrashAfter | ResponseFate::CrashAs(_) => {
+                self.schedule_after(agent, response_ms, EventKind::Crash)
+            }
         }
     }
 
-    fn leased(
+    fn schedule_lease_reply(
         &mut self,
-        member: usize,
+        agent: usize,
         ticket: Ticket,
         after_ms: u64,
         reply: Result<LeaseReply, LeaseFailure>,
     ) {
-        self.after(member, after_ms, What::Leased(ticket, Box::new(reply)));
+        self.schedule_after(agent, after_ms, EventKind::Leased(ticket, Box::new(reply)));
     }
 }
 
-fn unheard() -> LeaseFailure {
+fn lease_timeout() -> LeaseFailure {
     LeaseFailure {
         why: "the request timed out".into(),
     }
 }
 
-/// By how much a node's clock is set when it is: within the skew and beyond it, by hours, by years.
+/// Wall clock jumps: within the allowed skew, beyond it, and by hours and years.
 const JUMPS_MS: [i64; 6] = [
     -1_000,
     30_000,
@@ -1231,119 +1285,135 @@ const JUMPS_MS: [i64; 6] = [
 ];
 
 /// Writes and tasks.
-impl<O: Onlooker> Simulation<O> {
-    fn store(&mut self, member: usize, ticket: Ticket, durable: Arc<Durable>) {
-        let trouble = self.strike(member, Site::Store);
-        if let Some(leftover) = self.comes(member, Site::Store, script::step_of(&durable)) {
-            if leftover.effects > 0 {
-                let disk = &mut self.lives[member].disk;
+impl<O: Observer> Simulation<O> {
+    fn store(&mut self, agent: usize, ticket: Ticket, durable: Arc<Durable>) {
+        let fault = self.draw_fault(agent, Site::Store);
+        if let Some(interruption) =
+            self.record_opportunity(agent, Site::Store, crash_plan::step_of(&durable))
+        {
+            if interruption.effects > 0 {
+                let disk = &mut self.nodes[agent].disk;
                 disk.begin(durable);
                 disk.finish();
             }
-            return self.crash_beside(member, leftover);
+            return self.crash_outside_task(agent, interruption);
         }
-        if let Some(Trouble::Crash(_, Moment::Before)) = trouble {
-            return self.crash(member);
+        if let Some(RandomFault::Crash(_, CrashTiming::Before)) = fault {
+            return self.crash(agent);
         }
         let write_ms = self.settings.write_ms;
         let now = self.clock.now();
-        let life = &mut self.lives[member];
-        let taken = life.host.takes_files(now);
-        life.disk.begin(durable);
-        let written = match trouble {
-            Some(Trouble::StoreFails) => Written::Failed(FULL),
-            None if let Err(why) = taken => Written::Failed(why),
-            Some(Trouble::Crash(_, Moment::After)) => Written::CrashAfter,
-            _ => Written::Durably,
+        let node = &mut self.nodes[agent];
+        let writable = node.host.check_writable(now);
+        node.disk.begin(durable);
+        let result = match fault {
+            Some(RandomFault::StoreFails) => WriteResult::Failed(DISK_FULL),
+            None if let Err(message) = writable => WriteResult::Failed(message),
+            Some(RandomFault::Crash(_, CrashTiming::After)) => WriteResult::CrashAfter,
+            _ => WriteResult::Durable,
         };
-        if let Some(Trouble::Crash(_, Moment::Inside)) = trouble {
-            let crash_ms = life.trouble.below(write_ms);
-            self.after(member, crash_ms, What::Crash);
+        if let Some(RandomFault::Crash(_, CrashTiming::Inside)) = fault {
+            let crash_ms = node.fault_rng.below(write_ms);
+            self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
-        self.after(member, write_ms, What::Stored(ticket, Box::new(written)));
+        self.schedule_after(agent, write_ms, EventKind::Stored(ticket, Box::new(result)));
     }
 
-    fn perform(&mut self, member: usize, ticket: Ticket, task: Recorded<Task>, deadline: Deadline) {
-        let trouble = self.strike(member, Site::Task);
+    fn perform(&mut self, agent: usize, ticket: Ticket, task: Recorded<Task>, deadline: Deadline) {
+        let fault = self.draw_fault(agent, Site::Task);
         let planned = match &task.record().work {
-            Work::Operation { step, .. } => self.comes(member, Site::Task, Some(*step)),
+            Work::Operation { step, .. } => self.record_opportunity(agent, Site::Task, Some(*step)),
             Work::Enrollment { .. } | Work::Document { .. } | Work::Update { .. } => None,
         };
-        if let Some(Trouble::Crash(_, Moment::Before)) = trouble {
-            return self.crash(member);
+        if let Some(RandomFault::Crash(_, CrashTiming::Before)) = fault {
+            return self.crash(agent);
         }
         let now = self.clock.now();
-        let life = &mut self.lives[member];
-        if let Some(Trouble::TaskFails) = trouble {
-            life.running = Some((task, false));
-            let fails_ms = life.trouble.within(FAILING_TASK_MS);
-            return self.after(member, fails_ms, What::Performed(ticket, Ended::Failed));
+        let node = &mut self.nodes[agent];
+        if let Some(RandomFault::TaskFails) = fault {
+            node.running = Some((task, false));
+            let failure_ms = node.fault_rng.within(FAILING_TASK_MS);
+            return self.schedule_after(
+                agent,
+                failure_ms,
+                EventKind::Performed(ticket, TaskEnd::Failed),
+            );
         }
-        let cost_ms = life.host.begin(task.record(), &task, now);
-        life.running = Some((task, true));
-        life.must_end = deadline.0;
-        if let Some(leftover) = planned {
-            return self.crash_as(member, leftover);
+        let cost_ms = node.host.begin(task.record(), &task, now);
+        node.running = Some((task, true));
+        node.task_deadline = deadline.0;
+        if let Some(interruption) = planned {
+            return self.crash_as(agent, interruption);
         }
-        let left_ms = deadline.0.as_ms().saturating_sub(now.as_ms());
-        let ended = match trouble {
-            _ if cost_ms > left_ms => Ended::CutOff,
-            Some(Trouble::Crash(_, Moment::After)) => Ended::CrashAfter,
-            _ => Ended::ByItself,
+        let remaining_ms = deadline.0.as_ms().saturating_sub(now.as_ms());
+        let task_end = match fault {
+            _ if cost_ms > remaining_ms => TaskEnd::TimedOut,
+            Some(RandomFault::Crash(_, CrashTiming::After)) => TaskEnd::CrashAfter,
+            _ => TaskEnd::Completed,
         };
-        if let Some(Trouble::Crash(_, Moment::Inside)) = trouble {
-            let crash_ms = life.trouble.below(cost_ms.min(left_ms));
-            self.after(member, crash_ms, What::Crash);
+        if let Some(RandomFault::Crash(_, CrashTiming::Inside)) = fault {
+            let crash_ms = node.fault_rng.below(cost_ms.min(remaining_ms));
+            self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
-        self.after(member, cost_ms.min(left_ms), What::Performed(ticket, ended));
+        self.schedule_after(
+            agent,
+            cost_ms.min(remaining_ms),
+            EventKind::Performed(ticket, task_end),
+        );
     }
 
-    fn task_ends(&mut self, member: usize, ticket: Ticket, ended: Ended) -> Result<(), TightLoop> {
+    fn finish_task(
+        &mut self,
+        agent: usize,
+        ticket: Ticket,
+        task_end: TaskEnd,
+    ) -> Result<(), TightLoop> {
         let now = self.clock.now();
-        let life = &mut self.lives[member];
-        let Some((task, _)) = life.running.take() else {
+        let node = &mut self.nodes[agent];
+        let Some((task, _)) = node.running.take() else {
             return Ok(());
         };
-        // Who was frozen in the middle of it finds its time over.
-        let ended = match ended {
-            Ended::ByItself if now > life.must_end => Ended::CutOff,
-            ended => ended,
+        // An agent that was frozen during the task can miss its deadline.
+        let task_end = match task_end {
+            TaskEnd::Completed if now > node.task_deadline => TaskEnd::TimedOut,
+            task_end => task_end,
         };
         let failed = |message: &str| TaskFailure {
             message: message.to_owned(),
             log_tail: vec![LogLine::new(message)],
         };
-        let result = match ended {
-            Ended::ByItself => {
-                let ended = life.host.finish(task.record(), &task, now);
-                if let (Work::Operation { .. }, Some(script)) =
-                    (&task.record().work, &mut life.script)
+        let result = match task_end {
+            TaskEnd::Completed => {
+                let outcome = node.host.finish(task.record(), &task, now);
+                if let (Work::Operation { .. }, Some(plan)) =
+                    (&task.record().work, &mut node.crash_plan)
                 {
-                    script.task_ended(life.host.last_effects());
+                    plan.task_ended(node.host.last_effects());
                 }
-                match ended {
-                    host::Ended::Told(told) => {
-                        self.watch_rollback(member);
-                        told
+                match outcome {
+                    host::TaskOutcome::Told(result) => {
+                        self.schedule_binary_rollback(agent);
+                        result
                     }
-                    host::Ended::WentDown => {
-                        self.comes_back(member);
+                    host::TaskOutcome::WentDown => {
+                        self.reboot(agent);
                         return Ok(());
                     }
                 }
             }
-            Ended::Failed => Err(failed("injected task failure")),
-            Ended::CutOff => Err(failed("the task timed out and was cancelled")),
-            Ended::CrashAfter => {
-                // What fails has no effect, and nobody is there to hear why.
-                match life.host.finish(task.record(), &task, now) {
-                    host::Ended::Told(_) => self.crash(member),
-                    host::Ended::WentDown => self.comes_back(member),
+            TaskEnd::Failed => Err(failed("injected task failure")),
+            TaskEnd::TimedOut => Err(failed("the task timed out and was cancelled")),
+            TaskEnd::CrashAfter => {
+                // The agent crashes before it receives the result, whether the task succeeded or
+                // failed.
+                match node.host.finish(task.record(), &task, now) {
+                    host::TaskOutcome::Told(_) => self.crash(agent),
+                    host::TaskOutcome::WentDown => self.reboot(agent),
                 }
                 return Ok(());
             }
         };
-        self.tell(member, Input::Performed(ticket, result))
+        self.feed_input(agent, Input::Performed(ticket, result))
     }
 }
 
@@ -1351,7 +1421,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What a disk says that has no room.
-const FULL: &str = "No space left on device (os error 28)";
-/// How long a task takes that fails without an effect.
-const FAILING_TASK_MS: Spread = Spread::new(1, 5_000);
+/// The error message of a full disk.
+const DISK_FULL: &str = "No space left on device (os error 28)";
+/// The duration of a task that fails without effects.
+const FAILING_TASK_MS: UniformRange = UniformRange::new(1, 5_000);

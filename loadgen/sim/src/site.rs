@@ -1,5 +1,6 @@
-//! The simulated host of a site, as the agent that checks in finds it: files, what its services have loaded, and what everything
-//! takes. It does what it is asked, and what is in its files is what the true agent has written.
+//! The simulated host of a site for the check-in agent: its files, its running services and the
+//! durations of tasks. Every task succeeds, and the files have the content that the real agent
+//! generated.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +9,24 @@ use agent_core::checkin::services::MANAGED;
 use agent_core::checkin::task::{FileState, HostState, InspectRequest, Task, TaskOutput};
 use protocol::checkin::{Service, UnitState};
 
-/// What its nginx says of itself.
+/// The output of `nginx -V`.
 const NGINX: &str = "nginx version: nginx/1.26.3 --with-stream --with-http_v3_module";
-/// What is mounted there: storage for volumes.
+/// The mount table, which includes storage for volumes.
 const MOUNTS: &str = "1 0 0:1 / / rw - ext4 root rw\n2 1 0:2 / /mnt/volumes rw - ceph volumes rw\n";
 
-/// A host.
+/// A simulated site host.
 #[derive(Debug, Clone, Default)]
 pub struct SimSite {
     hostname: String,
     files: BTreeMap<String, FileState>,
     staged: BTreeMap<String, FileState>,
-    kept: BTreeMap<String, FileState>,
-    /// Services that have been loaded once.
+    backups: BTreeMap<String, FileState>,
+    /// The services that are running.
     running: Vec<Service>,
 }
 
 impl SimSite {
-    /// One that was just installed.
+    /// Creates a freshly installed host.
     pub fn new(hostname: String) -> Self {
         Self {
             hostname,
@@ -33,7 +34,7 @@ impl SimSite {
         }
     }
 
-    /// What a look shows.
+    /// The host's current state.
     pub fn observe(&self) -> Observation {
         let state = |service| match self.running.contains(&service) {
             true => UnitState::Active,
@@ -48,7 +49,7 @@ impl SimSite {
         }
     }
 
-    /// What a task takes on a small server, in milliseconds.
+    /// The duration of a task on a small server, in milliseconds.
     pub fn cost_ms(task: &Task) -> u64 {
         match task {
             Task::Look(_) | Task::ReadMounts | Task::ReadMailboxes | Task::Clear(_) => 1,
@@ -63,47 +64,48 @@ impl SimSite {
         }
     }
 
-    /// Does a task.
     pub fn perform(&mut self, task: &Task) -> TaskOutput {
         match task {
-            Task::Look(look) => return TaskOutput::Seen(Box::new(self.look(look))),
+            Task::Look(request) => return TaskOutput::Seen(Box::new(self.inspect(request))),
             Task::ReadMounts => return TaskOutput::Mounts(MOUNTS.to_owned()),
             Task::ReadMailboxes => return TaskOutput::Mailboxes(Default::default()),
             Task::Run(_) | Task::MakeDirectory(_) | Task::CollectMailboxes(_) => {}
-            Task::MakeFolders(folders) => {
-                let made = folders.iter();
-                self.files
-                    .extend(made.map(|folder| (folder.path.clone(), folder.expected_state())));
+            Task::MakeFolders(directories) => {
+                let specs = directories.iter();
+                self.files.extend(
+                    specs.map(|directory| (directory.path.clone(), directory.expected_state())),
+                );
             }
             Task::Disable(service) => self.running.retain(|it| it != service),
             Task::Stage(files) => {
                 for file in files {
-                    self.kept.remove(&file.path);
+                    self.backups.remove(&file.path);
                     self.staged.insert(file.path.clone(), file.expected_state());
                 }
             }
-            Task::Replace(places) => {
-                for place in places {
-                    let Some(new) = self.staged.remove(&place.path) else {
+            Task::Replace(replacements) => {
+                for replacement in replacements {
+                    let Some(new) = self.staged.remove(&replacement.path) else {
                         continue;
                     };
-                    let before = self.files.insert(place.path.clone(), new);
-                    self.kept.extend(before.map(|it| (place.path.clone(), it)));
+                    let previous = self.files.insert(replacement.path.clone(), new);
+                    self.backups
+                        .extend(previous.map(|it| (replacement.path.clone(), it)));
                 }
             }
-            Task::PutBack(places) => {
-                for place in places {
-                    match self.kept.remove(&place.path) {
-                        Some(before) => _ = self.files.insert(place.path.clone(), before),
-                        None if place.was_there => {}
-                        None => _ = self.files.remove(&place.path),
+            Task::PutBack(replacements) => {
+                for replacement in replacements {
+                    match self.backups.remove(&replacement.path) {
+                        Some(previous) => _ = self.files.insert(replacement.path.clone(), previous),
+                        None if replacement.was_there => {}
+                        None => _ = self.files.remove(&replacement.path),
                     }
                 }
             }
-            Task::Clear(places) => {
-                for place in places {
-                    self.staged.remove(&place.path);
-                    self.kept.remove(&place.path);
+            Task::Clear(replacements) => {
+                for replacement in replacements {
+                    self.staged.remove(&replacement.path);
+                    self.backups.remove(&replacement.path);
                 }
             }
             Task::Load(service, _) | Task::Enable(service) => {
@@ -115,8 +117,8 @@ impl SimSite {
         TaskOutput::Plain
     }
 
-    fn look(&self, look: &InspectRequest) -> HostState {
-        let files = look.files.iter();
+    fn inspect(&self, request: &InspectRequest) -> HostState {
+        let files = request.files.iter();
         let files = files.filter_map(|path| Some((path.clone(), self.files.get(path)?.clone())));
         HostState {
             files: files.collect(),

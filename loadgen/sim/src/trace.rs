@@ -1,7 +1,8 @@
-//! What referees see: events at the machine's boundary, the same in a live run and in virtual time.
+//! The events at a machine's boundary that the invariant checkers consume, in live runs and in
+//! virtual time.
 //!
-//! An [`Event`] can be made by hand, so that a referee can be shown a run that must not happen; [`Tap`] makes them from what
-//! really goes through a machine. Nothing is judged here.
+//! [`Tap`] derives events from a real machine's inputs and actions. Tests construct an [`Event`]
+//! directly to show a checker a forbidden run. This module does no checking.
 
 use std::fmt::Debug;
 use std::hash::{BuildHasher as _, Hash};
@@ -24,119 +25,107 @@ use protocol::pbx::sync::SyncReport;
 use protocol::time::Timestamp;
 use serde::Serialize;
 
-/// Something that happened at an agent.
+/// An event at one agent.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// The program started, with this on disk.
+    /// The agent started with this stored state.
     Booted(Arc<Durable>),
-    /// A record became durable.
+    /// A write became durable.
     Stored(Arc<Durable>),
     /// A write failed.
     StoreFailed,
-    /// A request went out.
+    /// A request was sent.
     Sent(Call<Request>),
-    /// It was answered with 200.
+    /// A request got a 200 response.
     Answered {
-        /// The request.
         call: Call<Request>,
-        /// The answer.
         body: ResponseBody,
     },
-    /// It was answered with another status.
+    /// A request got an error response.
     Refused {
-        /// The request.
         call: Call<Request>,
-        /// What came back.
         refusal: ErrorResponse,
     },
-    /// Nothing came back, or nothing that can be read.
-    Unanswered {
-        /// The request.
-        call: Call<Request>,
-    },
-    /// A task of the host began.
-    Began(Began),
-    /// It ended.
-    Ended {
-        /// What it was.
-        began: Began,
-        /// Whether it succeeded.
-        succeeded: bool,
-    },
-    /// The node was looked at for a task that was found started.
+    /// A request got no response, or an unreadable one.
+    Unanswered { call: Call<Request> },
+    /// A host task began.
+    Began(StartedTask),
+    /// A host task ended.
+    Ended { began: StartedTask, succeeded: bool },
+    /// The node was probed for an interrupted task.
     Probed {
-        /// What was recorded of it.
+        /// The task's journal record.
         record: StepRecord,
-        /// Whether nothing of it had happened.
+        /// Whether the task had no effect yet.
         not_started: bool,
     },
-    /// The Lease was asked for (SYNC-6).
+    /// A Lease request was sent (SYNC-6).
     LeaseAsked {
-        /// Whether it is to be written.
+        /// Whether the request is a write.
         writes: bool,
     },
-    /// It was written as asked last, as the answer says or a later look.
+    /// The last Lease write succeeded, according to its response or a later read.
     LeaseWritten,
-    /// Somebody else has written it.
+    /// Another agent has written the Lease.
     LeaseLost,
-    /// The agent waits now, and for this; none where it waits for an answer alone.
+    /// The agent's next wake-up. `None` if it waits only for an input.
     Waits(Option<Wake>),
     /// An operation has ended at the agent.
     OperationEnded(OperationId),
-    /// A text that somebody may read: a report, a log line, an argument, a file.
+    /// Text that a person could read, such as a report, a log line, an argument or a file.
     Text {
-        /// Which of them.
+        /// The kind of text, for violation messages.
         place: &'static str,
-        /// The text.
         text: String,
     },
 }
 
-/// A task that began.
+/// A host task that has started.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Began {
-    /// What was recorded of it before.
+pub struct StartedTask {
+    /// The journal record that was written before the task.
     pub record: StepRecord,
-    /// Whether it stops or starts k3s.
+    /// Whether the task stops or starts k3s.
     pub moves_k3s: bool,
-    /// Whether it changes the cluster's configuration, which is the leader's alone (SYNC-6).
+    /// Whether the task changes the cluster's configuration, which only the leader may do (SYNC-6).
     pub changes_cluster: bool,
 }
 
-/// Makes events of what goes through one machine; remembers what is under way.
+/// Derives events from one machine's inputs and actions, and tracks the actions in flight.
 #[derive(Debug, Clone, Default)]
 pub struct Tap {
     writing: Option<(Ticket, Arc<Durable>)>,
     calling: Option<(Ticket, Call<Request>)>,
-    performing: Option<(Ticket, Began)>,
+    performing: Option<(Ticket, StartedTask)>,
     probing: Option<(Ticket, StepRecord)>,
-    /// Who was to hold the Lease by the last write of it, and when it was to be renewed.
+    /// The holder and renewal time in the last Lease write.
     leasing: Option<(Holder, Timestamp)>,
-    /// The last report, so that its free text is shown again only when it has changed.
-    reported: Option<Arc<SyncReport>>,
-    /// The document of the last record, and hashes of what else it had, for the same reason.
-    recorded: (Option<Arc<AcceptedDocument>>, [Option<u64>; 6]),
-    /// The last arguments of the two tasks that are repeated every few minutes, as hashes, for the same reason.
-    secrets: Option<u64>,
-    look: Option<u64>,
+    /// The last report, so that its free text is emitted only when it changes.
+    last_report: Option<Arc<SyncReport>>,
+    /// The document in the last stored state and the hashes of its other parts, for the same
+    /// reason.
+    last_stored: (Option<Arc<AcceptedDocument>>, [Option<u64>; 6]),
+    /// The argument hashes of the two tasks that repeat every few minutes, for the same reason.
+    secrets_hash: Option<u64>,
+    addon_query_hash: Option<u64>,
 }
 
 impl Tap {
-    /// The machine starts from this record.
-    pub fn boot(&mut self, durable: &Durable, mut see: impl FnMut(&Event)) {
+    /// Reports that the machine boots from this stored state.
+    pub fn boot(&mut self, durable: &Durable, mut emit: impl FnMut(&Event)) {
         *self = Self::default();
-        see(&Event::Booted(Arc::new(durable.clone())));
+        emit(&Event::Booted(Arc::new(durable.clone())));
     }
 
-    /// The machine is about to be told this.
-    pub fn input(&mut self, input: &Input<Agent>, mut see: impl FnMut(&Event)) {
+    /// Reports an input before the machine handles it.
+    pub fn input(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
         match input {
             Input::Stored(ticket, result) => {
                 let Some((_, durable)) = self.writing.take_if(|(writing, _)| writing == ticket)
                 else {
                     return;
                 };
-                see(&match result {
+                emit(&match result {
                     Ok(()) => Event::Stored(durable),
                     Err(_) => Event::StoreFailed,
                 });
@@ -145,14 +134,14 @@ impl Tap {
                 let Some((_, call)) = self.calling.take_if(|(calling, _)| calling == ticket) else {
                     return;
                 };
-                see(&match reply {
+                emit(&match reply {
                     Ok(Reply::Done(body)) => Event::Answered {
                         call,
                         body: body.clone(),
                     },
-                    Ok(Reply::Refused(refusal)) => Event::Refused {
+                    Ok(Reply::Refused(error)) => Event::Refused {
                         call,
-                        refusal: refusal.clone(),
+                        refusal: error.clone(),
                     },
                     Ok(Reply::Broken { .. }) | Err(_) => Event::Unanswered { call },
                 });
@@ -165,17 +154,17 @@ impl Tap {
                     return;
                 };
                 match result {
-                    Err(failure) => see(&Event::Text {
+                    Err(failure) => emit(&Event::Text {
                         place: "a task's log",
                         text: format!("{failure:?}"),
                     }),
-                    Ok(TaskOutput::Collected(collected)) => see(&Event::Text {
+                    Ok(TaskOutput::Collected(collected)) => emit(&Event::Text {
                         place: "a diagnostic bundle",
                         text: text_of(&collected.bundle),
                     }),
                     Ok(_) => {}
                 }
-                see(&Event::Ended {
+                emit(&Event::Ended {
                     began,
                     succeeded: result.is_ok(),
                 });
@@ -185,28 +174,28 @@ impl Tap {
                 else {
                     return;
                 };
-                see(&Event::Probed {
+                emit(&Event::Probed {
                     record,
                     not_started: matches!(evidence, Evidence::NotStarted),
                 });
             }
-            Input::Progress(_, lines) => see(&Event::Text {
+            Input::Progress(_, lines) => emit(&Event::Text {
                 place: "a task's log",
                 text: format!("{lines:?}"),
             }),
-            Input::Leased(_, Ok(LeaseReply::Written { .. })) => see(&Event::LeaseWritten),
-            Input::Leased(_, Ok(LeaseReply::Conflict)) => see(&Event::LeaseLost),
+            Input::Leased(_, Ok(LeaseReply::Written { .. })) => emit(&Event::LeaseWritten),
+            Input::Leased(_, Ok(LeaseReply::Conflict)) => emit(&Event::LeaseLost),
             Input::Leased(
                 _,
                 Ok(LeaseReply::Read {
                     lease: Some(lease), ..
                 }),
             ) => {
-                let was_asked = self.leasing.as_ref().is_some_and(|(holder, renewed_at)| {
+                let is_own_write = self.leasing.as_ref().is_some_and(|(holder, renewed_at)| {
                     holder.holds(lease) && lease.renewed_at == *renewed_at
                 });
-                if was_asked {
-                    see(&Event::LeaseWritten);
+                if is_own_write {
+                    emit(&Event::LeaseWritten);
                 }
             }
             Input::Leased(_, Ok(LeaseReply::Read { lease: None, .. }) | Err(_))
@@ -216,13 +205,13 @@ impl Tap {
         }
     }
 
-    /// The machine wants this done.
-    pub fn action(&mut self, action: &Action<Agent>, mut see: impl FnMut(&Event)) {
+    /// Reports an action of the machine.
+    pub fn action(&mut self, action: &Action<Agent>, mut emit: impl FnMut(&Event)) {
         match action {
             Action::Store(ticket, durable) => {
                 self.writing = Some((*ticket, Arc::clone(durable)));
                 for text in self.texts_on_disk(durable) {
-                    see(&Event::Text {
+                    emit(&Event::Text {
                         place: "a state file",
                         text,
                     });
@@ -230,25 +219,25 @@ impl Tap {
             }
             Action::Call(ticket, call) => {
                 if let Some(text) = self.free_text(&call.request) {
-                    see(&Event::Text {
+                    emit(&Event::Text {
                         place: "a request",
                         text,
                     });
                 }
                 let sent = Event::Sent(call.clone());
-                see(&sent);
+                emit(&sent);
                 if let Event::Sent(call) = sent {
                     self.calling = Some((*ticket, call));
                 }
             }
             Action::Perform(ticket, task, _) => {
                 if self.is_new(task) {
-                    see(&Event::Text {
+                    emit(&Event::Text {
                         place: "a task's argument",
                         text: format!("{:?}", **task),
                     });
                 }
-                let began = Began {
+                let began = StartedTask {
                     record: task.record().clone(),
                     changes_cluster: changes_cluster(&task.record().work),
                     moves_k3s: matches!(
@@ -261,19 +250,19 @@ impl Tap {
                     ),
                 };
                 self.performing = Some((*ticket, began.clone()));
-                see(&Event::Began(began));
+                emit(&Event::Began(began));
             }
             Action::Probe(ticket, task) => self.probing = Some((*ticket, task.record().clone())),
-            Action::Note(note) => {
-                see(&Event::Text {
+            Action::Note(event) => {
+                emit(&Event::Text {
                     place: "a log line",
-                    text: format!("{note:?}"),
+                    text: format!("{event:?}"),
                 });
-                if let LogEvent::OperationEnded { operation, .. } = note {
-                    see(&Event::OperationEnded(operation.clone()));
+                if let LogEvent::OperationEnded { operation, .. } = event {
+                    emit(&Event::OperationEnded(operation.clone()));
                 }
             }
-            Action::Lease(_, LeaseCall::Read, _) => see(&Event::LeaseAsked { writes: false }),
+            Action::Lease(_, LeaseCall::Read, _) => emit(&Event::LeaseAsked { writes: false }),
             Action::Lease(
                 _,
                 LeaseCall::Write {
@@ -282,14 +271,14 @@ impl Tap {
                 _,
             ) => {
                 self.leasing = Some((holder.clone(), *renewed_at));
-                see(&Event::LeaseAsked { writes: true });
+                emit(&Event::LeaseAsked { writes: true });
             }
             Action::Observe(_) | Action::Open(..) | Action::Exit => {}
         }
     }
 
-    /// What a record holds, as far as it is something else than before: most records differ from the last in one step. An
-    /// enrollment under way is of closed alphabets, and so are numbers.
+    /// The text of the parts of the stored state that changed, which is usually just one. Skips
+    /// numbers and the enrollment state, which contain no free text.
     fn texts_on_disk(&mut self, durable: &Durable) -> Vec<String> {
         let Durable {
             schema: _,
@@ -312,10 +301,10 @@ impl Tap {
             revocations,
             is_after_loss: _,
         } = durable;
-        let seldom = (identity, idle, bans, tried, undeliverable, revocations);
-        let (document_before, [a, b, c, d, e, f]) = &mut self.recorded;
+        let rarely_changed = (identity, idle, bans, tried, undeliverable, revocations);
+        let (previous_document, [a, b, c, d, e, f]) = &mut self.last_stored;
         let changed = [
-            if_changed(a, &seldom),
+            if_changed(a, &rarely_changed),
             if_changed(b, addons),
             if_changed(c, update),
             if_changed(d, operation),
@@ -323,35 +312,35 @@ impl Tap {
             if_changed(f, outbox),
         ];
         let mut texts: Vec<String> = changed.into_iter().flatten().collect();
-        let before = std::mem::replace(document_before, document.clone());
-        if let Some(taken) = document
-            && !before.is_some_and(|before| Arc::ptr_eq(&before, taken))
+        let previous = std::mem::replace(previous_document, document.clone());
+        if let Some(current) = document
+            && !previous.is_some_and(|previous| Arc::ptr_eq(&previous, current))
         {
-            texts.push(taken.raw.get().to_owned());
-            texts.push(String::from_utf8_lossy(&taken.manifest.payload).into_owned());
+            texts.push(current.raw.get().to_owned());
+            texts.push(String::from_utf8_lossy(&current.manifest.payload).into_owned());
         }
         texts
     }
 
-    /// Whether the argument of a task was not shown before.
+    /// Whether a task's argument differs from the one last emitted.
     fn is_new(&mut self, task: &Task) -> bool {
         let hash = FixedState::default();
         let (last, hash) = match task {
-            Task::WriteSecrets(secrets) => (&mut self.secrets, hash.hash_one(secrets)),
-            Task::LookAtAddons(look) => (&mut self.look, hash.hash_one(look)),
+            Task::WriteSecrets(secrets) => (&mut self.secrets_hash, hash.hash_one(secrets)),
+            Task::LookAtAddons(query) => (&mut self.addon_query_hash, hash.hash_one(query)),
             _ => return true,
         };
         last.replace(hash) != Some(hash)
     }
 
-    /// What is free text in a request and was not shown just before. The enrollment's request is left out: the token that
-    /// it carries is a secret that belongs there, and the rest of it is of closed alphabets.
+    /// The free text in a request, unless it is unchanged. Skips the enrollment request: its token
+    /// is a secret that belongs there, and its other fields contain no free text.
     fn free_text(&mut self, request: &Request) -> Option<String> {
         match request {
             Request::Sync(report) => {
-                let before = self.reported.replace(Arc::clone(report));
-                let is_new = match before {
-                    Some(before) => free_parts(&before) != free_parts(report),
+                let previous = self.last_report.replace(Arc::clone(report));
+                let is_new = match previous {
+                    Some(previous) => free_parts(&previous) != free_parts(report),
                     None => true,
                 };
                 is_new.then(|| format!("{:?}", free_parts(report)))
@@ -362,14 +351,16 @@ impl Tap {
     }
 }
 
-/// A part of a record as it is written, unless it has the hash of the last one.
+/// Serializes a part of the stored state, unless its hash is unchanged.
 fn if_changed<T: Hash + Serialize>(last: &mut Option<u64>, part: &T) -> Option<String> {
     let hash = FixedState::default().hash_one(part);
     let is_new = last.replace(hash) != Some(hash);
-    is_new.then(|| serde_json::to_string(part).expect("it has string keys and raw JSON only"))
+    is_new.then(|| {
+        serde_json::to_string(part).expect("the state has only string keys and valid raw JSON")
+    })
 }
 
-/// What is free text in a report.
+/// The free-text fields of a report.
 fn free_parts(report: &SyncReport) -> impl PartialEq + Debug {
     (
         &report.document.message,
@@ -379,10 +370,10 @@ fn free_parts(report: &SyncReport) -> impl PartialEq + Debug {
     )
 }
 
-/// What a diagnostic bundle holds, as text.
+/// Decompresses a diagnostic bundle into text.
 pub(crate) fn text_of(bundle: &Bundle) -> String {
     let mut bytes = Vec::new();
-    // What cannot be read is shown as far as it can.
+    // On an error, keep the part that was readable.
     let _ = GzDecoder::new(bundle.as_bytes()).read_to_end(&mut bytes);
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -390,17 +381,18 @@ pub(crate) fn text_of(bundle: &Bundle) -> String {
 fn changes_cluster(work: &Work) -> bool {
     match work {
         Work::Document { step, .. } => step.changes_cluster(),
-        // A node that joins writes what its enrollment brought; an operation runs at its target, leading or not (OPS-10).
+        // A joining node writes the data from its enrollment, and an operation runs at its target
+        // whether or not that is the leader (OPS-10).
         Work::Enrollment { .. } | Work::Update { .. } | Work::Operation { .. } => false,
     }
 }
 
-/// Whether a record is on this disk.
-pub(crate) fn holds(disk: Option<&Arc<Durable>>, record: &StepRecord) -> bool {
+/// Whether the stored state contains this journal record.
+pub(crate) fn is_recorded(disk: Option<&Arc<Durable>>, record: &StepRecord) -> bool {
     disk.is_some_and(|disk| disk.holds(record))
 }
 
-/// The operation that a piece of work is a step of.
+/// The operation that the work belongs to, if any.
 pub(crate) fn operation_of(work: &Work) -> Option<&OperationId> {
     match work {
         Work::Operation { operation, .. } => Some(operation),

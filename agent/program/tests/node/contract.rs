@@ -29,7 +29,7 @@ use agent_node::records::Records;
 use agent_node::state::StateFolder;
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::faults::NodeFaults;
-use fleet_sim::host::{Ended, Fall, Leftover, Server, SimHost};
+use fleet_sim::host::{CrashScope, Interruption, Server, SimHost, TaskOutcome};
 use protocol::hash::Sha256Hex;
 use protocol::id::{EntryName, NodeName, ServerId};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse};
@@ -209,16 +209,16 @@ impl Host for Simulated {
         let cost_ms = self.host.begin(task.record(), task, self.now);
         self.now = self.now.plus_ms(cost_ms);
         match self.host.finish(task.record(), task, self.now) {
-            Ended::Told(told) => told.map_err(|failure| failure.message),
-            Ended::WentDown => Err(WENT_DOWN.to_owned()),
+            TaskOutcome::Told(told) => told.map_err(|failure| failure.message),
+            TaskOutcome::WentDown => Err(WENT_DOWN.to_owned()),
         }
     }
 
     fn breaks_off(&mut self, task: &Recorded<Task>, place: &Place<'_>) {
         self.host.begin(task.record(), task, self.now);
-        let leftover = Leftover {
+        let leftover = Interruption {
             effects: place.effects,
-            fall: Fall::Program,
+            fall: CrashScope::Program,
         };
         let had = self.host.interrupt(task.record(), task, leftover, self.now);
         assert_eq!(had, place.effects, "{}", place.in_the_way);

@@ -20,8 +20,8 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use fleet::run::NotStarted;
 use fleet::usage::rss_bytes_peak;
 use fleet::virtual_time::{Options, Processors, Progress, Simulated, Wire, simulate};
-use fleet_sim::referee::{Context, Referees, Seat};
-use fleet_sim::simulation::{NewMember, Nodes, Settings, Simulation, release_keys};
+use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
+use fleet_sim::simulation::{NodeSpec, Nodes, Settings, Simulation, release_keys};
 use protocol::endpoint::Endpoint;
 use record::counters::RequestCounters;
 use record::{Exit, Outcome};
@@ -138,12 +138,12 @@ pub(crate) fn referees() -> Result<Figures> {
         release_keys: Arc::new(release_keys(&settings.portal())),
         canaries: Arc::from(["a secret that is in no text".to_owned()]),
     };
-    let referees = Rc::new(RefCell::new(Referees::new(context)));
+    let referees = Rc::new(RefCell::new(InvariantCheckers::new(context)));
     let mut watched = fleet(|cluster, member| {
         let (node, limits) = (&member.facts.config.node_name, &member.facts.limits);
         let seat = (referees.borrow_mut()).admit(node.clone(), cluster, Arc::clone(limits));
         Watched {
-            seat: Seat::new(seat),
+            seat: AgentMonitor::new(seat),
             referees: Rc::clone(&referees),
         }
     })?;
@@ -199,7 +199,7 @@ impl Spent {
 
 /// A thousand agents with nothing around their simulation but who watches them.
 fn fleet<W: Watch<Agent>>(
-    mut watch: impl FnMut(usize, &NewMember) -> W,
+    mut watch: impl FnMut(usize, &NodeSpec) -> W,
 ) -> Result<Simulation<Vec<W>>> {
     let document = example::document()?;
     let settings = Settings::new(1);
@@ -238,8 +238,8 @@ fn spend<W: Watch<Agent>>(simulation: &mut Simulation<Vec<W>>, time: Duration) -
 
 /// An agent's way to its referees.
 struct Watched {
-    seat: Seat,
-    referees: Rc<RefCell<Referees>>,
+    seat: AgentMonitor,
+    referees: Rc<RefCell<InvariantCheckers>>,
 }
 
 impl Watch<Agent> for Watched {

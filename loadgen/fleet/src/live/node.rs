@@ -20,7 +20,7 @@ use agent_core::port::{Clock, Host, Store};
 use agent_core::time::{Monotonic, Now, Wall};
 use agent_drive::{Signer, SystemClock};
 use fleet_sim::disk::{InFlight, SimDisk};
-use fleet_sim::host::{Defect, Ended, Fall, Leftover, SimHost};
+use fleet_sim::host::{CrashScope, Defect, Interruption, SimHost, TaskOutcome};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::seal::{Sealed, Secret};
@@ -140,15 +140,15 @@ impl Node {
             Some((record, task)) => {
                 self.host().interrupt(&record, &task, leaves.task, now);
             }
-            None => self.host().fall(leaves.task.fall, now),
+            None => self.host().crash(leaves.task.fall, now),
         }
     }
 
     /// The agent's process has stopped, and the node keeps running.
     pub(super) fn stop_agent(&self) {
-        let task = Leftover {
+        let task = Interruption {
             effects: 0,
-            fall: Fall::Program,
+            fall: CrashScope::Program,
         };
         self.crash(
             CrashLeaves {
@@ -163,16 +163,16 @@ impl Node {
     /// has kept (OP-6). Its power has come back then; what ran on it is to be dropped.
     pub async fn goes_down(&self) {
         let goes_back = async {
-            let at = self.host().goes_back_at();
+            let at = self.host().image_rollback_at();
             match at {
                 Some(at) => self.0.clock.sleep_until(at).await,
                 None => pending().await,
             }
             let now = self.now();
             let mut host = self.host();
-            let is_due = host.goes_back_at().is_some_and(|at| at <= now);
+            let is_due = host.image_rollback_at().is_some_and(|at| at <= now);
             if is_due {
-                host.fall(Fall::Power, now);
+                host.crash(CrashScope::Power, now);
             }
             is_due
         };
@@ -236,8 +236,8 @@ impl Host<Agent> for Node {
             self.0.armed.notify_one();
         }
         let done = match ended {
-            Ended::Told(told) => told?,
-            Ended::WentDown => {
+            TaskOutcome::Told(told) => told?,
+            TaskOutcome::WentDown => {
                 self.0.went_down.notify_one();
                 pending().await
             }
@@ -261,7 +261,7 @@ impl Host<Agent> for Node {
 
 impl Store<Agent> for Node {
     async fn store(&mut self, durable: Arc<Durable>) -> Result<(), StoreFailure> {
-        let taken = self.host().takes_files(self.now());
+        let taken = self.host().check_writable(self.now());
         lock(&self.0.disk).begin(durable);
         self.pass(self.0.write_ms).await;
         if let Err(why) = taken {

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use agent_core::limits::Limits;
 use agent_drive::{SystemClock, Transport};
 use fleet_sim::faults::NodeFaults;
-use fleet_sim::referee::Context;
+use fleet_sim::invariants::Context;
 use portal_core::control::TokenLine;
 use protocol::checkin::SiteId;
 use protocol::verified::ReleaseKeys;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use agent_core::time::Now;
-use fleet_sim::referee::{Context, Referees};
+use fleet_sim::invariants::{Context, InvariantCheckers};
 use protocol::id::{AgentId, OperationId};
 use record::agents::AgentName;
 use record::result::{Generator, InvariantReport, PopulationPart};
@@ -84,7 +84,7 @@ pub(crate) struct Sum {
     pub(crate) recorded: RequestMetrics,
     pub(crate) fleet: Fleet,
     complaints: Complaints,
-    referees: Referees,
+    referees: InvariantCheckers,
 }
 
 impl Sum {
@@ -94,7 +94,7 @@ impl Sum {
             fleet: Fleet::default(),
 
             complaints: Complaints::default(),
-            referees: Referees::new(Context::of_nobody()),
+            referees: InvariantCheckers::new(Context::empty()),
         };
         let mut held = BTreeSet::new();
         for mut tally in tallies {

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use agent_core::limits::Limits;
 use agent_core::time::Monotonic;
-use fleet_sim::referee::{Context, Referees, Seat};
+use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::pbx::operation::OperationKind;
 use record::agents::{AgentLog, AgentName};
@@ -58,12 +58,12 @@ pub struct Tally {
     /// What agents complained of.
     pub complaints: Complaints,
     /// The rules that hold in every run, judged on what its members do.
-    pub referees: Referees,
+    pub referees: InvariantCheckers,
     pub(crate) content: Checker,
     has_release_keys: bool,
     standings: Vec<Standing>,
     /// The members' way to the referees.
-    seats: Vec<Seat>,
+    seats: Vec<AgentMonitor>,
     window: Window,
     /// The member whose events are followed.
     followed: Option<(usize, AgentLog)>,
@@ -116,7 +116,7 @@ impl Tally {
             secrets: context.canaries.iter().cloned().collect(),
             content: Checker::default(),
             has_release_keys: !context.release_keys.is_empty(),
-            referees: Referees::new(context),
+            referees: InvariantCheckers::new(context),
             standings: Vec::new(),
             seats: Vec::new(),
             window,
@@ -169,7 +169,7 @@ impl Tally {
             gauges: self.gauges.clone(),
             operations: self.operations.clone(),
             complaints: self.complaints.clone(),
-            referees: Referees::new(Context::of_nobody()),
+            referees: InvariantCheckers::new(Context::empty()),
             content: Checker::default(),
             has_release_keys: self.has_release_keys,
             standings: self.standings.clone(),
@@ -194,7 +194,7 @@ impl Tally {
     ) -> usize {
         let interval = Micros::from_ms(limits.sync_interval_ms);
         let seat = (self.referees).admit(node.clone(), cluster_number, Arc::clone(limits));
-        self.seats.push(Seat::new(seat));
+        self.seats.push(AgentMonitor::new(seat));
         self.content.admit(cluster.clone(), node.clone());
         self.gauges[Gauge::Waiting] += 1;
         self.fleet.agents += 1;

@@ -12,7 +12,7 @@ use scenario::{Population, Scenario};
 use serde::Serialize;
 
 /// The referees, by number: what each watches over.
-pub use fleet_sim::referee::NAMES as REFEREES;
+pub use fleet_sim::invariants::NAMES as REFEREES;
 
 /// Calls of an agent that begins: it enrolls and syncs.
 const FIRST_CALLS: f64 = 2.0;

@@ -13,7 +13,7 @@ use agent_core::pbx::facts::{BootFacts, Config};
 use fleet_sim::addons::AddonCosts;
 use fleet_sim::disk::InFlight;
 use fleet_sim::faults::NodeFaults;
-use fleet_sim::host::{Costs, Defects, Fall, Leftover, Quirks, Said, Server};
+use fleet_sim::host::{Costs, CrashScope, Defects, Interruption, Quirks, Server, TaskOverrides};
 use portal_core::control::TokenLine;
 use protocol::checkin::SiteId;
 use protocol::hash::Sha256Hex;
@@ -350,7 +350,7 @@ impl Kind {
 #[derive(Debug, Clone, Copy)]
 pub struct CrashLeaves {
     /// Of a task.
-    pub task: Leftover,
+    pub task: Interruption,
     /// Of a write.
     pub write: InFlight,
 }
@@ -364,12 +364,12 @@ pub(crate) fn is_meant_to_be_rejected(population: &Population, index: u64) -> bo
 pub fn crash_leaves(member: &Member) -> CrashLeaves {
     let draw = member.lineage.derive(Purpose::CrashLeaves).number();
     CrashLeaves {
-        task: Leftover {
+        task: Interruption {
             effects: match draw % 5 {
                 4 => u32::MAX,
                 effects => effects as u32,
             },
-            fall: Fall::Power,
+            fall: CrashScope::Power,
         },
         write: match draw >> 32 & 1 {
             0 => InFlight::Lost,
@@ -444,7 +444,7 @@ fn costs(population: &Population) -> Costs {
         fetch_program_ms: scaled(real.fetch_program_ms),
         stage_ms: scaled(real.stage_ms),
         rollout_ms: scaled(real.rollout_ms),
-        said: Said {
+        said: TaskOverrides {
             steps: (model.step_cost.iter())
                 .map(|(step, cost)| (*step, cost.scaled(population.tempo)))
                 .collect(),

@@ -8,7 +8,7 @@ use agent_core::machine::KeyHandle;
 use agent_core::pbx::durable::{Durable, EnrollStep};
 use agent_core::pbx::task::{KeySlot, Task, TaskOutput};
 use agent_core::time::Monotonic;
-use fleet_sim::host::{Ended, SimHost};
+use fleet_sim::host::{SimHost, TaskOutcome};
 use protocol::pbx::enroll::EnrollResponse;
 
 /// How many keys a node may have made. An agent rotates them now and then; a file that wants more is spoiled.
@@ -105,8 +105,8 @@ impl Furnished<'_> {
             attempt: 1,
         };
         match self.host.finish(&record, &task, self.now) {
-            Ended::Told(told) => told.map_err(|failure| failure.message),
-            Ended::WentDown => Err("the node went down".to_owned()),
+            TaskOutcome::Told(told) => told.map_err(|failure| failure.message),
+            TaskOutcome::WentDown => Err("the node went down".to_owned()),
         }
     }
 

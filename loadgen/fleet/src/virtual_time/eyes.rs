@@ -10,7 +10,7 @@ use agent_core::pbx::durable::Durable;
 use agent_core::time::{Monotonic, Now};
 use agent_drive::driver::log_event;
 use fleet_sim::host::SimHost;
-use fleet_sim::simulation::Onlooker;
+use fleet_sim::simulation::Observer;
 use protocol::endpoint::Endpoint;
 use protocol::id::NodeName;
 use protocol::pbx::call::ResponseBody;
@@ -96,7 +96,7 @@ impl Eyes {
     }
 }
 
-impl Onlooker for Eyes {
+impl Observer for Eyes {
     fn boot(&mut self, member: usize, now: Now, durable: &Durable) {
         self.traced(member, now.monotonic, EventKind::Starts, durable);
         let (tally, seat) = self.tally(member);

@@ -10,8 +10,10 @@ use agent_core::time::Monotonic;
 use fleet_sim::boxes;
 use fleet_sim::clock::NodeClock;
 use fleet_sim::faults::NodeFaults;
-use fleet_sim::referee::{Context, Peace};
-use fleet_sim::simulation::{NewMember, PowerCut, Settings, Simulation, Starts, release_keys};
+use fleet_sim::invariants::{Context, ConvergenceTarget};
+use fleet_sim::simulation::{
+    BootRandomness, NodeSpec, PowerCut, Settings, Simulation, release_keys,
+};
 use portal_core::Portal;
 use protocol::id::Generation;
 use protocol::pbx::operation::{EventState, OperationKind};
@@ -64,7 +66,7 @@ struct Awaited {
     arrives_at: Monotonic,
     /// The document that the portal wants it to have.
     wanted: Option<Generation>,
-    /// See [`Peace::modelled_ms`].
+    /// See [`ConvergenceTarget::modelled_ms`].
     modelled_ms: u64,
     /// What a cut of its power leaves.
     leaves: CrashLeaves,
@@ -77,7 +79,7 @@ struct OwnStarts {
     lineage: Lineage,
 }
 
-impl Starts for OwnStarts {
+impl BootRandomness for OwnStarts {
     fn seed(&self, start: u32) -> Seed {
         Seed(self.lineage.derive(Purpose::Boot(start)).number())
     }
@@ -116,7 +118,7 @@ impl<'a> Part<'a> {
         let mut part = Self {
             number,
             scenario,
-            simulation: Simulation::seen_by(eyes, settings, portal),
+            simulation: Simulation::with_observer(eyes, settings, portal),
             clusters: Vec::new(),
             interpreter: Interpreter::default(),
             ranges: ranges.clone(),
@@ -147,7 +149,7 @@ impl<'a> Part<'a> {
                 faults,
             ));
             let scope = self.scenario.metrics_scope(population);
-            let tallies = &mut self.simulation.onlooker_mut().tallies;
+            let tallies = &mut self.simulation.observer_mut().tallies;
             let tally = tallies
                 .iter()
                 .position(|it| it.scope.as_deref() == scope)
@@ -189,7 +191,7 @@ impl<'a> Part<'a> {
         cluster: usize,
         starts_at: Monotonic,
     ) {
-        let eyes = self.simulation.onlooker_mut();
+        let eyes = self.simulation.observer_mut();
         let (of, node) = (member.cluster.clone(), member.node.clone());
         let seat = eyes.tallies[tally].admit(of, node, cluster, &kind.limits);
         if is_meant_to_be_rejected(&kind.population, member.index) {
@@ -203,11 +205,11 @@ impl<'a> Part<'a> {
             lineage: member.lineage.clone(),
         };
         let up_at = starts_at.plus_ms(starts.boot_ms(0));
-        let number = self.simulation.add(NewMember {
+        let number = self.simulation.add(NodeSpec {
             facts: kind.facts(member),
             server: kind.server(member),
             address: kind.address(member),
-            clock: NodeClock::wrong(started_at, offset_ms, drift_ppm),
+            clock: NodeClock::skewed(started_at, offset_ms, drift_ppm),
             starts_at,
             starts: Some(Arc::new(starts)),
         });
@@ -230,11 +232,11 @@ impl<'a> Part<'a> {
     }
 
     pub(super) fn tallies_mut(&mut self) -> &mut [Tally] {
-        &mut self.simulation.onlooker_mut().tallies
+        &mut self.simulation.observer_mut().tallies
     }
 
     pub(super) fn is_traced(&self) -> bool {
-        self.simulation.onlooker().is_traced()
+        self.simulation.observer().is_traced()
     }
 
     pub(super) fn next_at(&self) -> Option<Monotonic> {
@@ -244,7 +246,7 @@ impl<'a> Part<'a> {
     /// Lets everything happen that happens by a moment, unless an agent runs in a loop.
     pub(super) fn run_until(&mut self, moment: Monotonic) -> bool {
         if let Err(looping) = self.simulation.run_until(moment) {
-            let node = self.simulation.onlooker().name(looping.member);
+            let node = self.simulation.observer().name(looping.member);
             self.looping = Some(format!("{node}: {looping}"));
         }
         self.looping.is_none()
@@ -273,7 +275,7 @@ impl<'a> Part<'a> {
         }
         let (at, tallies) = (
             moment(self.simulation.now()),
-            &self.simulation.onlooker().tallies,
+            &self.simulation.observer().tallies,
         );
         let view = AgentView {
             taken: tallies.iter().flat_map(Tally::taken).collect(),
@@ -301,7 +303,7 @@ impl<'a> Part<'a> {
         self.wind_down();
         let ended = self.simulation.now();
         let started_at = self.simulation.settings().started_at;
-        let now = NodeClock::right(started_at).read(ended);
+        let now = NodeClock::accurate(started_at).read(ended);
         self.tell_of_peace();
         let Settled {
             fleet: operations,
@@ -317,9 +319,9 @@ impl<'a> Part<'a> {
         add_counted(&mut counters, control.counters());
         counters.add(&struck(control));
 
-        let struck = self.simulation.settings().node_faults.struck();
+        let struck = self.simulation.settings().node_faults.injection_counts();
         let (digest, ended_at) = (self.simulation.digest(), self.simulation.wall());
-        let tallies = self.simulation.into_onlooker().tallies;
+        let tallies = self.simulation.into_observer().tallies;
         let report = Report {
             at: moment(ended),
             finals,
@@ -350,13 +352,13 @@ impl<'a> Part<'a> {
     fn wind_down(&mut self) {
         let given_up = self.simulation.now().plus_ms(ms(GRACE));
         loop {
-            let (now, waiting) = (self.simulation.now(), self.simulation.onlooker().waiting());
+            let (now, waiting) = (self.simulation.now(), self.simulation.observer().waiting());
             if waiting == 0 {
                 return;
             }
             if now >= given_up {
                 self.notes.push(unanswered(waiting));
-                return self.simulation.onlooker_mut().cut_off(now);
+                return self.simulation.observer_mut().cut_off(now);
             }
             self.simulation.wind_down(now.plus_ms(ENDED_EVERY_MS));
         }
@@ -365,8 +367,8 @@ impl<'a> Part<'a> {
     /// Tells the referees since when nothing has stood in each agent's way to its document (referee 10).
     fn tell_of_peace(&mut self) {
         let now = self.simulation.now();
-        let of_nodes = self.simulation.settings().node_faults.last(now);
-        let now = NodeClock::right(self.simulation.settings().started_at).read(now);
+        let of_nodes = self.simulation.settings().node_faults.last_active(now);
+        let now = NodeClock::accurate(self.simulation.settings().started_at).read(now);
         for (number, member) in self.members.iter().enumerate() {
             let Some(wanted) = member.wanted else {
                 continue;
@@ -374,16 +376,16 @@ impl<'a> Part<'a> {
             if is_stopped_by_a_restore(&self.simulation.durable(number)) {
                 continue;
             }
-            let trouble = self.simulation.last_trouble(number).unwrap_or_default();
-            let peace = Peace {
+            let trouble = self.simulation.last_fault(number).unwrap_or_default();
+            let peace = ConvergenceTarget {
                 since: (trouble.max(of_nodes))
                     .max(self.stepped_at)
                     .max(member.arrives_at),
                 wanted,
                 modelled_ms: member.modelled_ms,
             };
-            let (tally, seat) = self.simulation.onlooker_mut().tally(number);
-            tally.referees.at_peace(seat, now, &peace);
+            let (tally, seat) = self.simulation.observer_mut().tally(number);
+            tally.referees.check_convergence(seat, now, &peace);
         }
     }
 }
@@ -411,13 +413,13 @@ fn breaks(referees: &mut [InvariantReport], number: u8, what: &str) {
 mod tests {
     use std::collections::BTreeSet;
 
-    use fleet_sim::referee::Referees;
+    use fleet_sim::invariants::InvariantCheckers;
 
     use super::*;
 
     #[test]
     fn an_agent_in_a_loop_breaks_the_rule_of_waits() {
-        let mut referees = Referees::new(Context::of_nobody()).reports(&BTreeSet::new());
+        let mut referees = InvariantCheckers::new(Context::empty()).reports(&BTreeSet::new());
         breaks(&mut referees, WAITS_KEEP_THEIR_BOUNDS, "nodes-1: a loop");
         let broken = referees.iter().filter(|referee| referee.breaches > 0);
         let broken: Vec<_> = broken

@@ -7,15 +7,15 @@ use protocol::hash::Sha256Hex;
 use protocol::seal::SealingPublicKey;
 use protocol::seal::{Sealed, Secret, seal};
 
-use super::effects::{Effects, Undone};
+use super::effects::{EffectCounter, TaskError};
 use super::{SimHost, TOKEN_MARK};
 
 impl SimHost {
     pub(super) fn ensure_account(
         &mut self,
         account: &Account,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
         self.cluster().ensure_account(account)?;
         Ok(TaskOutput::Plain)
@@ -27,10 +27,13 @@ impl SimHost {
         lifetime_seconds: u64,
         seal_to: &SealingPublicKey,
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
-        let mut rng = self.chance();
-        let token = format!("{TOKEN_MARK}-{:016x}", self.server.key_seed ^ self.drawn);
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        let mut rng = self.fork_rng();
+        let token = format!(
+            "{TOKEN_MARK}-{:016x}",
+            self.server.key_seed ^ self.rng_count
+        );
         let hash = Sha256Hex::of(token.as_bytes());
         let ends_at = now.plus_ms(lifetime_seconds.saturating_mul(1000));
         effects.next()?;
@@ -47,11 +50,11 @@ impl SimHost {
         &mut self,
         token: &Sealed,
         recipient: &SealingPublicKey,
-    ) -> Result<TaskOutput, Undone> {
+    ) -> Result<TaskOutput, TaskError> {
         let token = self
             .open_one(token)
             .ok_or("the token cannot be decrypted")?;
-        let mut rng = self.chance();
+        let mut rng = self.fork_rng();
         let mut kubeconfig = format!(
                     "apiVersion: v1\nkind: Config\nclusters:\n- name: pbx\n  cluster:\n    server: https://{}:6443\n\
                      users:\n- name: pbx\n  user:\n    token: ",
@@ -70,8 +73,8 @@ impl SimHost {
     pub(super) fn delete_accounts(
         &mut self,
         names: &[AccountName],
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         for name in names {
             effects.next()?;
             self.cluster().delete_account(name)?;

@@ -9,26 +9,26 @@ use protocol::id::SnapshotName;
 use protocol::pbx::enroll::S3Access;
 use protocol::pbx::operation::ServerRejoinParams;
 
-use super::effects::{Effects, Undone};
+use super::effects::{EffectCounter, TaskError};
 use super::{NO_BOOTSTRAP, Reset, SimHost, operation};
 use crate::cluster::Data;
 
 impl SimHost {
     pub(super) fn stop_for(
         &mut self,
-        what_for: &StopReason,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
-        match what_for {
+        purpose: &StopReason,
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        match purpose {
             StopReason::Restore {
                 snapshot,
                 source,
                 token_hash,
             } => {
-                self.restorable(snapshot, source)?;
-                self.is_token_of(token_hash.as_deref())?;
+                self.load_snapshot(snapshot, source)?;
+                self.check_token_hash(token_hash.as_deref())?;
             }
-            StopReason::Rejoin(params) => self.joinable(params)?,
+            StopReason::Rejoin(params) => self.check_joinable(params)?,
         }
         effects.next()?;
         self.stop_k3s();
@@ -39,24 +39,24 @@ impl SimHost {
         &mut self,
         name: &SnapshotName,
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         let data = self.cluster().snapshot()?;
-        let full = format!("{name}-{}-{}", self.server.node, now.as_ms());
-        let full: SnapshotName = full.parse().map_err(|refused| format!("{refused}"))?;
+        let full_name = format!("{name}-{}-{}", self.server.node, now.as_ms());
+        let full_name: SnapshotName = full_name.parse().map_err(|error| format!("{error}"))?;
         effects.next()?;
-        self.local.insert(full.clone(), data.clone());
+        self.local_snapshots.insert(full_name.clone(), data.clone());
         effects.next()?;
-        self.cluster().upload(full.clone(), data);
-        Ok(TaskOutput::SnapshotSaved { name: full })
+        self.cluster().upload(full_name.clone(), data);
+        Ok(TaskOutput::SnapshotSaved { name: full_name })
     }
 
     pub(super) fn confirm_snapshot(
         &mut self,
         name: &SnapshotName,
         s3: &Bucket,
-    ) -> Result<TaskOutput, Undone> {
-        self.bucket_opens(s3)?;
+    ) -> Result<TaskOutput, TaskError> {
+        self.check_bucket_keys(s3)?;
         let cluster = self.cluster();
         let data = (cluster.in_bucket(name)).ok_or("the bucket has no object of that name")?;
         let bytes = format!("{data:?}");
@@ -72,13 +72,13 @@ impl SimHost {
         snapshot: &SnapshotName,
         source: &RestoreSource,
         record: &StepRecord,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
-        let data = self.restorable(snapshot, source)?;
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        let data = self.load_snapshot(snapshot, source)?;
         let operation = operation(record).ok_or("only an operation resets a cluster")?;
-        // A reboot may have started it since.
+        // A reboot may have restarted k3s since the stop step.
         self.stop_k3s();
-        if self.cluster().is_served_beside(&self.server.node) {
+        if self.cluster().is_served_by_other(&self.server.node) {
             return Err("k3s still runs on another server".into());
         }
         effects.next()?;
@@ -91,7 +91,7 @@ impl SimHost {
         Ok(TaskOutput::Plain)
     }
 
-    pub(super) fn list_bucket(&mut self, s3: &S3Access) -> Result<TaskOutput, Undone> {
+    pub(super) fn list_bucket(&mut self, s3: &S3Access) -> Result<TaskOutput, TaskError> {
         s3_endpoint(&s3.endpoint)?;
         let key = self.open_one(&s3.access_key);
         let (Some(key), Some(_)) = (key, self.open_one(&s3.secret_key)) else {
@@ -105,60 +105,61 @@ impl SimHost {
         &mut self,
         params: &ServerRejoinParams,
         record: &StepRecord,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         let operation = operation(record).ok_or("only an operation clears a datastore")?;
-        self.joinable(params)?;
-        // A reboot may have started it since.
+        self.check_joinable(params)?;
+        // A reboot may have restarted k3s since the stop step.
         self.stop_k3s();
         effects.next()?;
-        self.joins = Some(params.server_url.clone());
+        self.join_url = Some(params.server_url.clone());
         effects.next()?;
         self.has_datastore = false;
         self.set_aside.insert(operation.clone());
         Ok(TaskOutput::Plain)
     }
 
-    /// Whether the node's token has this hash, as k3s writes it: the first 12 hex digits of SHA-256.
-    pub(super) fn is_token_of(&self, hash: Option<&str>) -> Result<(), String> {
-        let Some(wanted) = hash else { return Ok(()) };
+    /// Checks that the node's token has this hash, in k3s's format: the first 12 hex digits of its
+    /// SHA-256.
+    pub(super) fn check_token_hash(&self, hash: Option<&str>) -> Result<(), String> {
+        let Some(expected) = hash else { return Ok(()) };
         let bootstrap = self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?;
         let token = self.open_one(&bootstrap.token);
         let token = token.ok_or("k3s.token in bootstrap.json cannot be decrypted")?;
-        match token_hash(token.expose_text().unwrap_or_default()) == wanted {
+        match token_hash(token.expose_text().unwrap_or_default()) == expected {
             true => Ok(()),
             false => Err("the snapshot was taken with another token than this node's".to_owned()),
         }
     }
 
-    /// Whether a server stands that this one can join.
-    pub(super) fn joinable(&self, params: &ServerRejoinParams) -> Result<(), String> {
+    /// Checks that the token decrypts and that another server is up to join.
+    pub(super) fn check_joinable(&self, params: &ServerRejoinParams) -> Result<(), String> {
         if self.open_one(&params.token).is_none() {
             return Err("the token cannot be decrypted".to_owned());
         }
-        match self.cluster().is_served_beside(&self.server.node) {
+        match self.cluster().is_served_by_other(&self.server.node) {
             true => Ok(()),
             false => Err(format!("cannot reach {}", params.server_url)),
         }
     }
 
-    pub(super) fn restorable(
+    pub(super) fn load_snapshot(
         &self,
         snapshot: &SnapshotName,
         source: &RestoreSource,
     ) -> Result<Data, String> {
-        let (place, found) = match source {
-            RestoreSource::Local => ("this node", self.local.get(snapshot).cloned()),
+        let (location, data) = match source {
+            RestoreSource::Local => ("this node", self.local_snapshots.get(snapshot).cloned()),
             RestoreSource::S3(bucket) => {
-                self.bucket_opens(bucket)?;
-                let found = self.cluster().in_bucket(snapshot).cloned();
-                ("the bucket", found)
+                self.check_bucket_keys(bucket)?;
+                let data = self.cluster().in_bucket(snapshot).cloned();
+                ("the bucket", data)
             }
         };
-        found.ok_or_else(|| format!("there is no snapshot {snapshot} on {place}"))
+        data.ok_or_else(|| format!("there is no snapshot {snapshot} on {location}"))
     }
 
-    pub(super) fn bucket_opens(&self, bucket: &Bucket) -> Result<(), String> {
+    pub(super) fn check_bucket_keys(&self, bucket: &Bucket) -> Result<(), String> {
         let s3 = match bucket {
             Bucket::Bootstrap => &self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?.secrets.s3,
             Bucket::Document(s3) => s3,

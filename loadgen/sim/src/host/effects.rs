@@ -1,77 +1,78 @@
-//! The durable effects of a task, one after the other, and a crash between two of them.
+//! Counts a task's durable effects, so that a crash can be placed between any two.
 
-/// What a crash leaves of the task that was under way, and what crashes.
+/// How a crash interrupts the running task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Leftover {
-    /// How many of the task's durable effects are done; a task that has fewer is done, and nobody was told.
+pub struct Interruption {
+    /// The number of durable effects applied before the crash. A task with no more than this
+    /// completes, but the agent never learns that.
     pub effects: u32,
-    /// What crashes.
-    pub fall: Fall,
+    /// The scope of the crash.
+    pub fall: CrashScope,
 }
 
-/// What crashes.
+/// The extent of a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Fall {
-    /// The agent's program alone; the node goes on, and systemd starts the program again.
+pub enum CrashScope {
+    /// Only the agent's process. The node stays up, and systemd restarts the agent.
     Program,
-    /// The whole node: its power is cut and comes back.
+    /// The whole node loses power and reboots.
     Power,
 }
 
-/// Counts the durable effects of a task, and cuts it off before the one at which a crash comes.
+/// Counts a task's durable effects, and aborts the task at the crash point.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Effects {
-    left: u32,
-    pub(super) done: u32,
+pub(super) struct EffectCounter {
+    remaining: u32,
+    pub(super) applied: u32,
 }
 
-impl Effects {
-    /// All of them.
+impl EffectCounter {
+    /// Allows all effects.
     pub(super) const fn all() -> Self {
         Self::up_to(u32::MAX)
     }
 
-    /// So many, and then a crash.
+    /// Allows `effects` effects and then crashes.
     pub(super) const fn up_to(effects: u32) -> Self {
         Self {
-            left: effects,
-            done: 0,
+            remaining: effects,
+            applied: 0,
         }
     }
 
-    /// The next effect: to be asked right before it.
-    pub(super) fn next(&mut self) -> Result<(), Undone> {
-        self.left = self.left.checked_sub(1).ok_or(Undone::Crashed)?;
-        self.done += 1;
+    /// Counts one effect. Call it just before applying the effect.
+    pub(super) fn next(&mut self) -> Result<(), TaskError> {
+        self.remaining = self.remaining.checked_sub(1).ok_or(TaskError::Crashed)?;
+        self.applied += 1;
         Ok(())
     }
 }
 
-/// Why a task was not done.
+/// The reason that a task did not complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Undone {
-    /// The crash came.
+pub(super) enum TaskError {
+    /// The injected crash occurred.
     Crashed,
-    /// The node went down with it, as it was told.
-    WentDown,
-    /// The node would not do it.
+    /// The task rebooted the node, as intended.
+    Rebooted,
+    /// The node's state does not allow the task.
     Failed(String),
 }
 
-impl From<String> for Undone {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
+impl From<String> for TaskError {
+    fn from(message: String) -> Self {
+        Self::Failed(message)
     }
 }
 
-impl From<&str> for Undone {
-    fn from(why: &str) -> Self {
-        Self::Failed(why.to_owned())
+impl From<&str> for TaskError {
+    fn from(message: &str) -> Self {
+        Self::Failed(message.to_owned())
     }
 }
 
-impl From<crate::cluster::ApiDown> for Undone {
-    fn from(down: crate::cluster::ApiDown) -> Self {
-        Self::Failed(down.to_string())
+impl From<crate::cluster::ApiDown> for TaskError {
+    fn from(error: crate::cluster::ApiDown) -> Self {
+        Self::Failed(error.to_string())
     }
 }

@@ -10,7 +10,7 @@ use protocol::sign::SigningPublicKey;
 use protocol::sign::rotation_proof_bytes;
 use sha2::{Digest as _, Sha256};
 
-use super::effects::{Effects, Undone};
+use super::effects::{EffectCounter, TaskError};
 use super::{Bootstrap, Keys, SimHost};
 use crate::boxes;
 use crate::signing::NodeKey;
@@ -19,7 +19,10 @@ use crate::signing::NodeKey;
 const REVEALED_MAX: usize = 16;
 
 impl SimHost {
-    pub(super) fn make_first_keys(&mut self, effects: &mut Effects) -> Result<TaskOutput, Undone> {
+    pub(super) fn make_first_keys(
+        &mut self,
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         if self.keys.is_empty() {
             effects.next()?;
             self.make_keys();
@@ -33,15 +36,15 @@ impl SimHost {
     pub(super) fn make_next_keys(
         &mut self,
         old: &SigningPublicKey,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
-        let kept = (self.keys.iter()).position(|keys| keys.handle.signing == *old);
-        let Some(kept) = kept else {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        let old_index = (self.keys.iter()).position(|keys| keys.handle.signing == *old);
+        let Some(old_index) = old_index else {
             return Err(format!("there is no key {} on this node", old.key_id()).into());
         };
         effects.next()?;
-        self.keys.truncate(kept + 1);
-        self.opened.clear();
+        self.keys.truncate(old_index + 1);
+        self.decrypted.clear();
         let new = self.make_keys();
         let proof = new
             .signing
@@ -55,17 +58,17 @@ impl SimHost {
     pub(super) fn promote_keys(
         &mut self,
         new: &KeyHandle,
-        taken: &[Sealed],
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        stored_values: &[Sealed],
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         if !self.keys.iter().any(|keys| keys.handle == *new) {
             let key = new.signing.key_id();
             return Err(format!("there is no key {key} on this node").into());
         }
         effects.next()?;
-        let answer = self.bootstrap.iter().flat_map(Bootstrap::sealed);
-        let needed = answer
-            .chain(taken)
+        let bootstrap_values = self.bootstrap.iter().flat_map(Bootstrap::sealed);
+        let needed = bootstrap_values
+            .chain(stored_values)
             .filter_map(|sealed| unseal(self.keys.iter(), sealed));
         let needed: Vec<KeyHandle> = needed.map(|(handle, _)| handle).collect();
         self.keys
@@ -73,32 +76,35 @@ impl SimHost {
         for keys in &mut self.keys {
             keys.is_retired = keys.handle != *new;
         }
-        self.opened.clear();
+        self.decrypted.clear();
         Ok(TaskOutput::Plain)
     }
 
     pub(super) fn store_bootstrap(
         &mut self,
-        answer: &Arc<EnrollResponse>,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        response: &Arc<EnrollResponse>,
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
-        self.bootstrap = Some(Bootstrap::from(&**answer));
+        self.bootstrap = Some(Bootstrap::from(&**response));
         Ok(TaskOutput::Plain)
     }
 
-    pub(super) fn drop_token(&mut self, effects: &mut Effects) -> Result<TaskOutput, Undone> {
+    pub(super) fn drop_token(
+        &mut self,
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
         self.token_dropped = true;
         Ok(TaskOutput::Plain)
     }
 
     pub(super) fn make_keys(&mut self) -> &Keys {
-        self.keys_made += 1;
+        self.keys_generated += 1;
         let seed = |purpose: &[u8]| -> [u8; 32] {
             let mut hash = Sha256::new();
             hash.update(self.server.key_seed.to_le_bytes());
-            hash.update(self.keys_made.to_le_bytes());
+            hash.update(self.keys_generated.to_le_bytes());
             hash.update(purpose);
             hash.finalize().into()
         };
@@ -115,30 +121,30 @@ impl SimHost {
             sealing,
             is_retired: false,
         });
-        self.keys.last().expect("one was pushed just now")
+        self.keys.last().expect("a key was just pushed")
     }
 
-    /// Decrypts secrets for an observer; none for one that is sealed to another key.
+    /// Decrypts secrets for an observer. A secret that is sealed to another key yields `None`.
     ///
     /// The results are cached, so that the agent does not pay for opening the same values again.
     pub fn reveal(&mut self, sealed: &[Sealed]) -> Vec<Option<Arc<Secret>>> {
         let secrets: Vec<_> = (sealed.iter())
             .map(|sealed| self.open_by(sealed, |keys| !keys.is_retired))
             .collect();
-        if self.opened.len() > REVEALED_MAX {
-            self.opened.clear();
+        if self.decrypted.len() > REVEALED_MAX {
+            self.decrypted.clear();
         }
         for (sealed, secret) in sealed.iter().zip(&secrets) {
             if let Some(secret) = secret
-                && !self.opened.iter().any(|(known, _)| known == sealed)
+                && !self.decrypted.iter().any(|(cached, _)| cached == sealed)
             {
-                self.opened.push((sealed.clone(), Arc::clone(secret)));
+                self.decrypted.push((sealed.clone(), Arc::clone(secret)));
             }
         }
         secrets
     }
 
-    /// All other keys are forgotten, and with them what was opened.
+    /// Decrypts with any of the node's keys, including retired ones.
     pub(super) fn open_one(&self, sealed: &Sealed) -> Option<Arc<Secret>> {
         self.open_by(sealed, |_| true)
     }
@@ -146,24 +152,24 @@ impl SimHost {
     pub(super) fn open_by(
         &self,
         sealed: &Sealed,
-        with: impl Fn(&&Keys) -> bool + Clone,
+        key_filter: impl Fn(&&Keys) -> bool + Clone,
     ) -> Option<Arc<Secret>> {
-        if let Some((_, secret)) = self.opened.iter().find(|(known, _)| known == sealed) {
+        if let Some((_, secret)) = self.decrypted.iter().find(|(cached, _)| cached == sealed) {
             return Some(Arc::clone(secret));
         }
-        let newest_first = self.keys.iter().rev().filter(with);
+        let newest_first = self.keys.iter().rev().filter(key_filter);
         unseal(newest_first, sealed).map(|(_, secret)| Arc::new(secret))
     }
 }
 
-/// Opens a box, and returns the key that did. Every key is tried on a [stand-in box](boxes) first, because a real attempt costs
-/// an X25519 multiplication even when it fails.
+/// Opens a box and returns the key that opened it. Every key is tried on a [fake box](boxes) first,
+/// because a real attempt costs an X25519 multiplication even when it fails.
 fn unseal<'a>(
     mut keys: impl Iterator<Item = &'a Keys> + Clone,
     sealed: &Sealed,
 ) -> Option<(KeyHandle, Secret)> {
-    let stand_in = keys
+    let fake = keys
         .clone()
         .find_map(|it| Some((it.handle, boxes::open(&it.handle.sealing, sealed)?)));
-    stand_in.or_else(|| keys.find_map(|it| Some((it.handle, it.sealing.open(sealed).ok()?))))
+    fake.or_else(|| keys.find_map(|it| Some((it.handle, it.sealing.open(sealed).ok()?))))
 }

@@ -1,4 +1,4 @@
-//! The logs of operations: bounded each and together, the last lines kept (FILE-8, R9).
+//! Operation logs, with a size limit per log and in total. The newest lines are kept (FILE-8, R9).
 
 use std::collections::VecDeque;
 
@@ -19,10 +19,10 @@ struct Log {
 }
 
 impl Logs {
-    /// One more line of an operation.
+    /// Appends a line to an operation's log.
     pub(super) fn write(&mut self, operation: &OperationId, line: LogLine) {
-        let at = match self.0.iter().position(|log| log.operation == *operation) {
-            Some(at) => at,
+        let index = match self.0.iter().position(|log| log.operation == *operation) {
+            Some(index) => index,
             None => {
                 self.0.push_back(Log {
                     operation: operation.clone(),
@@ -32,7 +32,7 @@ impl Logs {
                 self.0.len() - 1
             }
         };
-        let log = &mut self.0[at];
+        let log = &mut self.0[index];
         log.bytes += line.as_str().len();
         log.lines.push_back(line);
         while log.bytes > OPERATION_LOG_BYTES_MAX
@@ -48,7 +48,7 @@ impl Logs {
         }
     }
 
-    /// The last lines of an operation's log, as many as a report takes (OPS-3).
+    /// The last lines of an operation's log, up to the limit of a report (OPS-3).
     pub(super) fn tail(&self, operation: &OperationId) -> Vec<LogLine> {
         let Some(log) = self.0.iter().find(|log| log.operation == *operation) else {
             return Vec::new();
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_are_bounded_each_and_together_and_the_last_lines_are_kept() {
+    fn logs_are_bounded_and_keep_newest_lines() {
         let name = |number: usize| -> OperationId { format!("op_{number}").parse().unwrap() };
         let mut logs = Logs::default();
         let long = "x".repeat(1_000);
@@ -80,7 +80,7 @@ mod tests {
                 .all(|log| log.bytes <= OPERATION_LOG_BYTES_MAX)
         );
         assert!(logs.0.len() >= 60, "{}", logs.0.len());
-        assert_eq!(logs.tail(&name(0)), [], "the oldest went");
+        assert_eq!(logs.tail(&name(0)), [], "the oldest log is evicted");
         let tail = logs.tail(&name(69));
         assert_eq!(tail.len(), LOG_TAIL_LINES_MAX);
         assert!(tail[0].as_str().starts_with("900 "));

@@ -6,13 +6,13 @@ use agent_core::time::Monotonic;
 use protocol::id::NodeName;
 
 use super::SimHost;
-use super::effects::{Effects, Undone};
+use super::effects::{EffectCounter, TaskError};
 
 impl SimHost {
     pub(super) fn forget_stale_nodes(
         &mut self,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         let own = self.server.node.clone();
         effects.next()?;
         let forgotten = self.cluster().forget_stale(&own)?;
@@ -22,8 +22,8 @@ impl SimHost {
     pub(super) fn cordon(
         &mut self,
         node: &NodeName,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
         let pods = self.cluster().cordon(node)?;
         let pods = pods.ok_or_else(|| format!("there is no Node {node}"))?;
@@ -33,8 +33,8 @@ impl SimHost {
     pub(super) fn uncordon(
         &mut self,
         node: &NodeName,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
         match self.cluster().uncordon(node)? {
             true => Ok(TaskOutput::Plain),
@@ -42,22 +42,22 @@ impl SimHost {
         }
     }
 
-    pub(super) fn preview_drain(&mut self, node: &NodeName) -> Result<TaskOutput, Undone> {
-        let left = self.cluster().guarded_pods(node)?;
-        let left = left.ok_or_else(|| format!("there is no Node {node}"))?;
-        Ok(match left.is_empty() {
+    pub(super) fn preview_drain(&mut self, node: &NodeName) -> Result<TaskOutput, TaskError> {
+        let remaining = self.cluster().guarded_pods(node)?;
+        let remaining = remaining.ok_or_else(|| format!("there is no Node {node}"))?;
+        Ok(match remaining.is_empty() {
             true => TaskOutput::Cordoned {
                 pods: self.cluster().pods(node),
             },
-            false => TaskOutput::Evicted { left },
+            false => TaskOutput::Evicted { left: remaining },
         })
     }
 
     pub(super) fn drain(
         &mut self,
         node: &NodeName,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         loop {
             let Some(pod) = self.cluster().next_to_evict(node)? else {
                 break;
@@ -65,8 +65,8 @@ impl SimHost {
             effects.next()?;
             self.cluster().evict(node, &pod)?;
         }
-        let left = self.cluster().pods(node);
-        Ok(TaskOutput::Evicted { left })
+        let remaining = self.cluster().pods(node);
+        Ok(TaskOutput::Evicted { left: remaining })
     }
 
     pub(super) fn confirm_gone(
@@ -74,9 +74,11 @@ impl SimHost {
         node: &NodeName,
         silent_ms: u64,
         now: Monotonic,
-    ) -> Result<TaskOutput, Undone> {
+    ) -> Result<TaskOutput, TaskError> {
         let since = now.as_ms().saturating_sub(silent_ms);
-        let uid = self.cluster().silent(node, Monotonic::from_ms(since))?;
+        let uid = self
+            .cluster()
+            .silent_node_uid(node, Monotonic::from_ms(since))?;
         Ok(TaskOutput::Gone { uid })
     }
 
@@ -84,8 +86,8 @@ impl SimHost {
         &mut self,
         node: &NodeName,
         uid: &Uid,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
         self.cluster().delete_node(node, uid)?;
         Ok(TaskOutput::Plain)

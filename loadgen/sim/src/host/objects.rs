@@ -14,19 +14,19 @@ use protocol::seal::Sealed;
 use sha2::{Digest as _, Sha256};
 
 use super::SimHost;
-use super::effects::{Effects, Undone};
+use super::effects::{EffectCounter, TaskError};
 use crate::addons::{self};
 
 impl SimHost {
     pub(super) fn skip_manifests(
         &mut self,
         addons: &[AddonName],
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         for addon in addons {
-            if self.has_first_manifest(addon) && !self.let_go.contains(addon) {
+            if self.has_first_manifest(addon) && !self.skipped_manifests.contains(addon) {
                 effects.next()?;
-                self.let_go.insert(addon.clone());
+                self.skipped_manifests.insert(addon.clone());
             }
         }
         Ok(TaskOutput::Plain)
@@ -34,26 +34,31 @@ impl SimHost {
 
     pub(super) fn read_addons(
         &mut self,
-        look: &AddonQuery,
+        request: &AddonQuery,
         now: Monotonic,
-    ) -> Result<TaskOutput, Undone> {
+    ) -> Result<TaskOutput, TaskError> {
         let costs = Arc::clone(&self.server.costs);
-        let seen = self.cluster().addons()?.look(look, now, &costs.addons);
-        Ok(TaskOutput::AddonsSeen(Box::new(seen)))
+        let observed = self
+            .cluster()
+            .addons()?
+            .observe(request, now, &costs.addons);
+        Ok(TaskOutput::AddonsSeen(Box::new(observed)))
     }
 
     pub(super) fn apply_addon(
         &mut self,
         objects: &[Object],
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
-        // Nothing is applied before all of them are admitted.
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        // Validate all objects before applying any.
         let open = |sealed: &Sealed| self.open_one(sealed);
-        let ready: Result<Vec<_>, String> =
-            objects.iter().map(|it| addons::admit(it, open)).collect();
+        let fingerprints: Result<Vec<_>, String> = objects
+            .iter()
+            .map(|it| addons::validate(it, open))
+            .collect();
         let mut applied = Vec::with_capacity(objects.len());
-        for (object, fingerprint) in objects.iter().zip(ready?) {
+        for (object, fingerprint) in objects.iter().zip(fingerprints?) {
             effects.next()?;
             let mut cluster = self.cluster();
             applied.push(cluster.addons()?.apply(object, fingerprint, now));
@@ -65,12 +70,12 @@ impl SimHost {
         &mut self,
         platform: &Object,
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         let mut cluster = self.cluster();
         let applications = cluster.addons()?.applications();
         if applications.is_empty() {
-            let fingerprint = addons::admit(platform, |_| None)?;
+            let fingerprint = addons::validate(platform, |_| None)?;
             effects.next()?;
             cluster.addons()?.apply(platform, fingerprint, now);
         }
@@ -81,11 +86,11 @@ impl SimHost {
         &mut self,
         objects: &[DeletionTarget],
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
-        for doomed in objects {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        for target in objects {
             effects.next()?;
-            self.cluster().addons()?.delete(doomed, now);
+            self.cluster().addons()?.delete(target, now);
         }
         Ok(TaskOutput::Plain)
     }
@@ -93,10 +98,10 @@ impl SimHost {
     pub(super) fn write_secrets(
         &mut self,
         secrets: &BootstrapSecrets,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
-        let hcloud = self.content(&[&secrets.hcloud_token])?;
-        let s3 = self.content(&[&secrets.s3.access_key, &secrets.s3.secret_key])?;
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        let hcloud = self.secret_hash(&[&secrets.hcloud_token])?;
+        let s3 = self.secret_hash(&[&secrets.s3.access_key, &secrets.s3.secret_key])?;
         let mut cluster = self.cluster();
         for (name, content) in [
             ("kube-system/hcloud", hcloud),
@@ -108,8 +113,8 @@ impl SimHost {
         Ok(TaskOutput::Plain)
     }
 
-    /// What a Secret holds that is made of these, as a hash.
-    pub(super) fn content(&self, sealed: &[&Sealed]) -> Result<Sha256Hex, String> {
+    /// The hash of a Secret that consists of these values.
+    pub(super) fn secret_hash(&self, sealed: &[&Sealed]) -> Result<Sha256Hex, String> {
         let mut hash = Sha256::new();
         for sealed in sealed {
             let secret = self
@@ -123,6 +128,6 @@ impl SimHost {
     /// Whether an add-on has a first-start manifest: `pbx-<name>.yaml`.
     pub(super) fn has_first_manifest(&self, addon: &AddonName) -> bool {
         let mut manifests = self.bootstrap.iter().flat_map(|it| &it.manifests);
-        manifests.any(|(of, _)| of == addon)
+        manifests.any(|(name, _)| name == addon)
     }
 }

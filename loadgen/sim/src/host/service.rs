@@ -8,12 +8,15 @@ use agent_core::time::Monotonic;
 use protocol::pbx::sync::ApiState;
 use scenario::fault::FaultSite;
 
-use super::effects::{Effects, Undone};
+use super::effects::{EffectCounter, TaskError};
 use super::{K3s, NO_BOOTSTRAP, NO_CONFIG, SimHost};
-use crate::faults::Doing;
+use crate::faults::Activity;
 
 impl SimHost {
-    pub(super) fn configure_k3s(&mut self, effects: &mut Effects) -> Result<TaskOutput, Undone> {
+    pub(super) fn configure_k3s(
+        &mut self,
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         let bootstrap = self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?;
         for (name, token) in [
             ("token", &bootstrap.token),
@@ -33,8 +36,8 @@ impl SimHost {
     pub(super) fn enable_k3s(
         &mut self,
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         if !self.k3s_configured {
             return Err(NO_CONFIG.into());
         }
@@ -49,8 +52,8 @@ impl SimHost {
     pub(super) fn restart_k3s(
         &mut self,
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         if !self.k3s_configured {
             return Err(NO_CONFIG.into());
         }
@@ -65,16 +68,16 @@ impl SimHost {
 
     pub(super) fn write_drop_ins(
         &mut self,
-        wanted: &DropIns,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
-        for DropIn { name, content } in wanted.files() {
+        desired: &DropIns,
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        for DropIn { name, content } in desired.files() {
             if self.drop_ins.get(name) == Some(&content) {
                 continue;
             }
             effects.next()?;
             self.drop_ins.insert(name, content);
-            // k3s reads its configuration when it starts, so a running one has the old one until then.
+            // k3s reads its configuration only at startup.
             self.restart_pending |= self.k3s != K3s::Stopped;
         }
         Ok(TaskOutput::DropIns {
@@ -84,13 +87,13 @@ impl SimHost {
 
     pub(super) fn start_k3s(&mut self, now: Monotonic) {
         self.restart_pending = false;
-        self.owes_manifests = true;
-        if self.joins.is_some() && !self.has_datastore {
+        self.manifests_pending = true;
+        if self.join_url.is_some() && !self.has_datastore {
             self.k3s = K3s::Joining;
-            self.pass_time(now);
+            self.advance(now);
         } else {
             self.has_datastore = true;
-            self.k3s = self.coming_up(now);
+            self.k3s = self.starting_state(now);
         }
     }
 
@@ -99,38 +102,44 @@ impl SimHost {
         self.cluster().withdraw(&self.server.node);
     }
 
-    pub(super) fn coming_up(&self, now: Monotonic) -> K3s {
+    pub(super) fn starting_state(&self, now: Monotonic) -> K3s {
         K3s::Up {
             api_at: now.plus_ms(self.server.costs.api_ready_ms),
         }
     }
 
-    /// What happens by itself: a k3s that was started serves once it is ready, and its kubelet reports.
-    pub(super) fn pass_time(&mut self, now: Monotonic) -> ApiState {
-        let coming_up = self.coming_up(now);
-        let is_api_down = self.struck(FaultSite::Api, Doing::default(), now).is_some();
+    /// Applies the passage of time: a started k3s begins to serve once it is ready, and its kubelet
+    /// sends a heartbeat.
+    pub(super) fn advance(&mut self, now: Monotonic) -> ApiState {
+        let starting_state = self.starting_state(now);
+        let is_api_down = self
+            .trigger_fault(FaultSite::Api, Activity::default(), now)
+            .is_some();
         let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
-        cluster.pass_time(now);
+        cluster.advance(now);
         if is_api_down {
             cluster.pause(now.plus_ms(1));
         }
         match self.k3s {
             K3s::Up { api_at } if api_at <= now => {
                 cluster.serve(&self.server.node, now);
-                if self.owes_manifests
+                if self.manifests_pending
                     && let (Some(bootstrap), Ok(mut addons)) = (&self.bootstrap, cluster.addons())
                 {
-                    // At each start all that it has not let go of, whatever has become of them.
+                    // At each start, k3s reapplies every manifest that is not skipped, overwriting
+                    // later changes.
                     let first = bootstrap.manifests.iter();
-                    for (addon, content) in first.filter(|(it, _)| !self.let_go.contains(it)) {
+                    for (addon, content) in
+                        first.filter(|(it, _)| !self.skipped_manifests.contains(it))
+                    {
                         addons.apply_first_manifest(addon, *content, now);
                     }
                 }
-                self.owes_manifests = false;
+                self.manifests_pending = false;
             }
-            K3s::Joining if cluster.is_served_beside(&self.server.node) => {
+            K3s::Joining if cluster.is_served_by_other(&self.server.node) => {
                 self.has_datastore = true;
-                self.k3s = coming_up;
+                self.k3s = starting_state;
             }
             K3s::Up { .. } | K3s::Joining | K3s::Stopped => {}
         }

@@ -1,4 +1,5 @@
-//! What a node boots from: entries, the default one, one for the next boot only, and the way back (OP-5, OP-6).
+//! A node's boot entries: the default, the one-shot entry for the next boot, and the rollback timer
+//! (OP-5, OP-6).
 
 use std::collections::BTreeMap;
 
@@ -9,12 +10,12 @@ use protocol::hash::Sha256Hex;
 use protocol::id::{EntryName, OperationId};
 use protocol::pbx::sync::BootReport;
 
-/// Bytes of a boot partition.
+/// The size of a boot partition.
 const PARTITION_BYTES: u64 = 4 << 30;
-/// Bytes of the image that a server came with.
+/// The size of the preinstalled image.
 const FIRST_IMAGE_BYTES: u64 = 512_000_000;
 
-/// The slots of a node, and the boot that it is in.
+/// A node's boot entries and its current boot.
 #[derive(Debug)]
 pub(super) struct Slots {
     entries: LiteMap<EntryName, Slot>,
@@ -23,9 +24,9 @@ pub(super) struct Slots {
     selected: EntryName,
     boots: u32,
     pub(super) booted_at: Monotonic,
-    /// The timer that goes back from an entry on trial; on disk, so it is armed in each boot.
-    way_back: Option<WayBack>,
-    /// In which boot an entry was set for one boot, by the operation.
+    /// The timer that rolls back an entry on trial. It is on disk, so every boot arms it.
+    rollback: Option<RollbackTimer>,
+    /// The boot in which each operation issued its reboot.
     issued: BTreeMap<OperationId, BootId>,
     fetched: Option<Sha256Hex>,
 }
@@ -39,13 +40,13 @@ struct Slot {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct WayBack {
+struct RollbackTimer {
     from: EntryName,
     after_ms: u64,
 }
 
 impl Slots {
-    /// Of a server that was just installed.
+    /// The state of a freshly installed server.
     pub(super) fn new(boot: &BootReport, k3s_version: &str) -> Self {
         let slot = Slot {
             download: boot.image_sha256,
@@ -54,27 +55,28 @@ impl Slots {
             k3s_version: k3s_version.to_owned(),
         };
         Self {
-            // One entry, so in order; a vector that is collected has room for four.
+            // A single entry is trivially sorted. Collecting would allocate room for four.
             entries: LiteMap::from_sorted_store_unchecked(vec![(boot.entry.clone(), slot)]),
             default: boot.entry.clone(),
             one_shot: None,
             selected: boot.entry.clone(),
             boots: 1,
             booted_at: Monotonic::default(),
-            way_back: None,
+            rollback: None,
             issued: BTreeMap::new(),
             fetched: None,
         }
     }
 
-    /// Power comes on: the loader takes the entry for one boot, which is gone then, or the default.
+    /// Boots the node. The loader consumes the one-shot entry if there is one, and otherwise uses
+    /// the default.
     pub(super) fn boot(&mut self, now: Monotonic) {
         let one_shot = self.one_shot.take();
-        let wanted = one_shot.filter(|entry| self.entries.contains_key(entry));
+        let requested = one_shot.filter(|entry| self.entries.contains_key(entry));
         let was_tried = self.is_on_trial() || self.issued.values().any(|it| *it == self.boot_id());
-        self.selected = wanted.unwrap_or_else(|| self.default.clone());
+        self.selected = requested.unwrap_or_else(|| self.default.clone());
         // The agent removes an image that it tried and did not commit.
-        if let Some(WayBack { from, .. }) = &self.way_back
+        if let Some(RollbackTimer { from, .. }) = &self.rollback
             && was_tried
             && ![&self.selected, &self.default].contains(&from)
         {
@@ -97,7 +99,7 @@ impl Slots {
 
     fn slot(&self) -> &Slot {
         let slot = self.entries.get(&self.selected);
-        slot.expect("the entry that runs is not removed")
+        slot.expect("the running entry is never removed")
     }
 
     pub(super) fn report(&self) -> BootReport {
@@ -124,15 +126,15 @@ impl Slots {
         &self.default
     }
 
-    /// Whether it has booted another entry than the default one.
+    /// Whether the running entry is not the default.
     pub(super) fn is_on_trial(&self) -> bool {
         self.selected != self.default
     }
 
-    /// When the node goes back by itself, if nothing happens until then.
-    pub(super) fn goes_back_at(&self) -> Option<Monotonic> {
-        let way_back = self.way_back.as_ref()?;
-        (way_back.from == self.selected).then(|| self.booted_at.plus_ms(way_back.after_ms))
+    /// When the rollback timer will reboot the node, unless it is disarmed first.
+    pub(super) fn rollback_at(&self) -> Option<Monotonic> {
+        let rollback = self.rollback.as_ref()?;
+        (rollback.from == self.selected).then(|| self.booted_at.plus_ms(rollback.after_ms))
     }
 
     pub(super) fn fetch(&mut self, image: &Image) {
@@ -162,20 +164,20 @@ impl Slots {
         self.entries.insert(image.entry.clone(), slot);
     }
 
-    /// Entries beside these are removed.
-    pub(super) fn keep(&mut self, kept: [&EntryName; 2]) {
-        self.entries.retain(|entry, _| kept.contains(&entry));
+    /// Removes all other entries.
+    pub(super) fn retain(&mut self, entries: [&EntryName; 2]) {
+        self.entries.retain(|entry, _| entries.contains(&entry));
     }
 
     pub(super) fn arm(&mut self, from: &EntryName, after_ms: u64) {
-        self.way_back = Some(WayBack {
+        self.rollback = Some(RollbackTimer {
             from: from.clone(),
             after_ms,
         });
     }
 
     pub(super) fn disarm(&mut self) {
-        self.way_back = None;
+        self.rollback = None;
     }
 
     pub(super) fn issue(&mut self, operation: &OperationId) {
@@ -186,24 +188,28 @@ impl Slots {
         self.one_shot = Some(entry.clone());
     }
 
-    /// What the node shows of a reboot into an entry (OPS-4).
-    pub(super) fn reboot(&self, operation: &OperationId, entry: &EntryName) -> Reboot {
+    /// The evidence of an operation's reboot into `entry` (OPS-4).
+    pub(super) fn reboot_evidence(
+        &self,
+        operation: &OperationId,
+        entry: &EntryName,
+    ) -> RebootEvidence {
         match self.issued.get(operation) {
-            None => Reboot::NotIssued,
-            Some(in_boot) if *in_boot != self.boot_id() => Reboot::Booted(self.booted()),
-            Some(_) if self.one_shot.as_ref() == Some(entry) => Reboot::NotIssued,
-            Some(_) => Reboot::Unclear,
+            None => RebootEvidence::NotIssued,
+            Some(in_boot) if *in_boot != self.boot_id() => RebootEvidence::Booted(self.booted()),
+            Some(_) if self.one_shot.as_ref() == Some(entry) => RebootEvidence::NotIssued,
+            Some(_) => RebootEvidence::Unclear,
         }
     }
 }
 
-/// What a node shows of a reboot.
+/// The evidence of a reboot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Reboot {
-    /// It was not told to, or was told and has not begun.
+pub(super) enum RebootEvidence {
+    /// The reboot was not requested, or was requested and has not begun.
     NotIssued,
-    /// It has booted since.
+    /// The node has booted since the request.
     Booted(Booted),
-    /// It was to be told, and whether it was cannot be seen.
+    /// The reboot was about to be requested, and there is no evidence whether it was.
     Unclear,
 }

@@ -17,18 +17,18 @@ use super::*;
 
 const SECOND: u64 = 1000;
 
-struct Lab {
+struct Fixture {
     host: SimHost,
     cluster: Arc<Mutex<SimCluster>>,
     now: Monotonic,
 }
 
-impl Lab {
+impl Fixture {
     fn new() -> Self {
-        Self::of(Arc::default(), "fsn1-server-1")
+        Self::in_cluster(Arc::default(), "fsn1-server-1")
     }
 
-    fn of(cluster: Arc<Mutex<SimCluster>>, node: &str) -> Self {
+    fn in_cluster(cluster: Arc<Mutex<SimCluster>>, node: &str) -> Self {
         let server = Server {
             node: node.parse().unwrap(),
             cluster: "clu_1".parse().unwrap(),
@@ -51,11 +51,11 @@ impl Lab {
         }
     }
 
-    /// A server that was enrolled: keys, bootstrap, k3s that answers.
+    /// An enrolled server with keys, a bootstrap file and a running k3s.
     fn enrolled() -> Self {
-        let mut lab = Self::new();
-        lab.enroll();
-        lab
+        let mut fixture = Self::new();
+        fixture.enroll();
+        fixture
     }
 
     fn enroll(&mut self) {
@@ -72,16 +72,19 @@ impl Lab {
         let record = record(&task);
         self.now = self.now.plus_ms(self.host.begin(&record, &task, self.now));
         match self.host.finish(&record, &task, self.now) {
-            Ended::Told(told) => told.map_err(|failure| failure.message),
-            Ended::WentDown => Err("the node went down".to_owned()),
+            TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
+            TaskOutcome::WentDown => Err("the node went down".to_owned()),
         }
     }
 
-    fn crash_in(&mut self, task: &Task, effects: u32, fall: Fall) {
+    fn crash_in(&mut self, task: &Task, effects: u32, scope: CrashScope) {
         let record = record(task);
         self.host.begin(&record, task, self.now);
-        let leftover = Leftover { effects, fall };
-        self.host.interrupt(&record, task, leftover, self.now);
+        let interruption = Interruption {
+            effects,
+            fall: scope,
+        };
+        self.host.interrupt(&record, task, interruption, self.now);
     }
 
     fn keys(&mut self, slot: KeySlot) -> KeyHandle {
@@ -93,11 +96,12 @@ impl Lab {
 
     fn secrets(&self, keys: &KeyHandle) -> BootstrapSecrets {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let mut one = |text: &str| -> Sealed { seal(&keys.sealing, text.as_bytes(), &mut rng) };
+        let mut seal_text =
+            |text: &str| -> Sealed { seal(&keys.sealing, text.as_bytes(), &mut rng) };
         let json = serde_json::json!({
-            "hcloud_token": one("hcloud"),
+            "hcloud_token": seal_text("hcloud"),
             "s3": {"endpoint": "https://fsn1.example", "region": "fsn1", "bucket": "b", "folder": "f",
-                   "access_key": one("access"), "secret_key": one("secret")},
+                   "access_key": seal_text("access"), "secret_key": seal_text("secret")},
         });
         serde_json::from_value(json).unwrap()
     }
@@ -150,97 +154,120 @@ fn stop(snapshot: &SnapshotName) -> Task {
 }
 
 #[test]
-fn a_task_can_do_only_what_the_node_allows() {
-    let mut lab = Lab::new();
-    assert_eq!(lab.run(Task::WriteK3sConfig), Err(NO_BOOTSTRAP.to_owned()));
-    assert!(lab.run(Task::StartK3s).unwrap_err().contains("config.yaml"));
-    assert_eq!(lab.run(Task::WaitApi), Err(ApiDown.to_string()));
-
-    let mut lab = Lab::enrolled();
+fn tasks_fail_unless_node_state_allows_them() {
+    let mut fixture = Fixture::new();
     assert_eq!(
-        lab.run(Task::WriteSecrets(Secrets::Bootstrap)),
+        fixture.run(Task::WriteK3sConfig),
+        Err(NO_BOOTSTRAP.to_owned())
+    );
+    assert!(
+        fixture
+            .run(Task::StartK3s)
+            .unwrap_err()
+            .contains("config.yaml")
+    );
+    assert_eq!(fixture.run(Task::WaitApi), Err(ApiDown.to_string()));
+
+    let mut fixture = Fixture::enrolled();
+    assert_eq!(
+        fixture.run(Task::WriteSecrets(Secrets::Bootstrap)),
         Ok(TaskOutput::Plain)
     );
     assert!(
-        lab.cluster
+        fixture
+            .cluster
             .lock()
             .unwrap()
             .secret("kube-system/pbx-etcd-s3")
             .is_some()
     );
-    let snapshot = lab.snapshot();
-    lab.run(stop(&snapshot)).unwrap();
+    let snapshot = fixture.snapshot();
+    fixture.run(stop(&snapshot)).unwrap();
     assert_eq!(
-        lab.run(Task::WriteSecrets(Secrets::Bootstrap)),
+        fixture.run(Task::WriteSecrets(Secrets::Bootstrap)),
         Err(ApiDown.to_string())
     );
-    let seen = lab.host.observe(lab.now);
+    let observation = fixture.host.observe(fixture.now);
     assert_eq!(
-        (seen.k3s.unit, seen.k3s.api),
+        (observation.k3s.unit, observation.k3s.api),
         (UnitState::Inactive, ApiState::Down)
     );
 }
 
-// rule SEAL-3: the previous key of a rotation, until the new ones are promoted
+// rule SEAL-3: the previous key of a rotation works until the new keys are promoted.
 #[test]
-fn secrets_open_with_either_key_of_a_rotation_and_with_no_other() {
-    let mut lab = Lab::new();
-    let first = lab.keys(KeySlot::First);
+fn secrets_open_with_either_key_until_promotion() {
+    let mut fixture = Fixture::new();
+    let first = fixture.keys(KeySlot::First);
     assert_eq!(
-        lab.keys(KeySlot::First),
+        fixture.keys(KeySlot::First),
         first,
-        "made again, they are the same"
+        "generating the first keys is idempotent"
     );
-    let next = lab.keys(KeySlot::Next { old: first.signing });
-    let old_box = lab.secrets(&first).hcloud_token;
-    let new_box = lab.secrets(&next).hcloud_token;
+    let next = fixture.keys(KeySlot::Next { old: first.signing });
+    let old_box = fixture.secrets(&first).hcloud_token;
+    let new_box = fixture.secrets(&next).hcloud_token;
     let field = FieldPath("secrets.hcloud_token".to_owned());
     let opens = |host: &mut SimHost, sealed: &Sealed| host.open(&[(field.clone(), sealed.clone())]);
-    assert_eq!(opens(&mut lab.host, &old_box), Ok(()));
-    assert_eq!(opens(&mut lab.host, &new_box), Ok(()));
-    let taken = Vec::new();
-    lab.run(Task::PromoteKeys { new: next, taken }).unwrap();
+    assert_eq!(opens(&mut fixture.host, &old_box), Ok(()));
+    assert_eq!(opens(&mut fixture.host, &new_box), Ok(()));
+    let stored_values = Vec::new();
+    fixture
+        .run(Task::PromoteKeys {
+            new: next,
+            taken: stored_values,
+        })
+        .unwrap();
     assert_eq!(
-        opens(&mut lab.host, &old_box),
+        opens(&mut fixture.host, &old_box),
         Err(Unopenable {
             field: field.clone()
         })
     );
-    assert_eq!(lab.host.sign(&first, b"x"), None);
+    assert_eq!(fixture.host.sign(&first, b"x"), None);
 }
 
-// rules OP-9, FAIL-4: the answer to the enrollment stays of use, and a document that no later one has followed.
+// rules OP-9, FAIL-4: the enrollment response and the latest document must stay decryptable.
 #[test]
-fn keys_are_kept_as_long_as_something_is_sealed_to_them() {
-    let mut lab = Lab::enrolled();
-    let mut keys = vec![lab.keys(KeySlot::First)];
+fn keys_remain_while_values_are_sealed_to_them() {
+    let mut fixture = Fixture::enrolled();
+    let mut keys = vec![fixture.keys(KeySlot::First)];
     for _ in 0..3 {
         let old = keys.last().unwrap().signing;
-        let new = lab.keys(KeySlot::Next { old });
-        let taken = keys.get(1).map(|second| lab.secrets(second).hcloud_token);
-        let taken = taken.into_iter().collect();
-        lab.run(Task::PromoteKeys { new, taken }).unwrap();
+        let new = fixture.keys(KeySlot::Next { old });
+        let stored_values = keys
+            .get(1)
+            .map(|second| fixture.secrets(second).hcloud_token);
+        let stored_values = stored_values.into_iter().collect();
+        fixture
+            .run(Task::PromoteKeys {
+                new,
+                taken: stored_values,
+            })
+            .unwrap();
         keys.push(new);
     }
-    let are_kept = keys.iter().map(|keys| lab.host.sign(keys, b"x").is_some());
-    assert_eq!(are_kept.collect::<Vec<_>>(), [true, true, false, true]);
-    // What comes now must be sealed to the last.
+    let can_sign = keys
+        .iter()
+        .map(|keys| fixture.host.sign(keys, b"x").is_some());
+    assert_eq!(can_sign.collect::<Vec<_>>(), [true, true, false, true]);
+    // New values must be sealed to the latest key.
     let opens = keys.iter().map(|keys| {
-        let sealed = lab.secrets(keys).hcloud_token;
+        let sealed = fixture.secrets(keys).hcloud_token;
         let field = FieldPath("secrets.hcloud_token".to_owned());
-        lab.host.open(&[(field, sealed)]).is_ok()
+        fixture.host.open(&[(field, sealed)]).is_ok()
     });
     assert_eq!(opens.collect::<Vec<_>>(), [false, false, false, true]);
 }
 
 #[test]
-fn a_new_key_proves_that_it_is_held() {
-    let mut lab = Lab::new();
-    let old = lab.keys(KeySlot::First).signing;
+fn new_key_comes_with_proof_of_possession() {
+    let mut fixture = Fixture::new();
+    let old = fixture.keys(KeySlot::First).signing;
     let TaskOutput::Keys { handle, proof } =
-        lab.run(Task::MakeKeys(KeySlot::Next { old })).unwrap()
+        fixture.run(Task::MakeKeys(KeySlot::Next { old })).unwrap()
     else {
-        panic!("other keys");
+        panic!("expected keys");
     };
     let key = protocol::sign::VerifyingKey::parse(&handle.signing).unwrap();
     assert!(key.verify(
@@ -249,11 +276,11 @@ fn a_new_key_proves_that_it_is_held() {
     ));
 }
 
-// R37: nothing is stopped for a restore that cannot be.
+// R37: k3s is not stopped for a restore that cannot succeed.
 #[test]
-fn k3s_is_stopped_only_for_a_snapshot_that_is_there_and_of_this_token() {
-    let mut lab = Lab::enrolled();
-    let snapshot = lab.snapshot();
+fn k3s_stops_only_for_existing_snapshot_with_matching_token() {
+    let mut fixture = Fixture::enrolled();
+    let snapshot = fixture.snapshot();
     let stop_with = |hash: &str| {
         Task::StopK3s(StopReason::Restore {
             snapshot: snapshot.clone(),
@@ -262,79 +289,88 @@ fn k3s_is_stopped_only_for_a_snapshot_that_is_there_and_of_this_token() {
         })
     };
     let missing: SnapshotName = "weekly".parse().unwrap();
-    let right = Sha256Hex::of(b"hcloud").to_string();
-    let refused = [
+    let correct_hash = Sha256Hex::of(b"hcloud").to_string();
+    let rejected = [
         (stop(&missing), "no snapshot weekly"),
         (stop_with("0123456789ab"), "another token"),
-        (stop_with(&right[..11]), "another token"),
+        (stop_with(&correct_hash[..11]), "another token"),
     ];
-    for (task, expected) in refused {
-        let why = lab.run(task).unwrap_err();
-        assert!(why.contains(expected), "{why}");
-        assert_eq!(lab.host.observe(lab.now).k3s.unit, UnitState::Active);
+    for (task, expected) in rejected {
+        let error = fixture.run(task).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+        assert_eq!(
+            fixture.host.observe(fixture.now).k3s.unit,
+            UnitState::Active
+        );
     }
-    lab.run(stop_with(&right[..12])).unwrap();
-    assert_eq!(lab.host.observe(lab.now).k3s.unit, UnitState::Inactive);
+    fixture.run(stop_with(&correct_hash[..12])).unwrap();
+    assert_eq!(
+        fixture.host.observe(fixture.now).k3s.unit,
+        UnitState::Inactive
+    );
 }
 
 #[test]
-fn a_restore_sets_the_data_back_and_stops_a_k3s_that_a_reboot_has_started() {
-    let mut lab = Lab::enrolled();
-    let snapshot = lab.snapshot();
-    lab.run(Task::WriteSecrets(Secrets::Bootstrap)).unwrap();
+fn restore_resets_data_and_stops_k3s_started_by_reboot() {
+    let mut fixture = Fixture::enrolled();
+    let snapshot = fixture.snapshot();
+    fixture.run(Task::WriteSecrets(Secrets::Bootstrap)).unwrap();
     let restore = |name: &SnapshotName| Task::ResetRestore {
         snapshot: name.clone(),
         source: RestoreSource::Local,
     };
     let missing: SnapshotName = "weekly".parse().unwrap();
-    let why = lab.run(restore(&missing)).unwrap_err();
-    assert!(why.contains("no snapshot weekly"), "{why}");
+    let error = fixture.run(restore(&missing)).unwrap_err();
+    assert!(error.contains("no snapshot weekly"), "{error}");
     let record = record(&restore(&missing));
-    let evidence = lab.host.probe(&record, &restore(&missing));
+    let evidence = fixture.host.probe(&record, &restore(&missing));
     assert_eq!(evidence, Evidence::NotStarted);
-    lab.run(stop(&snapshot)).unwrap();
-    lab.host.fall(Fall::Power, lab.now);
-    assert_eq!(lab.host.observe(lab.now).k3s.unit, UnitState::Active);
-    lab.run(restore(&snapshot)).unwrap();
-    assert_eq!(lab.host.observe(lab.now).k3s.unit, UnitState::Inactive);
-    lab.run(Task::StartK3s).unwrap();
-    lab.run(Task::WaitApi).unwrap();
-    let secret = lab.cluster.lock().unwrap().secret("kube-system/hcloud");
+    fixture.run(stop(&snapshot)).unwrap();
+    fixture.host.crash(CrashScope::Power, fixture.now);
     assert_eq!(
-        secret, None,
-        "the data are those of the snapshot, from before the Secrets"
+        fixture.host.observe(fixture.now).k3s.unit,
+        UnitState::Active
     );
+    fixture.run(restore(&snapshot)).unwrap();
+    assert_eq!(
+        fixture.host.observe(fixture.now).k3s.unit,
+        UnitState::Inactive
+    );
+    fixture.run(Task::StartK3s).unwrap();
+    fixture.run(Task::WaitApi).unwrap();
+    let secret = fixture.cluster.lock().unwrap().secret("kube-system/hcloud");
+    assert_eq!(secret, None, "the snapshot predates the Secrets");
 }
 
 #[test]
-fn a_crash_inside_a_restore_leaves_what_a_probe_can_tell() {
+fn probe_reports_evidence_after_crash_during_restore() {
     let unclear = Evidence::Unclear("the reset unit ran but left no result".to_owned());
     let rows = [
         (0, Evidence::NotStarted),
         (1, unclear),
         (2, Evidence::Completed(TaskOutput::Plain)),
     ];
-    for ((effects, expected), fall) in
+    for ((effects, expected), scope) in
         rows.into_iter()
-            .zip([Fall::Program, Fall::Power, Fall::Power])
+            .zip([CrashScope::Program, CrashScope::Power, CrashScope::Power])
     {
-        let mut lab = Lab::enrolled();
-        let snapshot = lab.snapshot();
-        lab.run(stop(&snapshot)).unwrap();
+        let mut fixture = Fixture::enrolled();
+        let snapshot = fixture.snapshot();
+        fixture.run(stop(&snapshot)).unwrap();
         let restore = Task::ResetRestore {
             snapshot,
             source: RestoreSource::Local,
         };
-        lab.crash_in(&restore, effects, fall);
-        assert_eq!(lab.host.probe(&record(&restore), &restore), expected);
+        fixture.crash_in(&restore, effects, scope);
+        assert_eq!(fixture.host.probe(&record(&restore), &restore), expected);
     }
 }
 
-/// Two servers of a cluster, and what the first needs to join the second again.
-fn two_servers() -> (Lab, Lab, Box<ServerRejoinParams>) {
-    let mut one = Lab::enrolled();
+/// Two servers of one cluster, and the parameters for the first to rejoin the second.
+fn two_servers() -> (Fixture, Fixture, Box<ServerRejoinParams>) {
+    let mut one = Fixture::enrolled();
     let keys = one.keys(KeySlot::First);
-    let mut other = Lab::of(Arc::clone(&one.cluster), "fsn1-server-2");
+    let mut other = Fixture::in_cluster(Arc::clone(&one.cluster), "fsn1-server-2");
     other.enroll();
     let token = one.secrets(&keys).hcloud_token;
     let server_url = "https://10.0.0.2:6443".to_owned();
@@ -345,69 +381,79 @@ fn two_servers() -> (Lab, Lab, Box<ServerRejoinParams>) {
     )
 }
 
-// rules OP-12, OPS-4: the joining is configured before the datastore goes, and what was set aside is the evidence.
+// rules OP-12, OPS-4: the join is configured before the datastore is moved, and the moved datastore
+// is the evidence.
 #[test]
-fn a_crash_inside_a_clearing_founds_no_cluster_and_leaves_what_a_probe_can_tell() {
+fn crash_while_clearing_datastore_leaves_evidence_and_no_new_cluster() {
     let rows = [
         (0, Evidence::NotStarted),
         (1, Evidence::NotStarted),
         (2, Evidence::Completed(TaskOutput::Plain)),
     ];
     for (effects, expected) in rows {
-        let (mut lab, mut other, params) = two_servers();
-        lab.run(Task::StopK3s(StopReason::Rejoin(params.clone())))
+        let (mut fixture, mut other, params) = two_servers();
+        fixture
+            .run(Task::StopK3s(StopReason::Rejoin(params.clone())))
             .unwrap();
         let clear = Task::ClearDatastore(params);
-        lab.crash_in(&clear, effects, Fall::Power);
-        // The power cut has started k3s, beside a server that stands.
-        assert_eq!(lab.host.probe(&record(&clear), &clear), expected);
-        lab.host.fall(Fall::Power, lab.now);
-        other.host.fall(Fall::Power, lab.now);
-        let is_joining = lab.host.observe(lab.now).k3s.unit == UnitState::Activating;
+        fixture.crash_in(&clear, effects, CrashScope::Power);
+        // The power cut has started k3s while the other server is up.
+        assert_eq!(fixture.host.probe(&record(&clear), &clear), expected);
+        fixture.host.crash(CrashScope::Power, fixture.now);
+        other.host.crash(CrashScope::Power, fixture.now);
+        let is_joining = fixture.host.observe(fixture.now).k3s.unit == UnitState::Activating;
         assert!(
             !is_joining,
-            "it has a datastore by now, its own or the other's"
+            "the node has its own or the joined datastore by now"
         );
     }
-    let (mut lab, _, params) = two_servers();
+    let (mut fixture, _, params) = two_servers();
     let clear = Task::ClearDatastore(params);
-    lab.host.has_datastore = false;
-    let evidence = lab.host.probe(&record(&clear), &clear);
+    fixture.host.has_datastore = false;
+    let evidence = fixture.host.probe(&record(&clear), &clear);
     assert!(matches!(evidence, Evidence::Unclear(_)), "{evidence:?}");
 }
 
 #[test]
-fn a_server_stops_for_a_rejoin_only_while_another_one_stands_and_then_waits_for_it() {
-    let (mut lab, mut other, params) = two_servers();
-    lab.run(Task::StopK3s(StopReason::Rejoin(params.clone())))
+fn rejoin_requires_and_waits_for_another_server() {
+    let (mut fixture, mut other, params) = two_servers();
+    fixture
+        .run(Task::StopK3s(StopReason::Rejoin(params.clone())))
         .unwrap();
-    lab.run(Task::ClearDatastore(params.clone())).unwrap();
+    fixture.run(Task::ClearDatastore(params.clone())).unwrap();
     other.host.stop_k3s();
-    lab.run(Task::StartK3s).unwrap();
-    assert_eq!(lab.host.observe(lab.now).k3s.unit, UnitState::Activating);
-    assert!(lab.run(Task::WaitApi).is_err());
+    fixture.run(Task::StartK3s).unwrap();
+    assert_eq!(
+        fixture.host.observe(fixture.now).k3s.unit,
+        UnitState::Activating
+    );
+    assert!(fixture.run(Task::WaitApi).is_err());
     other.run(Task::StartK3s).unwrap();
     other.run(Task::WaitApi).unwrap();
-    lab.now = other.now;
-    assert_eq!(lab.host.observe(lab.now).k3s.unit, UnitState::Active);
-    lab.run(Task::WaitApi).unwrap();
+    fixture.now = other.now;
+    assert_eq!(
+        fixture.host.observe(fixture.now).k3s.unit,
+        UnitState::Active
+    );
+    fixture.run(Task::WaitApi).unwrap();
 
-    let mut alone = Lab::enrolled();
-    let why = alone
+    let mut alone = Fixture::enrolled();
+    let error = alone
         .run(Task::StopK3s(StopReason::Rejoin(params)))
         .unwrap_err();
     assert!(
-        why.contains("open") || why.contains("cannot reach"),
-        "{why}"
+        error.contains("open") || error.contains("cannot reach"),
+        "{error}"
     );
     assert_eq!(alone.host.observe(alone.now).k3s.unit, UnitState::Active);
 }
 
-// rule OP-7: a token leaves the host sealed, works while its account is there, and ends with it or with its time.
+// rule OP-7: a token leaves the host sealed, and is valid until it expires or its account is
+// deleted.
 #[test]
-fn a_token_ends_with_its_account_even_if_one_of_the_same_name_comes_back() {
-    let mut lab = Lab::enrolled();
-    let keys = lab.keys(KeySlot::First);
+fn token_stays_invalid_when_account_is_recreated() {
+    let mut fixture = Fixture::enrolled();
+    let keys = fixture.keys(KeySlot::First);
     let account = Account {
         name: AccountName {
             subject: SubjectHash::of("ann@example.com"),
@@ -421,38 +467,46 @@ fn a_token_ends_with_its_account_even_if_one_of_the_same_name_comes_back() {
         seal_to: keys.sealing,
     };
     assert!(
-        lab.run(request.clone())
+        fixture
+            .run(request.clone())
             .unwrap_err()
             .contains("no ServiceAccount")
     );
     let ensure = Task::EnsureAccount(account.clone());
-    lab.run(ensure.clone()).unwrap();
-    let TaskOutput::TokenIssued { token, .. } = lab.run(request).unwrap() else {
-        panic!("another answer");
+    fixture.run(ensure.clone()).unwrap();
+    let TaskOutput::TokenIssued { token, .. } = fixture.run(request).unwrap() else {
+        panic!("unexpected task output");
     };
-    let works = |lab: &Lab, after_seconds: u64| {
-        let cluster = lab.cluster.lock().unwrap();
-        cluster.tokens_that_work(lab.now.plus_ms(after_seconds * SECOND))
+    let valid_tokens = |fixture: &Fixture, after_seconds: u64| {
+        let cluster = fixture.cluster.lock().unwrap();
+        cluster.valid_token_count(fixture.now.plus_ms(after_seconds * SECOND))
     };
-    assert_eq!((works(&lab, 599), works(&lab, 600)), (1, 0));
+    assert_eq!(
+        (valid_tokens(&fixture, 599), valid_tokens(&fixture, 600)),
+        (1, 0)
+    );
 
-    let asker = SealingSecretKey::from_seed([5; 32]);
+    let recipient = SealingSecretKey::from_seed([5; 32]);
     let seal = Task::SealKubeconfig {
         token,
-        recipient: asker.public(),
+        recipient: recipient.public(),
     };
-    let TaskOutput::KubeconfigSealed(sealed) = lab.run(seal).unwrap() else {
-        panic!("another answer");
+    let TaskOutput::KubeconfigSealed(sealed) = fixture.run(seal).unwrap() else {
+        panic!("unexpected task output");
     };
-    let kubeconfig = asker.open(&sealed).unwrap();
+    let kubeconfig = recipient.open(&sealed).unwrap();
     assert!(kubeconfig.expose_text().unwrap().contains(TOKEN_MARK));
 
-    let deletes = Task::DeleteAccounts(vec![account.name]);
-    lab.run(deletes.clone()).unwrap();
-    assert_eq!(works(&lab, 0), 0);
-    lab.run(deletes).unwrap();
-    lab.run(ensure).unwrap();
-    assert_eq!(works(&lab, 0), 0, "the new account has another UID");
+    let delete = Task::DeleteAccounts(vec![account.name]);
+    fixture.run(delete.clone()).unwrap();
+    assert_eq!(valid_tokens(&fixture, 0), 0);
+    fixture.run(delete).unwrap();
+    fixture.run(ensure).unwrap();
+    assert_eq!(
+        valid_tokens(&fixture, 0),
+        0,
+        "the new account has another UID"
+    );
 }
 
 fn image() -> Box<Image> {
@@ -466,118 +520,131 @@ fn image() -> Box<Image> {
     })
 }
 
-const RETURN_MS: u64 = 1_200 * SECOND;
+const ROLLBACK_MS: u64 = 1_200 * SECOND;
 
-/// A server that has staged an image, and its reboot into it.
-fn staged() -> (Lab, Task) {
-    let mut lab = Lab::enrolled();
-    let (_, keep, _) = lab.host.entries();
+/// A server with a staged image, and the task that reboots into it.
+fn staged() -> (Fixture, Task) {
+    let mut fixture = Fixture::enrolled();
+    let (_, keep, _) = fixture.host.entries();
     let entry = image().entry;
     let stage = Task::StageSlot {
         image: image(),
         keep,
     };
-    assert!(lab.run(stage.clone()).unwrap_err().contains("not there"));
-    lab.run(Task::FetchImage(image())).unwrap();
-    lab.run(stage).unwrap();
+    assert!(
+        fixture
+            .run(stage.clone())
+            .unwrap_err()
+            .contains("not there")
+    );
+    fixture.run(Task::FetchImage(image())).unwrap();
+    fixture.run(stage).unwrap();
     let reboot = Task::Reboot {
         entry,
-        return_after_ms: RETURN_MS,
+        return_after_ms: ROLLBACK_MS,
     };
-    (lab, reboot)
+    (fixture, reboot)
 }
 
-// rules OP-5, OP-6: the new entry runs for one boot, and for good once it is committed.
+// rules OP-5, OP-6: the new entry runs for one boot, and becomes the default once it is committed.
 #[test]
-fn an_entry_is_tried_for_one_boot_and_kept_once_it_is_committed() {
-    let (mut lab, reboot) = staged();
-    let (all, old, _) = lab.host.entries();
+fn boot_entry_is_one_shot_until_committed() {
+    let (mut fixture, reboot) = staged();
+    let (all, old, _) = fixture.host.entries();
     let new = image().entry;
     assert_eq!(all, [old.clone(), new.clone()]);
-    assert!(lab.run(reboot).unwrap_err().contains("went down"));
-    assert_eq!(lab.host.entries(), (all.clone(), old.clone(), new.clone()));
-    let seen = lab.host.observe(lab.now);
-    assert_eq!(seen.boot.image_sha256, image().image_sha256);
-    assert_eq!(seen.k3s.version.as_deref(), Some("v1.35.0+k3s1"));
-    let back_at = lab.now.plus_ms(RETURN_MS);
-    assert_eq!(lab.host.goes_back_at(), Some(back_at));
-    lab.host.fall(Fall::Power, lab.now);
-    assert_eq!(lab.host.entries().2, old, "it was for one boot");
-    assert_eq!(lab.host.entries().0, [old], "the failed image is removed");
+    assert!(fixture.run(reboot).unwrap_err().contains("went down"));
     assert_eq!(
-        lab.host.goes_back_at(),
+        fixture.host.entries(),
+        (all.clone(), old.clone(), new.clone())
+    );
+    let observation = fixture.host.observe(fixture.now);
+    assert_eq!(observation.boot.image_sha256, image().image_sha256);
+    assert_eq!(observation.k3s.version.as_deref(), Some("v1.35.0+k3s1"));
+    let rollback_at = fixture.now.plus_ms(ROLLBACK_MS);
+    assert_eq!(fixture.host.image_rollback_at(), Some(rollback_at));
+    fixture.host.crash(CrashScope::Power, fixture.now);
+    assert_eq!(fixture.host.entries().2, old, "the new entry was one-shot");
+    assert_eq!(
+        fixture.host.entries().0,
+        [old],
+        "the failed image is removed"
+    );
+    assert_eq!(
+        fixture.host.image_rollback_at(),
         None,
-        "there is nothing to go back from"
+        "there is nothing to roll back"
     );
 
-    let (mut lab, reboot) = staged();
-    let _ = lab.run(reboot);
+    let (mut fixture, reboot) = staged();
+    let _ = fixture.run(reboot);
     let commit = Task::Commit { entry: new.clone() };
-    lab.run(commit).unwrap();
-    assert_eq!(lab.host.goes_back_at(), None);
-    lab.host.fall(Fall::Power, lab.now);
-    assert_eq!(lab.host.entries(), (all, new.clone(), new));
+    fixture.run(commit).unwrap();
+    assert_eq!(fixture.host.image_rollback_at(), None);
+    fixture.host.crash(CrashScope::Power, fixture.now);
+    assert_eq!(fixture.host.entries(), (all, new.clone(), new));
 }
 
-// rule OPS-4: what a crash at each point of a reboot leaves, and what a look tells of it.
+// rule OPS-4: the evidence that a probe finds after a crash at each point of a reboot.
 // case T50
 #[test]
-fn a_crash_inside_a_reboot_leaves_what_a_probe_can_tell() {
+fn probe_reports_evidence_after_crash_during_reboot() {
     let new = Some(image().entry);
     let old = Some(staged().0.host.entries().1);
     let rows = [
-        (0, Fall::Program, "not started", None),
-        (1, Fall::Program, "not started", None),
-        (2, Fall::Program, "unclear", None),
-        (3, Fall::Program, "not started", None),
-        (4, Fall::Program, "booted", new.clone()),
-        (0, Fall::Power, "not started", None),
-        (1, Fall::Power, "not started", None),
-        (2, Fall::Power, "booted", old),
-        (3, Fall::Power, "booted", new.clone()),
-        (4, Fall::Power, "booted", new),
+        (0, CrashScope::Program, "not started", None),
+        (1, CrashScope::Program, "not started", None),
+        (2, CrashScope::Program, "unclear", None),
+        (3, CrashScope::Program, "not started", None),
+        (4, CrashScope::Program, "booted", new.clone()),
+        (0, CrashScope::Power, "not started", None),
+        (1, CrashScope::Power, "not started", None),
+        (2, CrashScope::Power, "booted", old),
+        (3, CrashScope::Power, "booted", new.clone()),
+        (4, CrashScope::Power, "booted", new),
     ];
-    for (effects, fall, expected, entry) in rows {
-        let (mut lab, reboot) = staged();
-        lab.crash_in(&reboot, effects, fall);
-        let came = match lab.host.probe(&record(&reboot), &reboot) {
+    for (effects, scope, expected, entry) in rows {
+        let (mut fixture, reboot) = staged();
+        fixture.crash_in(&reboot, effects, scope);
+        let actual = match fixture.host.probe(&record(&reboot), &reboot) {
             Evidence::NotStarted => ("not started", None),
             Evidence::Completed(TaskOutput::Booted(booted)) => ("booted", Some(booted.entry)),
             Evidence::Unclear(_) => ("unclear", None),
             other @ Evidence::Completed(_) => panic!("{other:?}"),
         };
-        assert_eq!(came, (expected, entry), "{effects}, {fall:?}");
+        assert_eq!(actual, (expected, entry), "{effects}, {scope:?}");
     }
 }
 
-// rule OP-5: two entries are kept, the one that runs and the one it goes to.
+// rule OP-5: only the running entry and the staged entry are kept.
 #[test]
-fn of_three_entries_the_oldest_goes() {
-    let (mut lab, reboot) = staged();
-    let _ = lab.run(reboot);
+fn staging_third_entry_removes_oldest() {
+    let (mut fixture, reboot) = staged();
+    let _ = fixture.run(reboot);
     let first = image().entry;
-    lab.run(Task::Commit {
-        entry: first.clone(),
-    })
-    .unwrap();
+    fixture
+        .run(Task::Commit {
+            entry: first.clone(),
+        })
+        .unwrap();
     let mut next = image();
     next.entry = "pbx-2027.1.1-amd64.efi".parse().unwrap();
     next.sha256 = Sha256Hex::of(b"another download");
-    lab.run(Task::FetchImage(next.clone())).unwrap();
+    fixture.run(Task::FetchImage(next.clone())).unwrap();
     let stage = Task::StageSlot {
         image: next.clone(),
         keep: first.clone(),
     };
-    lab.run(stage).unwrap();
-    assert_eq!(lab.host.entries().0, [first, next.entry]);
+    fixture.run(stage).unwrap();
+    assert_eq!(fixture.host.entries().0, [first, next.entry]);
 }
 
-// rule OP-11: k3s has said its token, and the bundle does not.
+// rule OP-11: the k3s log contains a token, but the bundle does not.
 #[test]
-fn a_bundle_of_a_node_holds_no_token() {
-    let mut lab = Lab::enrolled();
-    let TaskOutput::Collected(collected) = lab.run(Task::CollectDiagnostics).unwrap() else {
-        panic!("another answer");
+fn diagnostic_bundle_contains_no_token() {
+    let mut fixture = Fixture::enrolled();
+    let TaskOutput::Collected(collected) = fixture.run(Task::CollectDiagnostics).unwrap() else {
+        panic!("unexpected task output");
     };
     let text = crate::trace::text_of(&collected.bundle);
     assert!(text.contains("k3s v1.34.1+k3s1"), "{text}");
@@ -585,110 +652,120 @@ fn a_bundle_of_a_node_holds_no_token() {
 }
 
 #[test]
-fn k3s_comes_back_after_a_crash_and_takes_its_time() {
-    let mut lab = Lab::enrolled();
+fn api_recovers_after_power_cut_with_delay() {
+    let mut fixture = Fixture::enrolled();
     let snapshot = Task::SaveSnapshot {
         name: "nightly".parse().unwrap(),
     };
-    lab.crash_in(&snapshot, 0, Fall::Program);
-    assert_eq!(lab.host.observe(lab.now).k3s.api, ApiState::Up);
-    lab.crash_in(&snapshot, 0, Fall::Power);
-    assert_eq!(lab.host.observe(lab.now).k3s.api, ApiState::Down);
-    let later = lab.now.plus_ms(Costs::default().api_ready_ms);
-    assert_eq!(lab.host.observe(later).k3s.api, ApiState::Up);
+    fixture.crash_in(&snapshot, 0, CrashScope::Program);
+    assert_eq!(fixture.host.observe(fixture.now).k3s.api, ApiState::Up);
+    fixture.crash_in(&snapshot, 0, CrashScope::Power);
+    assert_eq!(fixture.host.observe(fixture.now).k3s.api, ApiState::Down);
+    let later = fixture.now.plus_ms(Costs::default().api_ready_ms);
+    assert_eq!(fixture.host.observe(later).k3s.api, ApiState::Up);
 }
 
 #[test]
-fn a_drop_in_that_differs_waits_for_a_restart() {
-    let mut lab = Lab::enrolled();
+fn changed_drop_in_marks_restart_pending() {
+    let mut fixture = Fixture::enrolled();
     let drop_ins = |retention| DropIns {
         snapshot_schedule: "0 */6 * * *".to_owned(),
         snapshot_retention: retention,
         ingress_mode: None,
     };
-    let snapshot = lab.snapshot();
-    lab.run(stop(&snapshot)).unwrap();
-    lab.run(Task::WriteDropIns(drop_ins(14))).unwrap();
+    let snapshot = fixture.snapshot();
+    fixture.run(stop(&snapshot)).unwrap();
+    fixture.run(Task::WriteDropIns(drop_ins(14))).unwrap();
     assert!(
-        !lab.host.observe(lab.now).restart_pending,
-        "k3s reads it when it starts"
+        !fixture.host.observe(fixture.now).restart_pending,
+        "k3s reads the drop-in when it starts"
     );
-    lab.run(Task::StartK3s).unwrap();
-    lab.run(Task::WriteDropIns(drop_ins(14))).unwrap();
+    fixture.run(Task::StartK3s).unwrap();
+    fixture.run(Task::WriteDropIns(drop_ins(14))).unwrap();
     assert!(
-        !lab.host.observe(lab.now).restart_pending,
+        !fixture.host.observe(fixture.now).restart_pending,
         "nothing changed"
     );
     assert_eq!(
-        lab.run(Task::WriteDropIns(drop_ins(7))),
+        fixture.run(Task::WriteDropIns(drop_ins(7))),
         Ok(TaskOutput::DropIns {
             restart_pending: true
         })
     );
-    assert!(lab.host.observe(lab.now).restart_pending);
+    assert!(fixture.host.observe(fixture.now).restart_pending);
 }
 
 #[test]
-fn a_restart_of_k3s_takes_its_api_down_for_a_while_and_a_crash_inside_it_starts_k3s() {
+fn k3s_restart_takes_api_down_and_completes_after_crash() {
     let costs = Costs::default();
-    let mut lab = Lab::enrolled();
-    let begins = lab.now;
-    let cost_ms = lab
+    let mut fixture = Fixture::enrolled();
+    let started_at = fixture.now;
+    let cost_ms = fixture
         .host
-        .begin(&record(&Task::RestartK3s), &Task::RestartK3s, begins);
-    let inside = begins.plus_ms(cost_ms / 2);
-    assert_eq!(lab.host.observe(inside).k3s.api, ApiState::Down);
-    let ends = begins.plus_ms(cost_ms);
-    let done = lab
+        .begin(&record(&Task::RestartK3s), &Task::RestartK3s, started_at);
+    let midway = started_at.plus_ms(cost_ms / 2);
+    assert_eq!(fixture.host.observe(midway).k3s.api, ApiState::Down);
+    let finished_at = started_at.plus_ms(cost_ms);
+    let outcome = fixture
         .host
-        .finish(&record(&Task::RestartK3s), &Task::RestartK3s, ends);
-    assert_eq!(done, Ended::Told(Ok(TaskOutput::Plain)));
-    assert_eq!(lab.host.observe(ends).k3s.api, ApiState::Down);
-    let ready = ends.plus_ms(costs.api_ready_ms);
-    assert_eq!(lab.host.observe(ready).k3s.api, ApiState::Up);
+        .finish(&record(&Task::RestartK3s), &Task::RestartK3s, finished_at);
+    assert_eq!(outcome, TaskOutcome::Told(Ok(TaskOutput::Plain)));
+    assert_eq!(fixture.host.observe(finished_at).k3s.api, ApiState::Down);
+    let ready = finished_at.plus_ms(costs.api_ready_ms);
+    assert_eq!(fixture.host.observe(ready).k3s.api, ApiState::Up);
 
-    for (effects, fall) in [(0, Fall::Program), (0, Fall::Power), (1, Fall::Program)] {
-        let mut lab = Lab::enrolled();
-        lab.crash_in(&Task::RestartK3s, effects, fall);
-        let ready = lab.now.plus_ms(costs.api_ready_ms);
-        let seen = lab.host.observe(ready);
-        assert_eq!((seen.k3s.api, seen.restart_pending), (ApiState::Up, false));
+    for (effects, scope) in [
+        (0, CrashScope::Program),
+        (0, CrashScope::Power),
+        (1, CrashScope::Program),
+    ] {
+        let mut fixture = Fixture::enrolled();
+        fixture.crash_in(&Task::RestartK3s, effects, scope);
+        let ready = fixture.now.plus_ms(costs.api_ready_ms);
+        let observation = fixture.host.observe(ready);
+        assert_eq!(
+            (observation.k3s.api, observation.restart_pending),
+            (ApiState::Up, false)
+        );
     }
 }
 
 #[test]
-fn a_drain_evicts_the_other_pods_and_names_the_protected_one() {
-    let mut lab = Lab::enrolled();
-    let node = lab.host.server.node.clone();
-    let pods = lab.cluster.lock().unwrap().pods(&node);
+fn drain_evicts_other_pods_and_reports_protected_pod() {
+    let mut fixture = Fixture::enrolled();
+    let node = fixture.host.server.node.clone();
+    let pods = fixture.cluster.lock().unwrap().pods(&node);
     assert!(pods.len() > 1, "{pods:?}");
-    lab.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
+    fixture.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
     let left = vec![pods[0].clone()];
-    assert_eq!(lab.run(Task::Evict(node)), Ok(TaskOutput::Evicted { left }));
+    assert_eq!(
+        fixture.run(Task::Evict(node)),
+        Ok(TaskOutput::Evicted { left })
+    );
 }
 
 #[test]
-fn a_dry_run_of_a_drain_changes_nothing() {
-    let mut lab = Lab::enrolled();
-    let node = lab.host.server.node.clone();
-    let pods = lab.cluster.lock().unwrap().pods(&node);
+fn drain_dry_run_changes_nothing() {
+    let mut fixture = Fixture::enrolled();
+    let node = fixture.host.server.node.clone();
+    let pods = fixture.cluster.lock().unwrap().pods(&node);
     let options = protocol::pbx::operation::DrainOptions {
         uncordon: true,
         ..Default::default()
     };
     let dry_run = Task::Drain(node.clone(), options);
     assert_eq!(
-        lab.run(dry_run.clone()),
+        fixture.run(dry_run.clone()),
         Ok(TaskOutput::Cordoned { pods: pods.clone() })
     );
-    lab.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
+    fixture.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
     assert_eq!(
-        lab.run(dry_run),
+        fixture.run(dry_run),
         Ok(TaskOutput::Evicted {
             left: pods[..1].to_vec()
         })
     );
-    let mut cluster = lab.cluster.lock().unwrap();
+    let mut cluster = fixture.cluster.lock().unwrap();
     assert_eq!(
         (cluster.pods(&node), cluster.is_cordoned(&node)),
         (pods, false)

@@ -8,14 +8,14 @@ use agent_core::time::Monotonic;
 use protocol::id::EntryName;
 use scenario::fault::FaultSite;
 
-use super::effects::{Effects, Fall, Undone};
+use super::effects::{CrashScope, EffectCounter, TaskError};
 use super::{K3s, KUBE_SYSTEM, SimHost, operation};
-use crate::faults::Doing;
+use crate::faults::Activity;
 
 impl SimHost {
-    pub(super) fn inspect(&mut self, now: Monotonic) -> Result<TaskOutput, Undone> {
-        // A variable of the agent's own is written, read back and deleted: that leaves nothing.
-        let healthy = self.rollouts(now);
+    pub(super) fn inspect(&mut self, now: Monotonic) -> Result<TaskOutput, TaskError> {
+        // The real check writes, reads and deletes an EFI variable, so it has no durable effect.
+        let deployments = self.rollouts(now);
         let cluster = self.cluster();
         let is_up = cluster.is_served_by(&self.server.node);
         Ok(TaskOutput::Inspected(Box::new(NodeFacts {
@@ -27,17 +27,17 @@ impl SimHost {
             boot_bytes_free: self.slots.bytes_free(),
             helm_jobs: Vec::new(),
             node_ready: is_up,
-            deployments: healthy,
+            deployments: deployments,
         })))
     }
 
     pub(super) fn fetch_image(
         &mut self,
         image: &Image,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         if !self.slots.has_fetched(image) {
-            // What is fetched in part is fetched again, or on from there.
+            // A partial download is restarted or resumed.
             effects.next()?;
             effects.next()?;
             self.slots.fetch(image);
@@ -49,21 +49,21 @@ impl SimHost {
         &mut self,
         image: &Image,
         keep: &EntryName,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         if !self.slots.has_fetched(image) {
             return Err("the image is not there".into());
         }
         effects.next()?;
         self.slots.set_default(keep);
         if !self.slots.has_staged(image) {
-            // The copy lies where no loader looks until it is whole.
+            // The loader cannot see the copy until it is complete.
             effects.next()?;
             effects.next()?;
             self.slots.stage(image);
         }
         effects.next()?;
-        self.slots.keep([keep, &image.entry]);
+        self.slots.retain([keep, &image.entry]);
         Ok(TaskOutput::Plain)
     }
 
@@ -73,8 +73,8 @@ impl SimHost {
         return_after_ms: u64,
         record: &StepRecord,
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         let operation = operation(record).ok_or("only an operation reboots a node")?;
         effects.next()?;
         self.slots.arm(entry, return_after_ms);
@@ -83,11 +83,11 @@ impl SimHost {
         effects.next()?;
         self.slots.set_one_shot(entry);
         effects.next()?;
-        self.fall(Fall::Power, now);
-        Err(Undone::WentDown)
+        self.crash(CrashScope::Power, now);
+        Err(TaskError::Rebooted)
     }
 
-    pub(super) fn check_health(&mut self, now: Monotonic) -> Result<TaskOutput, Undone> {
+    pub(super) fn check_health(&mut self, now: Monotonic) -> Result<TaskOutput, TaskError> {
         let deployments = self.rollouts(now);
         let booted = self.slots.booted();
         let is_up = self.cluster().is_served_by(&self.server.node);
@@ -105,8 +105,8 @@ impl SimHost {
     pub(super) fn commit_image(
         &mut self,
         entry: &EntryName,
-        effects: &mut Effects,
-    ) -> Result<TaskOutput, Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
         let booted = self.slots.booted();
         if booted.entry == *entry {
             effects.next()?;
@@ -117,21 +117,21 @@ impl SimHost {
         Ok(TaskOutput::Booted(booted))
     }
 
-    /// The Deployments of `kube-system`, as they are now.
+    /// The current state of the Deployments in `kube-system`.
     pub(super) fn rollouts(&self, now: Monotonic) -> Vec<Rollout> {
-        let is_sick = self.server.quirks.sick.contains(&self.slots.booted().entry)
+        let is_unhealthy = self.server.quirks.sick.contains(&self.slots.booted().entry)
             || self.slots.is_on_trial()
                 && self
-                    .struck(FaultSite::Pods, Doing::default(), now)
+                    .trigger_fault(FaultSite::Pods, Activity::default(), now)
                     .is_some();
-        let is_over = match self.k3s {
+        let is_rolled_out = match self.k3s {
             K3s::Up { api_at } => api_at.plus_ms(self.server.costs.rollout_ms) <= now,
             K3s::Joining | K3s::Stopped => false,
         };
         let rollout = |name: &str| Rollout {
             name: name.to_owned(),
-            available: is_over && !is_sick,
-            of_this_boot: is_over,
+            available: is_rolled_out && !is_unhealthy,
+            of_this_boot: is_rolled_out,
         };
         KUBE_SYSTEM.map(rollout).into()
     }

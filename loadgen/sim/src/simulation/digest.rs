@@ -1,8 +1,8 @@
-//! The digest of a run's trace: XXH3, 128 bits, over everything that went through the machines, in its order. It tells
-//! runs apart that nobody forges, so it need not be hard to forge.
+//! The digest of a run's trace: 128-bit XXH3 over all inputs and actions of the machines, in order.
+//! It only has to distinguish runs, so it is not cryptographic.
 //!
-//! Two runs with one digest were the same run. What the agents learn and want counts, by value; how it travelled does not,
-//! so a run has the same digest over every wire that carries the same.
+//! Equal digests mean identical runs. Messages are hashed by value and not by encoding, so a run
+//! has the same digest on every [`Wire`](super::Wire).
 
 use std::fmt::{Debug, Display, Formatter};
 use std::hash::{Hash, Hasher};
@@ -16,14 +16,14 @@ use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody};
 use protocol::pbx::sync::SyncResponse;
 use twox_hash::XxHash3_128;
 
-use super::wire::Content;
+use super::wire::RequestHash;
 
-/// The digest of a trace, or of its beginning.
+/// The digest of a trace or of a prefix of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(u128);
 
 impl Digest {
-    /// The digest of a run that was made in parts, of theirs in their order.
+    /// Combines the digests of a run's shards, in order.
     pub fn of_parts(parts: impl IntoIterator<Item = Self>) -> Self {
         let mut hash = XxHash3_128::new();
         for part in parts {
@@ -39,12 +39,12 @@ impl Display for Digest {
     }
 }
 
-/// The digest so far.
+/// The running hash of a trace.
 #[derive(Clone, Default)]
 pub(super) struct TraceDigest {
     hash: XxHash3_128,
     pending: Pending,
-    /// The document that each agent got last, with its hash: most answers bring the same one again.
+    /// Each agent's last document and its hash, since most responses repeat it.
     documents: Vec<Option<(RawJson, u128)>>,
 }
 
@@ -57,14 +57,14 @@ impl Debug for TraceDigest {
     }
 }
 
-/// What is not hashed yet.
+/// Bytes that are buffered but not yet hashed.
 #[derive(Debug, Clone, Default)]
 struct Pending(Vec<u8>);
 
-/// What went through a machine.
+/// The kind of a trace entry. The discriminants are hashed.
 #[derive(Debug, Clone, Copy)]
 #[repr(u8)]
-enum Kind {
+enum EntryKind {
     Boot,
     Tick,
     Observed,
@@ -85,123 +85,130 @@ enum Kind {
     Probe,
     Lease,
     Exit,
-    Note,
+    Log,
     Wake,
 }
 
-/// The member at whose machine it was, and when.
-type Place = (usize, Now);
+/// The agent and the time of a trace entry.
+type Origin = (usize, Now);
 
 impl TraceDigest {
-    /// Of everything so far.
     pub(super) fn value(&self) -> Digest {
-        let mut whole = self.hash.clone();
-        whole.write(&self.pending.0);
-        Digest(whole.finish_128())
+        let mut hasher = self.hash.clone();
+        hasher.write(&self.pending.0);
+        Digest(hasher.finish_128())
     }
 
-    pub(super) fn boot(&mut self, member: usize, now: Now, durable: &Durable) {
-        self.add(Kind::Boot, (member, now), durable);
+    pub(super) fn boot(&mut self, agent: usize, now: Now, durable: &Durable) {
+        self.add(EntryKind::Boot, (agent, now), durable);
     }
 
-    pub(super) fn input(&mut self, member: usize, now: Now, input: &Input<Agent>) {
-        let place = (member, now);
+    pub(super) fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+        let origin = (agent, now);
         match input {
-            Input::Tick => self.add(Kind::Tick, place, ()),
-            Input::Observed(ticket, seen) => self.add(Kind::Observed, place, (ticket, seen)),
-            Input::Reply(ticket, reply) => self.reply(place, *ticket, reply),
-            Input::Stored(ticket, result) => self.add(Kind::Stored, place, (ticket, result)),
-            Input::Opened(ticket, result) => self.add(Kind::Opened, place, (ticket, result)),
-            Input::Progress(ticket, lines) => self.add(Kind::Progress, place, (ticket, lines)),
-            Input::Performed(ticket, result) => self.add(Kind::Performed, place, (ticket, result)),
-            Input::Probed(ticket, evidence) => self.add(Kind::Probed, place, (ticket, evidence)),
-            Input::Leased(ticket, reply) => self.add(Kind::Leased, place, (ticket, reply)),
+            Input::Tick => self.add(EntryKind::Tick, origin, ()),
+            Input::Observed(ticket, observation) => {
+                self.add(EntryKind::Observed, origin, (ticket, observation))
+            }
+            Input::Reply(ticket, reply) => self.reply(origin, *ticket, reply),
+            Input::Stored(ticket, result) => self.add(EntryKind::Stored, origin, (ticket, result)),
+            Input::Opened(ticket, result) => self.add(EntryKind::Opened, origin, (ticket, result)),
+            Input::Progress(ticket, lines) => {
+                self.add(EntryKind::Progress, origin, (ticket, lines))
+            }
+            Input::Performed(ticket, result) => {
+                self.add(EntryKind::Performed, origin, (ticket, result))
+            }
+            Input::Probed(ticket, evidence) => {
+                self.add(EntryKind::Probed, origin, (ticket, evidence))
+            }
+            Input::Leased(ticket, reply) => self.add(EntryKind::Leased, origin, (ticket, reply)),
         }
     }
 
-    fn reply(&mut self, place: Place, ticket: Ticket, reply: &Result<Reply, Unreachable>) {
+    fn reply(&mut self, origin: Origin, ticket: Ticket, reply: &Result<Reply, Unreachable>) {
         match reply {
-            Ok(Reply::Done(ResponseBody::Sync(answer))) => {
+            Ok(Reply::Done(ResponseBody::Sync(response))) => {
                 let SyncResponse {
                     portal_time,
                     desired,
                     operation,
-                } = &**answer;
-                let (member, _) = place;
-                let document = desired.as_ref().map(|raw| self.document(member, raw));
-                let answer = (ticket, portal_time, document, operation);
-                self.add(Kind::Synced, place, answer);
+                } = &**response;
+                let (agent, _) = origin;
+                let document = desired.as_ref().map(|raw| self.document(agent, raw));
+                let response = (ticket, portal_time, document, operation);
+                self.add(EntryKind::Synced, origin, response);
             }
-            Ok(Reply::Refused(refusal)) => {
-                // What a refusal says to people may name what only one wire has.
-                let refusal = ErrorResponse {
+            Ok(Reply::Refused(error)) => {
+                // The human-readable detail can differ between wire formats.
+                let error = ErrorResponse {
                     detail: None,
-                    ..refusal.clone()
+                    ..error.clone()
                 };
-                self.add(Kind::Refused, place, (ticket, refusal));
+                self.add(EntryKind::Refused, origin, (ticket, error));
             }
-            _ => self.add(Kind::Replied, place, (ticket, reply)),
+            _ => self.add(EntryKind::Replied, origin, (ticket, reply)),
         }
     }
 
-    /// A call, whose request is `content`.
+    /// Adds a call whose request has the hash `request_hash`.
     pub(super) fn call(
         &mut self,
-        member: usize,
+        agent: usize,
         now: Now,
         ticket: Ticket,
         call: &Call<Request>,
-        content: Content,
+        request_hash: RequestHash,
     ) {
-        let call = (ticket, content, &call.stamp, call.intended);
-        self.add(Kind::Call, (member, now), call);
+        let call = (ticket, request_hash, &call.stamp, call.intended);
+        self.add(EntryKind::Call, (agent, now), call);
     }
 
-    /// What else a machine wants.
-    pub(super) fn action(&mut self, member: usize, now: Now, action: &Action<Agent>) {
-        let place = (member, now);
+    /// Adds any action other than a call.
+    pub(super) fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+        let origin = (agent, now);
         match action {
-            Action::Observe(ticket) => self.add(Kind::Observe, place, ticket),
+            Action::Observe(ticket) => self.add(EntryKind::Observe, origin, ticket),
             Action::Call(..) => {}
-            Action::Store(ticket, durable) => self.add(Kind::Store, place, (ticket, durable)),
-            Action::Open(ticket, values) => self.add(Kind::Open, place, (ticket, values)),
+            Action::Store(ticket, durable) => self.add(EntryKind::Store, origin, (ticket, durable)),
+            Action::Open(ticket, values) => self.add(EntryKind::Open, origin, (ticket, values)),
             Action::Perform(ticket, task, deadline) => {
-                self.add(Kind::Perform, place, (ticket, task, deadline));
+                self.add(EntryKind::Perform, origin, (ticket, task, deadline));
             }
-            Action::Probe(ticket, task) => self.add(Kind::Probe, place, (ticket, task)),
+            Action::Probe(ticket, task) => self.add(EntryKind::Probe, origin, (ticket, task)),
             Action::Lease(ticket, call, deadline) => {
-                self.add(Kind::Lease, place, (ticket, call, deadline));
+                self.add(EntryKind::Lease, origin, (ticket, call, deadline));
             }
-            Action::Exit => self.add(Kind::Exit, place, ()),
-            Action::Note(note) => self.add(Kind::Note, place, note),
+            Action::Exit => self.add(EntryKind::Exit, origin, ()),
+            Action::Note(event) => self.add(EntryKind::Log, origin, event),
         }
     }
 
-    pub(super) fn wake(&mut self, member: usize, now: Now, wake: Option<Wake>) {
-        self.add(Kind::Wake, (member, now), wake);
+    pub(super) fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
+        self.add(EntryKind::Wake, (agent, now), wake);
     }
 
-    fn add(&mut self, kind: Kind, (member, now): Place, what: impl Hash) {
+    fn add(&mut self, kind: EntryKind, (agent, now): Origin, value: impl Hash) {
         if self.pending.0.len() >= PENDING_BYTES {
             self.hash.write(&self.pending.0);
             self.pending.0.clear();
         }
         let Now { monotonic, wall } = now;
-        // In one piece of fixed size.
-        let begin = (kind as u64) << 56 | member as u64;
+        // Write the header as one fixed-size block.
+        let tag = (kind as u64) << 56 | agent as u64;
         let mut head = [0; 24];
-        head[..8].copy_from_slice(&begin.to_le_bytes());
+        head[..8].copy_from_slice(&tag.to_le_bytes());
         head[8..16].copy_from_slice(&monotonic.as_ms().to_le_bytes());
         head[16..].copy_from_slice(&wall.unix_ms().to_le_bytes());
         self.pending.write(&head);
-        what.hash(&mut self.pending);
+        value.hash(&mut self.pending);
     }
 
-    fn document(&mut self, member: usize, raw: &RawJson) -> u128 {
-        if self.documents.len() <= member {
-            self.documents.resize(member + 1, None);
+    fn document(&mut self, agent: usize, raw: &RawJson) -> u128 {
+        if self.documents.len() <= agent {
+            self.documents.resize(agent + 1, None);
         }
-        match &mut self.documents[member] {
+        match &mut self.documents[agent] {
             Some((last, hash)) if last.is_same_as(raw) => *hash,
             other => {
                 let hash = XxHash3_128::oneshot(raw.get().as_bytes());
@@ -212,7 +219,7 @@ impl TraceDigest {
     }
 }
 
-/// How much is gathered before it is hashed: hashing a few bytes costs as much as hashing a block.
+/// The buffer size, since hashing a few bytes costs as much as hashing a block.
 const PENDING_BYTES: usize = 4096;
 
 impl Hasher for Pending {
@@ -221,7 +228,7 @@ impl Hasher for Pending {
     }
 
     fn finish(&self) -> u64 {
-        // Only `TraceDigest::value` ends a hash.
+        // Unused: `TraceDigest::value` finishes the hash.
         0
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes by the dozen: a population that differs only in what is drawn for each node.
+//! Populations of nodes that differ only in their randomly drawn properties.
 
 use core::net::Ipv4Addr;
 use std::ops::Range;
@@ -16,36 +16,36 @@ use protocol::id::{AgentVersion, Arch, ClusterId, EntryName, NodeName, ServerId}
 use protocol::pbx::sync::BootReport;
 use protocol::verified::ReleaseKeys;
 
-use super::chance::{Chance, Purpose, Spread};
-use super::{NewMember, Simulation, release_keys};
+use super::rng::{Purpose, SeededRng, UniformRange};
+use super::{NodeSpec, Simulation, release_keys};
 use crate::clock::NodeClock;
 use crate::host::{Costs, Quirks, Server};
 
-/// Nodes that are alike.
+/// A population of similar nodes.
 #[derive(Debug, Clone)]
 pub struct Nodes {
-    /// What their clusters and they are called: letters and digits, another for each population of a simulation.
+    /// The prefix of cluster and node names. Letters and digits only, and unique within a
+    /// simulation.
     pub name: &'static str,
-    /// How many.
     pub count: u32,
-    /// How many share a cluster.
+    /// The number of nodes in each cluster.
     pub servers_per_cluster: u32,
-    /// Over how long their first starts are spread, in milliseconds.
+    /// The period over which the first boots are spread, in milliseconds.
     pub arrival_ms: u64,
-    /// How far their wall clocks are off at most, in milliseconds, to either side.
+    /// The maximum wall clock offset in either direction, in milliseconds.
     pub clock_offset_ms_max: u64,
-    /// How fast their wall clocks drift at most, in millionths, to either side.
+    /// The maximum wall clock drift in either direction, in parts per million.
     pub clock_drift_ppm_max: u64,
-    /// The numbers of their agents' behaviour.
+    /// The agents' timing limits.
     pub limits: Arc<Limits>,
-    /// How long things take on them.
+    /// The durations of tasks.
     pub costs: Arc<Costs>,
-    /// What is wrong with them.
+    /// The nodes' defects.
     pub quirks: Arc<Quirks>,
 }
 
 impl Nodes {
-    /// So many nodes, each a cluster of its own, with right clocks, that arrive within their first half minute.
+    /// `count` single-node clusters with accurate clocks that boot within the first 30 seconds.
     pub fn new(count: u32) -> Self {
         Self {
             name: "sim",
@@ -60,20 +60,20 @@ impl Nodes {
         }
     }
 
-    /// Brings them into a simulation, each with a token of its portal; answers their numbers there.
+    /// Adds the nodes to a simulation, each with an enrollment token, and returns their indices.
     ///
     /// # Errors
-    /// What the portal says when it makes no tokens for them.
+    /// If the portal does not issue the tokens.
     pub fn join<W: Watch<Agent>>(
         &self,
         simulation: &mut Simulation<Vec<W>>,
-        mut watch: impl FnMut(usize, &NewMember) -> W,
+        mut watch: impl FnMut(usize, &NodeSpec) -> W,
     ) -> Result<Range<usize>, ControlError> {
-        let (made, _) = simulation.control().make_tokens(&TokensInput {
+        let (issued, _) = simulation.control().make_tokens(&TokensInput {
             cluster_id: ClusterId::new(format!("clu_{}", self.name))
-                .expect("letters, digits and an underscore are an ID"),
+                .expect("letters, digits and an underscore form a valid ID"),
             node_name: NodeName::new(format!("{}-node", self.name))
-                .expect("letters, digits and a hyphen are a name"),
+                .expect("letters, digits and a hyphen form a valid name"),
             server_id: None,
             boot_image_sha256: None,
             expires_in_seconds: None,
@@ -82,52 +82,55 @@ impl Nodes {
             servers_per_cluster: Some(self.servers_per_cluster),
         })?;
         let release_keys = Arc::new(release_keys(&simulation.portal));
-        let first = simulation.members();
-        for token in made.tokens {
+        let first = simulation.agent_count();
+        for token in issued.tokens {
             let config = Config {
                 cluster_id: token.cluster_id,
                 node_name: token.node_name,
                 token: Some(token.token),
             };
-            let member = self.member(simulation, config, &release_keys);
-            let watch = watch(simulation.members(), &member);
-            simulation.onlooker_mut().push(watch);
-            simulation.add(member);
+            let spec = self.node_spec(simulation, config, &release_keys);
+            let watch = watch(simulation.agent_count(), &spec);
+            simulation.observer_mut().push(watch);
+            simulation.add(spec);
         }
-        Ok(first..simulation.members())
+        Ok(first..simulation.agent_count())
     }
 
-    fn member<W>(
+    fn node_spec<W>(
         &self,
         simulation: &Simulation<W>,
         config: Config,
         release_keys: &Arc<ReleaseKeys>,
-    ) -> NewMember {
+    ) -> NodeSpec {
         let settings = &simulation.settings;
-        let number = simulation.lives.len() as u64;
-        let mut chance = Chance::new(settings.seed, number, Purpose::Node);
-        let mut off = |most: u64| {
-            let drawn = chance.within(Spread::new(0, 2 * most));
-            drawn.cast_signed() - most.cast_signed()
+        let index = simulation.nodes.len() as u64;
+        let mut rng = SeededRng::new(settings.seed, index, Purpose::Node);
+        let mut signed_within = |max: u64| {
+            let drawn = rng.within(UniformRange::new(0, 2 * max));
+            drawn.cast_signed() - max.cast_signed()
         };
-        let (offset_ms, drift_ppm) = (off(self.clock_offset_ms_max), off(self.clock_drift_ppm_max));
-        let agent_version = AgentVersion::new("1.4.0").expect("digits and dots are a version");
+        let (offset_ms, drift_ppm) = (
+            signed_within(self.clock_offset_ms_max),
+            signed_within(self.clock_drift_ppm_max),
+        );
+        let agent_version = AgentVersion::new("1.4.0").expect("the version is valid");
         let server = Server {
             node: config.node_name.clone(),
             cluster: config.cluster_id.clone(),
             faults: settings.node_faults.clone(),
-            id: ServerId(number + 1),
+            id: ServerId(index + 1),
             boot: BootReport {
                 image_sha256: Sha256Hex::of(b"the image of every simulated node"),
-                entry: EntryName::new("pbx-2026.11.1-amd64.efi").expect("a name of plain letters"),
+                entry: EntryName::new("pbx-2026.11.1-amd64.efi").expect("the entry name is valid"),
             },
             k3s_version: "v1.34.1+k3s1".to_owned(),
             costs: Arc::clone(&self.costs),
-            key_seed: chance.draw(),
+            key_seed: rng.draw(),
             agent_version: agent_version.clone(),
             quirks: Arc::clone(&self.quirks),
         };
-        NewMember {
+        NodeSpec {
             facts: BootFacts {
                 config,
                 agent_version,
@@ -137,9 +140,9 @@ impl Nodes {
                 release_keys: Arc::clone(release_keys),
             },
             server,
-            address: Ipv4Addr::from_bits(number as u32 + 1),
-            clock: NodeClock::wrong(settings.started_at, offset_ms, drift_ppm),
-            starts_at: Monotonic::from_ms(chance.within(Spread::new(0, self.arrival_ms))),
+            address: Ipv4Addr::from_bits(index as u32 + 1),
+            clock: NodeClock::skewed(settings.started_at, offset_ms, drift_ppm),
+            starts_at: Monotonic::from_ms(rng.within(UniformRange::new(0, self.arrival_ms))),
             starts: None,
         }
     }

@@ -1,7 +1,7 @@
-//! The way between an agent and the portal: how much of the real wire there is, and what travels on it.
+//! The simulated channel between an agent and the portal, at three levels of realism.
 //!
-//! The same two machines meet over each of them, and behave the same. [`Wire::Typed`] is for a fleet's day in seconds;
-//! [`Wire::Signed`] does everything but sockets, byte for byte.
+//! Both state machines behave identically at each level. [`Wire::Typed`] simulates a fleet's day in
+//! seconds. [`Wire::Signed`] exercises everything except sockets, byte for byte.
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -19,25 +19,25 @@ use protocol::pbx::call::{Reply, Request};
 use protocol::sign::SigningPublicKey;
 use protocol::time::UnixSeconds;
 
-use super::life::Life;
+use super::lifecycle::SimNode;
 
-/// How much of the real wire there is between agents and portal.
+/// How much of the real wire format a simulation exercises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Wire {
-    /// Values change hands; who holds a key is believed to have signed with it.
+    /// Messages are passed in memory. The holder of a key is trusted to have signed with it.
     Typed,
-    /// Requests and answers are written and read as JSON, each way; signatures as with [`Wire::Typed`].
+    /// Requests and responses are serialized as JSON. Signatures are trusted as in [`Wire::Typed`].
     Json,
-    /// Requests are written, signed and verified, answers written and read: all that HTTP carries.
+    /// Requests are also signed and verified, so the messages match those sent over HTTP.
     Signed,
 }
 
-/// A request on its way.
+/// A request in transit.
 #[derive(Debug)]
-pub(super) enum Parcel {
+pub(super) enum WireRequest {
     Typed(TypedCall),
     Json {
-        claim: Claim,
+        claim: ClaimedIdentity,
         body: Vec<u8>,
     },
     Signed {
@@ -48,44 +48,47 @@ pub(super) enum Parcel {
     },
 }
 
-/// Who has signed a request that has no signature, and what cannot be told from its body.
+/// The claimed signer of an unsigned request, and other data that is not in the body.
 #[derive(Debug)]
-pub(super) struct Claim {
-    /// The request as it was made; only what its path says is taken from it.
-    sent: Request,
+pub(super) struct ClaimedIdentity {
+    /// The original request. Over JSON, only its path parameters are used.
+    request: Request,
     agent: Option<protocol::id::AgentId>,
     key: SigningPublicKey,
     at: UnixSeconds,
-    content: Content,
+    request_hash: RequestHash,
 }
 
-/// An answer on its way.
+/// A response in transit.
 #[derive(Debug)]
-pub(super) enum Returned {
+pub(super) enum WireResponse {
     Typed(PortalResponse),
     Bytes(EncodedResponse),
 }
 
 impl Wire {
-    /// Makes a request ready to travel.
+    /// Encodes a request for this wire.
     ///
     /// # Errors
-    /// When the node does not hold the key that it is to be signed with: then nothing is sent.
-    pub(super) fn pack(
+    /// If the node does not have the signing key. Nothing is sent.
+    pub(super) fn encode(
         self,
         dialect: &Dialect,
-        life: &mut Life,
+        node: &mut SimNode,
         call: Call<Request>,
-        content: Content,
-    ) -> Result<Parcel, Unreachable> {
+        request_hash: RequestHash,
+    ) -> Result<WireRequest, Unreachable> {
         let Call { request, stamp, .. } = call;
-        let Life { host, wrote, .. } = life;
-        let not_held = || Unreachable {
+        let SimNode {
+            host, last_report, ..
+        } = node;
+        let missing_key = || Unreachable {
             why: "the signing key is missing on this node".into(),
         };
         if self == Self::Signed {
             let (method, path) = (request.method(), request.path(dialect));
-            let body = dialect.request_to_wire(request.endpoint(), write(&request, wrote));
+            let body =
+                dialect.request_to_wire(request.endpoint(), write_body(&request, last_report));
             let mut headers = vec![("Accept".to_owned(), "application/json".to_owned())];
             if method == "POST" {
                 headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
@@ -99,7 +102,7 @@ impl Wire {
                     timestamp: &timestamp,
                     body: &body,
                 });
-                let signature = host.sign(&stamp.key, &signed).ok_or_else(not_held)?;
+                let signature = host.sign(&stamp.key, &signed).ok_or_else(missing_key)?;
                 headers.extend([
                     (
                         dialect.header_agent_id().to_owned(),
@@ -112,7 +115,7 @@ impl Wire {
                     ),
                 ]);
             }
-            return Ok(Parcel::Signed {
+            return Ok(WireRequest::Signed {
                 method,
                 path,
                 headers,
@@ -120,69 +123,70 @@ impl Wire {
             });
         }
         let claim = match stamp {
-            Some(stamp) if host.holds(&stamp.key) => Claim {
+            Some(stamp) if host.holds(&stamp.key) => ClaimedIdentity {
                 agent: Some(stamp.agent),
                 key: stamp.key.signing,
                 at: stamp.at,
-                content,
-                sent: request,
+                request_hash,
+                request: request,
             },
-            Some(_) => return Err(not_held()),
-            None => Claim {
+            Some(_) => return Err(missing_key()),
+            None => ClaimedIdentity {
                 agent: None,
                 key: SigningPublicKey([0; 32]),
                 at: UnixSeconds(0),
-                content,
-                sent: request,
+                request_hash,
+                request: request,
             },
         };
         Ok(match self {
-            Self::Json => Parcel::Json {
-                body: write(&claim.sent, wrote),
+            Self::Json => WireRequest::Json {
+                body: write_body(&claim.request, last_report),
                 claim,
             },
-            Self::Typed | Self::Signed => Parcel::Typed(typed(claim)),
+            Self::Typed | Self::Signed => WireRequest::Typed(typed(claim)),
         })
     }
 }
 
-impl Parcel {
-    /// What strikes it at the portal.
-    pub(super) fn strikes(&self, portal: &Portal, now: PortalNow) -> Option<RequestFaults> {
+impl WireRequest {
+    /// The faults that apply to this request at the portal.
+    pub(super) fn faults(&self, portal: &Portal, now: PortalNow) -> Option<RequestFaults> {
         match self {
             Self::Typed(call) => {
                 portal.select_faults_typed(call.agent.as_ref(), &call.request, now)
             }
             Self::Json { claim, .. } => {
-                portal.select_faults_typed(claim.agent.as_ref(), &claim.sent, now)
+                portal.select_faults_typed(claim.agent.as_ref(), &claim.request, now)
             }
-            Self::Signed { .. } => self.raw(|request| portal.select_faults(request, now)),
+            Self::Signed { .. } => self.with_raw(|request| portal.select_faults(request, now)),
         }
     }
 
-    /// It arrives, and faults strike it.
-    pub(super) fn deliver_struck(
+    /// Delivers the request to the portal with faults applied.
+    pub(super) fn deliver_with_faults(
         self,
         portal: &Portal,
         now: PortalNow,
-        strikes: &mut RequestFaults,
+        faults: &mut RequestFaults,
     ) -> EncodedResponse {
-        strikes.prepare(portal, now);
-        let (answer, _) = strikes.respond(portal, now, |now| match self {
+        faults.prepare(portal, now);
+        let (response, _) = faults.respond(portal, now, |now| match self {
             Self::Typed(call) => portal.respond_typed(call, now),
             Self::Json { mut claim, body } => {
-                claim.sent = read(portal, &claim, &body);
+                claim.request = read_body(portal, &claim, &body);
                 portal.respond_typed(typed(claim), now)
             }
-            Self::Signed { .. } => self.raw(|request| portal.respond(request, now)),
+            Self::Signed { .. } => self.with_raw(|request| portal.respond(request, now)),
         });
-        let mut encoded = answer.encode(&portal.settings().dialect);
-        strikes.corrupt(portal, &mut encoded, now);
+        let mut encoded = response.encode(&portal.settings().dialect);
+        faults.corrupt(portal, &mut encoded, now);
         encoded
     }
 
-    /// The bytes of a signed one, as they are read; an empty request of the others, which have none.
-    fn raw<T>(&self, ask: impl FnOnce(&RawRequest<'_>) -> T) -> T {
+    /// Calls `f` with the raw form of a signed request. Other variants have none and pass an empty
+    /// request.
+    fn with_raw<T>(&self, f: impl FnOnce(&RawRequest<'_>) -> T) -> T {
         let Self::Signed {
             method,
             path: target,
@@ -190,7 +194,7 @@ impl Parcel {
             body,
         } = self
         else {
-            return ask(&RawRequest {
+            return f(&RawRequest {
                 method: "",
                 target: "",
                 headers: &[],
@@ -201,7 +205,7 @@ impl Parcel {
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_bytes()))
             .collect();
-        ask(&RawRequest {
+        f(&RawRequest {
             method,
             target,
             headers: &headers,
@@ -209,42 +213,42 @@ impl Parcel {
         })
     }
 
-    /// It arrives.
-    pub(super) fn deliver(self, portal: &Portal, now: PortalNow) -> Returned {
+    /// Delivers the request to the portal.
+    pub(super) fn deliver(self, portal: &Portal, now: PortalNow) -> WireResponse {
         let dialect = &portal.settings().dialect;
         match self {
-            Self::Typed(call) => Returned::Typed(portal.respond_typed(call, now).0),
+            Self::Typed(call) => WireResponse::Typed(portal.respond_typed(call, now).0),
             Self::Json { mut claim, body } => {
-                claim.sent = read(portal, &claim, &body);
-                let (answer, _) = portal.respond_typed(typed(claim), now);
-                Returned::Bytes(answer.encode(dialect))
+                claim.request = read_body(portal, &claim, &body);
+                let (response, _) = portal.respond_typed(typed(claim), now);
+                WireResponse::Bytes(response.encode(dialect))
             }
             Self::Signed { .. } => {
-                let (answer, _) = self.raw(|request| portal.respond(request, now));
-                Returned::Bytes(answer.encode(dialect))
+                let (response, _) = self.with_raw(|request| portal.respond(request, now));
+                WireResponse::Bytes(response.encode(dialect))
             }
         }
     }
 }
 
-impl Returned {
-    /// An answer that was given in the portal's place, as this wire carries answers.
-    pub(super) fn in_place(answer: PortalResponse, wire: Wire, dialect: &Dialect) -> Self {
+impl WireResponse {
+    /// Encodes an injected response for this wire.
+    pub(super) fn injected(response: PortalResponse, wire: Wire, dialect: &Dialect) -> Self {
         match wire {
-            Wire::Typed => Self::Typed(answer),
-            Wire::Json | Wire::Signed => Self::Bytes(answer.encode(dialect)),
+            Wire::Typed => Self::Typed(response),
+            Wire::Json | Wire::Signed => Self::Bytes(response.encode(dialect)),
         }
     }
 
-    /// As HTTP has it: what can break has bytes, whatever the wire.
+    /// The HTTP form of the response. Corruption operates on bytes, on every wire.
     pub(super) fn into_bytes(self, dialect: &Dialect) -> EncodedResponse {
         match self {
-            Self::Typed(answer) => answer.encode(dialect),
+            Self::Typed(response) => response.encode(dialect),
             Self::Bytes(encoded) => encoded,
         }
     }
 
-    /// What the agent learns from it.
+    /// Parses the response as the agent does.
     pub(super) fn into_reply(
         self,
         dialect: &Dialect,
@@ -252,7 +256,7 @@ impl Returned {
         replies: &mut ReplyReader,
     ) -> Reply {
         match self {
-            Self::Typed(answer) => answer.into_reply(),
+            Self::Typed(response) => response.into_reply(),
             Self::Bytes(EncodedResponse {
                 status,
                 headers,
@@ -268,65 +272,69 @@ impl Returned {
     }
 }
 
-fn typed(claim: Claim) -> TypedCall {
-    let Claim {
-        sent,
+fn typed(claim: ClaimedIdentity) -> TypedCall {
+    let ClaimedIdentity {
+        request,
         agent,
         key,
         at,
-        content: Content(content),
+        request_hash: RequestHash(request_hash),
     } = claim;
     TypedCall {
-        // Stands for what is signed: the timestamp as it is, and a hash of method, path and body.
-        fingerprint: (u128::from(at.0) << 64 | u128::from(content)).to_be_bytes(),
+        // Replaces the signed bytes: the timestamp, and a hash of the method, path and body.
+        fingerprint: (u128::from(at.0) << 64 | u128::from(request_hash)).to_be_bytes(),
         agent,
         key,
         at,
-        request: sent,
+        request: request,
     }
 }
 
-/// A request as a hash.
+/// The hash of a request.
 #[derive(Debug, Clone, Copy, Hash)]
-pub(super) struct Content(u64);
+pub(super) struct RequestHash(u64);
 
-impl Content {
+impl RequestHash {
     pub(super) fn of(request: &Request) -> Self {
         Self(FixedState::default().hash_one(request))
     }
 }
 
-const READS_BACK: &str = "an agent's request reads back as it was written";
+const ROUND_TRIP: &str = "a serialized request parses again";
 
-/// Writes a request's body. `last` is the agent's last report.
-fn write(request: &Request, last: &mut Option<Box<LastReport>>) -> Vec<u8> {
+/// Serializes a request's body. `last` caches the agent's previous report.
+fn write_body(request: &Request, last: &mut Option<Box<LastReport>>) -> Vec<u8> {
     let Request::Sync(report) = request else {
         return request.body();
     };
-    let again = last.as_mut().and_then(|last| last.write(report));
-    again.unwrap_or_else(|| {
+    let cached = last.as_mut().and_then(|last| last.write(report));
+    cached.unwrap_or_else(|| {
         let body = request.body();
         *last = LastReport::new(report, &body).map(Box::new);
         body
     })
 }
 
-/// Reads a request's body back, as a portal does. What the path says is taken from the request itself.
-fn read(portal: &Portal, Claim { sent, agent, .. }: &Claim, body: &[u8]) -> Request {
-    fn shape<T: serde::de::DeserializeOwned>(body: &[u8]) -> Arc<T> {
-        json::parse(body).map(Arc::new).expect(READS_BACK)
+/// Parses a request's body as the portal does. Path parameters come from the original request.
+fn read_body(
+    portal: &Portal,
+    ClaimedIdentity { request, agent, .. }: &ClaimedIdentity,
+    body: &[u8],
+) -> Request {
+    fn parse<T: serde::de::DeserializeOwned>(body: &[u8]) -> Arc<T> {
+        json::parse(body).map(Arc::new).expect(ROUND_TRIP)
     }
-    match sent {
-        Request::Enroll(_) => Request::Enroll(shape(body)),
+    match request {
+        Request::Enroll(_) => Request::Enroll(parse(body)),
         Request::Sync(_) => Request::Sync(match agent {
-            Some(agent) => (portal.read_report(agent, body)).expect(READS_BACK),
-            None => shape(body),
+            Some(agent) => (portal.read_report(agent, body)).expect(ROUND_TRIP),
+            None => parse(body),
         }),
         Request::Events { operation, .. } => Request::Events {
             operation: operation.clone(),
-            body: shape(body),
+            body: parse(body),
         },
         Request::Manifest(release) => Request::Manifest(release.clone()),
-        Request::RotateKey(_) => Request::RotateKey(shape(body)),
+        Request::RotateKey(_) => Request::RotateKey(parse(body)),
     }
 }

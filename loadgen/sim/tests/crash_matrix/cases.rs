@@ -1,4 +1,4 @@
-//! What each kind of operation needs before it, and what its node must look like after it, however it came there.
+//! The setup for each kind of operation, and the state that it must leave regardless of crashes.
 
 use portal_core::control::OperationView;
 use protocol::hash::Sha256Hex;
@@ -10,20 +10,20 @@ use protocol::seal::SealingSecretKey;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::bench::{Bench, MEMBER};
-use crate::rows::End;
+use crate::expected::FinalState;
+use crate::harness::{AGENT, Harness};
 
-/// A kind, with all that a run of it needs.
+/// One kind of operation with its setup and checks.
 #[derive(Debug)]
 pub(crate) struct Case {
     pub(crate) name: &'static str,
     kind: &'static str,
-    /// Servers of the cluster.
+    /// The number of servers in the cluster.
     pub(crate) servers: u32,
-    pub(crate) prepare: fn(&mut Bench),
-    pub(crate) params: fn(&Bench) -> Value,
-    /// Looks at node, cluster and result in the end.
-    pub(crate) check: fn(&Bench, &OperationView),
+    pub(crate) prepare: fn(&mut Harness),
+    pub(crate) params: fn(&Harness) -> Value,
+    /// Checks the final state of the node, the cluster and the result.
+    pub(crate) check: fn(&Harness, &OperationView),
 }
 
 impl Case {
@@ -32,73 +32,74 @@ impl Case {
     }
 }
 
-fn nothing(_: &mut Bench) {}
+fn no_setup(_: &mut Harness) {}
 
-/// All kinds.
+/// One case for every kind of operation.
 pub(crate) const CASES: &[Case] = &[
     Case {
-        name: "a snapshot",
+        name: "snapshot",
         kind: "snapshot.save",
         servers: 1,
-        prepare: nothing,
+        prepare: no_setup,
         params: |_| json!({"name": "nightly"}),
-        check: |bench, view| {
+        check: |harness, view| {
             let saved: SnapshotSaveResult = result(view);
             assert!(
-                bench
+                harness
                     .cluster()
                     .lock()
                     .unwrap()
                     .in_bucket(&saved.name)
                     .is_some()
             );
-            runs(bench);
+            assert_k3s_serving(harness);
         },
     },
     Case {
-        name: "a restore, with access that was revoked since",
+        name: "restore after revoked access",
         kind: "cluster.restore",
         servers: 1,
-        prepare: |bench| {
-            issue(bench, "ann");
-            let now = bench.now();
-            bench
+        prepare: |harness| {
+            issue(harness, "ann");
+            let now = harness.now();
+            harness
                 .cluster()
                 .lock()
                 .unwrap()
-                .report(&ghost(), now)
+                .report(&stale_node(), now)
                 .unwrap();
-            let (_, view) = bench.operate(OperationKind::SnapshotSave, json!({"name": "nightly"}));
+            let (_, view) =
+                harness.operate(OperationKind::SnapshotSave, json!({"name": "nightly"}));
             let saved: SnapshotSaveResult = result(&view);
-            bench.notes.insert("snapshot", saved.name.to_string());
-            bench.operate(OperationKind::AccessRevoke, json!({"subject": "ann"}));
-            issue(bench, "bob");
+            harness.values.insert("snapshot", saved.name.to_string());
+            harness.operate(OperationKind::AccessRevoke, json!({"subject": "ann"}));
+            issue(harness, "bob");
         },
-        params: |bench| json!({"snapshot": bench.notes["snapshot"], "source": "local"}),
-        check: |bench, view| {
-            if End::of(view) != End::Succeeded {
+        params: |harness| json!({"snapshot": harness.values["snapshot"], "source": "local"}),
+        check: |harness, view| {
+            if FinalState::of(view) != FinalState::Succeeded {
                 return;
             }
-            runs(bench);
-            let cluster = bench.cluster();
+            assert_k3s_serving(harness);
+            let cluster = harness.cluster();
             let cluster = cluster.lock().unwrap();
             assert_eq!(
                 cluster.accounts().unwrap(),
                 [],
-                "ann's is deleted again, bob's came later"
+                "ann's account is deleted again, and bob's postdates the snapshot"
             );
-            assert_eq!(cluster.tokens_that_work(bench.now()), 0);
-            assert!(!cluster.nodes().any(|node| *node == ghost()));
+            assert_eq!(cluster.valid_token_count(harness.now()), 0);
+            assert!(!cluster.nodes().any(|node| *node == stale_node()));
             let result: Value = result(view);
             assert_eq!(result["revoked"].as_array().unwrap().len(), 1, "{result}");
         },
     },
     Case {
-        name: "an upgrade",
+        name: "upgrade",
         kind: "cluster.upgrade",
         servers: 1,
-        prepare: |bench| {
-            let hash = |what: &str| Sha256Hex::of(what.as_bytes());
+        prepare: |harness| {
+            let hash = |text: &str| Sha256Hex::of(text.as_bytes());
             let manifest = json!({
                 "version": "2026.11.2", "created_at": "2026-11-30T00:00:00Z", "floor": 12,
                 "template_engine": "minijinja", "agent": {"version": "1.4.0", "artifacts": []},
@@ -109,91 +110,101 @@ pub(crate) const CASES: &[Case] = &[
                 "addons": [],
             });
             let payload = serde_json::to_vec(&manifest).unwrap();
-            bench
+            harness
                 .simulation
                 .control()
                 .publish_release(&payload)
                 .unwrap();
         },
         params: |_| json!({"release": "2026.11.2"}),
-        check: |bench, view| {
-            runs(bench);
-            let host = bench.simulation.host(MEMBER);
+        check: |harness, view| {
+            assert_k3s_serving(harness);
+            let host = harness.simulation.host(AGENT);
             let (all, default, selected) = host.entries();
-            let stays = if End::of(view) == End::Succeeded {
+            let expected_entry = if FinalState::of(view) == FinalState::Succeeded {
                 NEW
             } else {
                 OLD
             };
-            assert_eq!((default.as_str(), selected.as_str()), (stays, stays));
+            assert_eq!(
+                (default.as_str(), selected.as_str()),
+                (expected_entry, expected_entry)
+            );
             let names: Vec<&str> = all.iter().map(|entry| entry.as_str()).collect();
-            match End::of(view) {
-                End::Succeeded => assert_eq!(names, [OLD, NEW], "two entries are kept"),
-                end if end == End::returned() => assert_eq!(names, [OLD], "it is removed"),
+            match FinalState::of(view) {
+                FinalState::Succeeded => assert_eq!(names, [OLD, NEW], "two entries are kept"),
+                end if end == FinalState::rolled_back() => {
+                    assert_eq!(names, [OLD], "the new entry is removed")
+                }
                 // The simulated node removes an untried image only at its next boot.
                 _ => assert!(names == [OLD, NEW] || names == [OLD], "{names:?}"),
             }
-            assert_eq!(host.goes_back_at(), None, "nothing is on trial any more");
+            assert_eq!(host.image_rollback_at(), None, "no image is still on trial");
         },
     },
     Case {
-        name: "access that is issued",
+        name: "issue access",
         kind: "access.issue",
         servers: 1,
-        prepare: nothing,
-        params: |_| access("ann"),
-        check: |bench, view| {
+        prepare: no_setup,
+        params: |_| access_params("ann"),
+        check: |harness, view| {
             let issued: AccessIssueResult = result(view);
-            let kubeconfig = asker().open(&issued.sealed_kubeconfig).unwrap();
+            let kubeconfig = recipient_key().open(&issued.sealed_kubeconfig).unwrap();
             let text = kubeconfig.expose_text().unwrap();
             let token = text.rsplit("token: ").next().unwrap();
-            let cluster = bench.cluster();
+            let cluster = harness.cluster();
             let cluster = cluster.lock().unwrap();
-            let role = cluster.role_of(&Sha256Hex::of(token.as_bytes()), bench.now());
+            let role = cluster.role_of(&Sha256Hex::of(token.as_bytes()), harness.now());
             assert_eq!(role, Some(Role::Edit));
             assert_eq!(cluster.accounts().unwrap().len(), 1);
         },
     },
     Case {
-        name: "access that is revoked",
+        name: "revoke access",
         kind: "access.revoke",
         servers: 1,
-        prepare: |bench| {
-            issue(bench, "ann");
-            issue(bench, "bob");
+        prepare: |harness| {
+            issue(harness, "ann");
+            issue(harness, "bob");
         },
         params: |_| json!({"everyone": true}),
-        check: |bench, view| {
-            let cluster = bench.cluster();
+        check: |harness, view| {
+            let cluster = harness.cluster();
             let cluster = cluster.lock().unwrap();
             assert_eq!(cluster.accounts().unwrap(), []);
-            assert_eq!(cluster.tokens_that_work(bench.now()), 0);
+            assert_eq!(cluster.valid_token_count(harness.now()), 0);
             let result: Value = result(view);
             assert_eq!(result["deleted"].as_array().unwrap().len(), 2, "{result}");
         },
     },
     Case {
-        name: "a rotation of the keys",
+        name: "rotate keys",
         kind: "agent.rotate_key",
         servers: 1,
-        prepare: nothing,
+        prepare: no_setup,
         params: |_| json!({}),
-        check: |bench, view| {
-            let durable = bench.durable();
+        check: |harness, view| {
+            let durable = harness.durable();
             let identity = durable.identity.as_ref().unwrap();
             let result: Value = result(view);
             let key = identity.active.handle.signing.key_id().to_string();
             assert_eq!(result["active_key_id"], json!(key));
             assert!(identity.other.is_none());
-            assert!(bench.simulation.host(MEMBER).holds(&identity.active.handle));
+            assert!(
+                harness
+                    .simulation
+                    .host(AGENT)
+                    .holds(&identity.active.handle)
+            );
         },
     },
     Case {
-        name: "keys to the bucket that are tried",
+        name: "verify S3 keys",
         kind: "s3.verify",
         servers: 1,
-        prepare: |bench| {
-            bench.operate(OperationKind::SnapshotSave, json!({"name": "nightly"}));
+        prepare: |harness| {
+            harness.operate(OperationKind::SnapshotSave, json!({"name": "nightly"}));
         },
         params: |_| {
             json!({"endpoint": "https://fsn1.example", "region": "fsn1", "bucket": "snapshots", "folder": "lab",
@@ -205,34 +216,34 @@ pub(crate) const CASES: &[Case] = &[
         name: "diagnostics",
         kind: "diag.collect",
         servers: 1,
-        prepare: nothing,
+        prepare: no_setup,
         params: |_| json!({}),
-        // That no token is in the bundle is a referee's affair.
+        // Invariant 9 checks that the bundle contains no token.
         check: |_, view| assert_eq!(result::<Value>(view)["truncated"], json!(false)),
     },
     Case {
-        name: "a server that joins again",
+        name: "rejoin server",
         kind: "server.rejoin",
         servers: 2,
-        prepare: nothing,
+        prepare: no_setup,
         params: |_| json!({"server_url": "https://10.0.0.2:6443", "token": "canary-join-token"}),
-        check: |bench, view| {
-            runs(bench);
+        check: |harness, view| {
+            assert_k3s_serving(harness);
             let result: Value = result(view);
-            assert_eq!(result["node"], json!(bench.nodes[MEMBER]));
-            let cluster = bench.cluster();
+            assert_eq!(result["node"], json!(harness.nodes[AGENT]));
+            let cluster = harness.cluster();
             let cluster = cluster.lock().unwrap();
-            assert!(bench.nodes.iter().all(|node| cluster.is_served_by(node)));
+            assert!(harness.nodes.iter().all(|node| cluster.is_served_by(node)));
         },
     },
     Case {
-        name: "a drained node",
+        name: "drain node",
         kind: "node.drain",
         servers: 2,
-        prepare: nothing,
-        params: |bench| json!({"node": bench.nodes[MEMBER]}),
-        check: |bench, view| {
-            let node = &bench.nodes[MEMBER];
+        prepare: no_setup,
+        params: |harness| json!({"node": harness.nodes[AGENT]}),
+        check: |harness, view| {
+            let node = &harness.nodes[AGENT];
             let drained: NodeDrainResult = result(view);
             let pod = |name: &str| format!("default/{name}-{node}");
             assert_eq!(
@@ -240,33 +251,38 @@ pub(crate) const CASES: &[Case] = &[
                 [pod("shop"), pod("queue"), pod("database")]
             );
             assert!(drained.left.is_empty());
-            let cluster = bench.cluster();
+            let cluster = harness.cluster();
             let mut cluster = cluster.lock().unwrap();
             assert!(cluster.is_cordoned(node));
             assert_eq!(cluster.pods(node), drained.left);
-            let elsewhere = cluster.pods(&bench.nodes[1]);
-            assert!(drained.evicted.iter().all(|pod| elsewhere.contains(pod)));
+            let other_node_pods = cluster.pods(&harness.nodes[1]);
+            assert!(
+                drained
+                    .evicted
+                    .iter()
+                    .all(|pod| other_node_pods.contains(pod))
+            );
         },
     },
     Case {
-        name: "a node that is forgotten",
+        name: "forget node",
         kind: "node.forget",
         servers: 1,
-        prepare: |bench| {
-            let now = bench.now();
-            bench
+        prepare: |harness| {
+            let now = harness.now();
+            harness
                 .cluster()
                 .lock()
                 .unwrap()
-                .report(&ghost(), now)
+                .report(&stale_node(), now)
                 .unwrap();
         },
-        params: |_| json!({"node": ghost()}),
-        check: |bench, view| {
+        params: |_| json!({"node": stale_node()}),
+        check: |harness, view| {
             assert_eq!(result::<Value>(view), json!({"deleted": true}));
-            let cluster = bench.cluster();
+            let cluster = harness.cluster();
             let cluster = cluster.lock().unwrap();
-            assert_eq!(cluster.nodes().collect::<Vec<_>>(), [&bench.nodes[MEMBER]]);
+            assert_eq!(cluster.nodes().collect::<Vec<_>>(), [&harness.nodes[AGENT]]);
         },
     },
 ];
@@ -274,22 +290,22 @@ pub(crate) const CASES: &[Case] = &[
 const OLD: &str = "pbx-2026.11.1-amd64.efi";
 const NEW: &str = "pbx-2026.11.2-amd64.efi";
 
-/// A node that has reported once and is gone.
-fn ghost() -> NodeName {
+/// A node that sent one heartbeat and disappeared.
+fn stale_node() -> NodeName {
     "ghost".parse().unwrap()
 }
 
-fn asker() -> SealingSecretKey {
+fn recipient_key() -> SealingSecretKey {
     SealingSecretKey::from_seed([5; 32])
 }
 
-fn access(subject: &str) -> Value {
-    json!({"subject": subject, "role": "edit", "recipient_key": asker().public(), "lifetime_seconds": 86_400})
+fn access_params(subject: &str) -> Value {
+    json!({"subject": subject, "role": "edit", "recipient_key": recipient_key().public(), "lifetime_seconds": 86_400})
 }
 
-fn issue(bench: &mut Bench, subject: &str) {
-    let (_, view) = bench.operate(OperationKind::AccessIssue, access(subject));
-    assert_eq!(End::of(&view), End::Succeeded, "{view:#?}");
+fn issue(harness: &mut Harness, subject: &str) {
+    let (_, view) = harness.operate(OperationKind::AccessIssue, access_params(subject));
+    assert_eq!(FinalState::of(&view), FinalState::Succeeded, "{view:#?}");
 }
 
 fn result<T: DeserializeOwned>(view: &OperationView) -> T {
@@ -298,8 +314,8 @@ fn result<T: DeserializeOwned>(view: &OperationView) -> T {
     serde_json::from_str(raw.get()).unwrap()
 }
 
-/// k3s runs and serves the API.
-fn runs(bench: &Bench) {
-    let cluster = bench.cluster();
-    assert!(cluster.lock().unwrap().is_served_by(&bench.nodes[MEMBER]));
+/// Asserts that k3s is running and serves the API.
+fn assert_k3s_serving(harness: &Harness) {
+    let cluster = harness.cluster();
+    assert!(cluster.lock().unwrap().is_served_by(&harness.nodes[AGENT]));
 }

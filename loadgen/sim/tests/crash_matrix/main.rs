@@ -1,23 +1,20 @@
-//! The crash matrix: every kind of operation, crashed at every step, at every point of it, in two ways, and crashed once
-//! more while it recovers.
+//! The crash matrix: crashes every kind of operation at every point of every step, in two ways, and
+//! again during recovery.
 //!
-//! A case ([`cases`]) is a kind with what it needs and what the node must look like in the end. It is run once without a
-//! crash, which tells the *occasions* there are: each write of the agent's record, each task of the host with its durable
-//! effects, each call. Then it is run again for each point of each occasion: before it, between any two of its effects,
-//! after it and before the agent knows; with the program alone dying, and with the power cut. That is a cell. What a cell
-//! must come to is a table ([`rows`]), with a row for each step of each kind.
+//! Each case ([`cases`]) first runs without a crash to collect its crash opportunities: each write
+//! of the agent's state, each host task with its durable effects, and each call. It then runs once
+//! per *cell*. A cell is a point in an opportunity (before it, between two of its effects, or after
+//! it but before the agent has the result) combined with a scope (a process crash or a power cut).
+//! [`expected`] lists the allowed outcomes for each step of each kind.
 //!
-//! Each cell is run once more with a second crash at a point of its recovery; with `PBX_LAB_MATRIX=all` at every one, with
-//! a cell's number at every one of that cell alone.
+//! Each cell also runs with a second crash at one point of its recovery. `PBX_LAB_MATRIX=all` tries
+//! every such point, and `PBX_LAB_MATRIX=<cell number>` does so for that cell only.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-mod bench;
 mod cases;
-mod rows;
+mod expected;
+mod harness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -26,102 +23,111 @@ use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use fleet_sim::host::{Fall, Leftover};
-use fleet_sim::simulation::{Occasion, Planned, Site};
+use fleet_sim::host::{CrashScope, Interruption};
+use fleet_sim::simulation::{CrashOpportunity, PlannedCrash, Site};
 use protocol::pbx::operation::{OperationKind, Step};
 use serde_json::json;
 
-use bench::{Bench, Ran};
 use cases::{CASES, Case};
-use rows::{End, Hit};
+use expected::{CrashLocation, FinalState};
+use harness::{Harness, RunResult};
 
 /// One point at which an operation is crashed.
 #[derive(Debug, Clone, Copy)]
 struct Cell {
     case: &'static Case,
-    hit: Hit,
-    planned: Planned,
+    location: CrashLocation,
+    planned: PlannedCrash,
 }
 
-/// All points of a run's occasions, from one on.
-fn points(occasions: &[Occasion], from: usize) -> Vec<(Planned, Hit)> {
+/// All crash points in the opportunities from index `from` on.
+fn points(opportunities: &[CrashOpportunity], from: usize) -> Vec<(PlannedCrash, CrashLocation)> {
     let mut points = Vec::new();
-    for (number, occasion) in occasions.iter().enumerate().skip(from) {
-        let Some(step) = occasion.step else { continue };
-        let is_task_of_step =
-            |it: &Occasion| it.site == Site::Task && it.step == Some(step) && it.effects > 0;
-        let behind_task = occasions[..number].iter().any(is_task_of_step);
-        for fall in [Fall::Program, Fall::Power] {
-            for effects in 0..=occasion.effects {
-                let leftover = Leftover { effects, fall };
-                let planned = Planned {
-                    occasion: number,
-                    leftover,
+    for (number, opportunity) in opportunities.iter().enumerate().skip(from) {
+        let Some(step) = opportunity.step else {
+            continue;
+        };
+        let is_task_of_step = |it: &CrashOpportunity| {
+            it.site == Site::Task && it.step == Some(step) && it.effects > 0
+        };
+        let after_task = opportunities[..number].iter().any(is_task_of_step);
+        for scope in [CrashScope::Program, CrashScope::Power] {
+            for effects in 0..=opportunity.effects {
+                let interruption = Interruption {
+                    effects,
+                    fall: scope,
                 };
-                let hit = Hit {
-                    site: occasion.site,
+                let planned = PlannedCrash {
+                    occasion: number,
+                    leftover: interruption,
+                };
+                let location = CrashLocation {
+                    site: opportunity.site,
                     step,
                     effects,
-                    all: occasion.effects,
-                    fall,
-                    behind_task,
+                    total_effects: opportunity.effects,
+                    scope,
+                    after_task,
                     is_first: number == 0,
                 };
-                points.push((planned, hit));
+                points.push((planned, location));
             }
         }
     }
     points
 }
 
-/// A run of a case with these crashes, and whether it ended as it must.
-fn run(case: &'static Case, crashes: &[(Planned, Hit)]) -> Ran {
+/// Runs a case with these crashes and checks its outcome.
+fn run(case: &'static Case, crashes: &[(PlannedCrash, CrashLocation)]) -> RunResult {
     let planned = crashes.iter().map(|(planned, _)| *planned);
-    let (bench, ran) = Bench::run(case, planned);
-    let hits: Vec<Hit> = crashes.iter().map(|(_, hit)| *hit).collect();
-    let ends = rows::ends(&case.kind(), &hits);
-    let end = End::of(&ran.view);
+    let (harness, result) = Harness::run(case, planned);
+    let locations: Vec<CrashLocation> = crashes.iter().map(|(_, location)| *location).collect();
+    let allowed = expected::allowed_outcomes(&case.kind(), &locations);
+    let outcome = FinalState::of(&result.view);
     assert!(
-        ends.contains(&end),
-        "{end:?}, expected one of {ends:?}, after {hits:#?}: {:#?}",
-        ran.view
+        allowed.contains(&outcome),
+        "{outcome:?}, expected one of {allowed:?}, after {locations:#?}: {:#?}",
+        result.view
     );
-    bench.judge(case, &ran);
-    ran
+    harness.verify(case, &result);
+    result
 }
 
-/// Does this for each item on all processors; those that fail are named.
+/// Runs `test` for each item on all processors, and panics with the names of those that fail.
 fn for_each<T: Sync, R: Send>(
     items: &[T],
     name: impl Fn(&T) -> String + Sync,
-    of: fn(&T) -> R,
+    test: fn(&T) -> R,
 ) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let work = || {
-        let mut done = Vec::new();
+        let mut results = Vec::new();
         while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let came = catch_unwind(std::panic::AssertUnwindSafe(|| of(item)));
-            done.push((name(item), came.ok()));
+            let result = catch_unwind(std::panic::AssertUnwindSafe(|| test(item)));
+            results.push((name(item), result.ok()));
         }
-        done
+        results
     };
-    let done: Vec<_> = thread::scope(|scope| {
+    let results: Vec<_> = thread::scope(|scope| {
         let processors = thread::available_parallelism().map_or(1, NonZero::get);
         let workers: Vec<_> = (0..processors).map(|_| scope.spawn(work)).collect();
         let joined = workers.into_iter().map(|worker| worker.join().unwrap());
         joined.flatten().collect()
     });
-    let failed: Vec<&String> = done
+    let failed: Vec<&String> = results
         .iter()
-        .filter(|(_, came)| came.is_none())
+        .filter(|(_, result)| result.is_none())
         .map(|(name, _)| name)
         .collect();
     assert!(failed.is_empty(), "{} fail: {failed:#?}", failed.len());
-    done.into_iter().filter_map(|(_, came)| came).collect()
+    results
+        .into_iter()
+        .filter_map(|(_, result)| result)
+        .collect()
 }
 
-/// Which second crashes there are: one a cell, all, or all of one cell alone, whose number is given.
-enum Matrix {
+/// The second crashes to try: one per cell, all, or all for one numbered cell.
+enum SecondCrashes {
     OneEach,
     All,
     Cell(usize),
@@ -129,13 +135,13 @@ enum Matrix {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "a test has no command line of its own to say how much of it to run"
+    reason = "a test has no command line options, so it reads the environment"
 )]
-fn matrix() -> Matrix {
+fn second_crashes() -> SecondCrashes {
     match std::env::var("PBX_LAB_MATRIX").as_deref() {
-        Err(_) => Matrix::OneEach,
-        Ok("all") => Matrix::All,
-        Ok(number) => Matrix::Cell(
+        Err(_) => SecondCrashes::OneEach,
+        Ok("all") => SecondCrashes::All,
+        Ok(number) => SecondCrashes::Cell(
             number
                 .parse()
                 .expect("PBX_LAB_MATRIX is all, or a cell's number"),
@@ -143,27 +149,31 @@ fn matrix() -> Matrix {
     }
 }
 
-/// The cells of all cases, and each with the number that says which point of its recovery is its own.
+/// The numbered cells of all cases. The number also selects a cell's second crash.
 fn cells() -> Vec<(usize, Cell)> {
     let cells = CASES.iter().flat_map(|case| {
-        let ran = run(case, &[]);
-        let points = points(&ran.occasions, 0).into_iter();
-        points.map(move |(planned, hit)| Cell { case, hit, planned })
+        let result = run(case, &[]);
+        let points = points(&result.opportunities, 0).into_iter();
+        points.map(move |(planned, location)| Cell {
+            case,
+            location,
+            planned,
+        })
     });
     cells.enumerate().collect()
 }
 
-/// Runs a cell, and then again with second crashes; how many there were.
-fn prove((number, cell): &(usize, Cell)) -> u64 {
-    let first = (cell.planned, cell.hit);
-    let ran = run(cell.case, &[first]);
-    let recovery = points(&ran.occasions, cell.planned.occasion + 1);
-    let chosen: Vec<_> = match matrix() {
-        Matrix::All | Matrix::Cell(_) => recovery,
-        // A prime, so that all kinds of points come up.
-        Matrix::OneEach => {
-            let at = number * 7 % recovery.len().max(1);
-            recovery.get(at).copied().into_iter().collect()
+/// Runs a cell, then reruns it with second crashes and returns their number.
+fn run_cell((number, cell): &(usize, Cell)) -> u64 {
+    let first = (cell.planned, cell.location);
+    let result = run(cell.case, &[first]);
+    let recovery = points(&result.opportunities, cell.planned.occasion + 1);
+    let chosen: Vec<_> = match second_crashes() {
+        SecondCrashes::All | SecondCrashes::Cell(_) => recovery,
+        // Multiply by a prime to spread the choice over all kinds of points.
+        SecondCrashes::OneEach => {
+            let index = number * 7 % recovery.len().max(1);
+            recovery.get(index).copied().into_iter().collect()
         }
     };
     for second in &chosen {
@@ -174,41 +184,43 @@ fn prove((number, cell): &(usize, Cell)) -> u64 {
 
 // rules OPS-2, OPS-4, OPS-7, OPS-8
 #[test]
-fn every_operation_survives_a_crash_at_every_point_and_another_one_while_it_recovers() {
+fn every_operation_survives_every_crash_and_second_crash_in_recovery() {
     let cells = cells();
-    // Every step of every kind has a cell before it and one behind it, and each destructive one has one inside.
-    let mut seen: BTreeMap<(OperationKind, Step), BTreeSet<&str>> = BTreeMap::new();
+    // Every step must have a cell before and after it, and a destructive step also one inside it.
+    let mut coverage: BTreeMap<(OperationKind, Step), BTreeSet<&str>> = BTreeMap::new();
     for (_, cell) in &cells {
-        let moments = seen.entry((cell.case.kind(), cell.hit.step)).or_default();
-        moments.insert(match (cell.hit.effects, cell.hit.all) {
+        let timings = coverage
+            .entry((cell.case.kind(), cell.location.step))
+            .or_default();
+        timings.insert(match (cell.location.effects, cell.location.total_effects) {
             (0, _) => "before",
-            (some, all) if some == all => "after",
+            (applied, all) if applied == all => "after",
             _ => "inside",
         });
     }
     for kind in OperationKind::KNOWN {
         for step in kind.steps() {
-            let moments = seen.get(&(kind.clone(), *step));
-            let moments = moments.unwrap_or_else(|| panic!("{kind} {step} has no cell"));
-            let mut owed = vec!["before", "after"];
-            owed.extend(step.is_destructive().then_some("inside"));
+            let timings = coverage.get(&(kind.clone(), *step));
+            let timings = timings.unwrap_or_else(|| panic!("{kind} {step} has no cell"));
+            let mut required = vec!["before", "after"];
+            required.extend(step.is_destructive().then_some("inside"));
             assert!(
-                owed.iter().all(|it| moments.contains(it)),
-                "{kind} {step}: {moments:?}"
+                required.iter().all(|it| timings.contains(it)),
+                "{kind} {step}: {timings:?}"
             );
         }
     }
     let name = |(number, cell): &(usize, Cell)| {
         format!(
             "{number} {} {:?} {:?}",
-            cell.case.name, cell.hit, cell.planned
+            cell.case.name, cell.location, cell.planned
         )
     };
-    if let Matrix::Cell(number) = matrix() {
-        prove(&cells[number]);
+    if let SecondCrashes::Cell(number) = second_crashes() {
+        run_cell(&cells[number]);
         return;
     }
-    let recoveries: u64 = for_each(&cells, name, prove).into_iter().sum();
+    let recoveries: u64 = for_each(&cells, name, run_cell).into_iter().sum();
     let counts = json!({"cells": cells.len(), "crashes while recovering": recoveries});
     let mut out = io::stdout().lock();
     writeln!(

@@ -1,5 +1,5 @@
-//! Add-ons for a fleet: a release with some of every kind, documents that switch them on and off, hands that meddle, and what
-//! must come of it, worked out from the document alone.
+//! Add-on fixtures: a release with every kind of add-on, documents that enable and disable them,
+//! manual tampering, and the expected final state computed from the document alone.
 
 use std::collections::BTreeSet;
 
@@ -67,7 +67,8 @@ pub(crate) fn release() -> Manifest {
                 "{% if options.fails %}{{ options.missing }}{% endif %}".to_owned()
                     + &chart("flaky"),
             ),
-            // k3s installs it by its first-start manifest, where that has its release.
+            // k3s first installs this one from its first-start manifest, whose release is in
+            // `kube-system`.
             addon(
                 "hcloud-ccm",
                 &[],
@@ -84,18 +85,19 @@ pub(crate) fn release() -> Manifest {
 
 /// The add-ons of a document.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct DesiredAddons {
     pub(crate) release: &'static str,
-    /// Whether each is on; what is not here the document does not have.
+    /// Whether each add-on is enabled. Unlisted add-ons are absent from the document.
     addons: Vec<(&'static str, bool)>,
     flaky_fails: bool,
 }
 
-/// What is added to the number of the last document.
-pub(crate) const LAST: u32 = 1_000;
+/// The offset added to the number of a run's last document.
+pub(crate) const LAST_DOCUMENT_OFFSET: u32 = 1_000;
 
-impl Wanted {
-    /// What a document of a run wants. The last one of a run wants only what can be had together.
+impl DesiredAddons {
+    /// The add-ons of a run's numbered document. The last document has no conflicts or missing
+    /// requirements.
     pub(crate) fn of(seed: u64, number: u32) -> Self {
         if number == 1 {
             return Self {
@@ -104,11 +106,11 @@ impl Wanted {
                 flaky_fails: false,
             };
         }
-        // SplitMix64, as good as any.
+        // SplitMix64. Any mixing function would do.
         let mut mixed = (seed << 20 ^ u64::from(number)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let bit = |at: u32| mixed >> (20 + at) & 1 == 1;
-        let is_last = number > LAST;
+        let bit = |index: u32| mixed >> (20 + index) & 1 == 1;
+        let is_last = number > LAST_DOCUMENT_OFFSET;
         let base = bit(0);
         let addons = vec![
             ("base", base),
@@ -118,34 +120,39 @@ impl Wanted {
             ("hcloud-ccm", bit(4)),
             ("platform", bit(5)),
         ];
-        // Some are not in the document at all.
-        let is_named = |&(name, is_on): &(&str, bool)| is_on || name != "flaky" || bit(6);
+        // Omit some add-ons from the document entirely.
+        let is_listed =
+            |&(name, is_enabled): &(&str, bool)| is_enabled || name != "flaky" || bit(6);
         Self {
             release: RELEASE,
-            addons: addons.into_iter().filter(is_named).collect(),
+            addons: addons.into_iter().filter(is_listed).collect(),
             flaky_fails: bit(7),
         }
     }
 
-    /// As a document has them.
+    /// The document's `addons` field.
     pub(crate) fn specs(&self) -> Value {
-        let spec = |(name, is_on): &(&str, bool)| {
-            json!({"name": name, "enabled": is_on, "options": {"replicas": 2, "fails": self.flaky_fails},
+        let spec = |(name, is_enabled): &(&str, bool)| {
+            json!({"name": name, "enabled": is_enabled, "options": {"replicas": 2, "fails": self.flaky_fails},
                    "secret_options": {"acme_key": "canary-acme-key"}})
         };
         self.addons.iter().map(spec).collect()
     }
 
-    /// What a leader says of them in the end.
-    pub(crate) fn states(&self, there: &BTreeSet<String>, applications: &[String]) -> Vec<String> {
-        let of_platform = |id: &String| id.starts_with("Platform/") || id == "HelmChart/platform";
-        let has_platform = there.iter().any(of_platform);
-        let state = |&(name, is_on): &(&str, bool)| match is_on {
+    /// The add-on states that the leader must finally report.
+    pub(crate) fn states(
+        &self,
+        existing: &BTreeSet<String>,
+        applications: &[String],
+    ) -> Vec<String> {
+        let is_platform = |id: &String| id.starts_with("Platform/") || id == "HelmChart/platform";
+        let has_platform = existing.iter().any(is_platform);
+        let state = |&(name, is_enabled): &(&str, bool)| match is_enabled {
             true if self.fails(name) => {
                 format!("{name} failed: template error: undefined value (in {name}:1)")
             }
             true => format!("{name} applied"),
-            // A restore has brought one back.
+            // A restore has brought an application back.
             false if name == "platform" && has_platform && !applications.is_empty() => {
                 let names = applications.join(", ");
                 format!("{name} failed: SaaSApplications exist: {names}; delete them first")
@@ -159,10 +166,11 @@ impl Wanted {
         name == "flaky" && self.flaky_fails
     }
 
-    /// What is in a cluster in the end: what is on, and nothing of what is off. What fails keeps what there was of it.
+    /// Asserts that the cluster has the objects of enabled add-ons and none of disabled ones. A
+    /// failing add-on may keep its objects.
     pub(crate) fn check_objects(
         &self,
-        there: &BTreeSet<String>,
+        existing: &BTreeSet<String>,
         applications: &[String],
         cluster: &ClusterId,
     ) {
@@ -188,22 +196,29 @@ impl Wanted {
             ("cert-manager", vec!["HelmChart/cert-manager".to_owned()]),
             ("metrics", vec!["HelmChart/metrics".to_owned()]),
         ] {
-            let is_on = self.addons.iter().any(|(it, is_on)| *it == name && *is_on);
-            let is_kept = name == "platform" && !applications.is_empty();
-            if is_on && self.fails(name) || !is_on && is_kept {
+            let is_enabled = self
+                .addons
+                .iter()
+                .any(|(it, is_enabled)| *it == name && *is_enabled);
+            let is_blocked = name == "platform" && !applications.is_empty();
+            if is_enabled && self.fails(name) || !is_enabled && is_blocked {
                 continue;
             }
             for object in objects {
-                assert_eq!(there.contains(&object), is_on, "{object} of {there:?}");
+                assert_eq!(
+                    existing.contains(&object),
+                    is_enabled,
+                    "{object} of {existing:?}"
+                );
             }
         }
-        let is_on = self.addons.contains(&("hcloud-ccm", true));
-        assert!(!is_on || there.contains("HelmChart/hcloud-ccm"));
+        let is_enabled = self.addons.contains(&("hcloud-ccm", true));
+        assert!(!is_enabled || existing.contains("HelmChart/hcloud-ccm"));
     }
 }
 
-/// Somebody changes some objects, deletes others, and has an application on the Platform for a while.
-pub(crate) fn meddle(cluster: &mut SimCluster, number: u64, now: Monotonic) {
+/// Edits some objects, deletes others, and creates or deletes an application on the Platform.
+pub(crate) fn tamper(cluster: &mut SimCluster, number: u64, now: Monotonic) {
     let obstacles = &mut cluster.obstacles;
     obstacles.platform_refuses = (number % 5 == 1).then(|| "a database needs it".to_owned());
     obstacles.is_old_controller = number % 7 == 1;
@@ -211,8 +226,8 @@ pub(crate) fn meddle(cluster: &mut SimCluster, number: u64, now: Monotonic) {
         return;
     };
     let ids: Vec<_> = api.objects().cloned().collect();
-    for (at, id) in (0..).zip(&ids) {
-        match (number + at) % 4 {
+    for (index, id) in (0..).zip(&ids) {
+        match (number + index) % 4 {
             0 => api.edit(id, now),
             1 => api.delete_by_hand(id, now),
             _ => {}
@@ -223,12 +238,12 @@ pub(crate) fn meddle(cluster: &mut SimCluster, number: u64, now: Monotonic) {
         _ => api.delete_application("shop/web"),
     }
     let base: AddonName = "base".parse().unwrap();
-    let own = "Secret/pbx-addon-base-of-somebody".parse().unwrap();
-    api.create_by_hand(&own, &base, now);
+    let foreign = "Secret/pbx-addon-base-of-somebody".parse().unwrap();
+    api.create_by_hand(&foreign, &base, now);
 }
 
-/// Nobody meddles any more.
-pub(crate) fn leave_alone(cluster: &mut SimCluster) {
+/// Removes the injected failures and the application.
+pub(crate) fn stop_tampering(cluster: &mut SimCluster) {
     cluster.obstacles = fleet_sim::addons::Obstacles::default();
     if let Ok(mut api) = cluster.addons() {
         api.delete_application("shop/web");

@@ -1,4 +1,4 @@
-//! A small fleet with a day of its own: documents, operations, and whoever watches it.
+//! A test harness for small fleets: sets documents, posts operations and observes the agents.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -14,7 +14,7 @@ use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::clock::NodeClock;
 use fleet_sim::host::{Defect, Quirks, TOKEN_MARK};
-use fleet_sim::referee::{Context, Peace, Referees, Seat};
+use fleet_sim::invariants::{AgentMonitor, Context, ConvergenceTarget, InvariantCheckers};
 use fleet_sim::simulation::{Nodes, Settings, Simulation, TightLoop};
 use portal_core::control::{DesiredInput, OperationInput, OperationView};
 use portal_core::{Portal, PortalNow};
@@ -32,36 +32,35 @@ use record::result::InvariantReport;
 use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
-use crate::addons::{self, Wanted};
+use crate::addons::{self, DesiredAddons};
 
 pub(crate) const MINUTE_MS: u64 = 60_000;
 
-/// A fleet, and the operations that it was given.
+/// A fleet and the operations posted to it.
 pub(crate) struct Lab {
-    pub(crate) simulation: Simulation<Vec<Eyes>>,
+    pub(crate) simulation: Simulation<Vec<AgentObserver>>,
     pub(crate) operations: Vec<(ClusterId, OperationId)>,
     clusters: Vec<ClusterId>,
-    /// The name of each member's node.
+    /// The node name of each agent.
     nodes: Vec<NodeName>,
     pub(crate) generation: Generation,
     documents: u32,
-    /// The add-ons of that document.
-    pub(crate) wanted: Wanted,
-    /// When the document of that generation was set.
+    /// The add-ons in the current document.
+    pub(crate) desired_addons: DesiredAddons,
+    /// When the current document was set.
     set_at: Monotonic,
     modelled_ms: u64,
-    referees: Rc<RefCell<Referees>>,
+    checkers: Rc<RefCell<InvariantCheckers>>,
 }
 
 impl Lab {
-    /// A fleet of these populations.
     pub(crate) fn new(settings: Settings, populations: &[Nodes]) -> Self {
         let portal = settings.portal();
         let context = Context {
             release_keys: release_keys(&portal),
             canaries: CANARIES.map(str::to_owned).into(),
         };
-        let referees = Rc::new(RefCell::new(Referees::new(context)));
+        let checkers = Rc::new(RefCell::new(InvariantCheckers::new(context)));
         let longest = populations
             .iter()
             .map(|nodes| modelled_ms(&settings, nodes));
@@ -74,22 +73,26 @@ impl Lab {
         let mut names: Vec<NodeName> = Vec::new();
         for nodes in populations {
             nodes
-                .join(&mut simulation, |_, member| {
+                .join(&mut simulation, |_, spec| {
                     let Config {
                         cluster_id,
                         node_name,
                         ..
-                    } = &member.facts.config;
+                    } = &spec.facts.config;
                     names.push(node_name.clone());
                     if clusters.last() != Some(cluster_id) {
                         clusters.push(cluster_id.clone());
                     }
-                    let limits = Arc::clone(&member.facts.limits);
+                    let limits = Arc::clone(&spec.facts.limits);
                     let number = clusters.len();
-                    let seat = referees
+                    let index = checkers
                         .borrow_mut()
                         .admit(node_name.clone(), number, limits);
-                    Eyes::new(cluster_id.clone(), Seat::new(seat), Rc::clone(&referees))
+                    AgentObserver::new(
+                        cluster_id.clone(),
+                        AgentMonitor::new(index),
+                        Rc::clone(&checkers),
+                    )
                 })
                 .unwrap();
         }
@@ -100,43 +103,44 @@ impl Lab {
             nodes: names,
             generation: Generation(0),
             documents: 0,
-            wanted: Wanted::default(),
+            desired_addons: DesiredAddons::default(),
             set_at: Monotonic::default(),
             modelled_ms,
-            referees,
+            checkers,
         }
     }
 
-    /// Whether a member sends nothing any more.
-    pub(crate) fn is_idle(&self, member: usize) -> bool {
-        self.simulation.watch(member).has_given_up || self.simulation.durable(member).idle.is_some()
+    /// Whether an agent has stopped sending requests.
+    pub(crate) fn is_idle(&self, agent: usize) -> bool {
+        self.simulation.watch(agent).has_given_up || self.simulation.durable(agent).idle.is_some()
     }
 
-    /// What the referees have seen.
     pub(crate) fn reports(&self) -> Vec<InvariantReport> {
-        self.referees.borrow().reports(&BTreeSet::new())
+        self.checkers.borrow().reports(&BTreeSet::new())
     }
 
-    /// The referees hear of an operation that ended as the portal has it.
-    pub(crate) fn tell_referees(&self, operation: &OperationId, results: u64) {
-        let now = NodeClock::right(self.simulation.settings().started_at);
+    /// Checks the number of results that the portal has for a finished operation.
+    pub(crate) fn check_portal_results(&self, operation: &OperationId, results: u64) {
+        let now = NodeClock::accurate(self.simulation.settings().started_at);
         let now = now.read(self.simulation.now());
-        let mut referees = self.referees.borrow_mut();
-        referees.stored_at_portal(now, operation, results);
+        let mut checkers = self.checkers.borrow_mut();
+        checkers.stored_at_portal(now, operation, results);
     }
 
-    /// The referees hear since when nothing has stood in a member's way to the last document.
-    pub(crate) fn tell_of_peace(&self, member: usize) {
-        let now = NodeClock::right(self.simulation.settings().started_at);
+    /// Checks that an agent applied the last document in time after its last fault.
+    pub(crate) fn check_convergence(&self, agent: usize) {
+        let now = NodeClock::accurate(self.simulation.settings().started_at);
         let now = now.read(self.simulation.now());
-        let last_trouble = self.simulation.last_trouble(member);
-        let peace = Peace {
-            since: last_trouble.map_or(self.set_at, |trouble| trouble.max(self.set_at)),
+        let last_fault = self.simulation.last_fault(agent);
+        let target = ConvergenceTarget {
+            since: last_fault.map_or(self.set_at, |fault_at| fault_at.max(self.set_at)),
             wanted: self.generation,
             modelled_ms: self.modelled_ms,
         };
-        // Members take their seats in their order.
-        self.referees.borrow_mut().at_peace(member, now, &peace);
+        // Agents have the same indices in the simulation and in the checkers.
+        self.checkers
+            .borrow_mut()
+            .check_convergence(agent, now, &target);
     }
 
     pub(crate) fn run_until_minute(&mut self, minute: u64) -> Result<(), TightLoop> {
@@ -144,47 +148,47 @@ impl Lab {
             .run_until(Monotonic::from_ms(minute * MINUTE_MS))
     }
 
-    /// Every cluster gets another document.
+    /// Sets a new document for every cluster.
     pub(crate) fn set_document(&mut self) {
         self.set_at = self.simulation.now();
         self.documents += 1;
         let seed = self.simulation.settings().seed;
-        self.wanted = Wanted::of(seed, self.documents);
+        self.desired_addons = DesiredAddons::of(seed, self.documents);
         for cluster in &self.clusters {
             let (set, _) = self
                 .simulation
                 .control()
-                .set_desired(cluster, document(self.documents, &self.wanted))
+                .set_desired(cluster, document(self.documents, &self.desired_addons))
                 .unwrap();
             self.generation = set.generation;
         }
     }
 
-    /// Every cluster gets a last document, with add-ons that can all be had.
+    /// Sets the final document, whose add-ons are all compatible, for every cluster.
     pub(crate) fn set_last_document(&mut self) {
-        self.documents += addons::LAST;
+        self.documents += addons::LAST_DOCUMENT_OFFSET;
         self.set_document();
     }
 
-    /// Nobody does any more.
-    pub(crate) fn leave_alone(&self) {
+    /// Ends the tampering in every cluster.
+    pub(crate) fn stop_tampering(&self) {
         for id in &self.clusters {
             let cluster = self.simulation.cluster(id).unwrap();
-            addons::leave_alone(&mut cluster.lock().unwrap());
+            addons::stop_tampering(&mut cluster.lock().unwrap());
         }
     }
 
-    /// Somebody lays hands on the add-ons of every cluster whose API answers.
-    pub(crate) fn meddle(&self, number: u64) {
+    /// Tampers with the add-ons of every cluster whose API is up.
+    pub(crate) fn tamper(&self, number: u64) {
         let now = self.simulation.now();
         for id in &self.clusters {
             let cluster = self.simulation.cluster(id).unwrap();
             let mut cluster = cluster.lock().unwrap();
-            addons::meddle(&mut cluster, number, now);
+            addons::tamper(&mut cluster, number, now);
         }
     }
 
-    /// Clusters get an operation of this kind, those for which there are parameters.
+    /// Posts an operation of this kind to each cluster for which `params` returns a value.
     pub(crate) fn operate(
         &mut self,
         kind: OperationKind,
@@ -215,14 +219,14 @@ impl Lab {
         }
     }
 
-    /// Clusters get two operations of the kinds that need nothing from before; which two, the number says.
+    /// Posts two operations that need no preparation to each cluster. `number` selects their kinds.
     pub(crate) fn operate_other_kinds(&mut self, number: u64) {
         for offset in [0, 1] {
-            let at = usize::try_from((number + offset) % OTHER_KINDS).unwrap();
-            let (kind, _, consent) = other_kinds("any").swap_remove(at);
+            let index = usize::try_from((number + offset) % OTHER_KINDS).unwrap();
+            let (kind, _, consent) = other_kinds("any").swap_remove(index);
             self.operate_with(kind, consent, |lab, cluster| {
-                let last = lab.members_of(cluster).last()?;
-                Some(other_kinds(lab.nodes[last].as_str()).swap_remove(at).1)
+                let last = lab.agents_of(cluster).last()?;
+                Some(other_kinds(lab.nodes[last].as_str()).swap_remove(index).1)
             });
         }
     }
@@ -231,17 +235,17 @@ impl Lab {
         self.simulation.control().operation(operation).unwrap()
     }
 
-    /// The operations of a cluster, the last one first.
+    /// The operations of a cluster, newest first.
     pub(crate) fn operations_of(&self, cluster: &ClusterId) -> impl Iterator<Item = OperationView> {
         let of_cluster = self
             .operations
             .iter()
             .rev()
-            .filter(move |(of, _)| of == cluster);
+            .filter(move |(id, _)| id == cluster);
         of_cluster.map(|(_, id)| self.operation(id))
     }
 
-    /// What the snapshot was called in truth that a cluster saved last.
+    /// The full name of a cluster's latest snapshot.
     pub(crate) fn snapshot_of(&self, cluster: &ClusterId) -> Option<String> {
         self.operations_of(cluster).find_map(|view| {
             let saved: SnapshotSaveResult = serde_json::from_str(view.result?.get()).ok()?;
@@ -249,49 +253,49 @@ impl Lab {
         })
     }
 
-    /// Whether the last restore that has ended at a member did so badly. The member is asked, since a portal that has not
-    /// taken all of its events does not know.
-    pub(crate) fn restore_has_failed(&self, member: usize) -> bool {
-        let durable = self.simulation.durable(member);
-        let mut ended = durable.finished.iter().rev();
-        let last = ended.find(|ended| ended.kind == OperationKind::ClusterRestore);
+    /// Whether an agent's last finished restore failed. Reads the agent's state, because the portal
+    /// may lack some events.
+    pub(crate) fn restore_has_failed(&self, agent: usize) -> bool {
+        let durable = self.simulation.durable(agent);
+        let mut finished = durable.finished.iter().rev();
+        let last = finished.find(|finished| finished.kind == OperationKind::ClusterRestore);
         last.is_some_and(|last| last.end.state == EventState::Failed)
     }
 
-    /// The members of a cluster.
-    pub(crate) fn members_of(&self, cluster: &ClusterId) -> impl Iterator<Item = usize> {
-        let members = 0..self.simulation.members();
-        members.filter(move |member| self.simulation.watch(*member).cluster == *cluster)
+    pub(crate) fn agents_of(&self, cluster: &ClusterId) -> impl Iterator<Item = usize> {
+        let agents = 0..self.simulation.agent_count();
+        agents.filter(move |agent| self.simulation.watch(*agent).cluster == *cluster)
     }
 }
 
-/// How long it may take at most, by the model, until a node that was just started can put a document into force: its start,
-/// and a restore that the portal has asked it for before; some seconds are for requests and files.
+/// The model's upper bound on the time from power-on until a node applies a document, including a
+/// pending restore.
 fn modelled_ms(settings: &Settings, nodes: &Nodes) -> u64 {
     settings.boot_ms.most + nodes.costs.longest_ms(&nodes.limits)
 }
 
-/// The releases that nodes are upgraded to; on the second no node ever gets well.
+/// The releases that nodes upgrade to. The second never becomes healthy.
 pub(crate) const UPGRADES: [&str; 2] = ["2026.11.2", "2026.11.3"];
 
-/// The releases that documents name in turn, with their agents.
+/// The releases that documents name in turn, with their agent versions.
 pub(crate) const AGENTS: [(&str, &str); 3] = [
     (addons::RELEASE, "1.4.0"),
     ("2026.12.2", "1.6.0"),
     ("2026.12.1", "1.5.0"),
 ];
 
-/// What is wrong with the nodes of a run: with an image that nodes are upgraded to, and with the second of the agents.
-pub(crate) fn quirks(of_agent: Option<Defect>) -> Arc<Quirks> {
-    let programs = of_agent.map(|defect| (program_hash(AGENTS[1].1), defect));
+/// The defects of a run's nodes: an unhealthy upgrade image, and optionally a defect in the second
+/// agent version.
+pub(crate) fn quirks(agent_defect: Option<Defect>) -> Arc<Quirks> {
+    let binaries = agent_defect.map(|defect| (binary_hash(AGENTS[1].1), defect));
     Arc::new(Quirks {
-        programs: programs.into_iter().collect(),
+        programs: binaries.into_iter().collect(),
         sick: vec![format!("pbx-{}-amd64.efi", UPGRADES[1]).parse().unwrap()],
         forgets_variables: false,
     })
 }
 
-fn program_hash(version: &str) -> Sha256Hex {
+fn binary_hash(version: &str) -> Sha256Hex {
     Sha256Hex::of(format!("agent {version}").as_bytes())
 }
 
@@ -301,7 +305,7 @@ fn publish(portal: &Portal) {
         monotonic_ms: 0,
     };
     for release in UPGRADES {
-        let hash = |what: &str| Sha256Hex::of(format!("{release} {what}").as_bytes());
+        let hash = |text: &str| Sha256Hex::of(format!("{release} {text}").as_bytes());
         let manifest = json!({
             "version": release, "created_at": "2026-11-30T00:00:00Z", "floor": 12, "template_engine": "minijinja",
             "agent": {"version": "1.4.0", "artifacts": []},
@@ -321,7 +325,7 @@ fn publish(portal: &Portal) {
         manifest.agent.artifacts = vec![AgentArtifact {
             arch: Arch::Amd64,
             url: "https://artifacts.invalid/agent".to_owned(),
-            sha256: program_hash(version),
+            sha256: binary_hash(version),
             size: 9_000_000,
         }];
         let payload = serde_json::to_vec(&manifest).unwrap();
@@ -334,11 +338,11 @@ fn release_keys(portal: &Portal) -> Arc<ReleaseKeys> {
     Arc::new(ReleaseKeys::new([key]).unwrap())
 }
 
-/// How many kinds [`Lab::operate_other_kinds`] knows.
+/// The number of operations that [`Lab::operate_other_kinds`] chooses from.
 pub(crate) const OTHER_KINDS: u64 = 11;
 
 fn other_kinds(node: &str) -> Vec<(OperationKind, Value, Option<Consent>)> {
-    let asker = SealingSecretKey::from_seed([5; 32]).public();
+    let recipient = SealingSecretKey::from_seed([5; 32]).public();
     let consent = Consent {
         by: "ann".to_owned(),
         at: Timestamp::from_unix_ms(1_796_000_000_000),
@@ -350,7 +354,7 @@ fn other_kinds(node: &str) -> Vec<(OperationKind, Value, Option<Consent>)> {
     let kinds = vec![
         plain(
             OperationKind::AccessIssue,
-            json!({"subject": "ann", "role": "edit", "recipient_key": asker, "lifetime_seconds": 3600}),
+            json!({"subject": "ann", "role": "edit", "recipient_key": recipient, "lifetime_seconds": 3600}),
         ),
         plain(OperationKind::AccessRevoke, json!({"subject": "ann"})),
         plain(OperationKind::AccessRevoke, json!({"everyone": true})),
@@ -379,7 +383,7 @@ fn other_kinds(node: &str) -> Vec<(OperationKind, Value, Option<Consent>)> {
     kinds
 }
 
-/// Every secret that is in a run.
+/// All secrets in a run.
 const CANARIES: [&str; 6] = [
     TOKEN_MARK,
     "canary-hcloud-token",
@@ -389,12 +393,13 @@ const CANARIES: [&str; 6] = [
     "canary-join-token",
 ];
 
-/// The example of the protocol, with four secrets. Each has another drop-in, so that k3s is to be restarted in the window;
-/// that is open from the 17th to the 57th minute of a run, on a Monday.
-fn document(number: u32, wanted: &Wanted) -> DesiredInput {
+/// The protocol's example document, with four secrets. Each number changes a drop-in, so k3s must
+/// restart in the maintenance window. The window is open from the 17th to the 57th minute of a run,
+/// which is a Monday.
+fn document(number: u32, desired_addons: &DesiredAddons) -> DesiredInput {
     let (release, version) = match number {
-        1 => (wanted.release, AGENTS[0].1),
-        _ if number > addons::LAST => AGENTS[2],
+        1 => (desired_addons.release, AGENTS[0].1),
+        _ if number > addons::LAST_DOCUMENT_OFFSET => AGENTS[2],
         _ => AGENTS[(number as usize - 1) % AGENTS.len()],
     };
     serde_json::from_value(json!({
@@ -409,65 +414,71 @@ fn document(number: u32, wanted: &Wanted) -> DesiredInput {
             "s3": {"endpoint": "https://fsn1.example", "region": "fsn1", "bucket": "snapshots", "folder": "lab",
                    "access_key": "canary-s3-access-key", "secret_key": "canary-s3-secret-key"},
         },
-        "addons": wanted.specs(),
+        "addons": desired_addons.specs(),
     }))
     .unwrap()
 }
 
-/// What is seen of one agent, and its seat among the referees.
-pub(crate) struct Eyes {
+/// Records one agent's activity and forwards it to the invariant checkers.
+pub(crate) struct AgentObserver {
     pub(crate) cluster: ClusterId,
     pub(crate) boots: u32,
     pub(crate) calls: u32,
-    pub(crate) answers: u32,
-    lately: VecDeque<Monotonic>,
-    /// The most calls within ten seconds.
-    pub(crate) most_calls: usize,
-    /// What the agent said of itself last.
+    pub(crate) responses: u32,
+    recent_calls: VecDeque<Monotonic>,
+    /// The highest number of calls within ten seconds.
+    pub(crate) peak_calls: usize,
+    /// The `Debug` text of the agent's last sync report.
     pub(crate) last_report: String,
-    /// And of its add-ons; none while it does not lead.
+    /// The add-ons in that report. `None` unless the agent is the leader.
     pub(crate) last_addons: Option<Arc<[AddonReport]>>,
     pub(crate) k3s_is_stopped: bool,
-    /// It has said in this start that it sends nothing any more; its disk may not say so yet.
+    /// Whether the agent has logged in this boot that it stops sending. Its stored state may not
+    /// show that yet.
     pub(crate) has_given_up: bool,
-    seat: Seat,
-    referees: Rc<RefCell<Referees>>,
+    monitor: AgentMonitor,
+    checkers: Rc<RefCell<InvariantCheckers>>,
 }
 
-impl Eyes {
-    fn new(cluster: ClusterId, seat: Seat, referees: Rc<RefCell<Referees>>) -> Self {
+impl AgentObserver {
+    fn new(
+        cluster: ClusterId,
+        monitor: AgentMonitor,
+        checkers: Rc<RefCell<InvariantCheckers>>,
+    ) -> Self {
         Self {
             cluster,
             boots: 0,
             calls: 0,
-            answers: 0,
-            lately: VecDeque::new(),
-            most_calls: 0,
+            responses: 0,
+            recent_calls: VecDeque::new(),
+            peak_calls: 0,
             last_report: String::new(),
             last_addons: None,
             k3s_is_stopped: false,
             has_given_up: false,
-            seat,
-            referees,
+            monitor,
+            checkers,
         }
     }
 }
 
-impl Watch<Agent> for Eyes {
+impl Watch<Agent> for AgentObserver {
     fn boot(&mut self, now: Now, durable: &Durable) {
         self.boots += 1;
         self.has_given_up = false;
-        // A new start knows nothing of the calls of the one before.
-        self.lately.clear();
-        self.seat
-            .boot(now, durable, &mut self.referees.borrow_mut());
+        // A restarted agent does not remember its earlier calls.
+        self.recent_calls.clear();
+        self.monitor
+            .boot(now, durable, &mut self.checkers.borrow_mut());
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
         if let Input::Reply(_, Ok(Reply::Done(_))) = input {
-            self.answers += 1;
+            self.responses += 1;
         }
-        self.seat.input(now, input, &mut self.referees.borrow_mut());
+        self.monitor
+            .input(now, input, &mut self.checkers.borrow_mut());
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
@@ -482,17 +493,18 @@ impl Watch<Agent> for Eyes {
                 self.k3s_is_stopped = report.k3s.unit == UnitState::Inactive;
             }
             self.calls += 1;
-            self.lately.push_back(now.monotonic);
-            while now.monotonic.since(self.lately[0]).as_secs() >= 10 {
-                self.lately.pop_front();
+            self.recent_calls.push_back(now.monotonic);
+            while now.monotonic.since(self.recent_calls[0]).as_secs() >= 10 {
+                self.recent_calls.pop_front();
             }
-            self.most_calls = self.most_calls.max(self.lately.len());
+            self.peak_calls = self.peak_calls.max(self.recent_calls.len());
         }
-        self.seat
-            .action(now, action, &mut self.referees.borrow_mut());
+        self.monitor
+            .action(now, action, &mut self.checkers.borrow_mut());
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {
-        self.seat.wake(now, wake, &mut self.referees.borrow_mut());
+        self.monitor
+            .wake(now, wake, &mut self.checkers.borrow_mut());
     }
 }

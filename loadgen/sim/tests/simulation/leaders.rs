@@ -1,4 +1,4 @@
-//! Who leads a cluster of several servers, when its API pauses and its agents freeze and fall (SYNC-6).
+//! Leader election in a multi-server cluster under API pauses, frozen agents and crashes (SYNC-6).
 
 use agent_core::time::Monotonic;
 use fleet_sim::simulation::{Nodes, Settings, Wire};
@@ -26,11 +26,11 @@ fn three_servers() -> Lab {
 
 impl Lab {
     fn leaders(&self) -> Vec<usize> {
-        let leads = |member: &usize| {
-            let report = &self.simulation.watch(*member).last_report;
+        let leads = |agent: &usize| {
+            let report = &self.simulation.watch(*agent).last_report;
             report.contains("leader: true")
         };
-        (0..self.simulation.members()).filter(leads).collect()
+        (0..self.simulation.agent_count()).filter(leads).collect()
     }
 
     fn run_for(&mut self, seconds: u64) {
@@ -42,9 +42,10 @@ impl Lab {
         self.simulation.now().plus_ms(seconds * SECOND_MS)
     }
 
-    /// Nobody has changed the cluster while another might lead, and somebody has changed it.
+    /// Asserts that no agent changed the cluster while another might have led. Returns the number
+    /// of checks.
     #[track_caller]
-    fn one_at_a_time(&self) -> u64 {
+    fn assert_exclusive_leader(&self) -> u64 {
         let report = self
             .reports()
             .into_iter()
@@ -57,7 +58,7 @@ impl Lab {
 
 // rule SYNC-6
 #[test]
-fn sync_6_of_three_servers_one_leads_and_the_others_leave_the_cluster_alone() {
+fn sync_6_one_of_three_servers_leads() {
     let mut lab = three_servers();
     let leaders = lab.leaders();
     assert_eq!(leaders.len(), 1);
@@ -65,21 +66,21 @@ fn sync_6_of_three_servers_one_leads_and_the_others_leave_the_cluster_alone() {
     assert_eq!(
         lab.leaders(),
         leaders,
-        "and it stays so while nothing happens"
+        "the leader is stable without faults"
     );
     assert!(
-        lab.one_at_a_time() > 6,
-        "it applies the configuration every 10 minutes"
+        lab.assert_exclusive_leader() > 6,
+        "the leader applies the configuration every 10 minutes"
     );
 }
 
-// rule SYNC-6: a leader that is frozen is not heard; when it goes on, it has long stopped to lead.
+// rule SYNC-6: a frozen leader cannot renew its Lease, and has lost it when it resumes.
 #[test]
-fn sync_6_a_leader_that_was_frozen_finds_that_another_leads() {
+fn sync_6_frozen_leader_is_replaced() {
     for seconds in [60, 110, 200, 400, 1_200] {
         let mut lab = three_servers();
         let [first] = lab.leaders()[..] else {
-            panic!("one leads");
+            panic!("expected one leader");
         };
         let until = lab.after(seconds);
         lab.simulation.freeze(first, until);
@@ -88,13 +89,13 @@ fn sync_6_a_leader_that_was_frozen_finds_that_another_leads() {
         assert_eq!(leaders.len(), 1, "frozen for {seconds} s");
         assert_eq!(leaders == [first], seconds < 137, "frozen for {seconds} s");
         lab.run_for(1_200);
-        lab.one_at_a_time();
+        lab.assert_exclusive_leader();
     }
 }
 
-// rule SYNC-6: a pause of the API that a renewal rides out changes nothing; a longer one leaves one leader as well.
+// rule SYNC-6: a short API pause keeps the leader, and a longer one still ends with exactly one.
 #[test]
-fn sync_6_a_pause_of_the_api_leaves_one_leader() {
+fn sync_6_api_pause_leaves_one_leader() {
     for seconds in [20, 60, 90, 180, 600] {
         let mut lab = three_servers();
         let leaders = lab.leaders();
@@ -106,16 +107,16 @@ fn sync_6_a_pause_of_the_api_leaves_one_leader() {
             assert_eq!(lab.leaders(), leaders, "paused for {seconds} s");
         }
         lab.run_for(1_200);
-        lab.one_at_a_time();
+        lab.assert_exclusive_leader();
     }
 }
 
-// rule SYNC-6: of servers that fall, the next one takes over within the time that the Lease lasts and two looks.
+// rule SYNC-6: after the leader fails, another takes over within the Lease duration plus two polls.
 #[test]
-fn sync_6_when_the_leader_falls_another_leads() {
+fn sync_6_failed_leader_is_replaced() {
     let mut lab = three_servers();
     let [first] = lab.leaders()[..] else {
-        panic!("one leads");
+        panic!("expected one leader");
     };
     let hour = lab.after(3_600);
     lab.simulation.freeze(first, hour);
@@ -133,7 +134,11 @@ fn sync_6_when_the_leader_falls_another_leads() {
         .into_iter()
         .filter(|it| *it != first)
         .collect();
-    assert_eq!(leaders.len(), 1, "one leads after the second fall, too");
+    assert_eq!(
+        leaders.len(),
+        1,
+        "expected one leader after the second failure"
+    );
     lab.run_for(3_600);
-    lab.one_at_a_time();
+    lab.assert_exclusive_leader();
 }

@@ -1,9 +1,6 @@
-//! Fleets in virtual time, from outside: what goes wrong, what comes of it, and that it can be repeated.
+//! Black-box tests of fleets in virtual time: recovery from faults, and reproducibility.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod addons;
 mod herd;

@@ -1,29 +1,29 @@
-//! Mixed fleets: fifty agents in clusters of one, two and three servers, six hours long, every kind of operation, and
-//! whatever goes wrong meanwhile. All referees judge, and none of them may have had nothing to judge.
+//! Mixed fleets: fifty agents in clusters of one to three servers run every kind of operation for
+//! six hours under random faults. Every invariant must be checked at least once and never violated.
 
 use std::collections::BTreeMap;
 
 use agent_core::time::Monotonic;
-use fleet_sim::referee::NAMES;
-use fleet_sim::simulation::{Nodes, Settings, Troubles, Wire};
+use fleet_sim::invariants::NAMES;
+use fleet_sim::simulation::{Nodes, RandomFaults, Settings, Wire};
 use protocol::pbx::operation::OperationKind;
 use serde_json::json;
 
 use crate::lab::{Lab, MINUTE_MS};
-use crate::property::{check, come_to_peace, restore_params, struck};
-use crate::seeds::{for_each_seed, judged_by, seeds, tell};
+use crate::property::{check, fault_counts, restore_params, start_recovery};
+use crate::seeds::{checks_key, for_each_seed, print_counts, seeds};
 
-/// Nothing goes wrong any more after this minute.
-const TROUBLE_MINUTES: u64 = 330;
-/// Six hours are over, and the five minutes for which an agent may be frozen.
+/// Faults stop after this minute.
+const FAULT_MINUTES: u64 = 330;
+/// Six hours, plus the five minutes for which an agent can be frozen.
 const END_MINUTES: u64 = 365;
-/// How much longer operations may take that could only begin late.
+/// Extra time for operations that could only start late.
 const BACKLOG_MINUTES: u64 = 120;
-/// Something is asked of every cluster so often.
+/// The interval at which every cluster gets a new document or operation.
 const ROUND_MINUTES: u64 = 15;
 
 fn populations(seed: u64) -> [Nodes; 3] {
-    let of = |name, count, servers_per_cluster| Nodes {
+    let population = |name, count, servers_per_cluster| Nodes {
         name,
         servers_per_cluster,
         arrival_ms: 10 * MINUTE_MS,
@@ -31,20 +31,24 @@ fn populations(seed: u64) -> [Nodes; 3] {
         clock_drift_ppm_max: 200,
         ..Nodes::new(count)
     };
-    [of("one", 20, 1), of("two", 18, 2), of("three", 12, 3)]
+    [
+        population("one", 20, 1),
+        population("two", 18, 2),
+        population("three", 12, 3),
+    ]
 }
 
-fn live_through(seed: u64) -> Lab {
+fn run_seed(seed: u64) -> Lab {
     let settings = Settings {
         wire: Wire::Typed,
-        troubles: Troubles::of_seed(seed, Monotonic::from_ms(TROUBLE_MINUTES * MINUTE_MS)),
+        troubles: RandomFaults::from_seed(seed, Monotonic::from_ms(FAULT_MINUTES * MINUTE_MS)),
         ..Settings::new(seed)
     };
     let mut lab = Lab::new(settings, &populations(seed));
-    let rounds = (TROUBLE_MINUTES - 2 * ROUND_MINUTES) / ROUND_MINUTES;
+    let rounds = (FAULT_MINUTES - 2 * ROUND_MINUTES) / ROUND_MINUTES;
     for round in 0..rounds {
         lab.run_until_minute((round + 1) * ROUND_MINUTES).unwrap();
-        // Another order of the same for each seed.
+        // Each seed starts at a different point of the same cycle.
         match (seed + round) % 5 {
             0 => lab.set_document(),
             1 => lab.operate(OperationKind::SnapshotSave, |_, _| {
@@ -55,16 +59,16 @@ fn live_through(seed: u64) -> Lab {
             _ => lab.operate_other_kinds(seed + 2 * (round / 5)),
         }
     }
-    lab.run_until_minute(TROUBLE_MINUTES).unwrap();
-    come_to_peace(&mut lab);
+    lab.run_until_minute(FAULT_MINUTES).unwrap();
+    start_recovery(&mut lab);
     lab.run_until_minute(END_MINUTES).unwrap();
-    // A cluster whose only agent was idle for hours has all that was asked of it before it still.
-    let works = |lab: &Lab| {
-        let mut members = 0..lab.simulation.members();
-        members.any(|member| lab.simulation.durable(member).operation.is_some())
+    // A cluster whose only agent was idle for hours still has a backlog of operations.
+    let has_operation = |lab: &Lab| {
+        let mut agents = 0..lab.simulation.agent_count();
+        agents.any(|agent| lab.simulation.durable(agent).operation.is_some())
     };
     let mut minute = END_MINUTES;
-    while works(&lab) && minute < END_MINUTES + BACKLOG_MINUTES {
+    while has_operation(&lab) && minute < END_MINUTES + BACKLOG_MINUTES {
         minute += 10;
         lab.run_until_minute(minute).unwrap();
     }
@@ -72,31 +76,34 @@ fn live_through(seed: u64) -> Lab {
 }
 
 #[test]
-fn fifty_agents_of_mixed_clusters_live_through_six_hours_of_trouble() {
-    let name = "fifty_agents_of_mixed_clusters_live_through_six_hours_of_trouble";
-    let lives = for_each_seed(seeds(50), name, |seed| {
-        let lab = live_through(seed);
-        let ends = check(&lab);
+fn mixed_fleet_survives_six_hours_of_faults() {
+    let name = "mixed_fleet_survives_six_hours_of_faults";
+    let results = for_each_seed(seeds(50), name, |seed| {
+        let lab = run_seed(seed);
+        let end_states = check(&lab);
         let mut counts = BTreeMap::from([
             ("seeds".to_owned(), 1),
-            ("agents".to_owned(), lab.simulation.members() as u64),
-            ("agents that end healthy".to_owned(), u64::from(ends.well)),
+            ("agents".to_owned(), lab.simulation.agent_count() as u64),
+            (
+                "agents that end healthy".to_owned(),
+                u64::from(end_states.healthy),
+            ),
             ("operations".to_owned(), lab.operations.len() as u64),
-            ("faults".to_owned(), struck(&lab).values().sum()),
+            ("faults".to_owned(), fault_counts(&lab).values().sum()),
         ]);
         for report in lab.reports() {
-            counts.insert(judged_by(report.number), report.judged);
+            counts.insert(checks_key(report.number), report.judged);
         }
         counts
     });
-    let runs = lives.len();
+    let runs = results.len();
     let mut sums = BTreeMap::new();
-    for (name, count) in lives.into_iter().flatten() {
+    for (name, count) in results.into_iter().flatten() {
         *sums.entry(name).or_insert(0) += count;
     }
-    tell("fifty agents of mixed clusters, six hours", &sums);
+    print_counts("fifty agents of mixed clusters, six hours", &sums);
     for (number, name) in NAMES.iter().filter(|_| runs >= 50) {
-        let judged = sums.get(&judged_by(*number)).copied().unwrap_or(0);
-        assert!(judged > 0, "referee {number} has judged nothing: {name}");
+        let checks = sums.get(&checks_key(*number)).copied().unwrap_or(0);
+        assert!(checks > 0, "invariant {number} was never checked: {name}");
     }
 }

@@ -1,7 +1,7 @@
-//! Which seeds a test runs through, how it does so on all processors, and what it says of them.
+//! Selects a test's seeds, runs them on all processors and reports the counts.
 //!
-//! `PBX_LAB_SEEDS` says how many seeds there are, `PBX_LAB_FIRST_SEED` where they begin, and `PBX_LAB_SEED` which one alone
-//! is run. A seed that fails is printed with the command that runs it again.
+//! `PBX_LAB_SEEDS` sets the number of seeds and `PBX_LAB_FIRST_SEED` the first. `PBX_LAB_SEED` runs
+//! a single one. A failing seed is printed with the command that reproduces it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -16,45 +16,49 @@ use serde_json::json;
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "a test has no command line of its own to say how long it may take"
+    reason = "a test has no command line options, so it reads the environment"
 )]
-fn variable(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(
         text.parse()
-            .unwrap_or_else(|_| panic!("{name}={text} is no number")),
+            .unwrap_or_else(|_| panic!("{name}={text} is not a number")),
     )
 }
 
 pub(crate) fn seeds(default: u64) -> Range<u64> {
-    match variable("PBX_LAB_SEED") {
+    match env_number("PBX_LAB_SEED") {
         Some(seed) => seed..seed + 1,
         None => {
-            let first = variable("PBX_LAB_FIRST_SEED").unwrap_or(0);
-            first..first + variable("PBX_LAB_SEEDS").unwrap_or(default)
+            let first = env_number("PBX_LAB_FIRST_SEED").unwrap_or(0);
+            first..first + env_number("PBX_LAB_SEEDS").unwrap_or(default)
         }
     }
 }
 
-/// Runs a test of one seed for each of them, on all processors; what they came to, in the order of the seeds. Those that
-/// fail are printed, with how to run the first of them again.
-pub(crate) fn for_each_seed<T: Send>(seeds: Range<u64>, test: &str, of: fn(u64) -> T) -> Vec<T> {
+/// Runs `run_seed` for each seed on all processors and returns the results in seed order. If any
+/// fail, panics with the command that reproduces the first.
+pub(crate) fn for_each_seed<T: Send>(
+    seeds: Range<u64>,
+    test: &str,
+    run_seed: fn(u64) -> T,
+) -> Vec<T> {
     let next = AtomicU64::new(seeds.start);
     let work = || {
         let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < seeds.end);
-        let run = |seed| (seed, catch_unwind(|| of(seed)).ok());
+        let run = |seed| (seed, catch_unwind(|| run_seed(seed)).ok());
         from_fn(take).map(run).collect::<Vec<_>>()
     };
-    let mut lives = thread::scope(|scope| {
+    let mut results = thread::scope(|scope| {
         let processors = thread::available_parallelism().map_or(1, NonZero::get);
         let workers: Vec<_> = (0..processors).map(|_| scope.spawn(work)).collect();
         let joined = workers.into_iter().map(|worker| worker.join().unwrap());
         joined.flatten().collect::<Vec<_>>()
     });
-    lives.sort_by_key(|(seed, _)| *seed);
-    let failed: Vec<u64> = lives
+    results.sort_by_key(|(seed, _)| *seed);
+    let failed: Vec<u64> = results
         .iter()
-        .filter_map(|(seed, life)| life.is_none().then_some(*seed))
+        .filter_map(|(seed, result)| result.is_none().then_some(*seed))
         .collect();
     if let Some(first) = failed.first() {
         panic!(
@@ -62,18 +66,21 @@ pub(crate) fn for_each_seed<T: Send>(seeds: Range<u64>, test: &str, of: fn(u64) 
              PBX_LAB_SEED={first} cargo test -p fleet-sim --test simulation {test}"
         );
     }
-    lives.into_iter().filter_map(|(_, life)| life).collect()
+    results
+        .into_iter()
+        .filter_map(|(_, result)| result)
+        .collect()
 }
 
-/// Says on stdout what a test has gone through, in the one line that the project's chores read: what it was, and how often
-/// what happened in it. Written past the test harness, which would keep it for itself.
-pub(crate) fn tell(what: &str, counts: &BTreeMap<String, u64>) {
-    let line = json!({"what": what, "counts": counts});
+/// Prints a test's counts as the line that `cargo xtask prove` parses. Writes to stdout directly,
+/// because the harness captures `println!`.
+pub(crate) fn print_counts(description: &str, counts: &BTreeMap<String, u64>) {
+    let line = json!({"what": description, "counts": counts});
     let mut out = io::stdout().lock();
     writeln!(out, "\nproved {line}").unwrap();
 }
 
-/// The name of a count: how many events a referee has judged.
-pub(crate) fn judged_by(referee: u8) -> String {
-    format!("checks of invariant {referee}")
+/// The key under which an invariant's checks are counted.
+pub(crate) fn checks_key(invariant: u8) -> String {
+    format!("checks of invariant {invariant}")
 }

@@ -1,14 +1,14 @@
-//! The agent's own update on a node, whatever becomes of it and wherever a crash comes (UPD-1 to UPD-5).
+//! The agent's self-update, with defective binaries and a crash at every point (UPD-1 to UPD-5).
 
 use std::collections::BTreeMap;
 
 use agent_core::pbx::durable::BanReason;
 use fleet_sim::disk::InFlight;
-use fleet_sim::host::{Defect, Fall, Leftover};
-use fleet_sim::simulation::{Blow, Moment, Nodes, Settings, Site};
+use fleet_sim::host::{CrashScope, Defect, Interruption};
+use fleet_sim::simulation::{CrashPoint, CrashTiming, Nodes, Settings, Site};
 
 use crate::lab::{Lab, quirks};
-use crate::seeds::tell;
+use crate::seeds::print_counts;
 
 /// A node that runs agent 1.4.0; the next document names 1.6.0, which may have a defect.
 fn lab(defect: Option<Defect>) -> Lab {
@@ -23,8 +23,9 @@ fn lab(defect: Option<Defect>) -> Lab {
     lab
 }
 
-/// Half an hour later a program runs that is to stay, the node's record says so, and no timer waits: its version.
-fn ends(lab: &mut Lab, case: &str) -> String {
+/// Runs to minute 45, asserts that the update has settled with no timer armed, and returns the
+/// running version.
+fn settled_version(lab: &mut Lab, case: &str) -> String {
     lab.run_until_minute(45).unwrap();
     let durable = lab.simulation.durable(0);
     let host = lab.simulation.host(0);
@@ -39,8 +40,8 @@ fn ends(lab: &mut Lab, case: &str) -> String {
 
 // rules UPD-1, UPD-2, UPD-3
 #[test]
-fn upd_3_a_new_program_that_does_not_do_well_is_put_back() {
-    // What is wrong, which agent runs in the end, and why the other is left alone.
+fn upd_3_defective_binary_is_rolled_back() {
+    // Rows: the defect, the final version, and the reason that the new version is banned.
     let rows = [
         (None, "1.6.0", None),
         (
@@ -60,77 +61,81 @@ fn upd_3_a_new_program_that_does_not_do_well_is_put_back() {
         ),
         (Some(Defect::OtherHash), "1.4.0", None),
     ];
-    for (defect, runs, why) in rows {
+    for (defect, version, ban_reason) in rows {
         let mut lab = lab(defect);
         lab.set_document();
         if defect == Some(Defect::OtherHash) {
-            // It is fetched again and again, and nothing is held up by it.
+            // The download is retried indefinitely without blocking other work.
             lab.run_until_minute(45).unwrap();
             let durable = lab.simulation.durable(0);
             assert!(durable.in_force && durable.applied_generation == lab.generation);
-            assert_eq!(lab.simulation.host(0).agent_version().as_str(), runs);
+            assert_eq!(lab.simulation.host(0).agent_version().as_str(), version);
             continue;
         }
         let case = format!("{defect:?}");
-        assert_eq!(ends(&mut lab, &case), runs, "{case}");
+        assert_eq!(settled_version(&mut lab, &case), version, "{case}");
         let durable = lab.simulation.durable(0);
         assert_eq!(
             durable.bans.first().map(|ban| ban.reason.clone()),
-            why,
+            ban_reason,
             "{case}"
         );
-        let says = format!("rolled_back_from: Some({:?})", "1.6.0");
+        let expected_text = format!("rolled_back_from: Some({:?})", "1.6.0");
         let report = &lab.simulation.watch(0).last_report;
-        let was_put_back = why == Some(BanReason::RolledBack);
+        let was_rolled_back = ban_reason == Some(BanReason::RolledBack);
         assert_eq!(
             report.contains("rolled_back_from: Some"),
-            was_put_back,
-            "{case}: {says}"
+            was_rolled_back,
+            "{case}: {expected_text}"
         );
     }
 }
 
-// rule UPD-5: a crash at every point leaves a program that starts, and the timer still decides.
+// rule UPD-5: a crash at any point leaves a binary that starts, and the rollback timer still
+// applies.
 #[test]
-fn upd_5_a_crash_at_every_point_of_an_update_leaves_a_program_that_starts() {
+fn upd_5_crash_at_any_update_point_leaves_working_binary() {
     let mut points = 0_u64;
     for defect in [None, Some(Defect::NeverSyncs), Some(Defect::DiesAtStart)] {
         for site in [Site::Task, Site::Store, Site::Call] {
-            for moment in [Moment::Before, Moment::Inside, Moment::After] {
-                for fall in [Fall::Program, Fall::Power] {
+            for timing in [CrashTiming::Before, CrashTiming::Inside, CrashTiming::After] {
+                for scope in [CrashScope::Program, CrashScope::Power] {
                     for (effects, write) in [
                         (0, InFlight::Lost),
                         (1, InFlight::Kept),
                         (2, InFlight::Lost),
                     ] {
-                        // Only inside is something left half done.
-                        if moment != Moment::Inside && effects > 0 {
+                        // Only a crash inside an action can leave partial effects.
+                        if timing != CrashTiming::Inside && effects > 0 {
                             continue;
                         }
                         for passes in 0.. {
                             let mut lab = lab(defect);
                             lab.set_document();
-                            lab.simulation.blow(
+                            lab.simulation.crash_at(
                                 0,
-                                Blow {
+                                CrashPoint {
                                     site,
                                     passes,
-                                    moment,
-                                    leaves: Leftover { effects, fall },
+                                    moment: timing,
+                                    leaves: Interruption {
+                                        effects,
+                                        fall: scope,
+                                    },
                                     write,
                                 },
                             );
                             lab.run_until_minute(6).unwrap();
-                            if lab.simulation.has_blow(0) {
+                            if lab.simulation.has_pending_crash(0) {
                                 break;
                             }
                             points += 1;
                             let case = format!(
-                                "{defect:?}: {moment:?} {site:?} {passes}, {fall:?}, {effects} effects, {write:?}"
+                                "{defect:?}: {timing:?} {site:?} {passes}, {scope:?}, {effects} effects, {write:?}"
                             );
-                            let runs = ends(&mut lab, &case);
+                            let version = settled_version(&mut lab, &case);
                             let expected = if defect.is_none() { "1.6.0" } else { "1.4.0" };
-                            assert_eq!(runs, expected, "{case}");
+                            assert_eq!(version, expected, "{case}");
                         }
                     }
                 }
@@ -138,6 +143,6 @@ fn upd_5_a_crash_at_every_point_of_an_update_leaves_a_program_that_starts() {
         }
     }
     let counts = BTreeMap::from([("points".to_owned(), points)]);
-    tell("a crash at every point of the agent's own update", &counts);
+    print_counts("a crash at every point of the agent's own update", &counts);
     assert!(points > 150, "{points} points");
 }

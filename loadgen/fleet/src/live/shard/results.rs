@@ -44,7 +44,7 @@ impl Ask<Shard> for OnTheirWay {
         for tally in &shard.tallies {
             let tally = lock(tally);
             let taken = tally.taken().map(|(id, ..)| id);
-            on_their_way.extend(taken.filter(|id| tally.referees.is_on_its_way(id)));
+            on_their_way.extend(taken.filter(|id| tally.referees.is_result_pending(id)));
         }
         on_their_way
     }
@@ -62,7 +62,7 @@ impl Ask<Shard> for Report {
             files_peak: shard.files_peak.max(usage::open_files()),
         };
         let populations = populations(&shard.scenario, &shard.rosters);
-        let mut struck = shard.faults.struck();
+        let mut struck = shard.faults.injection_counts();
         struck.extend(
             shard
                 .relay_rules()

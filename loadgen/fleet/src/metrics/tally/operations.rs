@@ -42,7 +42,7 @@ impl Tally {
     pub(crate) fn count_operations(&self, at: Micros, fleet: &mut Fleet) {
         let active: BTreeSet<_> = self.active_operations(at).collect();
         for (id, kind, end) in self.taken() {
-            let end = if self.referees.is_on_its_way(&id) {
+            let end = if self.referees.is_result_pending(&id) {
                 OperationEnd::Unfinished
             } else {
                 end

@@ -6,7 +6,7 @@ use agent_core::limits::Limits;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::Action;
 use agent_core::time::{Monotonic, Now};
-use fleet_sim::referee::Context;
+use fleet_sim::invariants::Context;
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentVersion, Generation};
 use protocol::pbx::operation::OperationKind;
@@ -42,7 +42,7 @@ fn tally(agents: usize) -> Tally {
         during: Period::Run,
     };
     let unwanted = [resets(Period::Run), resets(Period::Window), slow];
-    let mut tally = Tally::new(window, [], [seconds(30)], unwanted, Context::of_nobody());
+    let mut tally = Tally::new(window, [], [seconds(30)], unwanted, Context::empty());
     for agent in 0..agents {
         let node = format!("n-{agent}").parse().unwrap();
         let limits = Arc::new(Limits::REAL);

@@ -77,7 +77,7 @@ impl FleetControl for Part<'_> {
         {
             if let Some(generation) = generation {
                 member.wanted = Some(generation);
-                let (tally, seat) = self.simulation.onlooker_mut().tally(number);
+                let (tally, seat) = self.simulation.observer_mut().tally(number);
                 tally.content.document_set(seat, generation);
                 tally.document_set(seat, generation, moment(now.max(member.arrives_at)));
             }
@@ -95,7 +95,7 @@ impl FleetControl for Part<'_> {
             .member_numbers(&agents)
             .into_iter()
             .filter_map(|number| {
-                let (tally, seat) = self.simulation.onlooker_mut().tally(number);
+                let (tally, seat) = self.simulation.observer_mut().tally(number);
                 tally.expect_revocation(seat)
             });
         Ok(identities.collect())
@@ -104,7 +104,7 @@ impl FleetControl for Part<'_> {
     async fn cut_power(&mut self, agents: Vec<Vec<u64>>, lasts: Duration) -> Result<u64, Lost> {
         let mut started = 0;
         for number in self.member_numbers(&agents) {
-            let (tally, seat) = self.simulation.onlooker_mut().tally(number);
+            let (tally, seat) = self.simulation.observer_mut().tally(number);
             started += u64::from(tally.has_begun(seat));
             let CrashLeaves { task, write } = self.members[number].leaves;
             self.simulation.cut_power_at(
@@ -194,7 +194,7 @@ impl PortalControl for Part<'_> {
     async fn clear(&mut self, name: Option<&str>) -> Result<Applied, Lost> {
         let cleared = Clear(name.map(str::to_owned)).at(self.simulation.control());
         if cleared.is_ok() {
-            self.simulation.let_go();
+            self.simulation.release_held_requests();
         }
         Ok(cleared)
     }

@@ -1,4 +1,4 @@
-//! One agent on one node, or on the first of two, and what it was asked.
+//! The harness: runs operations on the first agent of a cluster with one or two nodes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +12,8 @@ use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::host::TOKEN_MARK;
-use fleet_sim::referee::{Context, Referees, Seat};
-use fleet_sim::simulation::{Nodes, Occasion, Planned, Settings, Simulation};
+use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
+use fleet_sim::simulation::{CrashOpportunity, Nodes, PlannedCrash, Settings, Simulation};
 use portal_core::control::{DesiredInput, OperationInput, OperationView};
 use protocol::id::{ClusterId, NodeName, OperationId};
 use protocol::pbx::operation::{Consent, OperationKind};
@@ -24,32 +24,32 @@ use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
 use crate::cases::Case;
-use crate::rows::End;
+use crate::expected::FinalState;
 
 const MINUTE_MS: u64 = 60_000;
-/// By then every operation has ended, crashes and a way back included.
+/// The time limit of an operation, including crashes and a rollback.
 const MINUTES_MAX: u64 = 90;
-/// The member that operations go to.
-pub(crate) const MEMBER: usize = 0;
+/// The index of the agent that operations target.
+pub(crate) const AGENT: usize = 0;
 
-/// A simulation, and what is known of it.
-pub(crate) struct Bench {
-    pub(crate) simulation: Simulation<Vec<Watched>>,
+/// A simulation of one cluster, with its invariant checkers.
+pub(crate) struct Harness {
+    pub(crate) simulation: Simulation<Vec<InvariantWatch>>,
     pub(crate) id: ClusterId,
     pub(crate) nodes: Vec<NodeName>,
-    /// What a case has prepared, by name.
-    pub(crate) notes: BTreeMap<&'static str, String>,
-    referees: Rc<RefCell<Referees>>,
+    /// Named values from a case's preparation.
+    pub(crate) values: BTreeMap<&'static str, String>,
+    checkers: Rc<RefCell<InvariantCheckers>>,
 }
 
-/// What a run came to.
-pub(crate) struct Ran {
+/// The result of one run.
+pub(crate) struct RunResult {
     pub(crate) view: OperationView,
-    pub(crate) occasions: Vec<Occasion>,
+    pub(crate) opportunities: Vec<CrashOpportunity>,
     id: OperationId,
 }
 
-impl Bench {
+impl Harness {
     fn new(servers: u32) -> Self {
         let settings = Settings::new(1);
         let portal = settings.portal();
@@ -58,7 +58,7 @@ impl Bench {
             release_keys: Arc::new(ReleaseKeys::new([key]).unwrap()),
             canaries: CANARIES.map(str::to_owned).into(),
         };
-        let referees = Rc::new(RefCell::new(Referees::new(context)));
+        let checkers = Rc::new(RefCell::new(InvariantCheckers::new(context)));
         let mut simulation = Simulation::new(settings, portal);
         let nodes = Nodes {
             servers_per_cluster: servers,
@@ -66,59 +66,62 @@ impl Bench {
         };
         let (mut names, mut id) = (Vec::new(), None);
         nodes
-            .join(&mut simulation, |_, member| {
-                let config = &member.facts.config;
+            .join(&mut simulation, |_, spec| {
+                let config = &spec.facts.config;
                 names.push(config.node_name.clone());
                 id = Some(config.cluster_id.clone());
-                let limits = Arc::clone(&member.facts.limits);
-                let seat = referees
+                let limits = Arc::clone(&spec.facts.limits);
+                let index = checkers
                     .borrow_mut()
                     .admit(config.node_name.clone(), 1, limits);
-                Watched {
-                    seat: Seat::new(seat),
-                    referees: Rc::clone(&referees),
+                InvariantWatch {
+                    monitor: AgentMonitor::new(index),
+                    checkers: Rc::clone(&checkers),
                 }
             })
             .unwrap();
-        let mut bench = Self {
+        let mut harness = Self {
             simulation,
             id: id.unwrap(),
             nodes: names,
-            notes: BTreeMap::new(),
-            referees,
+            values: BTreeMap::new(),
+            checkers,
         };
-        bench.pass_ms(2 * MINUTE_MS);
-        let id = bench.id.clone();
-        bench
+        harness.advance_ms(2 * MINUTE_MS);
+        let id = harness.id.clone();
+        harness
             .simulation
             .control()
             .set_desired(&id, document())
             .unwrap();
-        bench.pass_ms(MINUTE_MS);
-        bench
+        harness.advance_ms(MINUTE_MS);
+        harness
     }
 
     /// Runs a case with these crashes.
-    pub(crate) fn run(case: &Case, planned: impl IntoIterator<Item = Planned>) -> (Self, Ran) {
-        let mut bench = Self::new(case.servers);
-        (case.prepare)(&mut bench);
-        let params = (case.params)(&bench);
-        bench.simulation.plan(MEMBER, planned);
-        let (id, view) = bench.operate(case.kind(), params);
-        // Whatever might still happen.
-        bench.pass_ms(25 * MINUTE_MS);
-        let occasions = bench.simulation.occasions(MEMBER).to_vec();
+    pub(crate) fn run(
+        case: &Case,
+        planned: impl IntoIterator<Item = PlannedCrash>,
+    ) -> (Self, RunResult) {
+        let mut harness = Self::new(case.servers);
+        (case.prepare)(&mut harness);
+        let params = (case.params)(&harness);
+        harness.simulation.plan(AGENT, planned);
+        let (id, view) = harness.operate(case.kind(), params);
+        // Leave time for delayed effects, such as rollback timers.
+        harness.advance_ms(25 * MINUTE_MS);
+        let opportunities = harness.simulation.crash_opportunities(AGENT).to_vec();
         (
-            bench,
-            Ran {
+            harness,
+            RunResult {
                 view,
-                occasions,
+                opportunities,
                 id,
             },
         )
     }
 
-    /// Asks for an operation, and goes on until it has ended and the agent owes nothing.
+    /// Posts an operation and runs until it has ended and the agent has delivered all events.
     pub(crate) fn operate(
         &mut self,
         kind: OperationKind,
@@ -131,14 +134,14 @@ impl Bench {
         });
         let input = OperationInput {
             kind,
-            target: Some(self.nodes[MEMBER].clone()),
+            target: Some(self.nodes[AGENT].clone()),
             params: to_raw_value(&params).unwrap().into(),
             consent,
         };
         let control = self.simulation.control();
         let (posted, _) = control.post_operation(&self.id, input).unwrap();
         for _ in 0..MINUTES_MAX * 6 {
-            self.pass_ms(MINUTE_MS / 6);
+            self.advance_ms(MINUTE_MS / 6);
             let durable = self.durable();
             let view = self.simulation.control().operation(&posted.id).unwrap();
             if view.ended_at.is_some() && durable.operation.is_none() && durable.outbox.is_empty() {
@@ -153,7 +156,7 @@ impl Bench {
         );
     }
 
-    pub(crate) fn pass_ms(&mut self, ms: u64) {
+    pub(crate) fn advance_ms(&mut self, ms: u64) {
         let until = self.simulation.now().plus_ms(ms);
         self.simulation.run_until(until).unwrap();
     }
@@ -163,21 +166,21 @@ impl Bench {
     }
 
     pub(crate) fn durable(&self) -> Arc<Durable> {
-        self.simulation.durable(MEMBER)
+        self.simulation.durable(AGENT)
     }
 
     pub(crate) fn cluster(&self) -> Arc<Mutex<SimCluster>> {
         self.simulation.cluster(&self.id).unwrap()
     }
 
-    /// What must be so after every run: one end at the portal, one at the agent, events without a gap, no referee broken;
-    /// and what the case says of its node.
-    pub(crate) fn judge(&self, case: &Case, ran: &Ran) {
-        let Ran { view, id, .. } = ran;
-        let finals = view.events.iter().filter(|event| event.is_final()).count();
-        assert_eq!(finals, 1, "{view:#?}");
-        let numbers: Vec<u64> = view.events.iter().map(|event| event.sequence).collect();
-        assert_eq!(numbers, (1..=numbers.len() as u64).collect::<Vec<_>>());
+    /// Checks a finished run: one result at the portal and at the agent, no gap in the events, no
+    /// invariant violation, and the case's own assertions.
+    pub(crate) fn verify(&self, case: &Case, result: &RunResult) {
+        let RunResult { view, id, .. } = result;
+        let final_events = view.events.iter().filter(|event| event.is_final()).count();
+        assert_eq!(final_events, 1, "{view:#?}");
+        let sequences: Vec<u64> = view.events.iter().map(|event| event.sequence).collect();
+        assert_eq!(sequences, (1..=sequences.len() as u64).collect::<Vec<_>>());
         assert_eq!(
             (view.different_repeats, view.beyond_a_gap),
             (0, 0),
@@ -186,52 +189,58 @@ impl Bench {
         let durable = self.durable();
         assert!(durable.idle.is_none(), "{:?}", durable.idle);
         assert!(durable.operation.is_none() && durable.outbox.is_empty());
-        let ends = durable
+        let results = durable
             .finished
             .iter()
             .filter(|finished| finished.id == *id);
-        assert_eq!(ends.count(), 1);
-        for report in self.referees.borrow().reports(&BTreeSet::new()) {
+        assert_eq!(results.count(), 1);
+        for report in self.checkers.borrow().reports(&BTreeSet::new()) {
             assert_eq!(
                 report.breaches, 0,
-                "referee {}: {:?}",
+                "invariant {}: {:?}",
                 report.number, report.broken
             );
         }
-        match End::of(view) {
-            End::Refused(_) => assert_eq!(view.events.len(), 1, "nothing was begun: {view:#?}"),
+        match FinalState::of(view) {
+            FinalState::Refused(_) => assert_eq!(
+                view.events.len(),
+                1,
+                "a rejected operation must not start: {view:#?}"
+            ),
             _ => (case.check)(self, view),
         }
     }
 }
 
-/// Shows everything to the referees.
-pub(crate) struct Watched {
-    seat: Seat,
-    referees: Rc<RefCell<Referees>>,
+/// Forwards an agent's events to the invariant checkers.
+pub(crate) struct InvariantWatch {
+    monitor: AgentMonitor,
+    checkers: Rc<RefCell<InvariantCheckers>>,
 }
 
-impl Watch<Agent> for Watched {
+impl Watch<Agent> for InvariantWatch {
     fn boot(&mut self, now: Now, durable: &Durable) {
-        self.seat
-            .boot(now, durable, &mut self.referees.borrow_mut());
+        self.monitor
+            .boot(now, durable, &mut self.checkers.borrow_mut());
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
-        self.seat.input(now, input, &mut self.referees.borrow_mut());
+        self.monitor
+            .input(now, input, &mut self.checkers.borrow_mut());
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
-        self.seat
-            .action(now, action, &mut self.referees.borrow_mut());
+        self.monitor
+            .action(now, action, &mut self.checkers.borrow_mut());
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {
-        self.seat.wake(now, wake, &mut self.referees.borrow_mut());
+        self.monitor
+            .wake(now, wake, &mut self.checkers.borrow_mut());
     }
 }
 
-/// Secrets that are in a run, and may be in no text of it.
+/// The run's secrets, which must not appear in any text.
 const CANARIES: [&str; 6] = [
     TOKEN_MARK,
     "canary-hcloud-token",

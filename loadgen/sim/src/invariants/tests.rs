@@ -1,4 +1,4 @@
-//! Each referee is shown a run that must not happen, made by hand, and one that is fine.
+//! Feeds each invariant checker a scripted run that violates it and one that does not.
 
 use agent_core::journal::{StepRecord, Work};
 use agent_core::machine::{Call, KeyHandle, Stamp, WakeReason};
@@ -19,13 +19,13 @@ use protocol::time::{Timestamp, UnixSeconds};
 use protocol::verified::{SignedManifest, sign_manifest};
 
 use super::*;
-use crate::trace::Began;
+use crate::trace::StartedTask;
 
 const CANARY: &str = "canary-4711";
 
-/// A run made by hand: one agent (or two of a cluster), and events at seconds.
+/// A scripted run of two agents in one cluster. Times are in seconds.
 struct Run {
-    referees: Referees,
+    checkers: InvariantCheckers,
     now_ms: u64,
 }
 
@@ -36,15 +36,15 @@ impl Run {
             protocol::sign::VerifyingKey::parse(&key.public()).unwrap(),
         ])
         .unwrap();
-        let mut referees = Referees::new(Context {
+        let mut checkers = InvariantCheckers::new(Context {
             release_keys: Arc::new(keys),
             canaries: Arc::from([CANARY.to_owned()]),
         });
         for node in ["n1", "n2"] {
-            referees.admit(node.parse().unwrap(), 0, Arc::new(Limits::REAL));
+            checkers.admit(node.parse().unwrap(), 0, Arc::new(Limits::REAL));
         }
         Self {
-            referees,
+            checkers,
             now_ms: 0,
         }
     }
@@ -54,13 +54,13 @@ impl Run {
         self
     }
 
-    fn see(&mut self, event: Event) -> &mut Self {
-        self.of(0, event)
+    fn emit(&mut self, event: Event) -> &mut Self {
+        self.emit_for(0, event)
     }
 
-    fn of(&mut self, agent: usize, event: Event) -> &mut Self {
+    fn emit_for(&mut self, agent: usize, event: Event) -> &mut Self {
         let now = self.now();
-        self.referees.see(agent, now, &event);
+        self.checkers.observe(agent, now, &event);
         self
     }
 
@@ -71,30 +71,32 @@ impl Run {
         }
     }
 
-    fn wait(&mut self, until_seconds: u64, why: WakeReason) -> &mut Self {
-        self.see(Event::Waits(Some(Wake {
+    fn wait(&mut self, until_seconds: u64, reason: WakeReason) -> &mut Self {
+        self.emit(Event::Waits(Some(Wake {
             at: Monotonic::from_ms(until_seconds * 1000),
-            why,
+            why: reason,
         })))
     }
 
-    /// A call that is sent now and answered now.
-    fn answered(&mut self, request: &Request) -> &mut Self {
+    /// Sends a call that succeeds immediately.
+    fn succeed(&mut self, request: &Request) -> &mut Self {
         let call = self.call(request);
         let body = ResponseBody::Sync(Arc::new(SyncResponse {
             portal_time: Timestamp::from_unix_ms(0),
             desired: None,
             operation: None,
         }));
-        self.see(Event::Sent(call.clone()))
-            .see(Event::Answered { call, body })
+        self.emit(Event::Sent(call.clone()))
+            .emit(Event::Answered { call, body })
     }
 
-    /// A call that is sent now and refused now.
-    fn refused(&mut self, request: &Request, refusal: ErrorResponse) -> &mut Self {
+    /// Sends a call that is rejected immediately.
+    fn reject(&mut self, request: &Request, error: ErrorResponse) -> &mut Self {
         let call = self.call(request);
-        self.see(Event::Sent(call.clone()))
-            .see(Event::Refused { call, refusal })
+        self.emit(Event::Sent(call.clone())).emit(Event::Refused {
+            call,
+            refusal: error,
+        })
     }
 
     fn call(&self, request: &Request) -> Call<Request> {
@@ -116,27 +118,27 @@ impl Run {
     }
 
     fn report(&self, number: u8) -> InvariantReport {
-        let reports = self.referees.reports(&BTreeSet::new());
+        let reports = self.checkers.reports(&BTreeSet::new());
         reports
             .into_iter()
             .find(|report| report.number == number)
             .unwrap()
     }
 
-    /// The referee has judged, and nothing is wrong.
+    /// Asserts that the invariant was checked and never violated.
     #[track_caller]
-    fn fine(&self, number: u8) {
+    fn assert_passed(&self, number: u8) {
         let report = self.report(number);
         assert!(report.judged > 0 && report.breaches == 0, "{report:?}");
     }
 
-    /// The referee has found one thing, and its words say this.
+    /// Asserts that there is exactly one violation and that its message contains `expected`.
     #[track_caller]
-    fn broken(&self, number: u8, says: &str) {
+    fn assert_violated(&self, number: u8, expected: &str) {
         let report = self.report(number);
         assert_eq!(report.breaches, 1, "{report:?}");
         assert!(
-            report.broken.iter().any(|text| text.contains(says)),
+            report.broken.iter().any(|text| text.contains(expected)),
             "{report:?}"
         );
     }
@@ -150,7 +152,7 @@ fn operation(id: &str) -> OperationId {
     id.parse().unwrap()
 }
 
-fn began(id: &str, step: Step) -> Began {
+fn started_task(id: &str, step: Step) -> StartedTask {
     let record = StepRecord {
         work: Work::Operation {
             operation: operation(id),
@@ -158,7 +160,7 @@ fn began(id: &str, step: Step) -> Began {
         },
         attempt: 1,
     };
-    Began {
+    StartedTask {
         record,
         moves_k3s: matches!(step, Step::StopK3s | Step::StartK3s),
         changes_cluster: false,
@@ -217,7 +219,7 @@ fn enroll() -> Request {
     Request::Enroll(Arc::new(request))
 }
 
-fn refusal(status: u16, code: ProblemCode) -> ErrorResponse {
+fn error_response(status: u16, code: ProblemCode) -> ErrorResponse {
     ErrorResponse {
         status,
         code: Some(code),
@@ -234,173 +236,178 @@ fn refusal(status: u16, code: ProblemCode) -> ErrorResponse {
 }
 
 #[test]
-fn referee_1_wants_a_record_before_a_task() {
+fn invariant_1_requires_record_before_task() {
     let mut run = Run::new();
-    run.see(recorded("op_1", Step::StopK3s))
-        .see(Event::Began(began("op_1", Step::StopK3s)));
-    run.fine(1);
-    run.see(Event::Began(began("op_1", Step::ResetRestore)));
-    run.broken(1, "began before it was recorded");
+    run.emit(recorded("op_1", Step::StopK3s))
+        .emit(Event::Began(started_task("op_1", Step::StopK3s)));
+    run.assert_passed(1);
+    run.emit(Event::Began(started_task("op_1", Step::ResetRestore)));
+    run.assert_violated(1, "began before it was recorded");
 }
 
 #[test]
-fn referee_2_wants_a_look_at_the_node_before_something_destructive_begins_again() {
-    let begins = || Event::Began(began("op_1", Step::ResetRestore));
+fn invariant_2_requires_probe_before_repeating_destructive_step() {
+    let begins = || Event::Began(started_task("op_1", Step::ResetRestore));
     let probed = |not_started| Event::Probed {
-        record: began("op_1", Step::ResetRestore).record,
+        record: started_task("op_1", Step::ResetRestore).record,
         not_started,
     };
     let mut run = Run::new();
-    run.see(begins()).see(probed(true)).see(begins());
-    run.fine(2);
-    run.see(probed(false)).see(begins());
-    run.broken(2, "without evidence");
+    run.emit(begins()).emit(probed(true)).emit(begins());
+    run.assert_passed(2);
+    run.emit(probed(false)).emit(begins());
+    run.assert_violated(2, "without evidence");
 }
 
 #[test]
-fn referee_3_allows_one_operation_per_cluster() {
+fn invariant_3_allows_one_operation_per_cluster() {
     let mut run = Run::new();
-    run.of(0, Event::Began(began("op_1", Step::Save)));
-    run.of(0, Event::OperationEnded(operation("op_1")));
-    run.of(1, Event::Began(began("op_2", Step::Save)));
-    run.fine(3);
-    run.of(0, Event::Began(began("op_3", Step::Save)));
-    run.broken(3, "op_3 runs in the same cluster as op_2");
+    run.emit_for(0, Event::Began(started_task("op_1", Step::Save)));
+    run.emit_for(0, Event::OperationEnded(operation("op_1")));
+    run.emit_for(1, Event::Began(started_task("op_2", Step::Save)));
+    run.assert_passed(3);
+    run.emit_for(0, Event::Began(started_task("op_3", Step::Save)));
+    run.assert_violated(3, "op_3 runs in the same cluster as op_2");
 }
 
 #[test]
-fn referee_4_counts_refusals_of_the_same_request() {
-    let no = || refusal(400, ProblemCode::InvalidRequest);
+fn invariant_4_counts_rejections_of_same_request() {
+    let rejection = || error_response(400, ProblemCode::InvalidRequest);
     let mut run = Run::new();
     for second in [0, 60, 120] {
-        run.at(second).refused(&manifest_request(), no());
+        run.at(second).reject(&manifest_request(), rejection());
     }
-    run.fine(4);
-    run.at(600).refused(&manifest_request(), no());
-    run.broken(4, "refused with 400 3 times");
+    run.assert_passed(4);
+    run.at(600).reject(&manifest_request(), rejection());
+    run.assert_violated(4, "refused with 400 3 times");
 }
 
 #[test]
-fn referee_4_lets_a_manifest_be_asked_for_again_once_another_release_is_named() {
-    let no = || refusal(400, ProblemCode::InvalidRequest);
-    let names = |release: &str| ErrorResponse {
+fn invariant_4_allows_manifest_retry_after_another_release_is_named() {
+    let rejection = || error_response(400, ProblemCode::InvalidRequest);
+    let naming_release = |release: &str| ErrorResponse {
         release: Some(release.parse().unwrap()),
-        ..refusal(426, ProblemCode::ProtocolTooOld)
+        ..error_response(426, ProblemCode::ProtocolTooOld)
     };
     let Request::Manifest(same) = manifest_request() else {
-        panic!("it asks for a manifest");
+        panic!("expected a manifest request");
     };
-    for (release, is_fine) in [("2031.1.1", true), (same.as_str(), false)] {
+    for (release, passes) in [("2031.1.1", true), (same.as_str(), false)] {
         let mut run = Run::new();
         for second in [0, 60, 120] {
-            run.at(second).refused(&manifest_request(), no());
+            run.at(second).reject(&manifest_request(), rejection());
         }
-        run.at(180).refused(&sync_request(1), names(release));
-        run.at(600).refused(&manifest_request(), no());
-        match is_fine {
-            true => run.fine(4),
-            false => run.broken(4, "refused with 400 3 times"),
+        run.at(180)
+            .reject(&sync_request(1), naming_release(release));
+        run.at(600).reject(&manifest_request(), rejection());
+        match passes {
+            true => run.assert_passed(4),
+            false => run.assert_violated(4, "refused with 400 3 times"),
         }
     }
 }
 
 #[test]
-fn referee_4_remembers_a_request_while_others_are_sent() {
-    let no = || refusal(400, ProblemCode::InvalidRequest);
+fn invariant_4_remembers_request_while_others_are_sent() {
+    let rejection = || error_response(400, ProblemCode::InvalidRequest);
     let mut run = Run::new();
     for second in [0, 60, 120] {
-        run.at(second).refused(&sync_request(1), no());
+        run.at(second).reject(&sync_request(1), rejection());
     }
-    run.at(180).refused(&sync_request(2), no());
-    run.at(240).answered(&sync_request(3));
-    run.fine(4);
-    run.at(300).refused(&sync_request(1), no());
-    run.broken(4, "refused with 400 3 times");
+    run.at(180).reject(&sync_request(2), rejection());
+    run.at(240).succeed(&sync_request(3));
+    run.assert_passed(4);
+    run.at(300).reject(&sync_request(1), rejection());
+    run.assert_violated(4, "refused with 400 3 times");
 }
 
 #[test]
-fn referee_5_lets_a_revoked_agent_ask_once_a_boot() {
-    let revoked = || refusal(401, ProblemCode::Revoked);
+fn invariant_5_allows_revoked_agent_one_probe_per_boot() {
+    let revoked = || error_response(401, ProblemCode::Revoked);
     let mut run = Run::new();
-    run.see(Event::Booted(Arc::default()))
+    run.emit(Event::Booted(Arc::default()))
         .at(10)
-        .refused(&manifest_request(), revoked());
+        .reject(&manifest_request(), revoked());
     run.at(900)
-        .see(Event::Booted(Arc::default()))
+        .emit(Event::Booted(Arc::default()))
         .at(930)
-        .refused(&manifest_request(), revoked());
-    run.fine(5);
+        .reject(&manifest_request(), revoked());
+    run.assert_passed(5);
     let call = run.at(960).call(&manifest_request());
-    run.see(Event::Sent(call));
-    run.broken(5, "revoked agent");
+    run.emit(Event::Sent(call));
+    run.assert_violated(5, "revoked agent");
 }
 
 #[test]
-fn referee_5_takes_a_clock_that_is_off_for_the_end_of_a_revocation() {
+fn invariant_5_treats_clock_skew_as_end_of_revocation() {
     let mut run = Run::new();
-    run.at(10)
-        .refused(&manifest_request(), refusal(401, ProblemCode::Revoked));
-    run.at(900)
-        .see(Event::Booted(Arc::default()))
-        .refused(&manifest_request(), refusal(409, ProblemCode::ClockSkew));
+    run.at(10).reject(
+        &manifest_request(),
+        error_response(401, ProblemCode::Revoked),
+    );
+    run.at(900).emit(Event::Booted(Arc::default())).reject(
+        &manifest_request(),
+        error_response(409, ProblemCode::ClockSkew),
+    );
     let call = run.at(960).call(&manifest_request());
-    run.see(Event::Sent(call));
-    run.fine(5);
+    run.emit(Event::Sent(call));
+    run.assert_passed(5);
 }
 
 #[test]
-fn referee_5_takes_a_proxys_401_for_no_revocation() {
-    let mut proxy = refusal(401, ProblemCode::Revoked);
+fn invariant_5_ignores_401_from_proxy() {
+    let mut proxy = error_response(401, ProblemCode::Revoked);
     (proxy.code, proxy.raw_code, proxy.is_json) = (None, None, false);
     let mut run = Run::new();
     run.at(10)
-        .refused(&manifest_request(), proxy.clone())
+        .reject(&manifest_request(), proxy.clone())
         .at(30)
-        .refused(&manifest_request(), proxy);
+        .reject(&manifest_request(), proxy);
     assert_eq!(run.report(5).judged, 0);
 }
 
 #[test]
-fn referee_5_ends_a_token_at_its_third_refusal_whatever_is_started_again() {
-    let no = || refusal(401, ProblemCode::TokenExpired);
+fn invariant_5_forbids_token_after_third_rejection_across_restarts() {
+    let rejection = || error_response(401, ProblemCode::TokenExpired);
     let mut run = Run::new();
     for second in [0, 60, 120] {
-        run.at(second).refused(&enroll(), no());
+        run.at(second).reject(&enroll(), rejection());
     }
-    run.fine(5);
+    run.assert_passed(5);
     let recorded = Durable {
         idle: Some(IdleReason::TokenRefused { code: None }),
         ..Durable::default()
     };
     let call = run
         .at(900)
-        .see(Event::Booted(Arc::new(recorded)))
+        .emit(Event::Booted(Arc::new(recorded)))
         .call(&enroll());
-    run.see(Event::Sent(call));
-    run.broken(5, "token");
+    run.emit(Event::Sent(call));
+    run.assert_violated(5, "token");
 }
 
 // rule ENR-11
 #[test]
-fn referee_5_lets_one_refusal_of_a_token_go_with_a_crash() {
-    let no = || refusal(401, ProblemCode::TokenExpired);
+fn invariant_5_allows_one_token_rejection_lost_in_crash() {
+    let rejection = || error_response(401, ProblemCode::TokenExpired);
     let mut run = Run::new();
     for second in [0, 60, 120] {
-        run.at(second).refused(&enroll(), no());
+        run.at(second).reject(&enroll(), rejection());
     }
     run.at(900)
-        .see(Event::Booted(Arc::default()))
-        .refused(&enroll(), no());
-    run.fine(5);
+        .emit(Event::Booted(Arc::default()))
+        .reject(&enroll(), rejection());
+    run.assert_passed(5);
     run.at(1_800)
-        .see(Event::Booted(Arc::default()))
-        .refused(&enroll(), no());
-    run.broken(5, "token");
+        .emit(Event::Booted(Arc::default()))
+        .reject(&enroll(), rejection());
+    run.assert_violated(5, "token");
 }
 
 #[test]
-fn referee_6_holds_every_wait_to_its_bounds() {
-    // Booted at 0, failed at 100: what is waited for, until when, and whether that fits.
+fn invariant_6_checks_bounds_of_every_wait() {
+    // The agent boots at 0 s and fails at 100 s. Rows: wake reason, wake time, whether that is
+    // within bounds.
     let rows = [
         (WakeReason::FirstSync, 30, true),
         (WakeReason::FirstSync, 31, false),
@@ -410,76 +417,76 @@ fn referee_6_holds_every_wait_to_its_bounds() {
         (WakeReason::Backoff { failures: 7 }, 400, true),
         (WakeReason::Backoff { failures: 7 }, 401, false),
     ];
-    for (why, until, fits) in rows {
+    for (reason, until, is_valid) in rows {
         let mut run = Run::new();
-        run.see(Event::Booted(Arc::default()));
+        run.emit(Event::Booted(Arc::default()));
         let call = run.call(&manifest_request());
         run.at(100)
-            .see(Event::Unanswered { call })
+            .emit(Event::Unanswered { call })
             .at(0)
-            .wait(until, why);
-        if fits {
-            run.fine(6);
+            .wait(until, reason);
+        if is_valid {
+            run.assert_passed(6);
         } else {
-            run.broken(6, "waits until");
+            run.assert_violated(6, "waits until");
         }
     }
 }
 
 #[test]
-fn referee_6_wants_healthy_syncs_25_to_35_seconds_apart() {
-    for (until, fits) in [(25, true), (35, true), (24, false), (36, false)] {
+fn invariant_6_requires_syncs_25_to_35_seconds_apart() {
+    for (until, is_valid) in [(25, true), (35, true), (24, false), (36, false)] {
         let mut run = Run::new();
-        run.answered(&sync_request(1))
+        run.succeed(&sync_request(1))
             .wait(until, WakeReason::SyncDue);
-        if fits {
-            run.fine(6);
+        if is_valid {
+            run.assert_passed(6);
         } else {
-            run.broken(6, "waits until");
+            run.assert_violated(6, "waits until");
         }
     }
-    // Whatever it said that it waits for.
+    // The send time is checked regardless of the announced wake-up.
     let mut run = Run::new();
-    run.answered(&sync_request(1));
-    run.at(25).answered(&sync_request(2));
-    run.fine(6);
-    run.at(49).answered(&sync_request(3));
-    run.broken(6, "a sync is sent 1000 ms before one may be due");
+    run.succeed(&sync_request(1));
+    run.at(25).succeed(&sync_request(2));
+    run.assert_passed(6);
+    run.at(49).succeed(&sync_request(3));
+    run.assert_violated(6, "a sync is sent 1000 ms before one may be due");
 }
 
 #[test]
-fn referee_6_hears_the_portals_word() {
-    let mut busy = refusal(429, ProblemCode::TooManyRequests);
+fn invariant_6_enforces_retry_after() {
+    let mut busy = error_response(429, ProblemCode::TooManyRequests);
     busy.retry_after = RetryAfter::Seconds(60);
     let mut run = Run::new();
     run.at(100)
-        .refused(&manifest_request(), busy)
+        .reject(&manifest_request(), busy)
         .wait(175, WakeReason::PortalsWord { seconds: 60 });
-    run.fine(6);
+    run.assert_passed(6);
     let call = run.at(159).call(&manifest_request());
-    run.see(Event::Sent(call));
-    run.broken(6, "1000 ms before its wait is over");
+    run.emit(Event::Sent(call));
+    run.assert_violated(6, "1000 ms before its wait is over");
 }
 
 #[test]
-fn referee_6_lets_no_base_shrink_while_calls_fail() {
+fn invariant_6_forbids_shrinking_backoff() {
     let mut run = Run::new();
     let call = run.call(&manifest_request());
     run.at(100)
-        .see(Event::Unanswered { call: call.clone() })
+        .emit(Event::Unanswered { call: call.clone() })
         .wait(130, WakeReason::Backoff { failures: 3 });
     run.at(140)
-        .see(Event::Unanswered { call })
+        .emit(Event::Unanswered { call })
         .wait(150, WakeReason::Backoff { failures: 1 });
-    run.broken(6, "previous count was 3");
+    run.assert_violated(6, "previous count was 3");
 }
 
 #[test]
-fn referee_7_wants_a_verified_manifest_before_any_task_of_its_document() {
+fn invariant_7_requires_verified_manifest_before_document_task() {
     let payload = br#"{"version": "2026.11.1", "created_at": "2026-11-30T01:02:03Z", "floor": 1,
         "template_engine": "minijinja", "agent": {"version": "1.4.0", "artifacts": []},
         "image": {"k3s_version": "v1.34.1+k3s1", "artifacts": []}, "addons": []}"#;
-    let taken = |manifest: SignedManifest| {
+    let stored_document = |manifest: SignedManifest| {
         let document = AcceptedDocument {
             generation: Generation(1),
             release: "2026.11.1".parse().unwrap(),
@@ -496,32 +503,32 @@ fn referee_7_wants_a_verified_manifest_before_any_task_of_its_document() {
             generation: Generation(1),
             step: DocumentStep::WriteDropIns,
         };
-        Event::Began(Began {
+        Event::Began(StartedTask {
             record: StepRecord { work, attempt: 1 },
             moves_k3s: false,
             changes_cluster: false,
         })
     };
     let mut run = Run::new();
-    run.see(taken(sign_manifest(&release_key(), &payload[..])))
-        .see(task());
-    run.fine(7);
-    run.see(taken(sign_manifest(
+    run.emit(stored_document(sign_manifest(&release_key(), &payload[..])))
+        .emit(task());
+    run.assert_passed(7);
+    run.emit(stored_document(sign_manifest(
         &SigningKey::from_seed([8; 32]),
         &payload[..],
     )))
-    .see(task());
-    run.broken(7, "no key verifies the manifest of 2026.11.1");
+    .emit(task());
+    run.assert_violated(7, "no key verifies the manifest of 2026.11.1");
 }
 
 #[test]
-fn referee_7_wants_a_verified_manifest_before_a_program_is_fetched() {
-    let program = || Sha256Hex::of(b"a program");
+fn invariant_7_requires_verified_manifest_before_binary_download() {
+    let binary_hash = || Sha256Hex::of(b"a program");
     let payload = || {
         serde_json::to_vec(&serde_json::json!({
             "version": "2026.11.1", "created_at": "2026-11-30T01:02:03Z", "floor": 1, "template_engine": "minijinja",
             "agent": {"version": "1.5.0", "artifacts": [
-                {"arch": "amd64", "url": "https://artifacts.invalid/agent", "sha256": program(), "size": 1},
+                {"arch": "amd64", "url": "https://artifacts.invalid/agent", "sha256": binary_hash(), "size": 1},
             ]},
             "image": {"k3s_version": "v1.34.1+k3s1", "artifacts": []}, "addons": [],
         }))
@@ -530,7 +537,7 @@ fn referee_7_wants_a_verified_manifest_before_a_program_is_fetched() {
     let update = || {
         let update = serde_json::from_value(serde_json::json!({
             "release": "2026.11.1", "from": "1.4.0", "step": "fetch", "attempt": 1,
-            "program": {"version": "1.5.0", "url": "https://artifacts.invalid/agent", "sha256": program(), "size": 1},
+            "program": {"version": "1.5.0", "url": "https://artifacts.invalid/agent", "sha256": binary_hash(), "size": 1},
         }));
         Arc::new(Durable {
             update: Some(Box::new(update.unwrap())),
@@ -545,61 +552,62 @@ fn referee_7_wants_a_verified_manifest_before_a_program_is_fetched() {
             },
             attempt: 1,
         };
-        Event::Began(Began {
+        Event::Began(StartedTask {
             record,
             moves_k3s: false,
             changes_cluster: false,
         })
     };
-    // Whose key has signed the manifest; what was on disk when the program started; whether the program may be fetched.
+    // Rows: the key that signed the manifest, the stored state at boot, whether the binary may be
+    // fetched.
     let rows = [
         (release_key(), Arc::default(), true),
         (SigningKey::from_seed([8; 32]), Arc::default(), false),
         (SigningKey::from_seed([8; 32]), update(), true),
     ];
-    for (key, on_disk, may) in rows {
+    for (key, on_disk, is_allowed) in rows {
         let mut run = Run::new();
         let call = run.call(&manifest_request());
         let body = ResponseBody::Manifest(Arc::new(sign_manifest(&key, payload())));
-        run.see(Event::Booted(on_disk))
-            .see(Event::Answered { call, body })
-            .see(Event::Stored(update()))
-            .see(fetch());
-        if may {
-            run.fine(7);
+        run.emit(Event::Booted(on_disk))
+            .emit(Event::Answered { call, body })
+            .emit(Event::Stored(update()))
+            .emit(fetch());
+        if is_allowed {
+            run.assert_passed(7);
         } else {
-            run.broken(7, "no verified manifest has it");
+            run.assert_violated(7, "no verified manifest has it");
         }
     }
 }
 
 #[test]
-fn referee_8_leaves_k3s_to_the_operation_that_runs() {
+fn invariant_8_reserves_k3s_for_running_operation() {
     let enrollment = || {
         let work = Work::Enrollment {
             step: agent_core::pbx::durable::EnrollStep::StartK3s,
         };
-        Event::Began(Began {
+        Event::Began(StartedTask {
             record: StepRecord { work, attempt: 1 },
             moves_k3s: true,
             changes_cluster: false,
         })
     };
     let mut run = Run::new();
-    run.see(Event::Began(began("op_1", Step::StopK3s)));
+    run.emit(Event::Began(started_task("op_1", Step::StopK3s)));
     // Another node joins the cluster meanwhile.
-    run.of(1, enrollment());
-    run.fine(8);
-    run.of(0, enrollment());
-    run.broken(8, "while op_1 runs");
+    run.emit_for(1, enrollment());
+    run.assert_passed(8);
+    run.emit_for(0, enrollment());
+    run.assert_violated(8, "while op_1 runs");
 }
 
 #[test]
-fn referee_8_allows_a_restart_for_a_drop_in_inside_the_window_alone() {
+fn invariant_8_allows_drop_in_restart_only_in_window() {
     let desired = serde_json::json!({
         "generation": 1, "release": "2026.11.1", "agent_version": "1.4.0",
         "host": {"snapshot_schedule": "0 0 * * *", "snapshot_retention": 1, "ingress_mode": "bundled"},
-        // Mondays from 02:00 to 03:00 in Berlin: from 01:00 to 02:00 in UTC, in winter.
+        // Mondays from 02:00 to 03:00 in Berlin, which is 01:00 to 02:00 UTC in winter.
         "maintenance_window": {"days": ["mon"], "start": "02:00", "duration_minutes": 60, "time_zone": "Europe/Berlin"},
         "secrets": {"hcloud_token": {"sealed": "AA=="}, "s3": {"endpoint": "e", "region": "r", "bucket": "b",
             "folder": "f", "access_key": {"sealed": "AA=="}, "secret_key": {"sealed": "AA=="}}},
@@ -611,7 +619,7 @@ fn referee_8_allows_a_restart_for_a_drop_in_inside_the_window_alone() {
         raw: protocol::json::RawJson::of(&desired),
         manifest: Arc::new(sign_manifest(&release_key(), &b"{}"[..])),
     };
-    let taken = Event::Stored(Arc::new(Durable {
+    let stored_document = Event::Stored(Arc::new(Durable {
         document: Some(Arc::new(document)),
         ..Durable::default()
     }));
@@ -620,13 +628,13 @@ fn referee_8_allows_a_restart_for_a_drop_in_inside_the_window_alone() {
             generation: Generation(1),
             step: DocumentStep::RestartK3s,
         };
-        Event::Began(Began {
+        Event::Began(StartedTask {
             record: StepRecord { work, attempt: 1 },
             moves_k3s: true,
             changes_cluster: false,
         })
     };
-    // When it begins, by the portal's time, and whether that is inside.
+    // Rows: the portal's time at the restart, and whether that is inside the window.
     let rows = [
         ("2026-11-30T00:59:59Z", false),
         ("2026-11-30T01:00:00Z", true),
@@ -634,11 +642,11 @@ fn referee_8_allows_a_restart_for_a_drop_in_inside_the_window_alone() {
         ("2026-11-30T02:00:00Z", false),
         ("2026-12-01T01:30:00Z", false),
     ];
-    for (begins, fits) in rows {
+    for (begins, is_valid) in rows {
         let begins: Timestamp = begins.parse().unwrap();
         let mut run = Run::new();
         let call = run.call(&manifest_request());
-        // The node's clock is wrong, and the portal was heard ten minutes ago.
+        // The node's clock is wrong, and the last portal response was ten minutes ago.
         let portal_time = Timestamp::from_unix_ms(begins.unix_ms() - 600_000);
         let body = ResponseBody::Sync(Arc::new(SyncResponse {
             portal_time,
@@ -646,29 +654,29 @@ fn referee_8_allows_a_restart_for_a_drop_in_inside_the_window_alone() {
             operation: None,
         }));
         run.at(100)
-            .see(taken.clone())
-            .see(Event::Answered { call, body })
+            .emit(stored_document.clone())
+            .emit(Event::Answered { call, body })
             .at(700)
-            .see(restart());
-        if fits {
-            run.fine(8);
+            .emit(restart());
+        if is_valid {
+            run.assert_passed(8);
         } else {
-            run.broken(8, "outside");
+            run.assert_violated(8, "outside");
         }
     }
     let mut run = Run::new();
-    run.see(taken).see(restart());
-    run.broken(8, "by a clock that the portal has not set");
+    run.emit(stored_document).emit(restart());
+    run.assert_violated(8, "by a clock that the portal has not set");
 }
 
 #[test]
-fn referee_13_lets_nobody_change_the_cluster_while_another_may_lead() {
+fn invariant_13_forbids_changes_while_another_agent_may_lead() {
     let secrets = || {
         let work = Work::Document {
             generation: Generation(1),
             step: DocumentStep::WriteSecrets,
         };
-        Began {
+        StartedTask {
             record: StepRecord { work, attempt: 1 },
             moves_k3s: false,
             changes_cluster: true,
@@ -680,57 +688,57 @@ fn referee_13_lets_nobody_change_the_cluster_while_another_may_lead() {
         succeeded: true,
     };
     let lead = |run: &mut Run, agent: usize| {
-        run.of(agent, Event::LeaseAsked { writes: true });
-        run.of(agent, Event::LeaseWritten);
+        run.emit_for(agent, Event::LeaseAsked { writes: true });
+        run.emit_for(agent, Event::LeaseWritten);
     };
-    // The first leads, and stops; the second takes over after so many seconds, and changes something.
-    for (second, fits) in [(137, true), (136, false)] {
+    // The first agent leads and stops. The second takes over at this second and makes a change.
+    for (second, is_valid) in [(137, true), (136, false)] {
         let mut run = Run::new();
         lead(&mut run, 0);
-        run.of(0, began());
-        run.of(0, ended());
+        run.emit_for(0, began());
+        run.emit_for(0, ended());
         run.at(second);
         lead(&mut run, 1);
-        run.of(1, began());
-        if fits {
-            run.fine(13);
+        run.emit_for(1, began());
+        if is_valid {
+            run.assert_passed(13);
         } else {
-            run.broken(13, "while another agent holds the Lease");
+            run.assert_violated(13, "while another agent holds the Lease");
         }
     }
-    // A leader that was frozen in the middle of a change, and the one after it.
+    // A leader is frozen during a change and finishes after another has taken over.
     let mut run = Run::new();
     lead(&mut run, 0);
-    run.of(0, began());
+    run.emit_for(0, began());
     run.at(137);
     lead(&mut run, 1);
-    run.of(0, ended());
-    run.broken(13, "the end of its own Lease");
-    // One that has begun too late, and one that never asked.
+    run.emit_for(0, ended());
+    run.assert_violated(13, "the end of its own Lease");
+    // One agent starts a change too late, and one never acquired the Lease.
     let mut run = Run::new();
     lead(&mut run, 0);
-    run.at(107).of(0, began());
-    run.broken(13, "after the Lease renewal deadline");
+    run.at(107).emit_for(0, began());
+    run.assert_violated(13, "after the Lease renewal deadline");
     let mut run = Run::new();
-    run.of(0, began());
-    run.broken(13, "does not hold the Lease");
+    run.emit_for(0, began());
+    run.assert_violated(13, "does not hold the Lease");
 }
 
 #[test]
-fn referee_9_finds_a_secret_and_does_not_repeat_it() {
+fn invariant_9_detects_secret_without_quoting_it() {
     let text = |text: &str| Event::Text {
         place: "a log line",
         text: text.to_owned(),
     };
     let mut run = Run::new();
-    run.see(text("nothing to see"));
-    run.fine(9);
-    run.see(text(&format!("the token is {CANARY}")));
-    run.broken(9, "canary 0 is in a log line");
+    run.emit(text("nothing to see"));
+    run.assert_passed(9);
+    run.emit(text(&format!("the token is {CANARY}")));
+    run.assert_violated(9, "canary 0 is in a log line");
     assert!(!format!("{:?}", run.report(9)).contains(CANARY));
 }
 
-fn in_force(generation: u64) -> Event {
+fn applied(generation: u64) -> Event {
     Event::Stored(Arc::new(Durable {
         in_force: true,
         applied_generation: Generation(generation),
@@ -738,81 +746,81 @@ fn in_force(generation: u64) -> Event {
     }))
 }
 
-/// Generation 2 is wanted since second 100, and the node needs 20 s for it: it is due at 450.
-fn at_peace(run: &mut Run) -> &mut Run {
-    let peace = Peace {
+/// Generation 2 is desired from second 100, and the node needs 20 s for it, so the deadline is 450.
+fn check_convergence(run: &mut Run) -> &mut Run {
+    let target = ConvergenceTarget {
         since: Monotonic::from_ms(100_000),
         wanted: Generation(2),
         modelled_ms: 20_000,
     };
     let now = run.now();
-    run.referees.at_peace(0, now, &peace);
+    run.checkers.check_convergence(0, now, &target);
     run
 }
 
 #[test]
-fn referee_10_gives_an_agent_its_longest_backoff_and_an_interval() {
-    // When generation 2 is in force, when the run ends, and what is found.
+fn invariant_10_allows_longest_backoff_plus_one_interval() {
+    // Rows: when generation 2 is applied, when the run ends, and the expected violation.
     let rows = [
         (Some(450), 500, Some("")),
         (Some(451), 500, Some("generation 2 was reached at 451000")),
         (None, 450, None),
         (None, 451, Some("generation 2 is not reached")),
     ];
-    for (reached, end, found) in rows {
+    for (reached, end, expected_violation) in rows {
         let mut run = Run::new();
-        run.at(50).see(in_force(1));
+        run.at(50).emit(applied(1));
         if let Some(second) = reached {
             run.at(second)
-                .see(in_force(2))
+                .emit(applied(2))
                 .at(second + 9)
-                .see(in_force(2));
+                .emit(applied(2));
         }
-        at_peace(run.at(end));
-        match found {
-            None => assert_eq!(run.report(10).judged, 0, "its time is not over"),
-            Some("") => run.fine(10),
-            Some(says) => run.broken(10, says),
+        check_convergence(run.at(end));
+        match expected_violation {
+            None => assert_eq!(run.report(10).judged, 0, "the deadline has not passed"),
+            Some("") => run.assert_passed(10),
+            Some(expected) => run.assert_violated(10, expected),
         }
     }
 }
 
 #[test]
-fn referee_10_does_not_ask_for_more_than_an_agent_may_do() {
+fn invariant_10_exempts_retry_after_and_idle_agents() {
     let mut run = Run::new();
     run.at(90)
         .wait(200, WakeReason::PortalsWord { seconds: 100 })
         .at(550)
-        .see(in_force(2));
-    at_peace(&mut run);
-    run.fine(10);
+        .emit(applied(2));
+    check_convergence(&mut run);
+    run.assert_passed(10);
 
     let mut run = Run::new();
     let idle = Durable {
         idle: Some(IdleReason::ImageMismatch),
         ..Durable::default()
     };
-    run.see(Event::Stored(Arc::new(idle)));
-    at_peace(run.at(9_000));
+    run.emit(Event::Stored(Arc::new(idle)));
+    check_convergence(run.at(9_000));
     assert_eq!(run.report(10).judged, 0);
 }
 
 #[test]
-fn referee_10_lets_nobody_go_back_to_an_older_document() {
+fn invariant_10_forbids_return_to_older_document() {
     let mut run = Run::new();
-    run.see(in_force(1)).see(in_force(3)).see(in_force(3));
+    run.emit(applied(1)).emit(applied(3)).emit(applied(3));
     assert_eq!(run.report(10).breaches, 0);
-    run.see(in_force(2));
-    run.broken(10, "generation 2 was applied after 3");
-    // A node that has lost its record begins anew.
+    run.emit(applied(2));
+    run.assert_violated(10, "generation 2 was applied after 3");
+    // A node that lost its stored state starts over.
     let mut run = Run::new();
-    run.see(in_force(3)).see(Event::Booted(Arc::default()));
-    run.see(in_force(1));
+    run.emit(applied(3)).emit(Event::Booted(Arc::default()));
+    run.emit(applied(1));
     assert_eq!(run.report(10).breaches, 0);
 }
 
 #[test]
-fn referee_11_wants_every_result_at_the_portal_exactly_once() {
+fn invariant_11_requires_each_result_exactly_once() {
     let body: OperationEvents = serde_json::from_value(serde_json::json!({"events": [{
         "sequence": 3, "at": "2026-11-30T01:02:03Z", "state": "succeeded", "result": {},
     }]}))
@@ -823,40 +831,40 @@ fn referee_11_wants_every_result_at_the_portal_exactly_once() {
     };
     let mut run = Run::new();
     let call = run.call(&request);
-    let answer = |accepted_sequence| ResponseBody::Events(EventsResponse { accepted_sequence });
-    run.see(Event::OperationEnded(operation("op_1")));
-    run.see(Event::Answered {
+    let response = |accepted_sequence| ResponseBody::Events(EventsResponse { accepted_sequence });
+    run.emit(Event::OperationEnded(operation("op_1")));
+    run.emit(Event::Answered {
         call: call.clone(),
-        body: answer(2),
+        body: response(2),
     });
     assert_eq!(
         run.report(11).judged,
         0,
         "the last event is not acknowledged"
     );
-    run.see(Event::Answered {
+    run.emit(Event::Answered {
         call,
-        body: answer(3),
+        body: response(3),
     });
-    run.fine(11);
+    run.assert_passed(11);
     let now = run.now();
-    run.referees.stored_at_portal(now, &operation("op_1"), 1);
-    run.fine(11);
-    run.referees.stored_at_portal(now, &operation("op_1"), 2);
-    run.broken(11, "the portal has 2 results of op_1");
+    run.checkers.stored_at_portal(now, &operation("op_1"), 1);
+    run.assert_passed(11);
+    run.checkers.stored_at_portal(now, &operation("op_1"), 2);
+    run.assert_violated(11, "the portal has 2 results of op_1");
 }
 
 #[test]
-fn referee_12_knows_a_signature_again() {
+fn invariant_12_detects_reused_signature() {
     let mut run = Run::new();
     let first = run.at(7).call(&manifest_request());
     let next_second = run.at(8).call(&manifest_request());
-    run.see(Event::Sent(first.clone()))
-        .see(Event::Sent(next_second));
-    run.fine(12);
-    run.see(Event::Booted(Arc::default()))
-        .see(Event::Sent(first.clone()));
-    run.fine(12);
-    run.see(Event::Sent(first));
-    run.broken(12, "a second time");
+    run.emit(Event::Sent(first.clone()))
+        .emit(Event::Sent(next_second));
+    run.assert_passed(12);
+    run.emit(Event::Booted(Arc::default()))
+        .emit(Event::Sent(first.clone()));
+    run.assert_passed(12);
+    run.emit(Event::Sent(first));
+    run.assert_violated(12, "a second time");
 }

@@ -1,7 +1,8 @@
-//! The programs of the agent on a node: the one that runs, the one before, one that was fetched; and the timer that puts the
-//! one before back (FILE-4, UPD-1, UPD-2).
+//! A node's agent binaries (running, previous and downloaded) and the timer that restores the
+//! previous one (FILE-4, UPD-1, UPD-2).
 //!
-//! Each change is one durable effect. The timer is a unit on disk: after a start of the node it counts anew.
+//! Each change is one durable effect. The timer is a unit on disk, so it restarts from zero after a
+//! reboot.
 
 use std::collections::BTreeMap;
 
@@ -11,30 +12,30 @@ use protocol::hash::Sha256Hex;
 use protocol::id::AgentVersion;
 pub use scenario::timeline::Defect;
 
-use super::effects::{Effects, Undone};
+use super::effects::{EffectCounter, TaskError};
 
-/// What is wrong with programs, by their hash; one that is not here is as it should be.
+/// The defects of agent binaries, by hash. Unlisted binaries work correctly.
 pub type Defects = BTreeMap<Sha256Hex, Defect>;
 
-/// A program on the disk.
+/// A binary on the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Installed {
+struct Binary {
     version: AgentVersion,
-    /// None of the one that the server came with.
+    /// `None` for the preinstalled binary.
     sha256: Option<Sha256Hex>,
 }
 
-/// The programs of a node.
+/// The agent binaries of a node.
 #[derive(Debug)]
-pub(super) struct Programs {
-    running: Installed,
-    previous: Option<Installed>,
-    new: Option<Installed>,
+pub(super) struct Binaries {
+    running: Binary,
+    previous: Option<Binary>,
+    new: Option<Binary>,
     trial: Option<Trial>,
     timer: Option<Timer>,
 }
 
-/// What the node has noted of a version on trial.
+/// The node's record of a version on trial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Trial {
     version: AgentVersion,
@@ -42,8 +43,8 @@ struct Trial {
 }
 
 impl Trial {
-    /// Whether nobody has said that the version stays.
-    fn is_open(&self) -> bool {
+    /// Whether the version has not been committed.
+    fn is_uncommitted(&self) -> bool {
         self.state != TrialState::Committed
     }
 }
@@ -61,11 +62,11 @@ struct Timer {
     after_ms: u64,
 }
 
-impl Programs {
-    /// Of a server that was just installed.
+impl Binaries {
+    /// The state of a freshly installed server.
     pub(super) fn new(version: &AgentVersion) -> Self {
         Self {
-            running: Installed {
+            running: Binary {
                 version: version.clone(),
                 sha256: None,
             },
@@ -89,27 +90,27 @@ impl Programs {
         (trial.state == TrialState::RolledBack).then(|| trial.version.clone())
     }
 
-    /// When the timer fires.
     pub(super) fn fires_at(&self) -> Option<Monotonic> {
         self.timer.map(|timer| timer.fires_at)
     }
 
-    /// The node was started: the timer counts anew.
+    /// Restarts the timer after a reboot.
     pub(super) fn boot(&mut self, now: Monotonic) {
         if let Some(timer) = &mut self.timer {
             timer.fires_at = now.plus_ms(timer.after_ms);
         }
     }
 
-    /// Whether there is a version on trial that was not committed.
+    /// Whether a version on trial is uncommitted.
     pub(super) fn is_on_trial(&self) -> bool {
-        self.trial.as_ref().is_some_and(Trial::is_open)
+        self.trial.as_ref().is_some_and(Trial::is_uncommitted)
     }
 
-    /// The timer fires; whether it has put the previous program back, so that the agent is started again.
+    /// Fires the timer. Returns whether the previous binary was restored, so that the agent must
+    /// restart.
     pub(super) fn fire(&mut self) -> bool {
         self.timer = None;
-        let Some(trial) = (self.trial.as_mut()).filter(|trial| trial.is_open()) else {
+        let Some(trial) = (self.trial.as_mut()).filter(|trial| trial.is_uncommitted()) else {
             return false;
         };
         trial.state = TrialState::RolledBack;
@@ -122,23 +123,23 @@ impl Programs {
 
     pub(super) fn fetch(
         &mut self,
-        program: &Program,
+        binary: &Program,
         defects: &Defects,
-        effects: &mut Effects,
-    ) -> Result<(), Undone> {
-        if defects.get(&program.sha256) == Some(&Defect::OtherHash) {
-            return Err(format!("{} does not match the hash in its manifest", program.url).into());
+        effects: &mut EffectCounter,
+    ) -> Result<(), TaskError> {
+        if defects.get(&binary.sha256) == Some(&Defect::OtherHash) {
+            return Err(format!("{} does not match the hash in its manifest", binary.url).into());
         }
         effects.next()?;
-        self.new = Some(Installed {
-            version: program.version.clone(),
-            sha256: Some(program.sha256),
+        self.new = Some(Binary {
+            version: binary.version.clone(),
+            sha256: Some(binary.sha256),
         });
         Ok(())
     }
 
-    pub(super) fn check(&self, version: &AgentVersion, defects: &Defects) -> Result<(), Undone> {
-        let new = self.new.as_ref().ok_or(NOTHING_NEW)?;
+    pub(super) fn check(&self, version: &AgentVersion, defects: &Defects) -> Result<(), TaskError> {
+        let new = self.new.as_ref().ok_or(NO_NEW_BINARY)?;
         let defect = new.sha256.and_then(|sha256| defects.get(&sha256));
         match defect {
             Some(Defect::DoesNotRun) => Err("pbx-agent.new version: exec format error".into()),
@@ -147,7 +148,7 @@ impl Programs {
         }
     }
 
-    pub(super) fn keep(&mut self, effects: &mut Effects) -> Result<(), Undone> {
+    pub(super) fn back_up(&mut self, effects: &mut EffectCounter) -> Result<(), TaskError> {
         effects.next()?;
         self.previous = Some(self.running.clone());
         Ok(())
@@ -158,8 +159,8 @@ impl Programs {
         version: &AgentVersion,
         after_ms: u64,
         now: Monotonic,
-        effects: &mut Effects,
-    ) -> Result<(), Undone> {
+        effects: &mut EffectCounter,
+    ) -> Result<(), TaskError> {
         effects.next()?;
         self.trial = Some(Trial {
             version: version.clone(),
@@ -173,18 +174,22 @@ impl Programs {
         Ok(())
     }
 
-    pub(super) fn swap(&mut self, sha256: Sha256Hex, effects: &mut Effects) -> Result<(), Undone> {
+    pub(super) fn swap(
+        &mut self,
+        sha256: Sha256Hex,
+        effects: &mut EffectCounter,
+    ) -> Result<(), TaskError> {
         if self.running.sha256 == Some(sha256) {
             return Ok(());
         }
         let new = self.new.clone().filter(|new| new.sha256 == Some(sha256));
-        let new = new.ok_or(NOTHING_NEW)?;
+        let new = new.ok_or(NO_NEW_BINARY)?;
         effects.next()?;
         (self.running, self.new) = (new, None);
         Ok(())
     }
 
-    pub(super) fn commit(&mut self, effects: &mut Effects) -> Result<(), Undone> {
+    pub(super) fn commit(&mut self, effects: &mut EffectCounter) -> Result<(), TaskError> {
         let trial = self.trial.as_mut().ok_or("no version is on trial")?;
         effects.next()?;
         trial.state = TrialState::Committed;
@@ -194,4 +199,4 @@ impl Programs {
     }
 }
 
-const NOTHING_NEW: &str = "there is no pbx-agent.new of that hash";
+const NO_NEW_BINARY: &str = "there is no pbx-agent.new of that hash";

@@ -1,7 +1,8 @@
-//! Referee 8, the window's half: k3s is restarted for a drop-in inside the maintenance window alone, by the portal's time.
+//! The maintenance window part of invariant 8: k3s restarts for a drop-in only inside the window,
+//! by the portal's clock.
 //!
-//! The time is the portal's last word and what has passed since; the window is worked out here again, from the document on
-//! disk.
+//! The time is the portal's last timestamp plus the time elapsed since. The window is computed
+//! independently of the agent, from the stored document.
 
 use std::sync::Arc;
 
@@ -15,50 +16,50 @@ use protocol::pbx::call::ResponseBody;
 use protocol::pbx::sync::{DesiredState, MaintenanceWindow, Weekday};
 use protocol::time::Timestamp;
 
-use super::Bench;
+use super::CheckRecorder;
 use crate::trace::Event;
 
-/// What is known of one agent's window.
+/// The checker's view of one agent's maintenance window.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Window {
+pub(super) struct WindowChecker {
     document: Option<Arc<AcceptedDocument>>,
-    portal_said: Option<(Timestamp, Monotonic)>,
+    portal_time: Option<(Timestamp, Monotonic)>,
 }
 
-impl Window {
-    pub(super) fn see(&mut self, event: &Event, bench: &mut Bench<'_>) {
+impl WindowChecker {
+    pub(super) fn observe(&mut self, event: &Event, recorder: &mut CheckRecorder<'_>) {
         match event {
             Event::Booted(durable) => {
                 self.document.clone_from(&durable.document);
-                self.portal_said = None;
+                self.portal_time = None;
             }
             Event::Stored(durable) => self.document.clone_from(&durable.document),
             Event::Answered {
-                body: ResponseBody::Sync(answer),
+                body: ResponseBody::Sync(response),
                 ..
-            } => self.portal_said = Some((answer.portal_time, bench.now.monotonic)),
-            Event::Began(began) => {
+            } => self.portal_time = Some((response.portal_time, recorder.now.monotonic)),
+            Event::Began(task) => {
                 if let Work::Document {
                     step: DocumentStep::RestartK3s,
                     ..
-                } = began.record.work
+                } = task.record.work
                 {
-                    bench.judge(8, self.breach(bench.now.monotonic));
+                    recorder.record(8, self.check_restart(recorder.now.monotonic));
                 }
             }
             _ => {}
         }
     }
 
-    fn breach(&self, now: Monotonic) -> Option<String> {
+    fn check_restart(&self, now: Monotonic) -> Option<String> {
         let Some(document) = &self.document else {
             return Some("k3s is restarted for a drop-in, and no document is on disk".to_owned());
         };
-        let Some((said, at)) = self.portal_said else {
+        let Some((portal_time, at)) = self.portal_time else {
             return Some("k3s is restarted by a clock that the portal has not set".to_owned());
         };
         let since_ms = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
-        let time = said.unix_ms().saturating_add_unsigned(since_ms);
+        let time = portal_time.unix_ms().saturating_add_unsigned(since_ms);
         let window = DesiredState::read(&document.raw).ok()?.maintenance_window;
         (!is_open(&window, time)).then(|| {
             let time = Timestamp::from_unix_ms(time);
@@ -67,9 +68,9 @@ impl Window {
     }
 }
 
-/// Whether a moment lies in some day's window. More days are looked at than can count.
+/// Whether a time falls in any day's window. Deliberately checks more days than a window can span.
 fn is_open(window: &MaintenanceWindow, unix_ms: i64) -> bool {
-    let opened = |days_before: i64| -> Option<i64> {
+    let opening_time = |days_before: i64| -> Option<i64> {
         let zone = TimeZoneDatabase::bundled().get(&window.time_zone).ok()?;
         let at = jiff::Timestamp::from_millisecond(unix_ms).ok()?;
         let day = at.to_zoned(zone.clone()).date();
@@ -83,7 +84,7 @@ fn is_open(window: &MaintenanceWindow, unix_ms: i64) -> bool {
     };
     let duration_ms = i64::from(window.duration_minutes) * 60_000;
     (-1..=9)
-        .filter_map(opened)
+        .filter_map(opening_time)
         .any(|opens| (opens..opens + duration_ms).contains(&unix_ms))
 }
 

@@ -1,4 +1,4 @@
-//! Referees 1, 2 and 7: what is on disk, and what may therefore be done to the node.
+//! Invariants 1, 2 and 7: the stored state must justify every task that runs on the node.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,31 +11,36 @@ use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::Step;
 use protocol::verified::{ReleaseKeys, SignedManifest};
 
-use super::Bench;
-use crate::trace::{Began, Event, holds};
+use super::CheckRecorder;
+use crate::trace::{Event, StartedTask, is_recorded};
 
-/// What is known of one agent's disk.
+/// The checker's view of one agent's disk.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Disk {
+pub(super) struct DiskChecker {
     durable: Option<Arc<Durable>>,
-    /// The destructive step that began last, and whether a look at the node has allowed it again.
+    /// The last destructive step that began, and whether a probe has since allowed a repeat.
     destructive: Option<(OperationId, Step, bool)>,
-    /// The manifest that was looked at last, and whether a built-in key verifies it.
+    /// The last manifest checked, and whether a built-in key verifies it.
     manifest: Option<(Arc<SignedManifest>, ReleaseVersion, bool)>,
-    /// What the last manifests that a built-in key verifies have brought: programs and images, by their hash.
+    /// The hashes of the binaries and images in recently verified manifests.
     verified: VecDeque<Sha256Hex>,
-    /// What was on disk when the program started, from a life before.
+    /// The binary and image hashes that were already in the stored state at boot.
     inherited: [Option<Sha256Hex>; 2],
 }
 
-/// Programs and images that are remembered.
-const VERIFIED_KEPT: usize = 16;
+/// The number of binary and image hashes to remember.
+const VERIFIED_MAX: usize = 16;
 
-impl Disk {
-    pub(super) fn see(&mut self, event: &Event, keys: &ReleaseKeys, bench: &mut Bench<'_>) {
+impl DiskChecker {
+    pub(super) fn observe(
+        &mut self,
+        event: &Event,
+        keys: &ReleaseKeys,
+        recorder: &mut CheckRecorder<'_>,
+    ) {
         match event {
             Event::Booted(durable) => {
-                self.inherited = [program(durable), image(durable)];
+                self.inherited = [binary_hash(durable), image_hash(durable)];
                 self.durable = Some(Arc::clone(durable));
             }
             Event::Stored(durable) => self.durable = Some(Arc::clone(durable)),
@@ -44,28 +49,29 @@ impl Disk {
                 body: ResponseBody::Manifest(signed),
             } => {
                 if let Request::Manifest(release) = &call.request {
-                    self.keep_verified(keys, signed, release);
+                    self.verify_and_remember(keys, signed, release);
                 }
             }
-            Event::Began(began) => {
-                bench.judge(1, self.unrecorded(began));
-                if let Work::Operation { operation, step } = &began.record.work
+            Event::Began(task) => {
+                recorder.record(1, self.check_recorded(task));
+                if let Work::Operation { operation, step } = &task.record.work
                     && step.is_destructive()
                 {
-                    bench.judge(2, self.destroys(operation, *step));
+                    recorder.record(2, self.check_destructive_repeat(operation, *step));
                 }
-                match &began.record.work {
-                    Work::Document { .. } => bench.judge(7, self.unverified(keys)),
+                match &task.record.work {
+                    Work::Document { .. } => recorder.record(7, self.check_document_manifest(keys)),
                     Work::Update { .. } => {
-                        // The document on disk goes with a manifest of its own.
-                        self.unverified(keys);
-                        let program = self.durable.as_deref().and_then(program);
-                        bench.judge(7, self.unheard_of("program", program));
+                        // Called for its side effect: records the hashes in the stored document's
+                        // manifest.
+                        self.check_document_manifest(keys);
+                        let binary = self.durable.as_deref().and_then(binary_hash);
+                        recorder.record(7, self.check_artifact("program", binary));
                     }
-                    // Before the manifest was asked for there is none.
+                    // There is no image until the manifest has been fetched.
                     Work::Operation { .. } => {
-                        if let Some(image) = self.durable.as_deref().and_then(image) {
-                            bench.judge(7, self.unheard_of("image", Some(image)));
+                        if let Some(image) = self.durable.as_deref().and_then(image_hash) {
+                            recorder.record(7, self.check_artifact("image", Some(image)));
                         }
                     }
                     Work::Enrollment { .. } => {}
@@ -86,23 +92,23 @@ impl Disk {
         }
     }
 
-    fn unrecorded(&self, began: &Began) -> Option<String> {
-        (!holds(self.durable.as_ref(), &began.record))
-            .then(|| format!("{:?} began before it was recorded", began.record))
+    fn check_recorded(&self, task: &StartedTask) -> Option<String> {
+        (!is_recorded(self.durable.as_ref(), &task.record))
+            .then(|| format!("{:?} began before it was recorded", task.record))
     }
 
-    fn destroys(&mut self, operation: &OperationId, step: Step) -> Option<String> {
-        let again = match &self.destructive {
+    fn check_destructive_repeat(&mut self, operation: &OperationId, step: Step) -> Option<String> {
+        let is_repeat = match &self.destructive {
             Some((last, last_step, allowed)) => last == operation && *last_step == step && !allowed,
             None => false,
         };
         self.destructive = Some((operation.clone(), step, false));
-        again.then(|| {
+        is_repeat.then(|| {
             format!("{step:?} of {operation} was repeated without evidence that it had not started")
         })
     }
 
-    fn unverified(&mut self, keys: &ReleaseKeys) -> Option<String> {
+    fn check_document_manifest(&mut self, keys: &ReleaseKeys) -> Option<String> {
         let Some(document) = self
             .durable
             .as_ref()
@@ -119,7 +125,7 @@ impl Disk {
             _ => {
                 let (manifest, release) =
                     (Arc::clone(&document.manifest), document.release.clone());
-                let verified = self.keep_verified(keys, &manifest, &release);
+                let verified = self.verify_and_remember(keys, &manifest, &release);
                 self.manifest = Some((manifest, release, verified));
                 verified
             }
@@ -130,8 +136,8 @@ impl Disk {
         })
     }
 
-    /// Whether a built-in key verifies a manifest; what it brings is remembered then.
-    fn keep_verified(
+    /// Whether a built-in key verifies a manifest. If so, remembers its artifact hashes.
+    fn verify_and_remember(
         &mut self,
         keys: &ReleaseKeys,
         signed: &SignedManifest,
@@ -140,36 +146,36 @@ impl Disk {
         let Ok(manifest) = keys.verify(signed, release) else {
             return false;
         };
-        let programs = manifest.agent.artifacts.iter().map(|it| it.sha256);
+        let binaries = manifest.agent.artifacts.iter().map(|it| it.sha256);
         let images = manifest.image.artifacts.iter().map(|it| it.image_sha256);
-        for hash in programs.chain(images) {
+        for hash in binaries.chain(images) {
             if !self.verified.contains(&hash) {
                 self.verified.push_back(hash);
             }
         }
-        while self.verified.len() > VERIFIED_KEPT {
+        while self.verified.len() > VERIFIED_MAX {
             self.verified.pop_front();
         }
         true
     }
 
-    fn unheard_of(&self, what: &str, hash: Option<Sha256Hex>) -> Option<String> {
+    fn check_artifact(&self, kind: &str, hash: Option<Sha256Hex>) -> Option<String> {
         let Some(hash) = hash else {
-            return Some(format!("work on a {what} began, and none is on disk"));
+            return Some(format!("work on a {kind} began, and none is on disk"));
         };
         let is_known = self.verified.contains(&hash) || self.inherited.contains(&Some(hash));
-        (!is_known).then(|| format!("work on {what} {hash} began, and no verified manifest has it"))
+        (!is_known).then(|| format!("work on {kind} {hash} began, and no verified manifest has it"))
     }
 }
 
-/// The program of the agent's own update that is on disk.
-fn program(durable: &Durable) -> Option<Sha256Hex> {
+/// The hash of the binary in the stored self-update.
+fn binary_hash(durable: &Durable) -> Option<Sha256Hex> {
     let update = durable.update.as_deref()?;
     Some(update.program.sha256)
 }
 
-/// The image of the upgrade that is on disk.
-fn image(durable: &Durable) -> Option<Sha256Hex> {
+/// The hash of the image in the stored upgrade.
+fn image_hash(durable: &Durable) -> Option<Sha256Hex> {
     match &durable.operation.as_deref()?.data {
         StepData::ClusterUpgrade(upgrade) => Some(upgrade.image.as_ref()?.image_sha256),
         _ => None,

@@ -1,4 +1,5 @@
-//! Referees 3, 8 and 11: operations of a cluster, and where their results go.
+//! Invariants 3, 8 and 11: one operation per cluster, no interference with its k3s, and delivery of
+//! its result.
 
 use std::collections::BTreeMap;
 
@@ -6,40 +7,40 @@ use agent_core::journal::Work;
 use protocol::id::OperationId;
 use protocol::pbx::call::{Request, ResponseBody};
 
-use super::Bench;
-use crate::trace::{Began, Event, operation_of};
+use super::CheckRecorder;
+use crate::trace::{Event, StartedTask, operation_of};
 
 /// The operation that runs in each cluster.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Clusters {
+pub(super) struct OperationChecker {
     running: BTreeMap<usize, Running>,
 }
 
-/// An operation, and the agent that is at it.
+/// An operation and the agent that runs it.
 #[derive(Debug, Clone)]
 struct Running {
     operation: OperationId,
     agent: usize,
 }
 
-impl Clusters {
-    pub(super) fn see(
+impl OperationChecker {
+    pub(super) fn observe(
         &mut self,
         cluster: usize,
         agent: usize,
         event: &Event,
-        bench: &mut Bench<'_>,
+        recorder: &mut CheckRecorder<'_>,
     ) {
         match event {
-            Event::Began(began) => {
-                if let Some(operation) = operation_of(&began.record.work) {
+            Event::Began(task) => {
+                if let Some(operation) = operation_of(&task.record.work) {
                     let running = Running {
                         operation: operation.clone(),
                         agent,
                     };
-                    let before = self.running.insert(cluster, running);
-                    let other = before.filter(|before| before.operation != *operation);
-                    bench.judge(
+                    let previous = self.running.insert(cluster, running);
+                    let other = previous.filter(|previous| previous.operation != *operation);
+                    recorder.record(
                         3,
                         other.map(
                             |Running {
@@ -50,8 +51,8 @@ impl Clusters {
                         ),
                     );
                 }
-                if began.moves_k3s {
-                    bench.judge(8, self.disturbs(cluster, agent, began));
+                if task.moves_k3s {
+                    recorder.record(8, self.check_k3s_interference(cluster, agent, task));
                 }
             }
             Event::OperationEnded(operation) => {
@@ -64,12 +65,17 @@ impl Clusters {
         }
     }
 
-    fn disturbs(&self, cluster: usize, agent: usize, began: &Began) -> Option<String> {
+    fn check_k3s_interference(
+        &self,
+        cluster: usize,
+        agent: usize,
+        task: &StartedTask,
+    ) -> Option<String> {
         let running = self.running.get(&cluster)?;
-        match &began.record.work {
+        match &task.record.work {
             Work::Operation { operation, .. } if *operation == running.operation => None,
-            // A node that joins starts its k3s for the first time, one restarts it in the window; neither knows what others
-            // are at.
+            // A joining node starts k3s, and another may restart it in the maintenance window.
+            // Neither knows of other nodes' operations.
             Work::Enrollment { .. } | Work::Document { .. } if agent != running.agent => None,
             work => {
                 let operation = &running.operation;
@@ -81,22 +87,22 @@ impl Clusters {
     }
 }
 
-/// How many operations of one agent may wait for their results to be acknowledged; more is a breach by itself.
+/// The limit on one agent's unacknowledged results. Exceeding it is a violation.
 const WAITING_MAX: usize = 64;
 
 /// Results of one agent that the portal has not acknowledged.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Results {
+pub(super) struct ResultChecker {
     waiting: Vec<OperationId>,
 }
 
-impl Results {
-    /// Whether this operation's result is still on its way.
-    pub(super) fn wait_for(&self, operation: &OperationId) -> bool {
+impl ResultChecker {
+    /// Whether this operation's result is still unacknowledged.
+    pub(super) fn is_pending(&self, operation: &OperationId) -> bool {
         self.waiting.contains(operation)
     }
 
-    pub(super) fn see(&mut self, event: &Event, bench: &mut Bench<'_>) {
+    pub(super) fn observe(&mut self, event: &Event, recorder: &mut CheckRecorder<'_>) {
         match event {
             Event::OperationEnded(operation) => {
                 if !self.waiting.contains(operation) {
@@ -104,7 +110,7 @@ impl Results {
                 }
                 if self.waiting.len() > WAITING_MAX {
                     let oldest = self.waiting.remove(0);
-                    bench.judge(
+                    recorder.record(
                         11,
                         Some(format!("the result of {oldest} is still not at the portal")),
                     );
@@ -112,7 +118,7 @@ impl Results {
             }
             Event::Answered {
                 call,
-                body: ResponseBody::Events(answer),
+                body: ResponseBody::Events(response),
             } => {
                 let Request::Events { operation, body } = &call.request else {
                     return;
@@ -120,10 +126,10 @@ impl Results {
                 let delivered = body
                     .events()
                     .iter()
-                    .any(|event| event.is_final() && event.sequence <= answer.accepted_sequence);
+                    .any(|event| event.is_final() && event.sequence <= response.accepted_sequence);
                 if delivered && self.waiting.contains(operation) {
                     self.waiting.retain(|waiting| waiting != operation);
-                    bench.judge(11, None);
+                    recorder.record(11, None);
                 }
             }
             _ => {}
@@ -131,9 +137,13 @@ impl Results {
     }
 }
 
-/// The portal's side of referee 11, once the run is over.
-pub(super) fn stored_at_portal(operation: &OperationId, results: u64, bench: &mut Bench<'_>) {
-    let breach = (results != 1)
+/// The portal's side of invariant 11, checked at the end of a run.
+pub(super) fn stored_at_portal(
+    operation: &OperationId,
+    results: u64,
+    recorder: &mut CheckRecorder<'_>,
+) {
+    let violation = (results != 1)
         .then(|| format!("the portal has {results} results of {operation}, which has ended once"));
-    bench.judge(11, breach);
+    recorder.record(11, violation);
 }

@@ -1,0 +1,167 @@
+//! Fault injection at a server, from the scenario's step failure rates and the active fault rules.
+//!
+//! Task faults are chosen when a task begins and applied when it finishes. The driver queries the
+//! other faults: failed writes, blocked requests, boot delays and clock errors.
+
+use std::sync::Arc;
+
+use agent_core::journal::StepRecord;
+use agent_core::pbx::task::Task;
+use agent_core::time::Monotonic;
+use protocol::endpoint::Endpoint;
+use scenario::fault::kind::{Disk, Task as TaskFault, TaskPhase};
+use scenario::fault::{Fault, FaultSite, TriggeredFault};
+
+use super::{Defect, SimHost, ms, step};
+use crate::faults::{Activity, TargetNode};
+
+/// A fault injected into a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum InjectedTaskFault {
+    /// The task fails with this message and has no effect.
+    Fails(String),
+    /// The task runs twice.
+    Repeats,
+    /// The power is cut after this many effects.
+    Crash(u32),
+}
+
+impl SimHost {
+    /// The task's duration in milliseconds, if the scenario overrides it.
+    pub(super) fn cost_override(&mut self, record: &StepRecord, task: &Task) -> Option<u64> {
+        let costs = Arc::clone(&self.server.costs);
+        let cost_model = match step(record) {
+            Some(step) => costs.said.steps.get(&step),
+            // This task always lasts until the API responds.
+            None if matches!(task, Task::WaitApi) => None,
+            None => costs.said.tasks.as_ref(),
+        };
+        cost_model.map(|cost| ms(cost.at(self.random_fraction())))
+    }
+
+    /// Chooses the fault, if any, for a task that is starting.
+    pub(super) fn choose_task_fault(
+        &mut self,
+        record: &StepRecord,
+        task: &Task,
+        now: Monotonic,
+    ) -> Option<InjectedTaskFault> {
+        let step = step(record);
+        let costs = Arc::clone(&self.server.costs);
+        let failing = step.and_then(|step| costs.said.failing.get(&step));
+        if failing.is_some_and(|share| self.random_fraction() < share.get()) {
+            return Some(InjectedTaskFault::Fails("injected task failure".to_owned()));
+        }
+        if writes_files(task)
+            && let Err(message) = self.check_writable(now)
+        {
+            return Some(InjectedTaskFault::Fails(message.to_owned()));
+        }
+        let activity = Activity {
+            step,
+            ..Activity::default()
+        };
+        if matches!(task, Task::FetchProgram(_) | Task::FetchImage(_))
+            && self
+                .trigger_fault(FaultSite::Fetch, activity, now)
+                .is_some()
+        {
+            let message = "the download's SHA-256 does not match the manifest";
+            return Some(InjectedTaskFault::Fails(message.to_owned()));
+        }
+        let triggered = self.trigger_fault(FaultSite::Task, activity, now)?;
+        match &triggered.rule.fault {
+            Fault::Task(TaskFault::Fails) => {
+                Some(InjectedTaskFault::Fails("injected task failure".to_owned()))
+            }
+            Fault::Task(TaskFault::Repeats) => Some(InjectedTaskFault::Repeats),
+            Fault::Crash(TaskPhase::Before) => Some(InjectedTaskFault::Crash(0)),
+            Fault::Crash(TaskPhase::Inside) => {
+                Some(InjectedTaskFault::Crash(1 + (triggered.draw * 3.0) as u32))
+            }
+            Fault::Crash(TaskPhase::After) => Some(InjectedTaskFault::Crash(u32::MAX)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn trigger_fault(
+        &self,
+        site: FaultSite,
+        activity: Activity,
+        now: Monotonic,
+    ) -> Option<TriggeredFault> {
+        let target = TargetNode {
+            node: &self.server.node,
+            cluster: &self.server.cluster,
+        };
+        self.server.faults.trigger(site, target, activity, now)
+    }
+
+    /// Checks whether the disk accepts a write. Call it once per file.
+    ///
+    /// # Errors
+    /// The operating system's message for the injected error.
+    pub fn check_writable(&self, now: Monotonic) -> Result<(), &'static str> {
+        let triggered = self.trigger_fault(FaultSite::File, Activity::default(), now);
+        match triggered.map(|triggered| triggered.rule.fault.clone()) {
+            Some(Fault::Disk(Disk::Full)) => Err("No space left on device (os error 28)"),
+            Some(Fault::Disk(Disk::ReadOnly)) => Err("Read-only file system (os error 30)"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a request reaches the portal. Call it once per request. A defective agent binary can
+    /// also block requests.
+    pub fn reaches_portal(&self, endpoint: Endpoint, now: Monotonic) -> bool {
+        let activity = Activity {
+            endpoint: Some(endpoint),
+            step: None,
+        };
+        self.defect() != Some(Defect::NeverSyncs)
+            && self
+                .trigger_fault(FaultSite::Departure, activity, now)
+                .is_none()
+    }
+
+    /// The injected extra delay of a boot, in milliseconds. Call it once per boot.
+    pub fn boot_delay_ms(&self, now: Monotonic) -> u64 {
+        let triggered = self.trigger_fault(FaultSite::Start, Activity::default(), now);
+        triggered.map_or(0, |triggered| match &triggered.rule.fault {
+            Fault::BootDelay(cost) => ms(cost.at(triggered.draw)),
+            _ => 0,
+        })
+    }
+
+    /// The injected wall clock error in milliseconds, in addition to the clock's own offset and
+    /// drift.
+    pub fn clock_off_ms(&self, now: Monotonic) -> i64 {
+        let triggered = self.trigger_fault(FaultSite::NodeClock, Activity::default(), now);
+        triggered.map_or(0, |triggered| match &triggered.rule.fault {
+            Fault::NodeClock(clock) => {
+                clock.total_offset_ms(now.as_ms().saturating_sub(triggered.since_ms))
+            }
+            _ => 0,
+        })
+    }
+}
+
+/// Whether a task writes to the node's disk.
+fn writes_files(task: &Task) -> bool {
+    matches!(
+        task,
+        Task::MakeKeys(_)
+            | Task::PromoteKeys { .. }
+            | Task::FetchProgram(_)
+            | Task::KeepProgram
+            | Task::ArmRollback { .. }
+            | Task::SwapPrograms(_)
+            | Task::CommitProgram
+            | Task::StoreBootstrap(_)
+            | Task::DropToken
+            | Task::WriteK3sConfig
+            | Task::WriteDropIns(_)
+            | Task::SaveSnapshot { .. }
+            | Task::FetchImage(_)
+            | Task::StageSlot { .. }
+    )
+}

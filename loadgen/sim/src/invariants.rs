@@ -1,0 +1,306 @@
+//! Checkers for the invariants that must hold in every run, observed from outside the state
+//! machine.
+//!
+//! Each checker consumes [`Event`]s, keeps a small fixed amount of state per agent, and counts its
+//! checks, since a checker that never ran proves nothing. [`InvariantCheckers`] covers one shard.
+//! All agents of a cluster must be in the same shard, because some invariants span a cluster.
+//! Checkers compute their bounds independently from [`Limits`] and do not trust the machine under
+//! test.
+//!
+//! Two invariants need information from outside the trace at the end of a run: 10 needs the time of
+//! the last fault ([`InvariantCheckers::check_convergence`]), and 11 needs the portal's records
+//! ([`InvariantCheckers::stored_at_portal`]).
+
+mod convergence;
+mod disk;
+mod leaders;
+mod operations;
+mod pacing;
+mod secrets;
+mod window;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use agent_core::limits::Limits;
+use agent_core::machine::{Action, Input, Wake};
+use agent_core::pbx::Agent;
+use agent_core::pbx::durable::Durable;
+use agent_core::time::Now;
+use protocol::id::{NodeName, OperationId};
+use protocol::verified::ReleaseKeys;
+use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
+
+pub use self::convergence::ConvergenceTarget;
+use crate::trace::{Event, Tap};
+
+/// The number and description of each invariant checked here.
+pub const NAMES: &[(u8, &str)] = &[
+    (1, "every step is recorded before it runs"),
+    (
+        2,
+        "a destructive step is repeated only if it had not started",
+    ),
+    (3, "one operation per cluster"),
+    (4, "no request is sent again after its third 400"),
+    (
+        5,
+        "a revoked agent sends one probe per boot, and a rejected token is not retried",
+    ),
+    (6, "sync intervals and backoffs stay within their bounds"),
+    (7, "no task runs from an unverified manifest"),
+    (
+        8,
+        "k3s restarts only in an operation or the maintenance window",
+    ),
+    (9, "no secret appears in logs, state or requests"),
+    (10, "agents converge in time after the last fault"),
+    (11, "every operation result reaches the portal"),
+    (12, "no signature is used twice within a boot"),
+    (13, "only the leader changes a cluster's configuration"),
+];
+
+/// Facts about a run that the checkers need.
+#[derive(Debug, Clone)]
+pub struct Context {
+    /// The release keys built into the agents (UPD-4).
+    pub release_keys: Arc<ReleaseKeys>,
+    /// The run's plaintext secrets, which must not appear in any text.
+    pub canaries: Arc<[String]>,
+}
+
+impl Context {
+    /// The context of a run without agents.
+    pub fn empty() -> Self {
+        Self {
+            release_keys: Arc::new(ReleaseKeys::none()),
+            canaries: Arc::from([]),
+        }
+    }
+}
+
+/// The invariant checkers of one shard.
+#[derive(Debug, Clone)]
+pub struct InvariantCheckers {
+    context: Context,
+    agents: Vec<AgentState>,
+    clusters: operations::OperationChecker,
+    leaders: leaders::LeaderChecker,
+    stats: StatsByInvariant,
+}
+
+/// The results by invariant number. Index 0 is unused.
+type StatsByInvariant = [InvariantStats; NAMES.len() + 1];
+
+/// The checkers' state for one agent.
+#[derive(Debug, Clone)]
+struct AgentState {
+    node: NodeName,
+    cluster: usize,
+    disk: disk::DiskChecker,
+    pacing: pacing::PacingChecker,
+    convergence: convergence::Convergence,
+    results: operations::ResultChecker,
+    window: window::WindowChecker,
+}
+
+/// The results of one invariant.
+#[derive(Debug, Clone, Default)]
+struct InvariantStats {
+    checks: u64,
+    violations: u64,
+    messages: BTreeSet<String>,
+}
+
+/// Records the results of checking one event.
+struct CheckRecorder<'a> {
+    /// The node or component that violation messages name.
+    location: &'a dyn fmt::Display,
+    now: Now,
+    stats: &'a mut StatsByInvariant,
+}
+
+impl CheckRecorder<'_> {
+    /// Counts one check of an invariant, and records the violation if there is one.
+    fn record(&mut self, invariant: u8, violation: Option<String>) {
+        let stats = &mut self.stats[usize::from(invariant)];
+        stats.checks += 1;
+        let Some(violation) = violation else { return };
+        stats.violations += 1;
+        if stats.messages.len() < VIOLATION_EXAMPLES_MAX {
+            let at_ms = self.now.monotonic.as_ms();
+            stats
+                .messages
+                .insert(format!("{} at {at_ms} ms: {violation}", self.location));
+        }
+    }
+}
+
+impl InvariantCheckers {
+    /// Creates checkers with no agents.
+    pub fn new(context: Context) -> Self {
+        Self {
+            context,
+            agents: Vec::new(),
+            clusters: operations::OperationChecker::default(),
+            leaders: leaders::LeaderChecker::default(),
+            stats: StatsByInvariant::default(),
+        }
+    }
+
+    /// Replaces the release keys of the context. Call it before the first agent starts.
+    pub fn use_release_keys(&mut self, keys: Arc<ReleaseKeys>) {
+        self.context.release_keys = keys;
+    }
+
+    /// Registers an agent and returns its index. The caller assigns the cluster numbers.
+    pub fn admit(&mut self, node: NodeName, cluster: usize, limits: Arc<Limits>) -> usize {
+        self.agents.push(AgentState {
+            node,
+            cluster,
+            disk: disk::DiskChecker::default(),
+            pacing: pacing::PacingChecker::new(Arc::clone(&limits)),
+            convergence: convergence::Convergence::new(limits),
+            results: operations::ResultChecker::default(),
+            window: window::WindowChecker::default(),
+        });
+        self.agents.len() - 1
+    }
+
+    /// Checks one event of an agent.
+    pub fn observe(&mut self, agent: usize, now: Now, event: &Event) {
+        let AgentState {
+            node,
+            cluster,
+            disk,
+            pacing,
+            convergence,
+            results,
+            window,
+        } = &mut self.agents[agent];
+        let mut recorder = CheckRecorder {
+            location: node,
+            now,
+            stats: &mut self.stats,
+        };
+        disk.observe(event, &self.context.release_keys, &mut recorder);
+        pacing.observe(event, &mut recorder);
+        convergence.observe(event, &mut recorder);
+        results.observe(event, &mut recorder);
+        window.observe(event, &mut recorder);
+        self.clusters.observe(*cluster, agent, event, &mut recorder);
+        let agent_key = (*cluster, agent);
+        self.leaders
+            .observe(agent_key, pacing.limits(), event, &mut recorder);
+        secrets::observe(event, &self.context.canaries, &mut recorder);
+    }
+
+    /// Checks that an agent converged after its last fault (invariant 10). Call it at the end of a
+    /// run for each reachable agent on a healthy node.
+    pub fn check_convergence(&mut self, agent: usize, now: Now, target: &ConvergenceTarget) {
+        let AgentState {
+            node, convergence, ..
+        } = &self.agents[agent];
+        let mut recorder = CheckRecorder {
+            location: node,
+            now,
+            stats: &mut self.stats,
+        };
+        convergence.check(target, &mut recorder);
+    }
+
+    /// Checks the number of final results that the portal stored for an operation (invariant 11).
+    /// Call it once per finished operation, if the portal can be queried. Skips a result that is
+    /// not delivered yet.
+    pub fn stored_at_portal(&mut self, now: Now, operation: &OperationId, results: u64) {
+        if self.is_result_pending(operation) {
+            return;
+        }
+        let mut recorder = CheckRecorder {
+            location: &"the portal",
+            now,
+            stats: &mut self.stats,
+        };
+        operations::stored_at_portal(operation, results, &mut recorder);
+    }
+
+    /// Whether an agent has a result for this operation that the portal has not acknowledged.
+    pub fn is_result_pending(&self, operation: &OperationId) -> bool {
+        let mut agents = self.agents.iter();
+        agents.any(|agent| agent.results.is_pending(operation))
+    }
+
+    /// Merges the agents and results of another shard. The shards must not share a cluster.
+    pub fn append(&mut self, other: Self) {
+        self.agents.extend(other.agents);
+        for (stats, other_stats) in self.stats.iter_mut().zip(other.stats) {
+            stats.checks += other_stats.checks;
+            stats.violations += other_stats.violations;
+            stats.messages.extend(other_stats.messages);
+            while stats.messages.len() > VIOLATION_EXAMPLES_MAX {
+                stats.messages.pop_last();
+            }
+        }
+    }
+
+    /// A report for each invariant so far. `required` lists the invariants that the scenario
+    /// requires.
+    pub fn reports(&self, required: &BTreeSet<u8>) -> Vec<InvariantReport> {
+        let report = |&(number, name): &(u8, &str)| {
+            let stats = self.stats[usize::from(number)].clone();
+            InvariantReport {
+                number,
+                name: name.to_owned(),
+                owed: required.contains(&number),
+                judged: stats.checks,
+                breaches: stats.violations,
+                broken: stats.messages,
+            }
+        };
+        NAMES.iter().map(report).collect()
+    }
+}
+
+/// Connects one agent to the checkers by turning its machine's inputs and actions into events.
+#[derive(Debug, Clone, Default)]
+pub struct AgentMonitor {
+    tap: Tap,
+    agent: usize,
+}
+
+impl AgentMonitor {
+    /// Creates the monitor for an index returned by [`InvariantCheckers::admit`].
+    pub fn new(agent: usize) -> Self {
+        Self {
+            tap: Tap::default(),
+            agent,
+        }
+    }
+
+    /// Reports that the machine boots from this stored state.
+    pub fn boot(&mut self, now: Now, durable: &Durable, checkers: &mut InvariantCheckers) {
+        self.tap
+            .boot(durable, |event| checkers.observe(self.agent, now, event));
+    }
+
+    /// Reports an input before the machine handles it.
+    pub fn input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
+        self.tap
+            .input(input, |event| checkers.observe(self.agent, now, event));
+    }
+
+    /// Reports an action of the machine.
+    pub fn action(&mut self, now: Now, action: &Action<Agent>, checkers: &mut InvariantCheckers) {
+        self.tap
+            .action(action, |event| checkers.observe(self.agent, now, event));
+    }
+
+    /// Reports the machine's next wake-up.
+    pub fn wake(&mut self, now: Now, wake: Option<Wake>, checkers: &mut InvariantCheckers) {
+        checkers.observe(self.agent, now, &Event::Waits(wake));
+    }
+}
+
+#[cfg(test)]
+mod tests;

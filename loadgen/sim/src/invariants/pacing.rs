@@ -1,0 +1,478 @@
+//! Invariants 4, 5, 6 and 12: the requests that an agent sends, their frequency and the waits
+//! between them.
+//!
+//! The bounds are computed independently of the agent, from the numbers in the rules.
+
+use std::collections::VecDeque;
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+
+use agent_core::journal::Work;
+use agent_core::limits::{Limits, SIGN_AGAIN_MS};
+use agent_core::machine::{Call, KeyHandle, Stamp, Wake, WakeReason};
+use agent_core::pbx::durable::Durable;
+use agent_core::time::Monotonic;
+use foldhash::fast::FixedState;
+use protocol::endpoint::Endpoint;
+use protocol::id::ReleaseVersion;
+use protocol::pbx::call::{ErrorResponse, Request, RetryAfter};
+use protocol::problem::ProblemCode;
+
+use super::CheckRecorder;
+use crate::trace::Event;
+
+/// The number of rejections after which a request (ANS-2) or a token (ENR-7) must not be sent
+/// again.
+const REJECTIONS_MAX: u32 = 3;
+/// The upper limit of `Retry-After`, in seconds (ANS-7).
+const RETRY_AFTER_SECONDS_MAX: u64 = 86_400;
+/// The number of requests rejected with 400 to remember per boot.
+const REJECTED_REQUESTS_MAX: usize = 8;
+/// The number of signatures to remember per boot. Signatures from different seconds differ, and an
+/// agent sends few per second.
+const SIGNATURES_MAX: usize = 16;
+
+/// The checker's view of one agent's requests.
+#[derive(Debug, Clone)]
+pub(super) struct PacingChecker {
+    limits: Arc<Limits>,
+    booted: Option<Monotonic>,
+    /// When the last sync that got a 200 was due.
+    last_sync: Option<Monotonic>,
+    /// The last failure that made the agent wait, and the earliest time that it may send again.
+    failed: Option<Failure>,
+    /// The highest failure count that a backoff has used since the last success. It must not
+    /// decrease.
+    failure_streak: u32,
+    wake: Option<Wake>,
+    /// The latest requests rejected with 400, and the count for each.
+    rejected: VecDeque<(RequestKey, u32)>,
+    two_keys: bool,
+    rejected_keys: Vec<KeyHandle>,
+    revoked: bool,
+    sent_this_boot: bool,
+    token_rejections: u32,
+    /// Raised by one if a crash lost the last rejection (ENR-11).
+    token_rejections_max: u32,
+    /// A ring buffer of [`signature`] hashes. 0 marks an empty slot.
+    signatures: [u64; SIGNATURES_MAX],
+    next_signature: usize,
+    host_failed: Option<Monotonic>,
+    /// The last failure of a self-update step, which has its own backoff.
+    update_failed: Option<Monotonic>,
+    store_failed: Option<Monotonic>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Failure {
+    at: Monotonic,
+    retry_after_seconds: Option<u64>,
+    not_before: Monotonic,
+}
+
+/// Identifies a request within a boot. Requests with equal keys have the same bytes.
+type RequestKey = (Endpoint, [u64; 2]);
+
+/// Identifies a signature within a boot by its second, its key prefix and its request. It is a
+/// hash, because every request is compared with all remembered ones.
+fn signature(stamp: &Stamp, request_key: RequestKey) -> u64 {
+    let key = u64::from_le_bytes(first_eight(&stamp.key.signing.0));
+    let signed = FixedState::default().hash_one((stamp.at, key, request_key));
+    signed.max(1)
+}
+
+impl PacingChecker {
+    pub(super) fn new(limits: Arc<Limits>) -> Self {
+        Self {
+            limits,
+            booted: None,
+            last_sync: None,
+            failed: None,
+            failure_streak: 0,
+            wake: None,
+            rejected: VecDeque::new(),
+            two_keys: false,
+            rejected_keys: Vec::new(),
+            revoked: false,
+            sent_this_boot: false,
+            token_rejections: 0,
+            token_rejections_max: REJECTIONS_MAX,
+            signatures: [0; SIGNATURES_MAX],
+            next_signature: 0,
+            host_failed: None,
+            update_failed: None,
+            store_failed: None,
+        }
+    }
+
+    pub(super) fn limits(&self) -> &Arc<Limits> {
+        &self.limits
+    }
+
+    pub(super) fn observe(&mut self, event: &Event, recorder: &mut CheckRecorder<'_>) {
+        let now = recorder.now.monotonic;
+        match event {
+            Event::Booted(durable) => self.boot(durable, now),
+            Event::Stored(durable) => {
+                self.two_keys = has_two_keys(durable);
+                self.store_failed = None;
+            }
+            Event::StoreFailed => self.store_failed = Some(now),
+            Event::Sent(call) => self.on_request(call, recorder),
+            Event::Answered { call, .. } => self.on_success(call),
+            Event::Refused {
+                call,
+                refusal: error,
+            } => self.on_error_response(call, error, recorder),
+            Event::Unanswered { .. } => self.record_failure(now, None),
+            Event::Ended {
+                began: task,
+                succeeded: false,
+            } => match task.record.work {
+                // A failed step ends its operation and is not retried.
+                Work::Operation { .. } => {}
+                Work::Update { .. } => self.update_failed = Some(now),
+                Work::Enrollment { .. } | Work::Document { .. } => self.host_failed = Some(now),
+            },
+            Event::Waits(wake) => self.on_wake(*wake, recorder),
+            _ => {}
+        }
+    }
+
+    fn boot(&mut self, durable: &Durable, now: Monotonic) {
+        let limits = Arc::clone(&self.limits);
+        let lost_last_rejection = self.token_rejections == REJECTIONS_MAX && durable.idle.is_none();
+        *self = Self {
+            booted: Some(now),
+            two_keys: has_two_keys(durable),
+            revoked: self.revoked,
+            token_rejections: self.token_rejections,
+            token_rejections_max: match lost_last_rejection {
+                true => REJECTIONS_MAX + 1,
+                false => self.token_rejections_max,
+            },
+            ..Self::new(limits)
+        };
+    }
+
+    fn on_request(&mut self, call: &Call<Request>, recorder: &mut CheckRecorder<'_>) {
+        let now = recorder.now.monotonic;
+        let endpoint = call.request.endpoint();
+        let request_key = key_of(&call.request);
+        if let Some((_, times)) = self
+            .rejected
+            .iter()
+            .find(|(rejected, _)| *rejected == request_key)
+        {
+            let is_violation = *times >= REJECTIONS_MAX;
+            recorder.record(
+                4,
+                is_violation.then(|| {
+                    format!("{endpoint} was refused with 400 {times} times and is sent again")
+                }),
+            );
+        }
+        if self.revoked {
+            let is_violation = self.sent_this_boot || call.stamp.is_none();
+            recorder.record(
+                5,
+                is_violation.then(|| {
+                    format!("{endpoint} is sent by a revoked agent that already sent its probe")
+                }),
+            );
+        }
+        if endpoint == Endpoint::Enroll && self.token_rejections > 0 {
+            let is_violation = self.token_rejections >= self.token_rejections_max;
+            recorder.record(
+                5,
+                is_violation
+                    .then(|| "a token that was refused three times is sent again".to_owned()),
+            );
+        }
+        self.sent_this_boot = true;
+        if let Some(failure) = &self.failed {
+            let early = failure.not_before.as_ms().saturating_sub(now.as_ms());
+            recorder.record(
+                6,
+                (early > 0)
+                    .then(|| format!("{endpoint} is sent {early} ms before its wait is over")),
+            );
+        }
+        if endpoint == Endpoint::Sync
+            && self.failed.is_none()
+            && let Some(last) = self.last_sync
+        {
+            let limits = &self.limits;
+            let earliest = last.plus_ms(
+                limits
+                    .sync_interval_ms
+                    .saturating_sub(limits.sync_jitter_ms),
+            );
+            let early = earliest.as_ms().saturating_sub(now.as_ms());
+            recorder.record(
+                6,
+                (early > 0).then(|| format!("a sync is sent {early} ms before one may be due")),
+            );
+        }
+        if let Some(stamp) = &call.stamp {
+            let signature_hash = signature(stamp, request_key);
+            let is_reused = self.signatures.contains(&signature_hash);
+            recorder.record(
+                12,
+                is_reused.then(|| {
+                    format!(
+                        "{endpoint} carries a signature of {} a second time",
+                        stamp.at.0
+                    )
+                }),
+            );
+            self.signatures[self.next_signature] = signature_hash;
+            self.next_signature = (self.next_signature + 1) % SIGNATURES_MAX;
+        }
+    }
+
+    fn on_success(&mut self, call: &Call<Request>) {
+        self.failed = None;
+        self.failure_streak = 0;
+        self.revoked = false;
+        self.rejected_keys.clear();
+        let endpoint = call.request.endpoint();
+        if endpoint == Endpoint::Manifest {
+            self.forget_manifests(None);
+        }
+        if endpoint == Endpoint::Sync {
+            self.last_sync = Some(call.intended);
+        }
+    }
+
+    fn on_error_response(
+        &mut self,
+        call: &Call<Request>,
+        error: &ErrorResponse,
+        recorder: &mut CheckRecorder<'_>,
+    ) {
+        let now = recorder.now.monotonic;
+        let endpoint = call.request.endpoint();
+        if error.code.is_some_and(ProblemCode::is_behind_revocation) {
+            self.revoked = false;
+        }
+        if let Some(release) = &error.release {
+            self.forget_manifests(Some(release));
+        }
+        match error.status {
+            400 => {
+                let request_key = key_of(&call.request);
+                let position = self
+                    .rejected
+                    .iter()
+                    .position(|(rejected, _)| *rejected == request_key);
+                let previous = position.and_then(|index| self.rejected.remove(index));
+                if endpoint == Endpoint::Manifest {
+                    self.forget_manifests(None);
+                }
+                if self.rejected.len() == REJECTED_REQUESTS_MAX {
+                    self.rejected.pop_front();
+                }
+                let times = previous.map_or(0, |(_, times)| times) + 1;
+                self.rejected.push_back((request_key, times));
+                self.record_rejection(now);
+            }
+            401 if error.is_empty || error.code.is_some_and(|code| code.status() == 401) => {
+                self.record_rejection(now);
+                match &call.stamp {
+                    Some(stamp) => {
+                        if !self.rejected_keys.contains(&stamp.key) {
+                            self.rejected_keys.push(stamp.key);
+                        }
+                        if !self.two_keys || self.rejected_keys.len() > 1 {
+                            self.revoked = true;
+                            recorder.record(5, None);
+                        }
+                    }
+                    None => {
+                        if error.code.is_some_and(is_about_token) {
+                            self.token_rejections += 1;
+                        }
+                    }
+                }
+            }
+            429 | 503 => {
+                let retry_after = match error.retry_after {
+                    RetryAfter::Seconds(seconds) => Some(seconds.clamp(1, RETRY_AFTER_SECONDS_MAX)),
+                    _ => None,
+                };
+                self.record_failure(now, retry_after);
+            }
+            500.. => self.record_failure(now, None),
+            _ => self.record_rejection(now),
+        }
+    }
+
+    /// Forgets rejected manifest requests, except the one for `named`. A rejected manifest may be
+    /// requested again once another release is named or requested (ANS-2).
+    fn forget_manifests(&mut self, named: Option<&ReleaseVersion>) {
+        let named = named.map(|release| key_of(&Request::Manifest(release.clone())));
+        self.rejected.retain(|(rejected, _)| {
+            rejected.0 != Endpoint::Manifest || named.as_ref() == Some(rejected)
+        });
+    }
+
+    /// Records a response that may make the agent wait but requires no minimum wait.
+    fn record_rejection(&mut self, at: Monotonic) {
+        self.failed = Some(Failure {
+            at,
+            retry_after_seconds: None,
+            not_before: at,
+        });
+    }
+
+    /// Records a failure that requires a minimum wait: `Retry-After`, or the minimum backoff.
+    fn record_failure(&mut self, at: Monotonic, retry_after_seconds: Option<u64>) {
+        let least_ms =
+            retry_after_seconds.map_or(self.limits.backoff_ms_min, |seconds| seconds * 1000);
+        self.failed = Some(Failure {
+            at,
+            retry_after_seconds,
+            not_before: at.plus_ms(least_ms),
+        });
+    }
+
+    fn on_wake(&mut self, wake: Option<Wake>, recorder: &mut CheckRecorder<'_>) {
+        if wake == self.wake {
+            return;
+        }
+        self.wake = wake;
+        let Some(Wake { at, why: reason }) = wake else {
+            return;
+        };
+        if let WakeReason::Backoff { failures } = reason {
+            let shrunk = failures < self.failure_streak;
+            recorder.record(
+                6,
+                shrunk.then(|| {
+                    format!(
+                        "the backoff is for {failures} failures, but the previous count was {}",
+                        self.failure_streak
+                    )
+                }),
+            );
+            self.failure_streak = self.failure_streak.max(failures);
+        }
+        let limits = &self.limits;
+        let bounds = match reason {
+            WakeReason::SyncDue => self.last_sync.map(|last| {
+                let (interval, jitter) = (limits.sync_interval_ms, limits.sync_jitter_ms);
+                (last, interval.saturating_sub(jitter), interval + jitter)
+            }),
+            WakeReason::FirstSync => self
+                .booted
+                .map(|booted| (booted, 0, limits.first_sync_ms_max)),
+            WakeReason::PortalsWord { seconds } => self.failed.and_then(|failure| {
+                let retry_after = failure.retry_after_seconds.unwrap_or(seconds);
+                let ms = retry_after * 1000;
+                Some((failure.at, ms, ms + limits.retry_after_spread_ms_max)).filter(|_| {
+                    failure
+                        .retry_after_seconds
+                        .is_none_or(|retry_after| retry_after == seconds)
+                })
+            }),
+            WakeReason::Backoff { failures } => self.failed.map(|failure| {
+                let (low, high) = backoff_ms(limits, failures);
+                (failure.at, low, high)
+            }),
+            WakeReason::TaskRetry { failures } => {
+                let (low, high) = backoff_ms(limits, failures);
+                let matches_backoff =
+                    |failed: &Monotonic| at >= failed.plus_ms(low) && at <= failed.plus_ms(high);
+                let failed = self
+                    .update_failed
+                    .filter(matches_backoff)
+                    .or(self.host_failed);
+                failed.map(|failed| (failed, low, high))
+            }
+            WakeReason::StoreRetry { failures } => self.store_failed.map(|failed| {
+                let (low, high) = backoff_ms(limits, failures);
+                (failed, low, high)
+            }),
+            WakeReason::LooksAgain => Some((recorder.now.monotonic, 0, limits.health_look_ms)),
+            WakeReason::SignAgain => Some((recorder.now.monotonic, 0, SIGN_AGAIN_MS)),
+            WakeReason::Lease => {
+                let latest = recorder.now.monotonic.plus_ms(limits.lease_alone_ms);
+                Some((Monotonic::default(), 0, latest.as_ms()))
+            }
+            WakeReason::Reapply | WakeReason::WindowOpens | WakeReason::TaskDeadline => None,
+        };
+        let Some((from, low, high)) = bounds else {
+            return;
+        };
+        let (earliest, latest) = (from.plus_ms(low), from.plus_ms(high));
+        // A slow cycle delays the next one, so an overdue wake-up is due immediately (SYNC-9).
+        let fits = at >= earliest && (at <= latest || at <= recorder.now.monotonic);
+        recorder.record(
+            6,
+            (!fits).then(|| {
+                let (at, from) = (at.as_ms(), from.as_ms());
+                format!(
+                    "waits until {at} for {reason:?}, which is not {low} to {high} ms after {from}"
+                )
+            }),
+        );
+    }
+}
+
+/// The shortest and longest wait after consecutive failures (ANS-8): uniform in [max(5 s, b/2), b],
+/// with b = min(300 s, 10 s · 2ⁿ) and n counted from 0.
+fn backoff_ms(limits: &Limits, failures: u32) -> (u64, u64) {
+    let mut base = limits.backoff_first_ms;
+    for _ in 1..failures.min(64) {
+        base = base.saturating_mul(2).min(limits.backoff_ms_max);
+    }
+    let base = base.min(limits.backoff_ms_max);
+    (limits.backoff_ms_min.max(base / 2), base)
+}
+
+fn has_two_keys(durable: &Durable) -> bool {
+    durable
+        .identity
+        .as_ref()
+        .is_some_and(|identity| identity.other.is_some())
+}
+
+fn is_about_token(code: ProblemCode) -> bool {
+    matches!(
+        code,
+        ProblemCode::InvalidToken
+            | ProblemCode::TokenUsed
+            | ProblemCode::TokenExpired
+            | ProblemCode::ServerMismatch
+    )
+}
+
+fn key_of(request: &Request) -> RequestKey {
+    let id = match request {
+        Request::Sync(report) => [report.sequence, 0],
+        Request::Enroll(_) => [0, 0],
+        Request::Events { operation, body } => {
+            let ends = body.events().first().zip(body.events().last());
+            let (first, last) =
+                ends.map_or((0, 0), |(first, last)| (first.sequence, last.sequence));
+            [hash(operation.as_str()), (first << 32) | last]
+        }
+        Request::Manifest(release) => [hash(release.as_str()), 0],
+        Request::RotateKey(request) => [u64::from_le_bytes(first_eight(&request.signing_key.0)), 0],
+    };
+    (request.endpoint(), id)
+}
+
+fn first_eight(bytes: &[u8; 32]) -> [u8; 8] {
+    let mut first = [0; 8];
+    first.copy_from_slice(&bytes[..8]);
+    first
+}
+
+/// FNV-1a, which is stable across processes and sufficient to distinguish names.
+fn hash(text: &str) -> u64 {
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}

@@ -1,0 +1,85 @@
+//! Observation of a simulation: the inputs and actions of every machine, as in a [`Watch`], and
+//! events that only the driver sees.
+
+use agent_core::machine::{Action, Input, Wake};
+use agent_core::pbx::Agent;
+use agent_core::pbx::durable::Durable;
+use agent_core::port::Watch;
+use agent_core::time::{Monotonic, Now};
+use protocol::endpoint::Endpoint;
+use protocol::pbx::call::{Reply, ResponseBody};
+use record::Outcome;
+
+use crate::host::SimHost;
+
+/// Observes all agents by index. A `Vec` with one [`Watch`] per agent implements it.
+pub trait Observer {
+    /// A machine boots from this stored state.
+    fn boot(&mut self, agent: usize, now: Now, durable: &Durable);
+
+    /// A machine is about to handle this input.
+    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>);
+
+    /// A successful response follows [`Self::input`] here, with the node whose keys open its secrets.
+    fn response(&mut self, agent: usize, body: &ResponseBody, host: &mut SimHost) {
+        let _ = (agent, body, host);
+    }
+
+    /// A machine emitted this action.
+    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>);
+
+    /// A machine's actions are drained, and this is its next wake-up.
+    fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>);
+
+    /// A call that was due at `intended` is sent. An agent has one call in flight at a time.
+    fn call_sent(&mut self, agent: usize, at: Monotonic, endpoint: Endpoint, intended: Monotonic) {
+        let _ = (agent, at, endpoint, intended);
+    }
+
+    /// A due call could not be signed and is never sent.
+    fn call_dropped(&mut self, agent: usize, endpoint: Endpoint, intended: Monotonic) {
+        let _ = (agent, endpoint, intended);
+    }
+
+    /// The call in flight ended with `outcome`, which the machine is about to receive.
+    fn call_ended(&mut self, agent: usize, at: Monotonic, outcome: Outcome) {
+        let _ = (agent, at, outcome);
+    }
+
+    /// An agent crashed or exited, which aborts its call in flight.
+    fn gone(&mut self, agent: usize, at: Monotonic) {
+        let _ = (agent, at);
+    }
+}
+
+#[inline]
+pub(super) fn notify_input(
+    observer: &mut impl Observer,
+    agent: usize,
+    now: Now,
+    input: &Input<Agent>,
+    host: &mut SimHost,
+) {
+    observer.input(agent, now, input);
+    if let Input::Reply(_, Ok(Reply::Done(body))) = input {
+        observer.response(agent, body, host);
+    }
+}
+
+impl<W: Watch<Agent>> Observer for Vec<W> {
+    fn boot(&mut self, agent: usize, now: Now, durable: &Durable) {
+        self[agent].boot(now, durable);
+    }
+
+    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+        self[agent].input(now, input);
+    }
+
+    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+        self[agent].action(now, action);
+    }
+
+    fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
+        self[agent].wake(now, wake);
+    }
+}
