@@ -14,29 +14,31 @@ use protocol::text::{mask_url, mask_urls};
 use roff::{Roff, roman};
 use tracing_subscriber::EnvFilter;
 
-/// What `clap` ends with.
+/// The exit code that `clap` uses for usage errors.
 const USAGE: u8 = 2;
 
-/// Reads the command line of this process. `unwritten` is the exit code where help cannot be written.
+/// Parses the process's arguments. `write_failure_code` is the exit code to use if the help cannot
+/// be written.
 ///
 /// # Errors
-/// There is nothing left to do but to end with this code: help was asked for, or a mistake was told.
-pub fn parse<P: Parser>(unwritten: u8) -> Result<P, ExitCode> {
+/// Returns the code to exit with after printing the help or a usage error.
+pub fn parse<P: Parser>(write_failure_code: u8) -> Result<P, ExitCode> {
     P::try_parse().map_err(|mut error| {
         let mut program = P::command();
         program.build();
         hide_secret(&program, &mut error);
         mask_invalid_value(&mut error);
-        ExitCode::from(said::<P>(&error, unwritten))
+        ExitCode::from(print_error::<P>(&error, write_failure_code))
     })
 }
 
-/// A value that help does not show is a secret, also where it is a mistake: messages end in journals.
+/// Redacts an invalid value of an argument whose value is hidden in the help. It is a secret, and
+/// error messages end up in logs.
 fn hide_secret(program: &Command, error: &mut clap::Error) {
-    let Some(ContextValue::String(mistaken)) = error.get(ContextKind::InvalidArg) else {
+    let Some(ContextValue::String(invalid_arg)) = error.get(ContextKind::InvalidArg) else {
         return;
     };
-    let is_secret = |arg: &Arg| arg.is_hide_env_values_set() && arg.to_string() == *mistaken;
+    let is_secret = |arg: &Arg| arg.is_hide_env_values_set() && arg.to_string() == *invalid_arg;
     if program.get_arguments().any(is_secret) {
         let hidden = ContextValue::String("(not shown)".to_owned());
         error.insert(ContextKind::InvalidValue, hidden);
@@ -67,7 +69,7 @@ fn print_masked(error: &clap::Error) -> io::Result<()> {
     }
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
     /// Human-readable lines.
@@ -78,8 +80,8 @@ pub enum LogFormat {
 }
 
 impl LogFormat {
-    /// As it is written on a command line.
-    pub fn word(self) -> &'static str {
+    /// The value as written on the command line.
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Text => "text",
             Self::Json => "json",
@@ -87,34 +89,31 @@ impl LogFormat {
     }
 }
 
-/// Reads a log filter: levels and `target=level`, with commas between. The logging library alone would take any other word for
-/// the name of a target, and then log nothing.
-///
-/// # Errors
-/// What is wrong with it.
+/// Parses a comma-separated log filter of levels and `target=level` entries. Other bare words are
+/// rejected, because the logging library would treat them as target names and then log nothing.
 pub fn log_filter(filter: &str) -> Result<EnvFilter, String> {
     const LEVELS: &[&str] = &["off", "error", "warn", "info", "debug", "trace"];
-    let words = filter.split(',').map(str::trim);
-    let mut neither = words.filter(|word| {
-        !word.is_empty()
-            && !word.contains(['=', '[', ']', '{', '}'])
-            && !LEVELS.contains(&word.to_ascii_lowercase().as_str())
+    let entries = filter.split(',').map(str::trim);
+    let mut unknown = entries.filter(|entry| {
+        !entry.is_empty()
+            && !entry.contains(['=', '[', ']', '{', '}'])
+            && !LEVELS.contains(&entry.to_ascii_lowercase().as_str())
     });
-    match neither.next() {
+    match unknown.next() {
         None => {
-            let read = EnvFilter::builder().parse(filter);
-            read.map_err(|error| error.to_string())
+            let result = EnvFilter::builder().parse(filter);
+            result.map_err(|error| error.to_string())
         }
-        Some(word) => Err(format!(
-            "`{word}` is not a log level ({})",
+        Some(entry) => Err(format!(
+            "`{entry}` is not a log level ({})",
             LEVELS.join(", ")
         )),
     }
 }
 
-/// Says what `clap` has to say: help on standard output, mistakes on standard error.
-fn said<P: Parser>(error: &clap::Error, unwritten: u8) -> u8 {
-    // Nothing is left to tell when stderr is gone.
+/// Prints help to standard output or a usage error to standard error, and returns the exit code.
+fn print_error<P: Parser>(error: &clap::Error, write_failure_code: u8) -> u8 {
+    // A failure to write to stderr cannot be reported.
     if error.use_stderr() {
         let _ = match missing_command::<P>(error) {
             Some(mut command) => writeln!(
@@ -128,53 +127,48 @@ fn said<P: Parser>(error: &clap::Error, unwritten: u8) -> u8 {
     }
     match print_masked(error).and_then(|()| io::stdout().flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            let _ = writeln!(io::stderr(), "{}", Unwritten(&error));
-            unwritten
+            let _ = writeln!(io::stderr(), "{}", StdoutError(&error));
+            write_failure_code
         }
         Ok(()) | Err(_) => 0,
     }
 }
 
-/// The command that was called without one of its own, if that is the mistake: its help says more than the list of all
-/// names, which has those in it that nobody is to call.
+/// Returns the command that lacks a subcommand, if that is the error. Its help is more useful than
+/// clap's list of names, which includes hidden subcommands.
 fn missing_command<P: Parser>(error: &clap::Error) -> Option<Command> {
     if error.kind() != ErrorKind::MissingSubcommand {
         return None;
     }
     let mut program = P::command();
     program.build();
-    let Some(ContextValue::String(called)) = error.get(ContextKind::InvalidSubcommand) else {
+    let Some(ContextValue::String(path)) = error.get(ContextKind::InvalidSubcommand) else {
         return Some(program);
     };
-    let mut names = called.split(' ').skip(1);
+    let mut names = path.split(' ').skip(1);
     names.try_fold(program, |command, name| {
         command.find_subcommand(name).cloned()
     })
 }
 
-/// Standard output that cannot be written, as a person is told it.
+/// Formats a failure to write to standard output.
 #[derive(Debug, Clone, Copy)]
-pub struct Unwritten<'a>(pub &'a io::Error);
+pub struct StdoutError<'a>(pub &'a io::Error);
 
-impl std::fmt::Display for Unwritten<'_> {
+impl std::fmt::Display for StdoutError<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "standard output cannot be written: {}", self.0)
     }
 }
 
-/// Writes to standard output, all of it and now. A reader that has gone has read enough.
-///
-/// # Errors
-/// It cannot be written.
+/// Writes all bytes to standard output and flushes it. A closed pipe is not an error.
 pub fn print(bytes: &[u8]) -> io::Result<()> {
-    print_on(bytes).map(|_| ())
+    print_if_open(bytes).map(|_| ())
 }
 
-/// The same for whoever has more to say; tells whether anybody still reads.
-///
-/// # Errors
-/// It cannot be written.
-pub fn print_on(bytes: &[u8]) -> io::Result<bool> {
+/// Like [`print()`], but returns `false` if the reader has closed the pipe, so that the caller can
+/// stop.
+pub fn print_if_open(bytes: &[u8]) -> io::Result<bool> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(true),
@@ -183,7 +177,7 @@ pub fn print_on(bytes: &[u8]) -> io::Result<bool> {
     }
 }
 
-/// What a shell needs to complete commands and options.
+/// Generates a shell completion script.
 pub fn completions(shell: Shell, mut program: Command) -> Vec<u8> {
     let name = program.get_name().to_owned();
     let mut script = Vec::new();
@@ -191,54 +185,53 @@ pub fn completions(shell: Shell, mut program: Command) -> Vec<u8> {
     script
 }
 
-/// The manual page of the program.
+/// Renders the program's manual page.
 pub fn page(program: Command) -> Vec<u8> {
-    rendered(&built(program))
+    render_page(&build(program))
 }
 
-/// Writes a manual page for the program and one for each command that people call into a folder; gives their files.
-///
-/// # Errors
-/// The folder or a file cannot be written.
-pub fn write_pages(program: Command, folder: &Path) -> io::Result<Vec<PathBuf>> {
-    fs::create_dir_all(folder)?;
+/// Writes manual pages for the program and each visible subcommand into a directory, and returns
+/// their paths.
+pub fn write_pages(program: Command, directory: &Path) -> io::Result<Vec<PathBuf>> {
+    fs::create_dir_all(directory)?;
     let mut files = Vec::new();
-    let mut commands = vec![built(program)];
+    let mut commands = vec![build(program)];
     while let Some(command) = commands.pop() {
-        let file = folder.join(Man::new(command.clone()).get_filename());
-        fs::write(&file, rendered(&command)).map_err(|error| {
+        let file = directory.join(Man::new(command.clone()).get_filename());
+        fs::write(&file, render_page(&command)).map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", file.display()))
         })?;
         files.push(file);
-        let below = command
+        let subcommands = command
             .get_subcommands()
-            .filter(|below| !below.is_hide_set());
-        commands.extend(below.cloned());
+            .filter(|subcommand| !subcommand.is_hide_set());
+        commands.extend(subcommands.cloned());
     }
     files.sort_unstable();
     Ok(files)
 }
 
-fn built(program: Command) -> Command {
-    // A page about `help` says nothing that a page does not.
+fn build(program: Command) -> Command {
+    // The `help` subcommand needs no page of its own.
     let mut program = program.disable_help_subcommand(true);
     program.build();
     program
 }
 
-/// `clap_mangen`'s page, and what follows the help: as sections, in lines as they are written.
-fn rendered(command: &Command) -> Vec<u8> {
-    let more = command.get_after_help().map(ToString::to_string);
+/// Renders `clap_mangen`'s page, followed by the after-help text as sections with its line breaks
+/// preserved.
+fn render_page(command: &Command) -> Vec<u8> {
+    let after_help = command.get_after_help().map(ToString::to_string);
     let bare = command.clone().after_help(Resettable::Reset);
     let mut page = Vec::new();
-    let written = Man::new(bare)
+    let result = Man::new(bare)
         .render(&mut page)
-        .and_then(|()| sections(&more.unwrap_or_default()).to_writer(&mut page));
-    written.expect("a buffer takes whatever is written");
+        .and_then(|()| sections(&after_help.unwrap_or_default()).to_writer(&mut page));
+    result.expect("writing to a Vec cannot fail");
     page
 }
 
-/// What follows the help: headings, paragraphs, and lines that stay lines because they are indented.
+/// Converts the after-help text into headings, paragraphs and verbatim blocks for indented lines.
 fn sections(text: &str) -> Roff {
     let mut roff = Roff::new();
     let mut is_verbatim = false;
@@ -275,16 +268,17 @@ mod tests {
     /// Does things.
     #[derive(Debug, Parser)]
     #[command(name = "doer", after_help = AFTER)]
-    struct Doer {
+    struct TestCli {
         #[command(subcommand)]
-        command: Deed,
-        /// A word that the environment says as well, so that something always is said.
+        command: TestCommand,
+        /// An option that is always set through the environment, so that the arguments are never
+        /// empty.
         #[arg(long, global = true, env = "PATH")]
         path: Option<String>,
     }
 
     #[derive(Debug, Subcommand)]
-    enum Deed {
+    enum TestCommand {
         /// Does it.
         Do(Options),
         /// Does several things.
@@ -305,7 +299,7 @@ mod tests {
         /// The count.
         #[arg(long, env = "DOER_TIMES", default_value_t = 1)]
         times: u64,
-        /// How it is opened.
+        /// A secret.
         #[arg(long, env = "DOER_CODE", hide_env_values = true)]
         code: Option<u64>,
     }
@@ -320,33 +314,33 @@ Exit codes:
   1  not done
 Nothing else.";
 
-    fn parsed(arguments: &[&str]) -> clap::Error {
+    fn parse_error(arguments: &[&str]) -> clap::Error {
         let arguments = arguments.iter().map(OsString::from);
-        Doer::try_parse_from(arguments).unwrap_err()
+        TestCli::try_parse_from(arguments).unwrap_err()
     }
 
     #[test]
-    fn who_says_too_little_gets_help_without_what_is_hidden() {
-        for (arguments, lists) in [(&["doer"][..], "several"), (&["doer", "several"], "first")] {
-            let error = parsed(arguments);
-            // Nested commands ask for help by themselves where nothing else is said.
-            let help = match missing_command::<Doer>(&error) {
+    fn missing_subcommand_prints_help_without_hidden_commands() {
+        for (arguments, expected) in [(&["doer"][..], "several"), (&["doer", "several"], "first")] {
+            let error = parse_error(arguments);
+            // Without any arguments, clap prints the help of a nested command itself.
+            let help = match missing_command::<TestCli>(&error) {
                 Some(mut command) => command.render_help().to_string(),
                 None => error.to_string(),
             };
-            assert!(help.contains(lists), "{help}");
+            assert!(help.contains(expected), "{help}");
             assert!(help.contains("Usage: doer"), "{help}");
             assert!(!help.contains("secretly"), "{help}");
             assert!(error.use_stderr());
         }
-        assert!(missing_command::<Doer>(&parsed(&["doer", "dance"])).is_none());
+        assert!(missing_command::<TestCli>(&parse_error(&["doer", "dance"])).is_none());
     }
 
     #[test]
-    fn a_mistaken_value_is_shown_unless_it_is_a_secret() {
+    fn invalid_value_is_shown_unless_secret() {
         for (option, is_shown) in [("--times", true), ("--code", false)] {
-            let mut error = parsed(&["doer", "do", option, "open-sesame"]);
-            let mut program = Doer::command();
+            let mut error = parse_error(&["doer", "do", option, "open-sesame"]);
+            let mut program = TestCli::command();
             program.build();
             hide_secret(&program, &mut error);
             let message = error.to_string();
@@ -356,24 +350,24 @@ Nothing else.";
     }
 
     #[test]
-    fn a_log_filter_has_levels_and_targets_with_levels() {
-        for right in [
+    fn log_filter_accepts_only_levels_and_targets_with_levels() {
+        for valid in [
             "info",
             "WARN",
             "",
             "info,hyper=off",
             "a[b{c=1}]=debug, error",
         ] {
-            assert!(log_filter(right).is_ok(), "{right}");
+            assert!(log_filter(valid).is_ok(), "{valid}");
         }
-        for wrong in ["verbose", "info,loud", "hyper"] {
-            assert!(log_filter(wrong).is_err(), "{wrong}");
+        for invalid in ["verbose", "info,loud", "hyper"] {
+            assert!(log_filter(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_page_has_the_environment_and_its_lines() {
-        let page = String::from_utf8(page(Doer::command())).unwrap();
+    fn man_page_has_environment_and_verbatim_sections() {
+        let page = String::from_utf8(page(TestCli::command())).unwrap();
         for part in [
             "\n.TH doer 1",
             "\\fBPATH\\fR environment variable",
@@ -386,9 +380,9 @@ Nothing else.";
     }
 
     #[test]
-    fn completions_are_of_what_people_call() {
+    fn completions_include_subcommands() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-            let script = completions(shell, Doer::command());
+            let script = completions(shell, TestCli::command());
             let script = String::from_utf8(script).unwrap();
             assert!(script.contains("doer") && script.contains("several"));
         }

@@ -19,7 +19,7 @@ pub(crate) const COMMIT: Option<&str> = option_env!("LOADGEN_COMMIT");
 
 /// How a run starts this program as a part of itself: it logs as the run does.
 pub(crate) fn part(log: &str, format: LogFormat) -> Program {
-    let words = ["--log", log, "--log-format", format.word(), "worker"];
+    let words = ["--log", log, "--log-format", format.as_str(), "worker"];
     console::worker::program(VERSION.0, &words)
 }
 

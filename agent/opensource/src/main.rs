@@ -236,7 +236,7 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
 
 /// Standard output holds answers only.
 fn print(bytes: &[u8]) -> anyhow::Result<()> {
-    command_line::print(bytes).map_err(|error| anyhow!("{}", command_line::Unwritten(&error)))
+    command_line::print(bytes).map_err(|error| anyhow!("{}", command_line::StdoutError(&error)))
 }
 
 /// Logs go to stderr. systemd's journal has its own time, so only a terminal is told one.

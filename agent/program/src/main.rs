@@ -217,7 +217,7 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
 /// Standard output holds answers only.
 fn answer(text: &str) -> Result<(), Failure> {
     command_line::print(format!("{text}\n").as_bytes())
-        .map_err(|error| Failure::Failed(anyhow!("{}", command_line::Unwritten(&error))))
+        .map_err(|error| Failure::Failed(anyhow!("{}", command_line::StdoutError(&error))))
 }
 
 /// Logs go to stderr. systemd's journal has its own time, so only a terminal is told one.

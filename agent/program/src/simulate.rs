@@ -11,7 +11,7 @@ use console::{ended, worker};
 const NAME: &str = env!("CARGO_PKG_NAME");
 
 pub(crate) fn simulate(options: RunOptions, log: &str, format: LogFormat) -> ExitCode {
-    let words = ["--log", log, "--log-format", format.word(), "worker"];
+    let words = ["--log", log, "--log-format", format.as_str(), "worker"];
     let face = Face {
         version: (NAME, env!("CARGO_PKG_VERSION")),
         commit: None,

@@ -46,7 +46,7 @@ pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
             .collect()
     };
     let per_second = |count: u64| count as f64 / series.width_seconds() as f64;
-    let percentiles = |kept| {
+    let percentiles = |metric| {
         [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)]
             .map(|(name, quantile)| {
                 let latencies = series.latencies();
@@ -58,7 +58,7 @@ pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
                             (
                                 step.from.as_seconds(),
                                 latencies
-                                    .quantile(kept, step, quantile)
+                                    .quantile(metric, step, quantile)
                                     .map_or(f64::NAN, |it| it.as_seconds() * 1e3),
                             )
                         })

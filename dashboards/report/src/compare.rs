@@ -100,9 +100,9 @@ struct Estimate {
 
 /// Compares the measurement windows of two runs.
 pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
-    let differs = |what: &str, get: fn(&RunResult) -> String| {
+    let differs = |property: &str, get: fn(&RunResult) -> String| {
         let (a, b) = (get(baseline), get(candidate));
-        (a != b).then(|| format!("{what}: {a} in the baseline, {b} in the candidate"))
+        (a != b).then(|| format!("{property}: {a} in the baseline, {b} in the candidate"))
     };
     let unreliable = |name, it: &RunResult| {
         matches!(it.verdict, Verdict::Overloaded | Verdict::Aborted)
@@ -219,11 +219,11 @@ fn estimates(result: &RunResult, endpoint: Endpoint) -> [(&'static str, Option<E
     {
         times.add(&cell.response);
     }
-    let figures = &result.figures.endpoints[endpoint];
+    let statistics = &result.figures.endpoints[endpoint];
     let window = result.run.window;
     // The count is taken as Poisson distributed.
-    let margin = Z * (figures.successes.max(1) as f64).sqrt() / window.length().as_seconds();
-    let throughput = window.rate(figures.successes).map(|value| Estimate {
+    let margin = Z * (statistics.successes.max(1) as f64).sqrt() / window.length().as_seconds();
+    let throughput = window.rate(statistics.successes).map(|value| Estimate {
         quantity: Quantity::PerSecond(value),
         value,
         low: value - margin,
@@ -236,9 +236,9 @@ fn estimates(result: &RunResult, endpoint: Endpoint) -> [(&'static str, Option<E
         ("throughput", throughput),
         (
             "errors",
-            figures
+            statistics
                 .error_share
-                .map(|it| share(it, figures.ended as f64)),
+                .map(|it| share(it, statistics.ended as f64)),
         ),
     ]
 }
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_shift_is_noise_or_a_regression_depending_on_sample_size() {
+    fn significance_of_shift_depends_on_sample_size() {
         let assess = |count: u64, quantile| {
             let [a, b] = [10_000, 11_000].map(|range| {
                 let mut times = Histogram::new();

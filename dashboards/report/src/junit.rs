@@ -24,11 +24,11 @@ pub fn of_run(result: &RunResult) -> String {
 
 /// A suite of tests, each with a name, a verdict and a message.
 pub fn suite(name: &str, tests: impl Iterator<Item = (String, Verdict, String)>) -> String {
-    let mut seen = BTreeMap::<String, usize>::new();
+    let mut name_counts = BTreeMap::<String, usize>::new();
     let tests: Vec<_> = tests
         .map(|(name, verdict, message)| {
             // Some CI systems drop tests with a duplicate name.
-            let count = seen.entry(name.clone()).or_default();
+            let count = name_counts.entry(name.clone()).or_default();
             *count += 1;
             let name = if *count > 1 {
                 format!("{name} ({count})")

@@ -42,19 +42,19 @@ pub fn csv(result: &RunResult) -> String {
         row("check", &check.name, "verdict", &check.verdict);
         row("check", &check.name, "measured", &check.detail);
     }
-    for (endpoint, figures) in result
+    for (endpoint, statistics) in result
         .figures
         .endpoints
         .iter()
         .filter(|(_, it)| it.ended > 0)
     {
         let name = endpoint.label();
-        row("endpoint", name, "requests", &figures.ended);
-        row("endpoint", name, "successes", &figures.successes);
-        if let Some(rate) = figures.successes_per_second {
+        row("endpoint", name, "requests", &statistics.ended);
+        row("endpoint", name, "successes", &statistics.successes);
+        if let Some(rate) = statistics.successes_per_second {
             row("endpoint", name, "successes_per_second", &rate);
         }
-        for (field, time) in figures.response.into_iter().flat_map(percentiles) {
+        for (field, time) in statistics.response.into_iter().flat_map(percentiles) {
             row("endpoint", name, field, &time);
         }
     }

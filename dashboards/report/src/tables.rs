@@ -56,7 +56,7 @@ pub(crate) fn checks(result: &RunResult) -> Vec<Check> {
             it.place,
             it.broke
                 .as_ref()
-                .map(|broke| format!(", violated {broke}"))
+                .map(|violation| format!(", violated {violation}"))
                 .unwrap_or_default()
         ),
     });
@@ -153,7 +153,7 @@ pub(crate) fn about(result: &RunResult) -> String {
 pub(crate) fn details(result: &RunResult) -> Vec<Table> {
     let steps = result.timeline.iter().map(|step| {
         let (at, status) = match &step.became {
-            StepStatus::Done(done) => (done.at, done.to_string()),
+            StepStatus::Done(execution) => (execution.at, execution.to_string()),
             StepStatus::LeftOut => (step.due, "skipped".to_owned()),
             StepStatus::ToCome => (step.due, "never reached".to_owned()),
         };
@@ -296,7 +296,7 @@ pub(crate) fn errors(result: &RunResult) -> Vec<(String, u64, String)> {
 }
 
 fn generator(result: &RunResult) -> Table {
-    let used = &result.generator;
+    let usage = &result.generator;
     Table::new(
         "Generator health",
         [
@@ -310,10 +310,10 @@ fn generator(result: &RunResult) -> Table {
         [[
             or_dash(result.figures.lateness.map(|it| it.p99)),
             grouped(result.account.total().dropped),
-            Micros(used.cpu_us).to_string(),
-            format!("{} MiB", grouped(used.rss_bytes_peak >> 20)),
-            grouped(used.files_peak),
-            grouped(used.processes),
+            Micros(usage.cpu_us).to_string(),
+            format!("{} MiB", grouped(usage.rss_bytes_peak >> 20)),
+            grouped(usage.files_peak),
+            grouped(usage.processes),
         ]],
     )
 }

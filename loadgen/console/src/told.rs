@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use command_line::Unwritten;
+use command_line::StdoutError;
 use protocol::text::{escape_controls_in_lines, mask_urls};
 use record::Exit;
 
@@ -130,7 +130,7 @@ pub fn answer(line: &str) {
 
 /// The answer: stdout.
 pub fn answer_all(bytes: &[u8]) {
-    let is_heard = command_line::print_on(bytes).unwrap_or_else(|error| {
+    let is_heard = command_line::print_if_open(bytes).unwrap_or_else(|error| {
         let _ = UNWRITTEN.set(error);
         false
     });
@@ -148,7 +148,7 @@ pub fn is_heard() -> bool {
 pub(crate) fn if_told(exit: Exit) -> Exit {
     match UNWRITTEN.get() {
         Some(error) => {
-            tell(&Unwritten(error).to_string());
+            tell(&StdoutError(error).to_string());
             match exit {
                 Exit::Held => Exit::Preflight,
                 worse => worse,

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use anyhow::anyhow;
-use command_line::Unwritten;
+use command_line::StdoutError;
 use mock_portal::journal::Match;
 use serde_json::{Value, json};
 
@@ -44,8 +44,8 @@ fn show(options: Journal) -> Result<(), Failure> {
                 false => text.push_str(&told(entry, "")),
             }
         }
-        let is_read = command_line::print_on(text.as_bytes());
-        if !is_read.map_err(|error| anyhow!("{}", Unwritten(&error)))? || !options.follow {
+        let is_read = command_line::print_if_open(text.as_bytes());
+        if !is_read.map_err(|error| anyhow!("{}", StdoutError(&error)))? || !options.follow {
             return Ok(());
         }
         let next = page["next"].as_u64().unwrap_or_default();

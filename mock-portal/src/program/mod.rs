@@ -16,7 +16,7 @@ mod token;
 use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::process::ExitCode;
 
-use command_line::{LogFormat, Unwritten};
+use command_line::{LogFormat, StdoutError};
 use mock_portal::strictness;
 use portal_core::manager::ManagerSettings;
 use protocol::dialect::Dialect;
@@ -124,7 +124,7 @@ fn answer(value: &impl serde::Serialize) -> anyhow::Result<()> {
 
 /// The answer: stdout.
 fn answer_all(bytes: &[u8]) -> anyhow::Result<()> {
-    command_line::print(bytes).map_err(|error| anyhow::anyhow!("{}", Unwritten(&error)))
+    command_line::print(bytes).map_err(|error| anyhow::anyhow!("{}", StdoutError(&error)))
 }
 
 /// No key, certificate chain or dialect is larger.
