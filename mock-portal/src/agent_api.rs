@@ -1,8 +1,10 @@
-//! The agents' address: from HTTP to the portal's decision and back.
+//! The agent API: converts HTTP requests into `portal-core` calls and the results into HTTP
+//! responses.
 //!
-//! It reads a body up to its limit, hands everything to `portal-core` as it came, writes the answer down, and notes
-//! both in the journal. It decides nothing of the protocol; the routes, too, are the core's. What a strict portal has
-//! against the HTTP itself is refused before ([`crate::strictness`]).
+//! The handler reads the body up to its size limit, passes the request unchanged to `portal-core`,
+//! encodes the response and records both in the journal. All protocol decisions, including routing,
+//! belong to `portal-core`. A strict profile first rejects unusual HTTP (see
+//! [`crate::strictness`]).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -29,25 +31,26 @@ use protocol::problem::{Problem, ProblemCode};
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::journal::flag::{Made, Members};
-use crate::journal::{Entry, Flag, Journal, Kept, Node};
+use crate::journal::flag::{BodyFields, RequestTiming};
+use crate::journal::{Entry, Flag, Journal, Node, StoredBody};
 use crate::latency::Latencies;
-use crate::store::{NotKept, Store};
+use crate::store::{PersistError, Store};
 use crate::strictness;
 pub use scenario::Profile;
 
-/// A body longer than this is read no further (WIRE-2).
+/// Reading stops when a body exceeds this size (WIRE-2).
 const BODY_BYTES_MAX: u64 = limits::BODY_BYTES_MAX as u64;
-/// Once an answer says 413, how long the rest of the body is read and thrown away (SIGN-6).
-const DRAIN: Duration = Duration::from_secs(limits::DRAIN_SECONDS_MAX);
-/// How long a body may take to arrive (WIRE-7).
+/// How long the rest of a body is read and discarded after a 413 response (SIGN-6).
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(limits::DRAIN_SECONDS_MAX);
+/// Timeout for receiving a body (WIRE-7).
 pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(limits::REQUEST_SECONDS_MAX);
 
-/// Who is on the other end of a request's connection; this process itself, where there is none.
+/// Request extension with the client's IP address. A request without it is treated as coming from
+/// loopback.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer(pub IpAddr);
 
-/// The agents' side of a portal.
+/// The request handler of the agent API.
 pub struct AgentApi {
     portal: Arc<Portal>,
     manager: Arc<Manager>,
@@ -60,85 +63,77 @@ pub struct AgentApi {
     store: Option<Arc<Store>>,
 }
 
-/// What the Manager has answered, by status, from the start or the last reset. The portal counts all the others itself.
+/// Counts the Manager's responses by status since the start or the last reset. The portal counts
+/// all other responses.
 #[derive(Debug, Default)]
 pub struct CheckIns(Mutex<BTreeMap<u16, u64>>);
 
 impl CheckIns {
-    /// How often it gave each status.
     pub fn by_status(&self) -> BTreeMap<u16, u64> {
-        self.counted().clone()
+        self.lock().clone()
     }
 
-    /// Begins again at 0.
     pub fn clear(&self) {
-        self.counted().clear();
+        self.lock().clear();
     }
 
     fn count(&self, status: u16) {
-        *self.counted().entry(status).or_default() += 1;
+        *self.lock().entry(status).or_default() += 1;
     }
 
-    fn counted(&self) -> MutexGuard<'_, BTreeMap<u16, u64>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u16, u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A request that nobody has answered yet. Dropped as that, by hyper where its client goes away, it is counted as never
-/// answered.
-struct Unanswered<'a> {
+/// Counts a request as unanswered when dropped, which happens if the client disconnects and hyper
+/// cancels the handler.
+struct UnansweredGuard<'a> {
     portal: &'a Portal,
     endpoint: Option<Endpoint>,
 }
 
-impl Unanswered<'_> {
-    /// Whoever answers it now counts it.
-    fn answered(self) {
+impl UnansweredGuard<'_> {
+    /// Disarms the guard. The code that produces the response counts the request instead.
+    fn disarm(self) {
         std::mem::forget(self);
     }
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for UnansweredGuard<'_> {
     fn drop(&mut self) {
         self.portal.count_unanswered(self.endpoint);
     }
 }
 
-/// A request that ended before it could be answered; its connection is closed.
+/// The reason why a request ended without a response. Its connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Aborted {
-    /// The connection broke inside the body.
+    /// The connection failed while the body was being read.
     #[error("the body was truncated")]
     Broken,
-    /// The body took longer than a whole request may (WIRE-7).
+    /// The body did not arrive within the request timeout (WIRE-7).
     #[error("the body was not complete within {} s", BODY_TIME_MAX.as_secs())]
     Stalled,
 }
 
-/// The parts of an [`AgentApi`].
+/// The dependencies of an [`AgentApi`].
 pub struct Wiring {
-    /// Decides.
     pub portal: Arc<Portal>,
-    /// Answers check-ins.
     pub manager: Arc<Manager>,
-    /// How headers and members are named.
+    /// The wire names of headers and JSON fields.
     pub dialect: Dialect,
-    /// How much of HTTP passes.
+    /// Determines how strictly HTTP is checked.
     pub profile: Profile,
-    /// Tells the time.
     pub clock: Clock,
-    /// Keeps what came.
     pub journal: Arc<Journal>,
-    /// Keeps how long it took.
     pub latencies: Arc<Latencies>,
-    /// Counts what the Manager answers.
     pub check_ins: Arc<CheckIns>,
-    /// Keeps what the portal changes.
+    /// Persists the portal's changes, if there is a data file.
     pub store: Option<Arc<Store>>,
 }
 
 impl AgentApi {
-    /// Puts the parts together.
     pub fn new(wiring: Wiring) -> Self {
         let Wiring {
             portal,
@@ -164,11 +159,12 @@ impl AgentApi {
         }
     }
 
-    /// Answers one request. `content_length_line` is what [`crate::wire::Progress::request_begins`] told.
+    /// Handles one request. `content_length_line` is the result of
+    /// [`crate::wire::Progress::request_begins`].
     ///
     /// # Errors
-    /// When the body did not come; there is nothing to answer then.
-    pub async fn answer<B>(
+    /// Fails if the body does not arrive. No response can be sent in that case.
+    pub async fn handle<B>(
         &self,
         request: Request<B>,
         content_length_line: bool,
@@ -177,7 +173,7 @@ impl AgentApi {
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Send,
     {
-        let begun = self.clock.elapsed();
+        let started_at = self.clock.elapsed();
         let (head, mut body) = request.into_parts();
         let target = head
             .uri
@@ -187,21 +183,21 @@ impl AgentApi {
         let endpoint = self.endpoint(&head, target);
         // A dialect may give one of the portal's endpoints the Manager's path.
         if endpoint.is_none_or(|it| it == Endpoint::CheckIn)
-            && let Some(place) = ManagerRoute::of(head.method.as_str(), target)
+            && let Some(route) = ManagerRoute::of(head.method.as_str(), target)
         {
-            return self.check_in(place, head, body, begun).await;
+            return self.check_in(route, head, body, started_at).await;
         }
         if self.profile.is_strict()
-            && let Some(explanation) = strictness::against(&head, content_length_line)
+            && let Some(explanation) = strictness::check(&head, content_length_line)
         {
-            let refused = self.refuse_http(&head, target, endpoint, explanation, begun);
-            return Ok(last(refused, &head, body));
+            let rejection = self.reject_http(&head, target, endpoint, explanation, started_at);
+            return Ok(close_after(rejection, &head, body));
         }
-        let unanswered = Unanswered {
+        let guard = UnansweredGuard {
             portal: &self.portal,
             endpoint,
         };
-        let read = read(&mut body).await.inspect_err(|aborted| {
+        let body_bytes = read_body(&mut body).await.inspect_err(|aborted| {
             tracing::debug!(%target, reason = %aborted, "request aborted while reading its body");
         })?;
 
@@ -214,123 +210,126 @@ impl AgentApi {
             method: head.method.as_str(),
             target,
             headers: &headers,
-            body: read
+            body: body_bytes
                 .as_ref()
                 .map_or(Body::TooLarge, |body| Body::Complete(body)),
         };
-        let mut strikes = self.portal.select_faults(&raw, self.clock.now());
-        if let Some(strikes) = &mut strikes {
-            self.waits(strikes).await;
-            for changes in strikes.prepare(&self.portal, self.clock.now()) {
-                // What cannot be kept now cannot be kept below either, and is told there.
-                self.keep(&changes).await.ok();
+        let mut triggered = self.portal.select_faults(&raw, self.clock.now());
+        if let Some(triggered) = &mut triggered {
+            self.apply_delays(triggered).await;
+            for changes in triggered.prepare(&self.portal, self.clock.now()) {
+                // A write failure is permanent, so the `persist` call below reports it.
+                self.persist(&changes).await.ok();
             }
         }
-        unanswered.answered();
+        guard.disarm();
         let now = self.clock.now();
-        let ask = |now| self.portal.respond(&raw, now);
-        let (answer, changes) = match &mut strikes {
-            None => ask(now),
-            Some(strikes) => strikes.respond(&self.portal, now, ask),
+        let handle_request = |now| self.portal.respond(&raw, now);
+        let (decision, changes) = match &mut triggered {
+            None => handle_request(now),
+            Some(triggered) => triggered.respond(&self.portal, now, handle_request),
         };
-        // What it tells of is kept first.
-        let answer = match self.keep(&changes).await {
-            Ok(()) => answer,
-            Err(why) => not_kept(answer, why),
+        // Persist the changes before the response reveals them.
+        let decision = match self.persist(&changes).await {
+            Ok(()) => decision,
+            Err(error) => persist_error_response(decision, error),
         };
         let now = self.clock.now();
-        let mut encoded = answer.encode(&self.dialect);
-        if let Some(strikes) = &mut strikes {
-            strikes.corrupt(&self.portal, &mut encoded, now);
+        let mut encoded = decision.encode(&self.dialect);
+        if let Some(triggered) = &mut triggered {
+            triggered.corrupt(&self.portal, &mut encoded, now);
         }
         encoded.date(&self.portal, now);
-        let latency = self.clock.elapsed().saturating_sub(begun);
-        if let Some(endpoint) = answer.endpoint {
+        let latency = self.clock.elapsed().saturating_sub(started_at);
+        if let Some(endpoint) = decision.endpoint {
             self.latencies.record(endpoint, latency);
         }
         let mut flags = Vec::new();
         let mut unknown_members = Vec::new();
-        let canonical = (answer.endpoint.zip(read.as_deref()))
+        let canonical = (decision.endpoint.zip(body_bytes.as_deref()))
             .and_then(|(endpoint, body)| self.dialect.request_to_canonical(endpoint, body).ok());
-        if let (Some(endpoint), Some(agent), Some(_)) = (answer.endpoint, &answer.agent, &read) {
+        if let (Some(endpoint), Some(agent), Some(_)) =
+            (decision.endpoint, &decision.agent, &body_bytes)
+        {
             let body = canonical.as_deref().unwrap_or_default();
-            let members = Members::of(endpoint, body);
-            flags = self.journal.judge(
+            let fields = BodyFields::inspect(endpoint, body);
+            flags = self.journal.evaluate(
                 agent,
-                Made {
+                RequestTiming {
                     endpoint,
-                    began: begun,
-                    ended: begun + latency,
-                    excused: answer.code().is_some() || strikes.is_some() || members.is_first,
+                    began: started_at,
+                    ended: started_at + latency,
+                    excused: decision.code().is_some() || triggered.is_some() || fields.is_first,
                 },
             );
-            if !members.unknown.is_empty() {
+            if !fields.unknown.is_empty() {
                 flags.push(Flag::UnknownMembers);
             }
-            unknown_members = members.unknown;
+            unknown_members = fields.unknown;
         }
-        let agent = answer.agent.clone().or_else(|| self.claimed(&head));
-        let enrolls = canonical
+        let agent = decision.agent.clone().or_else(|| self.claimed_agent(&head));
+        let enroll_body = canonical
             .as_deref()
-            .filter(|_| answer.endpoint == Some(Endpoint::Enroll));
+            .filter(|_| decision.endpoint == Some(Endpoint::Enroll));
         self.journal.push(Entry {
             at: now.wall,
-            proven: answer.agent.is_some(),
+            proven: decision.agent.is_some(),
             node: self
                 .node(agent.as_ref())
-                .or_else(|| Node::enrolling(enrolls?)),
-            endpoint: answer.endpoint,
+                .or_else(|| Node::from_enrollment(enroll_body?)),
+            endpoint: decision.endpoint,
             method: head.method.clone(),
-            target: cut(target),
-            status: (answer.success_body()).map_or(answer.status(), |it| {
+            target: truncate_target(target),
+            status: (decision.success_body()).map_or(decision.status(), |it| {
                 self.dialect.success_statuses(it.endpoint())[0]
             }),
-            code: answer.code(),
-            lost: strikes.as_ref().is_some_and(RequestFaults::is_truncated),
+            code: decision.code(),
+            lost: triggered.as_ref().is_some_and(RequestFaults::is_truncated),
             latency_us: micros(latency),
-            body: match (answer.endpoint, read.as_deref()) {
-                (Some(Endpoint::Enroll), Some(wire)) => Kept::enrollment(wire, enrolls),
-                (endpoint, body) => Kept::of(endpoint, body),
+            body: match (decision.endpoint, body_bytes.as_deref()) {
+                (Some(Endpoint::Enroll), Some(wire)) => StoredBody::enrollment(wire, enroll_body),
+                (endpoint, body) => StoredBody::of(endpoint, body),
             },
             agent,
-            explanation: answer.into_explanation(),
-            faults: (strikes.iter().flat_map(RequestFaults::names))
+            explanation: decision.into_explanation(),
+            faults: (triggered.iter().flat_map(RequestFaults::names))
                 .map(str::to_owned)
                 .collect(),
             flags,
             unknown_members,
         });
 
-        let mut response = response(encoded);
-        let script = strikes.as_ref().and_then(RequestFaults::script);
+        let mut response = to_http_response(encoded);
+        let script = triggered.as_ref().and_then(RequestFaults::script);
         if let Some(script) = script {
             response.extensions_mut().insert(script);
         }
-        Ok(if read.is_none() {
-            last(response, &head, body)
+        Ok(if body_bytes.is_none() {
+            close_after(response, &head, body)
         } else {
             response
         })
     }
 
-    /// A check-in is the Manager's affair, which is a program of others and takes what HTTP allows.
+    /// Passes a check-in to the Manager. The real Manager is third-party software that accepts any
+    /// valid HTTP, so the strict checks do not apply.
     async fn check_in<B>(
         &self,
-        place: ManagerRoute,
+        route: ManagerRoute,
         head: Parts,
         mut body: B,
-        begun: Duration,
+        started_at: Duration,
     ) -> Result<Response<Full<Bytes>>, Aborted>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Send,
     {
         let endpoint = Endpoint::CheckIn;
-        let unanswered = Unanswered {
+        let guard = UnansweredGuard {
             portal: &self.portal,
             endpoint: Some(endpoint),
         };
-        let read = read(&mut body).await?;
+        let body_bytes = read_body(&mut body).await?;
         let headers = head.headers.iter();
         let headers: Vec<(&str, &[u8])> = headers
             .map(|(name, value)| (name.as_str(), value.as_bytes()))
@@ -339,50 +338,51 @@ impl AgentApi {
             method: head.method.as_str(),
             target: checkin::PATH,
             headers: &headers,
-            body: (read.as_ref()).map_or(Body::TooLarge, |body| Body::Complete(body)),
+            body: (body_bytes.as_ref()).map_or(Body::TooLarge, |body| Body::Complete(body)),
         };
-        let mut strikes = self.portal.select_faults(&raw, self.clock.now());
-        if let Some(strikes) = &strikes {
-            self.waits(strikes).await;
+        let mut triggered = self.portal.select_faults(&raw, self.clock.now());
+        if let Some(triggered) = &triggered {
+            self.apply_delays(triggered).await;
         }
-        unanswered.answered();
+        guard.disarm();
         let now = self.clock.now();
-        let instead = (strikes.as_ref()).and_then(|it| it.intercept(&self.portal, now));
-        // Of a snapshot that a fault makes another one the Manager does not know the tag.
-        let is_another = strikes
+        let injected = (triggered.as_ref()).and_then(|it| it.intercept(&self.portal, now));
+        // The Manager does not know the ETag of a snapshot that a fault modifies, so
+        // `If-None-Match` is handled by the fault.
+        let modifies_snapshot = triggered
             .as_ref()
             .is_some_and(RequestFaults::has_snapshot_fault);
-        let is_tag = |(name, _): &&(&str, &[u8])| is_another && *name == "if-none-match";
-        let sent = headers.iter().find(is_tag);
-        let sent = sent.and_then(|(_, tag)| std::str::from_utf8(tag).ok());
+        let is_tag = |(name, _): &&(&str, &[u8])| modifies_snapshot && *name == "if-none-match";
+        let sent_etag = headers.iter().find(is_tag);
+        let sent_etag = sent_etag.and_then(|(_, tag)| std::str::from_utf8(tag).ok());
         let headers: Vec<(&str, &[u8])> = (headers.iter().filter(|header| !is_tag(header)))
             .copied()
             .collect();
-        let asked = ManagerRequest {
-            place,
+        let manager_request = ManagerRequest {
+            place: route,
             peer: head
                 .extensions
                 .get::<Peer>()
                 .map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.0),
             method: head.method.as_str(),
             headers: &headers,
-            body: read.as_deref(),
+            body: body_bytes.as_deref(),
         };
-        let (mut encoded, code, explanation) = match instead {
-            Some((answer, _)) => {
-                let encoded = answer.encode(&self.dialect);
-                (encoded, answer.code(), answer.into_explanation())
+        let (mut encoded, code, explanation) = match injected {
+            Some((decision, _)) => {
+                let encoded = decision.encode(&self.dialect);
+                (encoded, decision.code(), decision.into_explanation())
             }
             None => {
-                let mut said = self.manager.respond(&asked, now.wall);
-                if let Some(strikes) = &mut strikes {
-                    let since = u64::try_from(self.clock.elapsed().as_nanos());
-                    strikes.tamper_with_snapshot(&self.portal, |fault| {
-                        said.tamper(fault, sent, since.unwrap_or_default())
+                let mut manager_response = self.manager.respond(&manager_request, now.wall);
+                if let Some(triggered) = &mut triggered {
+                    let elapsed_nanos = u64::try_from(self.clock.elapsed().as_nanos());
+                    triggered.tamper_with_snapshot(&self.portal, |fault| {
+                        manager_response.tamper(fault, sent_etag, elapsed_nanos.unwrap_or_default())
                     });
                 }
-                self.check_ins.count(said.status);
-                let explanation = said.code.map(|code| {
+                self.check_ins.count(manager_response.status);
+                let explanation = manager_response.code.map(|code| {
                     Box::new(Explanation {
                         rule: "MGR-3",
                         expected: "a valid check-in".to_owned(),
@@ -391,91 +391,93 @@ impl AgentApi {
                     })
                 });
                 let encoded = EncodedResponse {
-                    status: said.status,
-                    headers: said.headers,
-                    body: said.body,
+                    status: manager_response.status,
+                    headers: manager_response.headers,
+                    body: manager_response.body,
                 };
                 (encoded, None, explanation)
             }
         };
-        if let Some(strikes) = &mut strikes {
-            strikes.corrupt(&self.portal, &mut encoded, now);
+        if let Some(triggered) = &mut triggered {
+            triggered.corrupt(&self.portal, &mut encoded, now);
         }
-        let latency = self.clock.elapsed().saturating_sub(begun);
+        let latency = self.clock.elapsed().saturating_sub(started_at);
         self.latencies.record(endpoint, latency);
         self.journal.push(Entry {
             at: now.wall,
             proven: explanation.is_none(),
-            node: read.as_deref().and_then(Node::checking_in),
+            node: body_bytes.as_deref().and_then(Node::from_check_in),
             agent: None,
             endpoint: Some(endpoint),
             method: head.method.clone(),
-            target: cut(head.uri.path()),
+            target: truncate_target(head.uri.path()),
             status: encoded.status,
             code,
-            lost: strikes.as_ref().is_some_and(RequestFaults::is_truncated),
+            lost: triggered.as_ref().is_some_and(RequestFaults::is_truncated),
             latency_us: micros(latency),
-            body: Kept::of(Some(endpoint), read.as_deref()),
+            body: StoredBody::of(Some(endpoint), body_bytes.as_deref()),
             explanation,
-            faults: (strikes.iter().flat_map(RequestFaults::names))
+            faults: (triggered.iter().flat_map(RequestFaults::names))
                 .map(str::to_owned)
                 .collect(),
             flags: Vec::new(),
             unknown_members: Vec::new(),
         });
-        let mut response = response(encoded);
-        let script = strikes.as_ref().and_then(RequestFaults::script);
+        let mut response = to_http_response(encoded);
+        let script = triggered.as_ref().and_then(RequestFaults::script);
         if let Some(script) = script {
             response.extensions_mut().insert(script);
         }
-        Ok(match read {
+        Ok(match body_bytes {
             Some(_) => response,
-            None => last(response, &head, body),
+            None => close_after(response, &head, body),
         })
     }
 
-    /// What strikes a request may keep it waiting.
-    async fn waits(&self, strikes: &RequestFaults) {
-        let begun = Instant::now();
-        while let Some(still) = strikes.next_wait(&self.portal, begun.elapsed(), self.clock.now()) {
-            tokio::time::sleep_until(Instant::now() + still).await;
+    /// Sleeps for as long as the triggered faults delay the request.
+    async fn apply_delays(&self, triggered: &RequestFaults) {
+        let started_at = Instant::now();
+        while let Some(remaining) =
+            triggered.next_wait(&self.portal, started_at.elapsed(), self.clock.now())
+        {
+            tokio::time::sleep_until(Instant::now() + remaining).await;
         }
     }
 
-    async fn keep(&self, changes: &Changes) -> Result<(), NotKept> {
+    async fn persist(&self, changes: &Changes) -> Result<(), PersistError> {
         match &self.store {
-            Some(store) => store.keep(&self.portal, changes).await,
+            Some(store) => store.persist(&self.portal, changes).await,
             None => Ok(()),
         }
     }
 
-    /// Answers a request whose HTTP a strict portal does not take. The connection ends with it, for its framing may
-    /// be what is wrong.
-    fn refuse_http(
+    /// Rejects a request that fails the strict HTTP checks. The connection is closed afterwards,
+    /// because its framing may be invalid.
+    fn reject_http(
         &self,
         head: &Parts,
         target: &str,
         endpoint: Option<Endpoint>,
         explanation: Explanation,
-        begun: Duration,
+        started_at: Duration,
     ) -> Response<Full<Bytes>> {
         let detail = format!(
             "{}: expected {}; got {} (the profile `friendly` allows it)",
             explanation.rule, explanation.expected, explanation.came
         );
-        let refused = Rejection {
+        let rejection = Rejection {
             problem: Problem::new(ProblemCode::InvalidRequest, detail),
             allow: None,
             explanation,
         };
-        let answer = PortalResponse {
+        let decision = PortalResponse {
             endpoint,
             agent: None,
-            content: Content::Refused(Box::new(refused)),
+            content: Content::Refused(Box::new(rejection)),
         };
-        self.portal.count(&answer);
-        let encoded = answer.encode(&self.dialect);
-        let agent = self.claimed(head);
+        self.portal.count(&decision);
+        let encoded = decision.encode(&self.dialect);
+        let agent = self.claimed_agent(head);
         self.journal.push(Entry {
             at: self.clock.now().wall,
             proven: false,
@@ -483,35 +485,34 @@ impl AgentApi {
             agent,
             endpoint,
             method: head.method.clone(),
-            target: cut(target),
-            status: answer.status(),
-            code: answer.code(),
+            target: truncate_target(target),
+            status: decision.status(),
+            code: decision.code(),
             lost: false,
-            latency_us: micros(self.clock.elapsed().saturating_sub(begun)),
-            body: Kept::Unread,
-            explanation: answer.into_explanation(),
+            latency_us: micros(self.clock.elapsed().saturating_sub(started_at)),
+            body: StoredBody::Unread,
+            explanation: decision.into_explanation(),
             faults: Vec::new(),
             flags: Vec::new(),
             unknown_members: Vec::new(),
         });
-        response(encoded)
+        to_http_response(encoded)
     }
 
-    /// The endpoint that a head names.
     fn endpoint(&self, head: &Parts, target: &str) -> Option<Endpoint> {
         endpoint::route(&self.dialect, head.method.as_str(), target)
             .ok()
             .map(|route| route.endpoint)
     }
 
-    /// The node of an agent that is enrolled.
+    /// Looks up the node of an enrolled agent.
     fn node(&self, agent: Option<&AgentId>) -> Option<Node> {
         let (cluster, name) = self.portal.node_of(agent?)?;
         Some(Node { cluster, name })
     }
 
-    /// The agent that a head names, proved or not.
-    fn claimed(&self, head: &Parts) -> Option<AgentId> {
+    /// Returns the agent ID from the request headers, without authenticating it.
+    fn claimed_agent(&self, head: &Parts) -> Option<AgentId> {
         head.headers
             .get(self.dialect.header_agent_id())?
             .to_str()
@@ -521,26 +522,27 @@ impl AgentApi {
     }
 }
 
-/// What is answered instead of what the portal decided and could not keep (KEY-4).
-fn not_kept(answer: PortalResponse, why: NotKept) -> PortalResponse {
-    let refused = Rejection {
-        problem: Problem::new(ProblemCode::Internal, why.to_string()),
+/// Replaces a response with an internal error because its changes could not be persisted (KEY-4).
+fn persist_error_response(decision: PortalResponse, error: PersistError) -> PortalResponse {
+    let rejection = Rejection {
+        problem: Problem::new(ProblemCode::Internal, error.to_string()),
         allow: None,
         explanation: Explanation {
             rule: "KEY-4",
             expected: "a data file that can be written".to_owned(),
-            came: why.to_string(),
+            came: error.to_string(),
             signature: None,
         },
     };
     PortalResponse {
-        content: Content::Refused(Box::new(refused)),
-        ..answer
+        content: Content::Refused(Box::new(rejection)),
+        ..decision
     }
 }
 
-/// Reads a body; none when it is larger than WIRE-2 allows, which a `Content-Length` tells before any byte of it.
-pub(crate) async fn read<B>(body: &mut B) -> Result<Option<Bytes>, Aborted>
+/// Reads a body. Returns `None` if it exceeds the limit of WIRE-2; with a `Content-Length`, this is
+/// known before reading.
+pub(crate) async fn read_body<B>(body: &mut B) -> Result<Option<Bytes>, Aborted>
 where
     B: HttpBody<Data = Bytes> + Unpin,
 {
@@ -548,7 +550,7 @@ where
         return Ok(None);
     }
     match tokio::time::timeout(BODY_TIME_MAX, collect(body)).await {
-        Ok(read) => read,
+        Ok(result) => result,
         Err(_) => Err(Aborted::Stalled),
     }
 }
@@ -575,15 +577,16 @@ where
     if rest.is_empty() {
         return Ok(Some(first));
     }
-    let mut whole = BytesMut::with_capacity(first.len() + rest.len());
-    whole.extend_from_slice(&first);
-    whole.extend_from_slice(&rest);
-    Ok(Some(whole.freeze()))
+    let mut joined = BytesMut::with_capacity(first.len() + rest.len());
+    joined.extend_from_slice(&first);
+    joined.extend_from_slice(&rest);
+    Ok(Some(joined.freeze()))
 }
 
-/// An answer to a request whose body was not read: the last one of its connection. What is left of the body is read and
-/// thrown away for a moment, so that a client that is still sending reads its answer instead of a reset (SIGN-6).
-pub(crate) fn last<B>(
+/// Closes the connection after responding to a request whose body was not read. The rest of the
+/// body is drained briefly, so that a client that is still sending receives the response instead of
+/// a reset (SIGN-6).
+pub(crate) fn close_after<B>(
     mut response: Response<Full<Bytes>>,
     head: &Parts,
     body: B,
@@ -595,7 +598,8 @@ where
     response
         .headers_mut()
         .insert(CONNECTION, HeaderValue::from_static("close"));
-    // A client that waits for `100 Continue` has not begun to send, and would begin if the body were read.
+    // A client that waits for `100 Continue` has not started sending, and reading the body would
+    // make it start.
     if !head.headers.contains_key(EXPECT) {
         tokio::spawn(drain(body));
     }
@@ -607,11 +611,11 @@ where
     B: HttpBody<Data = Bytes> + Unpin,
 {
     let rest = async { while let Some(Ok(_)) = body.frame().await {} };
-    // Whether it ended or took too long, the connection is closed.
-    let _ = tokio::time::timeout(DRAIN, rest).await;
+    // The connection is closed whether or not the drain times out.
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, rest).await;
 }
 
-pub(crate) fn response(encoded: EncodedResponse) -> Response<Full<Bytes>> {
+pub(crate) fn to_http_response(encoded: EncodedResponse) -> Response<Full<Bytes>> {
     let mut response = Response::new(());
     *response.status_mut() =
         StatusCode::from_u16(encoded.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
@@ -619,13 +623,13 @@ pub(crate) fn response(encoded: EncodedResponse) -> Response<Full<Bytes>> {
     response.map(|()| Full::new(Bytes::from(encoded.body)))
 }
 
-/// At most 512 bytes of a target.
-fn cut(target: &str) -> String {
+/// Truncates a request target to 512 bytes.
+fn truncate_target(target: &str) -> String {
     target[..target.floor_char_boundary(512)].to_owned()
 }
 
-fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -639,9 +643,9 @@ mod tests {
 
     use super::*;
 
-    // Which faults of the wire change an answer is known before hyper has written it.
+    // Wire faults rely on predicting the exact bytes that hyper writes.
     #[tokio::test(start_paused = true)]
-    async fn hyper_writes_an_answer_as_its_faults_take_it_to_be() {
+    async fn hyper_output_matches_predicted_bytes() {
         for status in [200, 204, 304, 409, 503, 599] {
             let header = |name, value: &str| (name, value.to_owned());
             let encoded = EncodedResponse {
@@ -654,26 +658,26 @@ mod tests {
                 ],
                 body: b"{}".to_vec(),
             };
-            let due = encoded.to_http1();
+            let expected = encoded.to_http1();
             let service = service_fn(move |_| {
-                let answer = response(encoded.clone());
-                async { Ok::<_, Infallible>(answer) }
+                let reply = to_http_response(encoded.clone());
+                async { Ok::<_, Infallible>(reply) }
             });
             let (mut client, server) = tokio::io::duplex(4096);
-            let serving = http1::Builder::new().serve_connection(TokioIo::new(server), service);
-            let mut came = vec![0; due.len()];
-            let asking = async {
+            let server_task = http1::Builder::new().serve_connection(TokioIo::new(server), service);
+            let mut actual = vec![0; expected.len()];
+            let client_task = async {
                 client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-                let all = client.read_exact(&mut came);
-                let _ = tokio::time::timeout(BODY_TIME_MAX, all).await;
+                let read_response = client.read_exact(&mut actual);
+                let _ = tokio::time::timeout(BODY_TIME_MAX, read_response).await;
             };
             tokio::select! {
                 biased;
-                _ = serving => {}
-                () = asking => {}
+                _ = server_task => {}
+                () = client_task => {}
             }
             let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-            assert_eq!(text(came), text(due));
+            assert_eq!(text(actual), text(expected));
         }
     }
 }

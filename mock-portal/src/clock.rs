@@ -1,23 +1,22 @@
-//! The one place of this crate that reads the machine's clocks.
+//! The only module of this crate that reads the system clocks.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use portal_core::PortalNow;
 use protocol::time::Timestamp;
 
-/// The machine's clocks, the second counted from when this was made.
+/// The system's wall clock and a monotonic clock that starts when this value is created.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: Instant,
-    /// What the monotonic clock said at the start.
+    /// The monotonic time at the start.
     from_ms: u64,
 }
 
 impl Clock {
-    /// Starts counting.
     #[expect(
         clippy::disallowed_methods,
-        reason = "this module is where the machine's clocks are read"
+        reason = "this module wraps the system clocks"
     )]
     pub fn start() -> Self {
         Self {
@@ -26,15 +25,15 @@ impl Clock {
         }
     }
 
-    /// The same, for a portal that remembers moments of the monotonic clock up to this one: it goes on from there.
-    pub fn go_on_from(self, monotonic_ms: u64) -> Self {
+    /// Continues the monotonic clock from `monotonic_ms`, so that it never runs behind a restored
+    /// portal's timestamps.
+    pub fn resume_from(self, monotonic_ms: u64) -> Self {
         Self {
             from_ms: monotonic_ms,
             ..self
         }
     }
 
-    /// The moment, for the portal.
     pub fn now(&self) -> PortalNow {
         PortalNow {
             wall: wall(),
@@ -44,10 +43,10 @@ impl Clock {
         }
     }
 
-    /// Time since this was made; two of them make a latency.
+    /// Returns the time since the clock was started. Used to measure latencies.
     #[expect(
         clippy::disallowed_methods,
-        reason = "this module is where the machine's clocks are read"
+        reason = "this module wraps the system clocks"
     )]
     pub fn elapsed(&self) -> Duration {
         Instant::now().saturating_duration_since(self.start)
@@ -56,12 +55,12 @@ impl Clock {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "this module is where the machine's clocks are read"
+    reason = "this module wraps the system clocks"
 )]
 fn wall() -> Timestamp {
-    let milliseconds = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
+    let milliseconds = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
     Timestamp::from_unix_ms(match SystemTime::now().duration_since(UNIX_EPOCH) {
         Ok(since) => milliseconds(since),
-        Err(before) => -milliseconds(before.duration()), // a machine whose clock says 1969
+        Err(before) => -milliseconds(before.duration()), // the system clock is before 1970
     })
 }

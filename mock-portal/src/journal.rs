@@ -1,14 +1,16 @@
-//! What came to the agents' address, the newest requests of it, for people and for tests.
+//! The request journal: the most recent requests to the agent API, for debugging and test
+//! assertions.
 //!
-//! A ring with two bounds, entries and bytes of bodies; what falls out is counted by its kind, so that nobody takes a
-//! journal that forgot for a request that never came. An enrollment's body is kept without its token; a body whose
-//! endpoint is not known is not kept at all, because nobody can say what is secret in it.
+//! The journal is a ring buffer that is bounded by entry count and by total body size. Evicted
+//! entries are counted by kind, so that an evicted request is not mistaken for one that never
+//! arrived. Enrollment bodies are stored without their token. A body for an unknown endpoint is not
+//! stored, because its secret fields are unknown.
 //!
-//! - [`flag`]: what is odd about requests that were taken all the same.
-//! - [`matching`]: which requests are meant, in every form in which that is said.
-//! - [`verify`]: how many there were, held against how many there should be.
-//! - [`wait`]: who waits for one that has not come yet.
-//! - [`export`]: all of it as a file, without secrets.
+//! - [`flag`]: anomalies of accepted requests.
+//! - [`matching`]: request filters.
+//! - [`verify`]: checks the number of matching requests.
+//! - [`wait`]: waits for a matching request.
+//! - [`export`]: exports the journal without secrets.
 
 pub mod export;
 pub mod flag;
@@ -35,21 +37,21 @@ use serde_json::Value;
 pub use flag::Flag;
 pub use matching::{CodeFilter, Match};
 
-use flag::{Habits, Made};
-use verify::Forgotten;
+use flag::{AnomalyDetector, RequestTiming};
+use verify::EvictedEntries;
 use wait::Waiters;
 
-/// How much a journal keeps.
+/// The size limits of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {
-    /// Requests; at least 1.
+    /// The maximum number of requests; at least 1.
     pub entries: usize,
-    /// Bytes of their bodies together.
+    /// The maximum total size of their bodies.
     pub body_bytes: usize,
 }
 
 impl Capacity {
-    /// So many requests, with room for the bodies that agents usually send.
+    /// Returns a capacity for `entries` requests with bodies of typical size.
     pub const fn of(entries: usize) -> Self {
         Self {
             entries,
@@ -64,22 +66,21 @@ impl Default for Capacity {
     }
 }
 
-/// A request that was answered, as it came and as it ended.
+/// A handled request and its outcome.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// When it was decided, by the machine's clock.
+    /// The system time at which the request was handled.
     pub at: Timestamp,
-    /// The agent that it came from, as far as its headers say.
+    /// The agent ID that the request claims.
     pub agent: Option<AgentId>,
-    /// Whether that was proved: by its signature, or by its enrollment.
+    /// Whether the agent was authenticated, by its signature or by enrolling.
     pub proven: bool,
-    /// The node that it came from: that of the agent, or the one that wants to enroll.
+    /// The agent's node, or the node that is trying to enroll.
     pub node: Option<Node>,
-    /// The endpoint, where it had a route.
+    /// The endpoint, if the request matched a route.
     pub endpoint: Option<Endpoint>,
-    /// The method.
     pub method: Method,
-    /// Path and query, cut at 512 bytes.
+    /// The path and query, truncated to 512 bytes.
     pub target: String,
     /// The response status; 0 if a fault closed the connection instead.
     pub status: u16,
@@ -87,11 +88,11 @@ pub struct Entry {
     pub code: Option<ProblemCode>,
     /// Whether a fault lost or truncated the response.
     pub lost: bool,
-    /// From the head's arrival to the answer's hand-over, in microseconds: reading the body, deciding, encoding.
+    /// Microseconds from receiving the head to handing over the response. Covers reading the body,
+    /// deciding and encoding.
     pub latency_us: u64,
-    /// What came with it.
-    pub body: Kept,
-    /// Which rule a refused request broke, what was expected and what came.
+    pub body: StoredBody,
+    /// For a rejected request, the violated rule with the expected and received values.
     pub explanation: Option<Box<Explanation>>,
     /// The names of the fault rules that it triggered.
     pub faults: Vec<String>,
@@ -101,25 +102,24 @@ pub struct Entry {
     pub unknown_members: Vec<String>,
 }
 
-/// A node of a cluster, as an enrollment names it.
+/// Identifies a node by cluster and name, as in an enrollment request.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Node {
-    /// The cluster.
     #[serde(rename = "cluster_id")]
     pub cluster: ClusterId,
-    /// The node's name.
     #[serde(rename = "node_name")]
     pub name: NodeName,
 }
 
 impl Node {
-    /// The node that an enrollment is for, as far as its body can be read.
-    pub fn enrolling(body: &[u8]) -> Option<Self> {
+    /// Extracts the node from an enrollment body, if the body can be parsed.
+    pub fn from_enrollment(body: &[u8]) -> Option<Self> {
         protocol::json::parse(body).ok()
     }
 
-    /// The host that a check-in is of, as far as its body can be read: a site is a cluster of its own.
-    pub fn checking_in(body: &[u8]) -> Option<Self> {
+    /// Extracts the host from a check-in body, if the body can be parsed. Each site is treated as a
+    /// cluster.
+    pub fn from_check_in(body: &[u8]) -> Option<Self> {
         let report: Value = serde_json::from_slice(body).ok()?;
         Some(Self {
             cluster: format!("site_{}", report["siteId"]).parse().ok()?,
@@ -128,10 +128,10 @@ impl Node {
     }
 }
 
-/// What is still known of an entry when it is forgotten: what has few values, so that counting it by all of them is
-/// bounded, too.
+/// The key under which evicted entries are counted. Every field has few possible values, so the
+/// number of keys is bounded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Kind {
+struct EntryKind {
     endpoint: Option<Endpoint>,
     status: u16,
     code: Option<ProblemCode>,
@@ -142,41 +142,43 @@ struct Kind {
 }
 
 impl Entry {
-    fn kind(&self) -> Kind {
-        Kind {
+    fn kind(&self) -> EntryKind {
+        EntryKind {
             endpoint: self.endpoint,
             status: self.status,
             code: self.code,
             lost: self.lost,
-            rule: self.explanation.as_ref().map(|why| why.rule),
+            rule: self
+                .explanation
+                .as_ref()
+                .map(|explanation| explanation.rule),
             flags: Flag::ALL.map(|flag| self.flags.contains(&flag)),
         }
     }
 }
 
-/// What is kept of a body.
+/// The part of a request body that the journal stores.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kept {
-    /// All of it. Its hash is made when somebody asks.
+pub enum StoredBody {
+    /// The complete body. Its hash is computed on demand.
     Whole(Bytes),
-    /// All but its secrets.
+    /// The body without its secrets.
     Redacted {
-        /// The hash of the body as it came.
+        /// The hash of the original body.
         hash: Sha256Hex,
-        /// What is left.
         body: Bytes,
     },
-    /// Nothing, since nobody can say what is secret in it.
+    /// Only the hash, because the location of secrets in the body is unknown.
     Withheld {
-        /// The hash of the body as it came.
+        /// The hash of the original body.
         hash: Sha256Hex,
     },
-    /// It was not read to its end.
+    /// The body was not read completely.
     Unread,
 }
 
-impl Kept {
-    /// What may be kept of a request's body; none when it was not read to its end.
+impl StoredBody {
+    /// Chooses how to store a body. `body` is `None` if it was not read completely.
     pub fn of(endpoint: Option<Endpoint>, body: Option<&[u8]>) -> Self {
         let Some(body) = body else {
             return Self::Unread;
@@ -199,13 +201,13 @@ impl Kept {
     /// An enrollment is stored in canonical form, where the token's field is known, and without the token.
     pub(crate) fn enrollment(wire: &[u8], canonical: Option<&[u8]>) -> Self {
         let hash = Sha256Hex::of(wire);
-        match canonical.and_then(without_token) {
+        match canonical.and_then(redact_token_field) {
             Some(body) => Self::Redacted { hash, body },
             None => Self::Withheld { hash },
         }
     }
 
-    /// The hash of the body as it came.
+    /// Returns the hash of the original body.
     pub fn hash(&self) -> Option<Sha256Hex> {
         match self {
             Self::Whole(body) => Some(Sha256Hex::of(body)),
@@ -226,8 +228,9 @@ impl Kept {
     }
 }
 
-/// An enrollment's body with its token taken out; none when it is no JSON object, and the token could be anywhere.
-fn without_token(body: &[u8]) -> Option<Bytes> {
+/// Redacts the token in an enrollment body. Returns `None` if the body is not a JSON object, since
+/// the token could then be anywhere.
+fn redact_token_field(body: &[u8]) -> Option<Bytes> {
     let mut object: serde_json::Map<String, Value> = protocol::json::parse(body).ok()?;
     if let Some(token) = object.get_mut("token") {
         *token = REDACTED.into();
@@ -235,43 +238,42 @@ fn without_token(body: &[u8]) -> Option<Bytes> {
     serde_json::to_vec(&object).ok().map(Bytes::from)
 }
 
-/// The newest requests.
+/// A bounded log of the most recent requests.
 #[derive(Debug)]
 pub struct Journal {
     capacity: Capacity,
     ring: Mutex<Ring>,
-    /// Secrets that are taken out of whatever is shown.
+    /// Secrets that are redacted from all output.
     secrets: Arc<KnownSecrets>,
-    habits: Mutex<Habits>,
+    detector: Mutex<AnomalyDetector>,
 }
 
 #[derive(Debug)]
 struct Ring {
     entries: VecDeque<Entry>,
     body_bytes: usize,
-    /// The number of the first entry that is still there; numbers begin at 1 and never come twice.
+    /// The sequence number of the oldest stored entry. Numbers start at 1 and are never reused.
     first: u64,
-    /// That of the first one since the start or the last reset.
-    begins: u64,
-    forgotten: HashMap<Kind, Forgotten>,
+    /// The sequence number of the first entry since the start or the last reset.
+    first_since_reset: u64,
+    evicted: HashMap<EntryKind, EvictedEntries>,
     waiters: Waiters,
 }
 
-/// A part of the journal.
+/// Selects a page of the journal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Entries that this takes.
     pub matching: Match,
-    /// With a number above this: the `next` of the page before. One that is not reached yet is of the journal before a
-    /// restart, and everything is after it.
+    /// Only entries with a higher sequence number; use `next` of the previous page. A number that
+    /// has not been reached yet is from before a restart, and selects all entries.
     pub since: Option<u64>,
-    /// At most so many: the oldest of them with `since`, else the newest.
+    /// The page size. The page holds the oldest matches if `since` is set, otherwise the newest.
     pub limit: usize,
     /// Include the stored bodies.
     pub bodies: bool,
 }
 
-/// Entries, the oldest first.
+/// A page of entries, oldest first.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub struct Page {
     /// The entries.
@@ -288,19 +290,19 @@ pub struct Page {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "JournalLine")]
 pub struct Line {
-    /// Its number.
+    /// The sequence number.
     pub sequence: u64,
-    /// When it was decided, by the machine's clock.
+    /// The system time at which the request was handled.
     pub at: Timestamp,
     /// The claimed agent ID.
     pub agent: Option<AgentId>,
     /// Whether the signature verified.
     pub proven: bool,
-    /// The node that it came from, as far as that is known.
+    /// The node that sent the request, if known.
     pub node: Option<NodeName>,
     /// The node's cluster.
     pub cluster: Option<ClusterId>,
-    /// The endpoint, where it had a route.
+    /// The endpoint, if the request matched a route.
     pub endpoint: Option<Endpoint>,
     /// The method.
     pub method: String,
@@ -330,19 +332,20 @@ pub struct Line {
     pub unknown_members: Vec<String>,
 }
 
-/// What is odd about an agent, by the requests of it that the journal still has.
+/// The anomalies in an agent's stored requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Oddities {
+#[schemars(rename = "Oddities")]
+pub struct AgentAnomalies {
     /// Anomalies of accepted requests.
     pub flags: BTreeSet<Flag>,
     /// Paths of unknown body fields.
     pub unknown_members: BTreeSet<String>,
 }
 
-/// How full the journal is.
+/// The journal's fill level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "JournalFill")]
-pub struct Fill {
+pub struct JournalUsage {
     /// Stored entries.
     pub entries: u64,
     /// The maximum number of entries; fewer fit if bodies are large.
@@ -352,7 +355,6 @@ pub struct Fill {
 }
 
 impl Journal {
-    /// An empty journal.
     pub fn new(capacity: Capacity) -> Self {
         let capacity = Capacity {
             entries: capacity.entries.max(1),
@@ -360,63 +362,65 @@ impl Journal {
         };
         Self {
             capacity,
-            ring: Mutex::new(Ring::beginning_at(1)),
+            ring: Mutex::new(Ring::starting_at(1)),
             secrets: Arc::default(),
-            habits: Mutex::new(Habits::at_tempo(1.0)),
+            detector: Mutex::new(AnomalyDetector::with_time_scale(1.0)),
         }
     }
 
-    /// The same journal, for agents that live at another tempo than a node's: below 1 they are faster.
+    /// Sets the time scale at which the agents run: 1 is real time, and smaller values are faster.
     #[must_use]
-    pub fn at_tempo(self, tempo: f64) -> Self {
+    pub fn with_time_scale(self, time_scale: f64) -> Self {
         Self {
-            habits: Mutex::new(Habits::at_tempo(tempo)),
+            detector: Mutex::new(AnomalyDetector::with_time_scale(time_scale)),
             ..self
         }
     }
 
-    /// The same journal; it shows none of these secrets where agents leak them.
+    /// Redacts `secrets` from all output, in case an agent leaks them.
     #[must_use]
-    pub fn without(self, secrets: &Arc<KnownSecrets>) -> Self {
+    pub fn with_redaction(self, secrets: &Arc<KnownSecrets>) -> Self {
         Self {
             secrets: Arc::clone(secrets),
             ..self
         }
     }
 
-    /// Adds an entry and tells who waits for it; the oldest make room.
+    /// Adds an entry, notifies matching waiters and evicts the oldest entries if the journal is
+    /// full.
     pub fn push(&self, entry: Entry) {
         let mut ring = self.ring();
         let number = ring.last() + 1;
-        ring.waiters.tell(number, &entry);
+        ring.waiters.notify(number, &entry);
         ring.body_bytes += entry.body.len();
         ring.entries.push_back(entry);
         while ring.entries.len() > self.capacity.entries
             || (ring.body_bytes > self.capacity.body_bytes && ring.entries.len() > 1)
         {
-            ring.forget_oldest();
+            ring.evict_oldest();
         }
     }
 
-    /// Forgets everything; numbers go on, so that whoever reads page by page misses nothing. Who waits for an entry is told that
-    /// none will come.
+    /// Removes all entries and fails all pending waits. Sequence numbers continue, so that a paging
+    /// reader misses no later entry.
     pub fn clear(&self) {
         let mut ring = self.ring();
-        *ring = Ring::beginning_at(ring.last() + 1);
-        self.habits().clear();
+        *ring = Ring::starting_at(ring.last() + 1);
+        self.detector().clear();
     }
 
-    /// What is odd about how an agent has asked; see [`Habits::judge`].
-    pub fn judge(&self, agent: &AgentId, made: Made) -> Vec<Flag> {
-        self.habits().judge(agent, made)
+    /// Returns the timing anomalies of a request; see [`AnomalyDetector::evaluate`].
+    pub fn evaluate(&self, agent: &AgentId, timing: RequestTiming) -> Vec<Flag> {
+        self.detector().evaluate(agent, timing)
     }
 
-    /// How many requests had each flag, since the start or the last reset.
+    /// Counts the requests with each flag since the start or the last reset.
     pub fn flagged(&self) -> BTreeMap<&'static str, u64> {
         let ring = self.ring();
-        let there = ring.entries.iter().map(|entry| (entry.kind(), 1));
-        let forgotten = ring.forgotten.iter();
-        let kinds = there.chain(forgotten.map(|(kind, gone)| (*kind, gone.count)));
+        let stored = ring.entries.iter().map(|entry| (entry.kind(), 1));
+        let evicted = ring.evicted.iter();
+        let kinds =
+            stored.chain(evicted.map(|(kind, evicted_entries)| (*kind, evicted_entries.count)));
         let mut flagged = BTreeMap::new();
         for (kind, count) in kinds {
             for flag in Flag::ALL {
@@ -427,57 +431,59 @@ impl Journal {
         flagged
     }
 
-    /// What was odd about an agent's requests, as far as they are still there.
-    pub fn oddities(&self, agent: &AgentId) -> Oddities {
+    /// Collects the anomalies in an agent's stored requests.
+    pub fn anomalies(&self, agent: &AgentId) -> AgentAnomalies {
         let ring = self.ring();
-        let is_its = |entry: &&Entry| entry.proven && entry.agent.as_ref() == Some(agent);
-        let mut odd = Oddities::default();
-        for entry in ring.entries.iter().filter(is_its) {
-            odd.flags.extend(&entry.flags);
+        let is_from_agent = |entry: &&Entry| entry.proven && entry.agent.as_ref() == Some(agent);
+        let mut anomalies = AgentAnomalies::default();
+        for entry in ring.entries.iter().filter(is_from_agent) {
+            anomalies.flags.extend(&entry.flags);
             let unknown = entry.unknown_members.iter();
-            odd.unknown_members
-                .extend(unknown.map(|path| self.shown(path)));
+            anomalies
+                .unknown_members
+                .extend(unknown.map(|path| self.redact(path)));
         }
-        odd
+        anomalies
     }
 
-    fn habits(&self) -> MutexGuard<'_, Habits> {
-        self.habits.lock().unwrap_or_else(PoisonError::into_inner)
+    fn detector(&self) -> MutexGuard<'_, AnomalyDetector> {
+        self.detector.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How full it is.
-    pub fn fill(&self) -> Fill {
+    pub fn usage(&self) -> JournalUsage {
         let ring = self.ring();
-        Fill {
+        JournalUsage {
             entries: ring.entries.len() as u64,
             capacity: self.capacity.entries as u64,
-            dropped: ring.first - ring.begins,
+            dropped: ring.first - ring.first_since_reset,
         }
     }
 
-    /// The entries that a filter lets through.
+    /// Returns the entries that `filter` selects.
     pub fn page(&self, filter: &Filter) -> Page {
         let ring = self.ring();
-        let asked = ring.after(filter.since.unwrap_or(0));
-        let asked = asked.filter(|(_, entry)| filter.matching.takes(entry));
+        let matches = ring.after(filter.since.unwrap_or(0));
+        let matches = matches.filter(|(_, entry)| filter.matching.matches(entry));
         let numbered = |(number, entry): (u64, &Entry)| (number, entry.clone());
-        let found: Vec<(u64, Entry)> = match filter.since {
-            Some(_) => asked.take(filter.limit).map(numbered).collect(),
+        let selected: Vec<(u64, Entry)> = match filter.since {
+            Some(_) => matches.take(filter.limit).map(numbered).collect(),
             None => {
-                let mut newest: Vec<_> = asked.rev().take(filter.limit).map(numbered).collect();
+                let mut newest: Vec<_> = matches.rev().take(filter.limit).map(numbered).collect();
                 newest.reverse();
                 newest
             }
         };
-        // A page that is full may have left something behind its last entry; another one has seen everything.
-        let next = match found.last() {
-            Some((number, _)) if filter.since.is_some() && found.len() == filter.limit => *number,
+        // More matches may follow a full page. Any other page has covered the whole journal.
+        let next = match selected.last() {
+            Some((number, _)) if filter.since.is_some() && selected.len() == filter.limit => {
+                *number
+            }
             _ => ring.last(),
         };
-        let (first, dropped) = (ring.first, ring.first - ring.begins);
-        // Hashing takes time: no request should wait for it.
+        let (first, dropped) = (ring.first, ring.first - ring.first_since_reset);
+        // Release the lock before hashing, so that requests are not blocked.
         drop(ring);
-        let entries = found
+        let entries = selected
             .into_iter()
             .map(|(number, entry)| self.line(number, entry, filter.bodies))
             .collect();
@@ -495,72 +501,73 @@ impl Journal {
 }
 
 impl Ring {
-    fn beginning_at(number: u64) -> Self {
+    fn starting_at(number: u64) -> Self {
         Self {
             entries: VecDeque::new(),
             body_bytes: 0,
             first: number,
-            begins: number,
-            forgotten: HashMap::new(),
+            first_since_reset: number,
+            evicted: HashMap::new(),
             waiters: Waiters::default(),
         }
     }
 
-    /// The number of the last entry; 0 before the first.
+    /// Returns the sequence number of the last entry, or 0 if there has been none.
     fn last(&self) -> u64 {
         self.first + self.entries.len() as u64 - 1
     }
 
-    /// The entries with a number above `since`, with their numbers; see [`Filter::since`].
+    /// Iterates over the entries after `since`, with their sequence numbers; see [`Filter::since`].
     fn after(&self, since: u64) -> impl DoubleEndedIterator<Item = (u64, &Entry)> {
-        let seen = if since > self.last() { 0 } else { since };
-        let skipped = (seen + 1).saturating_sub(self.first);
-        let numbered = move |(at, entry)| (self.first + skipped + at as u64, entry);
-        // What is skipped is not longer than the entries, whose number is a `usize`.
+        let position = if since > self.last() { 0 } else { since };
+        let skipped = (position + 1).saturating_sub(self.first);
+        let numbered = move |(offset, entry)| (self.first + skipped + offset as u64, entry);
+        // The cast is lossless: `skipped` is at most the number of entries.
         self.entries
             .range(skipped as usize..)
             .enumerate()
             .map(numbered)
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
             self.body_bytes -= entry.body.len();
-            let gone = Forgotten::one(self.first, entry.at);
-            let before = self.forgotten.entry(entry.kind());
-            before
-                .and_modify(|before| *before = before.and(gone))
-                .or_insert(gone);
+            let evicted_entries = EvictedEntries::single(self.first, entry.at);
+            let total = self.evicted.entry(entry.kind());
+            total
+                .and_modify(|total| *total = total.merge(evicted_entries))
+                .or_insert(evicted_entries);
             self.first += 1;
         }
     }
 }
 
-/// What stands where something is left out.
+/// The placeholder for redacted text.
 const REDACTED: &str = "(redacted)";
 
-/// How the portal's enrollment tokens begin.
-const TOKEN: &str = "pbxe_";
+/// The prefix of the portal's enrollment tokens.
+const TOKEN_PREFIX: &str = "pbxe_";
 
-/// Takes out enrollment tokens, made here or elsewhere.
-fn without_tokens(text: &str) -> String {
-    let mut parts = text.split(TOKEN);
-    let mut left = parts.next().unwrap_or_default().to_owned();
+/// Redacts enrollment tokens, including those issued by another portal.
+fn redact_tokens(text: &str) -> String {
+    let mut parts = text.split(TOKEN_PREFIX);
+    let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        left.push_str(REDACTED);
-        left.push_str(part.trim_start_matches(|c: char| c.is_ascii_alphanumeric()));
+        redacted.push_str(REDACTED);
+        redacted.push_str(part.trim_start_matches(|c: char| c.is_ascii_alphanumeric()));
     }
-    left
+    redacted
 }
 
 impl Journal {
-    /// An entry as it is shown.
+    /// Converts an entry to its redacted output form.
     fn line(&self, sequence: u64, entry: Entry, bodies: bool) -> Line {
-        let explanation = entry.explanation.map(|mut why| {
-            why.came = self.shown(&why.came);
-            // What was to be signed has the path in it.
-            (why.signature).take_if(|signed| self.shown(&signed.canonical) != signed.canonical);
-            why
+        let explanation = entry.explanation.map(|mut explanation| {
+            explanation.came = self.redact(&explanation.came);
+            // The canonical string of a signature includes the path.
+            (explanation.signature)
+                .take_if(|signed| self.redact(&signed.canonical) != signed.canonical);
+            explanation
         });
         let (node, cluster) = entry.node.map(|node| (node.name, node.cluster)).unzip();
         let body = entry.body.bytes().filter(|_| bodies);
@@ -574,39 +581,39 @@ impl Journal {
             cluster,
             endpoint: entry.endpoint,
             method: entry.method.to_string(),
-            target: self.shown(&entry.target),
+            target: self.redact(&entry.target),
             status: entry.status,
             code: entry.code,
             lost: entry.lost,
             latency_us: entry.latency_us,
             body_sha256: entry.body.hash(),
-            body: body.map(|body| self.shown_body(body)),
+            body: body.map(|body| self.redact_body(body)),
             explanation,
             faults: entry.faults,
             flags: entry.flags,
-            unknown_members: unknown.map(|path| self.shown(path)).collect(),
+            unknown_members: unknown.map(|path| self.redact(path)).collect(),
         }
     }
 
-    /// A text without tokens and secrets, wherever they stand in it: in a path, in a message, in a name.
-    fn shown(&self, text: &str) -> String {
-        let without = |text: &str| self.secrets.redact(&without_tokens(text));
-        // In a path `%70` is a `p`.
+    /// Redacts tokens and secrets anywhere in a path, message or name.
+    fn redact(&self, text: &str) -> String {
+        let redact_all = |text: &str| self.secrets.redact(&redact_tokens(text));
+        // A path may percent-encode a secret, for example `p` as `%70`.
         let decoded = percent_decode_str(text).decode_utf8_lossy();
-        match without(&decoded) {
-            left if left != *decoded => left,
-            _ => without(text),
+        match redact_all(&decoded) {
+            redacted if redacted != *decoded => redacted,
+            _ => redact_all(text),
         }
     }
 
-    /// The same for a body, whose JSON can write a `p` as `\u0070`.
-    fn shown_body(&self, body: &[u8]) -> String {
+    /// Redacts a body. JSON may escape a secret, for example `p` as `\u0070`.
+    fn redact_body(&self, body: &[u8]) -> String {
         let text = String::from_utf8_lossy(body);
-        let plain = serde_json::from_str(&text).map(|json: Value| json.to_string());
-        let left = plain.map(|plain| (self.shown(&plain), plain));
-        match left {
-            Ok((left, plain)) if left != plain => left,
-            _ => self.shown(&text),
+        let normalized = serde_json::from_str(&text).map(|json: Value| json.to_string());
+        let redacted = normalized.map(|normalized| (self.redact(&normalized), normalized));
+        match redacted {
+            Ok((redacted, normalized)) if redacted != normalized => redacted,
+            _ => self.redact(&text),
         }
     }
 }
@@ -617,7 +624,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A request of agent `a` on node `n-a` of cluster `c`.
+    /// Builds an entry. Agent `a` runs on node `n-a` of cluster `c`.
     pub(crate) fn entry(
         agent: &str,
         endpoint: Endpoint,
@@ -639,7 +646,7 @@ pub(crate) mod tests {
             code,
             lost: false,
             latency_us: 0,
-            body: Kept::of(Some(endpoint), Some(body.as_bytes())),
+            body: StoredBody::of(Some(endpoint), Some(body.as_bytes())),
             explanation: None,
             faults: Vec::new(),
             flags: Vec::new(),
@@ -659,7 +666,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_oldest_make_room_and_are_counted() {
+    fn evicts_and_counts_oldest_entries() {
         let journal = Journal::new(Capacity {
             entries: 3,
             body_bytes: 100,
@@ -678,34 +685,33 @@ pub(crate) mod tests {
         assert_eq!(
             (numbers(&page), page.dropped),
             (vec![6], 5),
-            "bytes are a bound too"
+            "the total body size is also bounded"
         );
         journal.push(entry("a", Endpoint::Sync, None, &"x".repeat(1000)));
         assert_eq!(
             numbers(&journal.page(&newest(10))),
             [7],
-            "the newest stays, however large"
+            "the newest entry is stored regardless of its size"
         );
 
         journal.clear();
         let page = journal.page(&newest(10));
         assert_eq!((numbers(&page), page.next, page.dropped), (vec![], 7, 0));
-        assert_eq!(page.first, 8, "whoever had read less has missed it all");
+        assert_eq!(page.first, 8, "readers can detect the cleared entries");
         journal.push(entry("a", Endpoint::Sync, None, &"x".repeat(100)));
         assert_eq!(
             numbers(&journal.page(&newest(10))),
             [8],
-            "the bytes were forgotten too"
+            "clearing also resets the byte count"
         );
     }
 
-    /// A match as its JSON says.
     pub(crate) fn matching(json: Value) -> Match {
         serde_json::from_value(json).unwrap()
     }
 
     #[test]
-    fn a_filter_takes_what_it_names() {
+    fn filter_selects_matching_entries() {
         let journal = Journal::new(Capacity::default());
         let (skewed, replayed) = (Some(ProblemCode::ClockSkew), Some(ProblemCode::Replayed));
         journal.push(entry("a", Endpoint::Enroll, None, "{}"));
@@ -745,14 +751,14 @@ pub(crate) mod tests {
             (json!({"flag": "no_jitter"}), &[]),
             (json!({"rule": "SIGN-5", "agent": "a"}), &[]),
         ];
-        for (said, found) in rows {
+        for (filter_json, expected) in rows {
             let filter = Filter {
-                matching: matching(said.clone()),
+                matching: matching(filter_json.clone()),
                 ..newest(10)
             };
-            assert_eq!(numbers(&journal.page(&filter)), *found, "{said}");
+            assert_eq!(numbers(&journal.page(&filter)), *expected, "{filter_json}");
         }
-        for (since, limit, found) in [
+        for (since, limit, expected) in [
             (None, 2, &[4, 5][..]),
             (Some(2), 10, &[3, 4, 5]),
             (Some(2), 1, &[3]),
@@ -763,12 +769,12 @@ pub(crate) mod tests {
                 since,
                 ..newest(limit)
             };
-            assert_eq!(numbers(&journal.page(&filter)), found, "{filter:?}");
+            assert_eq!(numbers(&journal.page(&filter)), expected, "{filter:?}");
         }
     }
 
     #[test]
-    fn whoever_follows_by_next_misses_nothing_and_sees_nothing_twice() {
+    fn paging_returns_each_entry_once() {
         let journal = Journal::new(Capacity::default());
         for number in 1..=25 {
             let agent = if number % 2 == 0 { "a" } else { "b" };
@@ -780,32 +786,32 @@ pub(crate) mod tests {
             limit: 5,
             ..Filter::default()
         };
-        let mut seen = Vec::new();
+        let mut collected = Vec::new();
         loop {
             let page = journal.page(&filter);
             if page.entries.is_empty() {
                 break;
             }
-            seen.extend(numbers(&page));
+            collected.extend(numbers(&page));
             filter.since = Some(page.next);
         }
-        assert_eq!(seen, (1..=12).map(|half| 2 * half).collect::<Vec<_>>());
+        assert_eq!(collected, (1..=12).map(|half| 2 * half).collect::<Vec<_>>());
         assert_eq!(filter.since, Some(25));
     }
 
     #[test]
-    fn no_token_stays_and_the_hash_is_of_what_came() {
+    fn redacts_token_and_hashes_original_body() {
         let body = r#"{"protocol":1,"token":"pbxe_secret","node_name":"n"}"#;
-        let kept = Kept::of(Some(Endpoint::Enroll), Some(body.as_bytes()));
-        assert_eq!(kept.hash(), Some(Sha256Hex::of(body.as_bytes())));
+        let stored = StoredBody::of(Some(Endpoint::Enroll), Some(body.as_bytes()));
+        assert_eq!(stored.hash(), Some(Sha256Hex::of(body.as_bytes())));
         let journal = Journal::new(Capacity::default());
         journal.push(entry("a", Endpoint::Enroll, None, body));
-        for broken in [
+        for malformed in [
             r#"{"token":"pbxe_secret""#,
             r#"["pbxe_secret"]"#,
             r#"{"token":"pbxe_secret","token":"x"}"#,
         ] {
-            journal.push(entry("a", Endpoint::Enroll, None, broken));
+            journal.push(entry("a", Endpoint::Enroll, None, malformed));
         }
         let page = journal.page(&Filter {
             bodies: true,
@@ -818,13 +824,13 @@ pub(crate) mod tests {
         for line in &page.entries {
             assert!(!format!("{line:?}").contains("secret"), "{line:?}");
         }
-        let nowhere = Kept::of(None, Some(body.as_bytes()));
+        let unrouted = StoredBody::of(None, Some(body.as_bytes()));
         assert_eq!(
-            nowhere,
-            Kept::Withheld {
+            unrouted,
+            StoredBody::Withheld {
                 hash: Sha256Hex::of(body.as_bytes())
             }
         );
-        assert_eq!(Kept::of(Some(Endpoint::Sync), None).hash(), None);
+        assert_eq!(StoredBody::of(Some(Endpoint::Sync), None).hash(), None);
     }
 }

@@ -1,7 +1,7 @@
-//! Release keys: the private half that a mock portal signs its releases with, in a file or from chance.
+//! Generates, reads and writes the private key with which a mock portal signs releases.
 //!
-//! A file is one line, the key's 32 secret bytes in base64; lines that begin with `#` say what it is. Its public half is
-//! what agents are built with, and what the ready line shows.
+//! A key file has one line with the 32 secret bytes in base64. Lines that start with `#` are
+//! comments. The public key is compiled into agents and printed in the ready line.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -11,51 +11,48 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 use zeroize::Zeroizing;
 
-/// A text that is no release key. Does not repeat it.
+/// The text is not a valid key file. The message does not include the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum KeyFileRefused {
-    /// There is no line beside comments.
+pub enum KeyFileError {
+    /// The file has only comments and blank lines.
     #[error(
         "no key found: expected one line with 32 secret bytes in base64, as `mock-portal keys make` writes it"
     )]
     Empty,
-    /// There is more than one.
+    /// The file has more than one non-comment line.
     #[error("found {0} non-comment lines: expected one, with 32 secret bytes in base64")]
     Several(usize),
-    /// The line is something else.
+    /// The line with this number is not a key.
     #[error("line {0} is not a key: expected 32 secret bytes in base64 with padding")]
     NoKey(usize),
 }
 
-/// Reads the text of a key file.
-///
-/// # Errors
-/// When it is no such text.
-pub fn read(text: &str) -> Result<SigningKey, KeyFileRefused> {
+/// Parses the contents of a key file.
+pub fn read(text: &str) -> Result<SigningKey, KeyFileError> {
     let lines: Vec<(usize, &str)> = text
         .lines()
         .enumerate()
-        .map(|(at, line)| (at + 1, line.trim()))
+        .map(|(index, line)| (index + 1, line.trim()))
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
         .collect();
     let (number, line) = match lines.as_slice() {
-        [] => return Err(KeyFileRefused::Empty),
+        [] => return Err(KeyFileError::Empty),
         [line] => *line,
-        several => return Err(KeyFileRefused::Several(several.len())),
+        several => return Err(KeyFileError::Several(several.len())),
     };
     let bytes = Zeroizing::new(
         BASE64
             .decode(line)
-            .map_err(|_| KeyFileRefused::NoKey(number))?,
+            .map_err(|_| KeyFileError::NoKey(number))?,
     );
     let seed: [u8; 32] = bytes
         .as_slice()
         .try_into()
-        .map_err(|_| KeyFileRefused::NoKey(number))?;
+        .map_err(|_| KeyFileError::NoKey(number))?;
     Ok(SigningKey::from_seed(seed))
 }
 
-/// The text of a key file.
+/// Returns the contents of a key file for `key`.
 pub fn write(key: &SigningKey) -> Zeroizing<String> {
     let seed = Zeroizing::new(BASE64.encode(*key.seed()));
     let id = key.public().key_id();
@@ -65,19 +62,13 @@ pub fn write(key: &SigningKey) -> Zeroizing<String> {
     ))
 }
 
-/// A key that nobody can guess.
-///
-/// # Errors
-/// When the system's random source fails.
+/// Generates a key from the system's random source.
 pub fn new() -> Result<SigningKey, rand::rngs::SysError> {
     let seed = Zeroizing::new(random()?);
     Ok(SigningKey::from_seed(*seed))
 }
 
-/// Settings of a portal with a release key and a chance that nobody can guess.
-///
-/// # Errors
-/// When the system's random source fails.
+/// Returns portal settings whose release key and seed come from the system's random source.
 pub fn settings() -> Result<Settings, rand::rngs::SysError> {
     Ok(Settings::new(new()?, random()?))
 }
@@ -93,28 +84,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn key_file_round_trips() {
         let key = new().unwrap();
         assert_eq!(read(&write(&key)).unwrap().public(), key.public());
         assert_ne!(new().unwrap().public(), key.public());
     }
 
     #[test]
-    fn another_text_says_where_it_is_wrong_and_repeats_nothing() {
+    fn invalid_key_file_error_does_not_leak_contents() {
         let line = BASE64.encode([7; 32]);
-        for (text, refused) in [
-            (String::new(), KeyFileRefused::Empty),
-            ("# only a comment\n".to_owned(), KeyFileRefused::Empty),
-            (format!("{line}\n{line}\n"), KeyFileRefused::Several(2)),
-            (
-                format!("# a\n\n{}\n", &line[..40]),
-                KeyFileRefused::NoKey(3),
-            ),
-            (line.replace('=', ""), KeyFileRefused::NoKey(1)),
-            (BASE64.encode([7; 33]), KeyFileRefused::NoKey(1)),
+        for (text, expected) in [
+            (String::new(), KeyFileError::Empty),
+            ("# only a comment\n".to_owned(), KeyFileError::Empty),
+            (format!("{line}\n{line}\n"), KeyFileError::Several(2)),
+            (format!("# a\n\n{}\n", &line[..40]), KeyFileError::NoKey(3)),
+            (line.replace('=', ""), KeyFileError::NoKey(1)),
+            (BASE64.encode([7; 33]), KeyFileError::NoKey(1)),
         ] {
             let error = read(&text).unwrap_err();
-            assert_eq!(error, refused, "{text:?}");
+            assert_eq!(error, expected, "{text:?}");
             assert!(!error.to_string().contains(&line[..8]), "{error}");
         }
     }

@@ -1,7 +1,7 @@
-//! How long answers took here, by endpoint: from the head's arrival to the answer's hand-over.
+//! Server-side latencies by endpoint, from receiving the request head to handing over the response.
 //!
-//! Not what a client waits: the network, its queue and TLS are not in it. A client that measures more than this knows
-//! where to look.
+//! They exclude the network, queueing and TLS, so any extra latency that a client measures comes
+//! from those.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -11,29 +11,28 @@ use record::{ByLabel, Histogram, Micros};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Distributions by endpoint, in fixed memory.
+/// Latency distributions by endpoint, in constant memory.
 #[derive(Debug, Default)]
 pub struct Latencies(Mutex<ByLabel<Endpoint, Distribution>>);
 
-/// A histogram, and the sum that it does not keep exactly.
+/// A histogram and the exact sum of its samples.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Distribution {
     histogram: Histogram,
     sum_us: u64,
 }
 
-/// How long the answers of an endpoint took, as a scraper wants it.
+/// The latencies of one endpoint as Prometheus histogram buckets.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Buckets {
-    /// All of them together, in seconds.
     pub sum_seconds: f64,
-    /// How many there were.
     pub count: u64,
-    /// So many took longer than the bound before and at most this one, in seconds.
+    /// Each bucket's upper bound in seconds and its non-cumulative count.
     pub within: Vec<(f64, u64)>,
 }
 
-/// Bounds of the buckets, in microseconds: a sync takes tens of microseconds, and half a second is a fault.
+/// Bucket bounds in microseconds. A sync takes tens of microseconds, and half a second indicates a
+/// fault.
 const BOUNDS_US: [u64; 12] = [
     25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 50_000, 100_000, 500_000,
 ];
@@ -54,7 +53,6 @@ pub struct LatencyLine {
 }
 
 impl Latencies {
-    /// Counts an answer.
     pub fn record(&self, endpoint: Endpoint, latency: Duration) {
         let micros = Micros(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
         let mut distributions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -63,7 +61,7 @@ impl Latencies {
         distribution.sum_us = distribution.sum_us.saturating_add(micros.0);
     }
 
-    /// A line for each endpoint that answered anything.
+    /// Returns a summary for each endpoint that has samples.
     pub fn lines(&self) -> Vec<LatencyLine> {
         let distributions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let line = |(endpoint, distribution): (Endpoint, &Distribution)| {
@@ -80,16 +78,16 @@ impl Latencies {
         distributions.iter().filter_map(line).collect()
     }
 
-    /// The same for a scraper.
+    /// Returns the buckets of each endpoint that has samples.
     pub fn buckets(&self) -> Vec<(Endpoint, Buckets)> {
         let distributions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let buckets = |(endpoint, distribution): (Endpoint, &Distribution)| {
             let histogram = &distribution.histogram;
-            let mut before = 0;
+            let mut previous = 0;
             let within = BOUNDS_US.map(|bound| {
-                let until = histogram.count_within(Micros(bound));
-                let count = until - before;
-                before = until;
+                let cumulative = histogram.count_within(Micros(bound));
+                let count = cumulative - previous;
+                previous = cumulative;
                 (Micros(bound).as_seconds(), count)
             });
             let buckets = Buckets {
@@ -99,12 +97,15 @@ impl Latencies {
             };
             (endpoint, buckets)
         };
-        let measured =
+        let has_samples =
             |(_, distribution): &(Endpoint, &Distribution)| !distribution.histogram.is_empty();
-        distributions.iter().filter(measured).map(buckets).collect()
+        distributions
+            .iter()
+            .filter(has_samples)
+            .map(buckets)
+            .collect()
     }
 
-    /// Begins again.
     pub fn clear(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = ByLabel::default();
     }

@@ -23,8 +23,8 @@
 
 pub mod agent_api;
 pub mod clock;
+pub mod connection_gate;
 pub mod control_api;
-pub mod doors;
 pub mod journal;
 pub mod keys;
 pub mod latency;
@@ -37,4 +37,4 @@ pub mod strictness;
 pub mod tls;
 pub mod wire;
 
-pub use server::{Config, Running, Server, StartError};
+pub use server::{Config, RunningServer, Server, StartError};

@@ -1,8 +1,10 @@
-//! The program `mock-portal`: arguments, wiring, exit codes. What it does stands in the library beside it.
+//! The `mock-portal` binary: arguments, wiring and exit codes. The server is implemented in the
+//! library.
 
 mod program;
 
-/// As in `loadgen`: thousands of connections make and free buffers of all sizes.
+/// As in `loadgen`, mimalloc is used because thousands of connections allocate and free buffers of
+/// all sizes.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

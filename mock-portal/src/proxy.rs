@@ -14,7 +14,7 @@ use portal_core::{EncodedResponse, Portal};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use crate::agent_api::{Aborted, Peer, last, read, response};
+use crate::agent_api::{Aborted, Peer, close_after, read_body, to_http_response};
 use crate::clock::Clock;
 
 /// Hop-by-hop request headers, and `Accept-Encoding` because faults need uncompressed bodies.
@@ -67,8 +67,8 @@ impl ProxiedConnection {
     ) -> Result<Response<Full<Bytes>>, Aborted> {
         let Proxy { relay, clock, .. } = &*self.proxy;
         let (head, mut incoming) = request.into_parts();
-        let Some(body) = read(&mut incoming).await? else {
-            return Ok(last(
+        let Some(body) = read_body(&mut incoming).await? else {
+            return Ok(close_after(
                 error(413, "the request body is too large"),
                 &head,
                 incoming,
@@ -82,16 +82,16 @@ impl ProxiedConnection {
             body: &body,
             sender: None,
         };
-        let mut passage = relay.begin(request, clock.now());
-        let began = Instant::now();
-        while let Some(wait) = passage.next_wait(began.elapsed(), clock.now()) {
+        let mut relayed = relay.begin(request, clock.now());
+        let started_at = Instant::now();
+        while let Some(wait) = relayed.next_wait(started_at.elapsed(), clock.now()) {
             sleep_until(Instant::now() + wait).await;
         }
-        let (mut encoded, other_headers) = match passage.local_response(&body, clock.now()) {
+        let (mut encoded, other_headers) = match relayed.local_response(&body, clock.now()) {
             Some(injected) => (injected, HeaderMap::new()),
             None => {
-                let mut headers = forwarded(head.headers, head.extensions.get());
-                passage.prepare(&mut headers);
+                let mut headers = forwarded_headers(head.headers, head.extensions.get());
+                relayed.prepare(&mut headers);
                 let exchange = Exchange {
                     method: head.method,
                     path,
@@ -105,7 +105,7 @@ impl ProxiedConnection {
                         // It describes the upstream connection, not the agent's.
                         raw.headers.remove("keep-alive");
                         (
-                            passage.rewrite(raw.status, &mut raw.headers, &raw.body, clock.now()),
+                            relayed.rewrite(raw.status, &mut raw.headers, &raw.body, clock.now()),
                             raw.headers,
                         )
                     }
@@ -117,8 +117,8 @@ impl ProxiedConnection {
                 }
             }
         };
-        let script = passage.finish(&mut encoded, clock.now());
-        let mut response = response(encoded);
+        let script = relayed.finish(&mut encoded, clock.now());
+        let mut response = to_http_response(encoded);
         response.headers_mut().extend(other_headers);
         if let Some(script) = script {
             response.extensions_mut().insert(script);
@@ -127,7 +127,7 @@ impl ProxiedConnection {
     }
 }
 
-fn forwarded(mut headers: HeaderMap, peer: Option<&Peer>) -> HeaderMap {
+fn forwarded_headers(mut headers: HeaderMap, peer: Option<&Peer>) -> HeaderMap {
     for name in NOT_FORWARDED {
         headers.remove(name);
     }
@@ -140,7 +140,7 @@ fn forwarded(mut headers: HeaderMap, peer: Option<&Peer>) -> HeaderMap {
 }
 
 fn error(status: u16, text: &str) -> Response<Full<Bytes>> {
-    response(EncodedResponse {
+    to_http_response(EncodedResponse {
         status,
         headers: vec![("Content-Type", "text/plain; charset=utf-8".to_owned())],
         body: format!("mock-portal proxy: {text}\n").into_bytes(),

@@ -1,8 +1,8 @@
-//! The accept loop: from an address to requests, for either face of the portal.
+//! The accept loop, used by both the agent API and the control API.
 //!
-//! It owns sockets, TLS handshakes, keep-alive and the end of all that; what a request means is its service's affair.
-//! Its own loop, and not axum's, because a load test needs a deep backlog, a server that keeps accepting when the
-//! process runs out of descriptors, and a hand on each single connection.
+//! It handles sockets, TLS handshakes, keep-alive and shutdown, and passes requests to a service.
+//! It replaces axum's loop because a load test needs a deep backlog, a server that survives running
+//! out of file descriptors, and control over individual connections.
 
 mod listener;
 
@@ -28,75 +28,72 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
-use crate::tls::{TlsFaults, Wrong};
-use crate::wire::{Patience, Progress, Reset, Watched};
+use crate::tls::{TlsFaultAction, TlsFaults};
+use crate::wire::{ConnectionTimeouts, MonitoredStream, Progress, Reset};
 use listener::Listener;
-pub use listener::{BindError, Closed, ClosedTimes, listen};
+pub use listener::{BindError, ClosedInterval, ClosedTimes, listen};
 
-/// Bytes of a request's head, and of the buffer that it is read into; a longer one is answered 431 by hyper.
+/// The size limit of a request head and of its read buffer. hyper responds with 431 to a longer
+/// head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// How long requests that are being answered may take when the server ends.
-const DRAIN: Duration = Duration::from_secs(5);
-/// How long the loop waits for a free descriptor before it tries again.
-const OUT_OF_DESCRIPTORS: Duration = Duration::from_millis(100);
+/// How long in-flight requests may take during shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the loop waits for a free descriptor before it retries.
+const DESCRIPTOR_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What happened to connections, counted from the start of the server; nothing of it is a request.
+/// Connection counters since the server started.
 #[derive(Debug, Default)]
 pub struct Connections {
-    /// Taken from the kernel's queue.
     pub accepted: AtomicU64,
-    /// Open now.
+    /// Currently open connections.
     pub open: AtomicU64,
-    /// TLS handshakes that ended well, in full.
+    /// Successful full TLS handshakes.
     pub tls_full: AtomicU64,
-    /// TLS handshakes that ended well, resumed.
+    /// Successful resumed TLS handshakes.
     pub tls_resumed: AtomicU64,
-    /// TLS handshakes that failed or took too long.
+    /// TLS handshakes that failed or timed out.
     pub tls_failed: AtomicU64,
-    /// Connections that ended in a head that is no HTTP/1.1 or was not complete in time, or in the middle of a message; not
-    /// those that a fault has ended.
+    /// Connections that ended with an invalid or timed-out head, or in the middle of a message.
+    /// Excludes those closed by a fault.
     pub broken: AtomicU64,
-    /// Times that the process had no descriptor left for a connection that was waiting.
+    /// The number of times that `accept` failed for lack of file descriptors.
     pub out_of_descriptors: AtomicU64,
 }
 
-/// How a server ends.
+/// The lifecycle phase of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// It serves.
     Serving,
-    /// No new connection; what is being answered is finished, within a few seconds.
+    /// Graceful shutdown: no new connections are accepted, and in-flight requests get a few seconds
+    /// to finish.
     Ending,
-    /// Everything at once, as if the machine had lost its power.
+    /// All connections are dropped immediately, as in a power failure.
     Killed,
 }
 
-/// One listening address: how it is served.
-pub struct Face {
-    /// TLS, or none.
+/// The configuration of one listener.
+pub struct ListenerConfig {
     pub tls: Option<Arc<ServerConfig>>,
-    /// Time-outs of its connections.
-    pub patience: Patience,
-    /// Where its connections are counted.
+    pub patience: ConnectionTimeouts,
     pub connections: Arc<Connections>,
-    /// What goes wrong with new ones.
     pub faults: ConnectionFaults,
 }
 
-/// What goes wrong with the connections of a face, before anybody knows whose they are; by default nothing.
+/// The faults that apply to a listener's connections before the agent is identified. The default
+/// has none.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectionFaults {
-    /// When its address is closed. Connections that are open then are closed as well.
+    /// The intervals in which the port is closed. Closing it also drops open connections.
     pub closed: Option<ClosedTimes>,
-    /// What they meet in place of TLS. Nothing on a face without TLS.
+    /// Ignored if the listener does not use TLS.
     pub tls: Option<Arc<TlsFaults>>,
 }
 
-/// Serves a listener until `phase` says otherwise; then returns when the last connection has ended. `service` makes a
-/// service for each connection.
+/// Serves `listener` until `phase` changes, then returns once the last connection has ended.
+/// `service` creates a service for each connection.
 pub async fn serve<M, S, B>(
     listener: TcpListener,
-    face: Face,
+    listener_config: ListenerConfig,
     mut phase: watch::Receiver<Phase>,
     service: M,
 ) where
@@ -108,49 +105,50 @@ pub async fn serve<M, S, B>(
     B::Data: Send,
     B::Error: std::error::Error + Send + Sync + 'static,
 {
-    let mut listener = Listener::new(listener, face.faults.closed);
-    let acceptor = face.tls.map(TlsAcceptor::from);
-    let tls_faults = face.faults.tls.filter(|_| acceptor.is_some());
+    let mut listener = Listener::new(listener, listener_config.faults.closed);
+    let acceptor = listener_config.tls.map(TlsAcceptor::from);
+    let tls_faults = listener_config.faults.tls.filter(|_| acceptor.is_some());
     let http = http();
-    let mut open = JoinSet::new();
+    let mut tasks = JoinSet::new();
     loop {
         let stream = tokio::select! {
             biased;
             _ = phase.changed() => break,
-            Some(_) = open.join_next(), if !open.is_empty() => continue,
+            Some(_) = tasks.join_next(), if !tasks.is_empty() => continue,
             accepted = listener.accept() => match accepted {
                 Ok(Some(stream)) => stream,
-                // Whoever listened is gone, and all that it was at.
+                // A fault closed the port. Drop all connections, as if the server had died.
                 Ok(None) => {
-                    open.abort_all();
+                    tasks.abort_all();
                     continue;
                 }
                 Err(error) => {
                     if is_out_of_descriptors(&error) {
-                        if face.connections.out_of_descriptors.fetch_add(1, Relaxed) == 0 {
+                        if listener_config.connections.out_of_descriptors.fetch_add(1, Relaxed) == 0 {
                             tracing::warn!(%error, "no descriptor left for a connection; waiting for one to close");
                         }
-                        // Accepting again at once would spin: the kernel reports the same connection again.
-                        let closed = tokio::time::timeout(OUT_OF_DESCRIPTORS, open.join_next());
+                        // Retrying immediately would spin, because the kernel reports the same
+                        // connection again.
+                        let closed = tokio::time::timeout(DESCRIPTOR_RETRY_DELAY, tasks.join_next());
                         tokio::select! { biased; _ = phase.changed() => break, _ = closed => {} }
                     }
-                    continue; // otherwise that one connection was gone before it was accepted
+                    continue; // any other error means that the connection closed before it was accepted
                 }
             },
         };
-        face.connections.accepted.fetch_add(1, Relaxed);
+        listener_config.connections.accepted.fetch_add(1, Relaxed);
         let peer = stream.peer_addr().ok().map(|peer| peer.ip());
         let progress = Arc::new(Progress::from(peer));
         let connection = Connection {
             service: service(Arc::clone(&progress)),
             progress,
             http: http.clone(),
-            patience: face.patience,
-            connections: Arc::clone(&face.connections),
+            timeouts: listener_config.patience,
+            connections: Arc::clone(&listener_config.connections),
             phase: phase.clone(),
             tls_faults: tls_faults.clone().zip(peer),
         };
-        open.spawn(connection.run(stream, acceptor.clone()));
+        tasks.spawn(connection.run(stream, acceptor.clone()));
     }
     drop(listener);
     let killed = async {
@@ -160,23 +158,24 @@ pub async fn serve<M, S, B>(
             }
         }
     };
-    let drained = async { while open.join_next().await.is_some() {} };
+    let drained = async { while tasks.join_next().await.is_some() {} };
     tokio::select! {
         biased;
         () = killed => {}
-        _ = tokio::time::timeout(DRAIN, drained) => {}
+        _ = tokio::time::timeout(DRAIN_TIMEOUT, drained) => {}
     }
-    open.shutdown().await;
+    tasks.shutdown().await;
 }
 
-/// Closes a connection in the middle of the TLS handshake: the client has said hello, and nobody answers.
-async fn hang_up(stream: TcpStream, patience_ends: Instant) {
+/// Closes a connection during the TLS handshake, after reading the ClientHello and without
+/// responding.
+async fn hang_up(stream: TcpStream, deadline: Instant) {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream);
-    // What came, if anything, is dropped, and the connection with it.
-    let _ = timeout_at(patience_ends, hello).await;
+    // Dropping the result closes the connection.
+    let _ = timeout_at(deadline, hello).await;
 }
 
-/// HTTP/1.1 as both faces speak it. Time-outs are [`Watched`]'s.
+/// Returns the HTTP/1.1 settings of both listeners. [`MonitoredStream`] enforces the timeouts.
 fn http() -> http1::Builder {
     let mut http = http1::Builder::new();
     http.header_read_timeout(None)
@@ -185,27 +184,27 @@ fn http() -> http1::Builder {
     http
 }
 
-/// The process or the machine has no room for another connection.
+/// Returns whether the process or the system lacks the resources for another connection.
 fn is_out_of_descriptors(error: &io::Error) -> bool {
-    let full = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
-    Errno::from_io_error(error).is_some_and(|errno| full.contains(&errno))
+    let exhausted = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
+    Errno::from_io_error(error).is_some_and(|errno| exhausted.contains(&errno))
 }
 
 struct Connection<S> {
     service: S,
     progress: Arc<Progress>,
     http: http1::Builder,
-    patience: Patience,
+    timeouts: ConnectionTimeouts,
     connections: Arc<Connections>,
     phase: watch::Receiver<Phase>,
-    /// What may be wrong with its TLS, and where it comes from.
+    /// The TLS faults that may apply, and the peer's address.
     tls_faults: Option<(Arc<TlsFaults>, IpAddr)>,
 }
 
-/// Counts a connection as open for as long as it lives, however it ends.
-struct Open(Arc<Connections>);
+/// Decrements the count of open connections when dropped.
+struct OpenGuard(Arc<Connections>);
 
-impl Drop for Open {
+impl Drop for OpenGuard {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Relaxed);
     }
@@ -222,29 +221,29 @@ where
 {
     async fn run(mut self, stream: TcpStream, acceptor: Option<TlsAcceptor>) {
         self.connections.open.fetch_add(1, Relaxed);
-        let _open = Open(Arc::clone(&self.connections));
-        // A lost option costs milliseconds, not the connection.
+        let _open = OpenGuard(Arc::clone(&self.connections));
+        // A failure here only adds milliseconds of latency.
         let _ = stream.set_nodelay(true);
         let Some(acceptor) = acceptor else {
-            return self.speak(stream).await;
+            return self.serve_http(stream).await;
         };
-        let patience_ends = Instant::now() + self.patience.handshake;
-        let acceptor = match self.wrong_tls(&stream, patience_ends).await {
+        let deadline = Instant::now() + self.timeouts.handshake;
+        let acceptor = match self.tls_fault(&stream, deadline).await {
             None => acceptor,
-            Some(Wrong::Certificate(config)) => config.into(),
-            Some(Wrong::Plain) => return self.speak(stream).await,
-            Some(Wrong::Closed) => {
+            Some(TlsFaultAction::Certificate(config)) => config.into(),
+            Some(TlsFaultAction::Plain) => return self.serve_http(stream).await,
+            Some(TlsFaultAction::Closed) => {
                 self.connections.tls_failed.fetch_add(1, Relaxed);
-                return hang_up(stream, patience_ends).await;
+                return hang_up(stream, deadline).await;
             }
         };
-        let handshake = timeout_at(patience_ends, acceptor.accept(stream));
-        let done = tokio::select! {
+        let handshake = timeout_at(deadline, acceptor.accept(stream));
+        let result = tokio::select! {
             biased;
-            done = handshake => done,
+            result = handshake => result,
             _ = self.phase.changed() => return,
         };
-        let stream = match done {
+        let stream = match result {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
                 self.connections.tls_failed.fetch_add(1, Relaxed);
@@ -260,61 +259,61 @@ where
             _ => &self.connections.tls_full,
         };
         counter.fetch_add(1, Relaxed);
-        self.speak(stream).await;
+        self.serve_http(stream).await;
     }
 
-    /// What it meets in place of TLS as it should be. Who connects and says nothing, to see whether somebody listens, meets
-    /// nothing.
-    async fn wrong_tls(&mut self, stream: &TcpStream, patience_ends: Instant) -> Option<Wrong> {
-        let (faults, from) = self.tls_faults.as_ref()?;
+    /// Returns the TLS fault for this connection, if any. A connection that sends nothing, such as
+    /// a port probe, triggers no fault.
+    async fn tls_fault(&mut self, stream: &TcpStream, deadline: Instant) -> Option<TlsFaultAction> {
+        let (faults, peer) = self.tls_faults.as_ref()?;
         let mut first = [0];
-        let says = timeout_at(patience_ends, stream.peek(&mut first));
-        // The handshake looks at the phase as well.
+        let peeked = timeout_at(deadline, stream.peek(&mut first));
+        // Use a clone, so that the handshake also sees the phase change.
         let mut phase = self.phase.clone();
-        let says = tokio::select! {
+        let peeked = tokio::select! {
             biased;
-            says = says => says.ok()?.ok()?,
+            peeked = peeked => peeked.ok()?.ok()?,
             _ = phase.changed() => return None,
         };
-        (says > 0).then(|| faults.strike(*from)).flatten()
+        (peeked > 0).then(|| faults.trigger(*peer)).flatten()
     }
 
-    async fn speak<T>(mut self, stream: T)
+    async fn serve_http<T>(mut self, stream: T)
     where
         T: AsyncRead + AsyncWrite + Reset + Unpin + Send + 'static,
     {
         let progress = Arc::clone(&self.progress);
-        let io = TokioIo::new(Watched::new(stream, self.patience, progress));
+        let io = TokioIo::new(MonitoredStream::new(stream, self.timeouts, progress));
         let connection = self.http.serve_connection(io, self.service);
         let mut connection = std::pin::pin!(connection);
-        let ended = {
-            let mut ending = std::pin::pin!(self.phase.changed());
+        let result = {
+            let mut shutdown = std::pin::pin!(self.phase.changed());
             tokio::select! {
                 biased;
-                ended = connection.as_mut() => Some(ended),
-                _ = ending.as_mut() => None,
+                result = connection.as_mut() => Some(result),
+                _ = shutdown.as_mut() => None,
             }
         };
-        let ended = match ended {
-            Some(ended) => ended,
-            // A silence, or a body without end, would keep the server from ending.
+        let result = match result {
+            Some(result) => result,
+            // A scripted hang or endless body would block the shutdown.
             None if self.progress.is_scripted() => return,
             None => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
         };
-        if let Err(error) = ended
+        if let Err(error) = result
             && !self.progress.is_scripted()
         {
             self.connections.broken.fetch_add(1, Relaxed);
-            tracing::debug!(error = %chain(&error), "a connection broke");
+            tracing::debug!(error = %error_chain(&error), "a connection broke");
         }
     }
 }
 
-/// An error with what caused it, in one line.
-fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error and its sources on one line.
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

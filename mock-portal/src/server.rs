@@ -1,7 +1,7 @@
-//! A portal that runs: both addresses, their URLs, its end, and its restart.
+//! Starts, restarts and stops a portal with its two listeners.
 //!
-//! `loadgen` embeds one, the program `mock-portal serve` is one. What is configured here is where it listens and how it
-//! speaks; what it decides by is [`portal_core::Settings`].
+//! `loadgen` embeds this server, and `mock-portal serve` runs it standalone. [`Config`] covers
+//! addresses and transport, and [`portal_core::Settings`] covers the portal's decisions.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -25,50 +25,49 @@ use tower::ServiceExt as _;
 
 use crate::agent_api::{AgentApi, CheckIns, Peer, Profile, Wiring};
 use crate::clock::Clock;
+use crate::connection_gate::ConnectionGate;
 use crate::control_api::{self, ControlApi, LabToken};
-use crate::doors::Doors;
 use crate::journal::{Capacity, Journal};
 use crate::latency::Latencies;
 use crate::proxy::Proxy;
-use crate::serve::{self, BindError, ConnectionFaults, Connections, Face, Phase};
-use crate::store::{self, Data, DataError, NotKept, Store};
+use crate::serve::{self, BindError, ConnectionFaults, Connections, ListenerConfig, Phase};
+use crate::store::{self, Data, DataError, PersistError, Store};
 use crate::tls::{Certificate, TlsError};
-use crate::wire::{Patience, Progress};
+use crate::wire::{ConnectionTimeouts, Progress};
 
-/// How long a server on Node.js keeps an idle connection where nobody says otherwise.
-const NODE_IDLE: Duration = Duration::from_secs(5);
+/// The default keep-alive timeout of a Node.js server.
+const NODEJS_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a server is to run.
+/// The configuration of a server.
 #[derive(Debug)]
 pub struct Config {
     /// Address of the agent API; port 0 picks a free port.
     pub agents: SocketAddr,
-    /// TLS for agents, or none.
+    /// Enables TLS on the agent API.
     pub certificate: Option<Certificate>,
-    /// How agents are treated: how much of their HTTP passes, and the fault rules that the portal begins with.
+    /// Determines how strictly HTTP is checked, and the initial fault rules.
     pub profile: Profile,
     /// Whether the profile's random faults are enabled.
     pub chance: bool,
-    /// Whether hosts that check in from this machine need a key, as those elsewhere do.
+    /// Whether check-ins from loopback need an API key, as remote ones do.
     pub check_in_keys: bool,
-    /// Where the control API listens; port 0 picks a free one.
+    /// Address of the control API; port 0 picks a free port.
     pub lab: SocketAddr,
-    /// The token of the control API; owed where its address is not loopback.
+    /// The token of the control API. Required unless its address is loopback.
     pub lab_token: Option<LabToken>,
-    /// What the portal decides by.
     pub settings: Settings,
-    /// How much the journal keeps.
     pub journal: Capacity,
-    /// How fast the agents live that are to come: 1 as a node's, below it faster. What is too often follows from it.
+    /// The time scale of the agents: 1 is real time, and smaller values are faster. Scales the
+    /// thresholds for timing anomalies.
     pub tempo: f64,
-    /// How long connections may be silent.
-    pub patience: Patience,
-    /// Where what the portal knows is kept; without, it is forgotten when the portal ends.
+    /// Connection timeouts.
+    pub patience: ConnectionTimeouts,
+    /// The data file. Without one, the portal's state is lost when it stops.
     pub data: Option<Data>,
 }
 
 impl Config {
-    /// Loopback, free ports, no TLS, strict.
+    /// Returns the defaults: free loopback ports, no TLS and the strict profile.
     pub fn new(settings: Settings) -> Self {
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         Self {
@@ -82,22 +81,21 @@ impl Config {
             settings,
             journal: Capacity::default(),
             tempo: 1.0,
-            patience: Patience::default(),
+            patience: ConnectionTimeouts::default(),
             data: None,
         }
     }
 }
 
-/// Why a server did not start.
+/// The reason why a server failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// An address cannot be listened on.
     #[error(transparent)]
     Bind(#[from] BindError),
     /// The certificate cannot be used.
     #[error("TLS for agents: {0}")]
     Tls(#[from] TlsError),
-    /// A control API that everybody could call.
+    /// The control API would be reachable from other machines without a token.
     #[error(
         "the control API would be exposed on {0} without authentication; set a lab token, or use a loopback address"
     )]
@@ -112,27 +110,31 @@ pub enum StartError {
 pub struct Server;
 
 impl Server {
-    /// Starts a fresh portal and returns when both addresses accept connections. To be called inside a tokio runtime
-    /// with IO and time; its tasks run there.
+    /// Starts a portal and returns once both listeners accept connections. Must be called inside a
+    /// tokio runtime with I/O and time enabled; the server's tasks run on that runtime.
     ///
     /// # Errors
-    /// See [`StartError`]; nothing is left running then.
-    pub async fn start(config: Config) -> Result<Running, StartError> {
+    /// See [`StartError`]. Nothing is left running after an error.
+    pub async fn start(config: Config) -> Result<RunningServer, StartError> {
         Self::launch(config, None)
     }
 
-    /// Starts a fault-injecting proxy in front of `upstream`. Its control API serves only the fault calls.
-    ///
-    /// # Errors
-    /// See [`StartError`].
-    pub async fn start_proxy(config: Config, upstream: Transport) -> Result<Running, StartError> {
+    /// Starts a fault-injecting proxy in front of `upstream`. Its control API serves only the fault
+    /// calls.
+    pub async fn start_proxy(
+        config: Config,
+        upstream: Transport,
+    ) -> Result<RunningServer, StartError> {
         let mut running = Self::launch(config, Some(upstream))?;
         // The upstream signs the releases.
         running.release_keys.clear();
         Ok(running)
     }
 
-    fn launch(mut config: Config, upstream: Option<Transport>) -> Result<Running, StartError> {
+    fn launch(
+        mut config: Config,
+        upstream: Option<Transport>,
+    ) -> Result<RunningServer, StartError> {
         if !config.lab.ip().is_loopback() && config.lab_token.is_none() {
             return Err(StartError::OpenLab(config.lab));
         }
@@ -142,26 +144,27 @@ impl Server {
             .map(Certificate::server_config)
             .transpose()?;
         let (agents, lab) = (serve::listen(config.agents)?, serve::listen(config.lab)?);
-        let (agents_at, lab_at) = (address(&agents, config.agents), address(&lab, config.lab));
+        let (agents_address, lab_address) =
+            (address(&agents, config.agents), address(&lab, config.lab));
 
         config.settings.faults = config.profile.rules(config.chance);
         config.settings.takes_nul = !config.profile.is_strict();
         if config.profile == Profile::Faithful {
-            config.patience.idle = NODE_IDLE;
+            config.patience.idle = NODEJS_IDLE_TIMEOUT;
         }
         let dialect = config.settings.dialect.clone();
-        let manners = ManagerSettings {
+        let behaviour = ManagerSettings {
             trusts_own_machine: !config.check_in_keys,
             ..ManagerSettings::of(config.profile)
         };
         let seed = config.settings.seed;
-        let (portal, store) = remembering(config.settings, config.data.as_ref())?;
-        let manager = Manager::new(manners, seed, Arc::clone(portal.known_secrets()));
+        let (portal, store) = open_portal(config.settings, config.data.as_ref())?;
+        let manager = Manager::new(behaviour, seed, Arc::clone(portal.known_secrets()));
         let manager = Arc::new(manager);
         let clock = Clock::start();
-        let clock = clock.go_on_from(portal.latest_monotonic_ms(clock.now().wall));
-        let journal = Journal::new(config.journal).without(portal.known_secrets());
-        let journal = Arc::new(journal.at_tempo(config.tempo));
+        let clock = clock.resume_from(portal.latest_monotonic_ms(clock.now().wall));
+        let journal = Journal::new(config.journal).with_redaction(portal.known_secrets());
+        let journal = Arc::new(journal.with_time_scale(config.tempo));
         let latencies = Arc::new(Latencies::default());
         let check_ins = Arc::new(CheckIns::default());
         let connections = Arc::new(Connections::default());
@@ -176,9 +179,13 @@ impl Server {
             check_ins: Arc::clone(&check_ins),
             store: store.clone(),
         }));
-        let doors = Arc::new(Doors::new(Arc::clone(&portal), clock, tls.is_some()));
+        let gate = Arc::new(ConnectionGate::new(
+            Arc::clone(&portal),
+            clock,
+            tls.is_some(),
+        ));
         let control = Arc::new(ControlApi {
-            doors: Arc::clone(&doors),
+            doors: Arc::clone(&gate),
             portal: Arc::clone(&portal),
             manager: Arc::clone(&manager),
             clock,
@@ -191,51 +198,55 @@ impl Server {
         });
 
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let manager_url = format!("{scheme}://{}", reachable(agents_at));
+        let manager_url = format!("{scheme}://{}", reachable(agents_address));
         let certificate = config.certificate.as_ref();
         let router = match upstream {
             None => control_api::router(control),
             Some(_) => control_api::proxy_router(control),
         };
-        let agents_face = AgentsFace {
+        let agent_service = AgentService {
             api,
             proxy: upstream
                 .map(|upstream| Arc::new(Proxy::new(Arc::clone(&portal), upstream, clock))),
             tls,
             faults: ConnectionFaults {
-                closed: Some(doors.closed_times()),
-                tls: certificate.map(|right| Arc::new(doors.tls(right))),
+                closed: Some(gate.closed_times()),
+                tls: certificate.map(|certificate| Arc::new(gate.tls(certificate))),
             },
-            patience: config.patience,
+            timeouts: config.patience,
             connections,
         };
-        Ok(Running {
+        Ok(RunningServer {
             agents_url: format!("{manager_url}{}", dialect.base_path()),
             manager_url,
-            lab_url: format!("http://{}{}", reachable(lab_at), control_api::BASE_PATH),
+            lab_url: format!(
+                "http://{}{}",
+                reachable(lab_address),
+                control_api::BASE_PATH
+            ),
             ca_pem: config
                 .certificate
                 .as_ref()
                 .and_then(Certificate::ca_pem)
                 .map(str::to_owned),
             release_keys: portal.control(clock.now()).release_keys(),
-            agents: agents_face.start(agents),
+            agents: agent_service.start(agents),
             lab: start_lab(lab, router, config.patience),
-            agents_at,
-            agents_face,
+            agents_address,
+            agent_service,
             portal,
             manager,
             clock,
             check_ins,
             journal,
             store,
-            doors,
+            gate,
         })
     }
 }
 
-/// A portal, and where it keeps what it knows.
-fn remembering(
+/// Creates the portal and, if there is a data file, restores its state and starts the store.
+fn open_portal(
     mut settings: Settings,
     data: Option<&Data>,
 ) -> Result<(Arc<Portal>, Option<Arc<Store>>), DataError> {
@@ -247,79 +258,77 @@ fn remembering(
     Ok((portal, store.map(Arc::new)))
 }
 
-/// A portal that runs. Dropping it kills it.
-pub struct Running {
-    /// What agents are configured with: `https://127.0.0.1:8470/agent/v1`.
+/// A handle to a running portal. Dropping it kills the server.
+pub struct RunningServer {
+    /// The URL that agents are configured with, such as `https://127.0.0.1:8470/agent/v1`.
     pub agents_url: String,
-    /// The same address for the check-in protocol.
+    /// The base URL for check-ins, on the same listener.
     pub manager_url: String,
-    /// The control API.
+    /// The URL of the control API.
     pub lab_url: String,
-    /// The authority of the agents' certificate, in PEM, where it was made here.
+    /// The PEM certificate of the CA, if the server's certificate was generated.
     pub ca_pem: Option<String>,
-    /// The public halves of the keys that sign releases.
+    /// The public keys that verify releases.
     pub release_keys: Vec<ReleaseKeyView>,
-    /// The portal itself, for calls without HTTP.
+    /// The portal, for in-process calls.
     pub portal: Arc<Portal>,
-    /// The Manager at the same address, likewise.
+    /// The Manager, for in-process calls.
     pub manager: Arc<Manager>,
     clock: Clock,
     check_ins: Arc<CheckIns>,
     journal: Arc<Journal>,
-    doors: Arc<Doors>,
+    gate: Arc<ConnectionGate>,
     store: Option<Arc<Store>>,
-    agents_at: SocketAddr,
-    agents_face: AgentsFace,
-    agents: Serving,
-    lab: Serving,
+    agents_address: SocketAddr,
+    agent_service: AgentService,
+    agents: ListenerTask,
+    lab: ListenerTask,
 }
 
-/// The ready line of the program: a promise to scripts.
+/// The ready line that the binary prints. Scripts depend on this format.
 #[derive(Debug, Serialize)]
 pub struct Ready<'a> {
-    /// See [`Running::agents_url`].
+    /// See [`RunningServer::agents_url`].
     pub agents_url: &'a str,
-    /// See [`Running::manager_url`].
+    /// See [`RunningServer::manager_url`].
     pub manager_url: &'a str,
-    /// See [`Running::lab_url`].
+    /// See [`RunningServer::lab_url`].
     pub lab_url: &'a str,
-    /// See [`Running::release_keys`].
+    /// See [`RunningServer::release_keys`].
     pub release_keys: &'a [ReleaseKeyView],
-    /// A file with [`Running::ca_pem`], while the server runs.
+    /// A file that contains [`RunningServer::ca_pem`] while the server runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_pem_file: Option<&'a std::path::Path>,
 }
 
-impl Running {
-    /// The verbs of the control API, now. After one that is about faults [`Running::faults_changed`] is due. With a data file what they change must be handed to [`Running::keep`], or every
-    /// later answer waits for it.
+impl RunningServer {
+    /// Returns the portal's control interface at the current time.
+    ///
+    /// After changing fault rules, call [`RunningServer::faults_changed`]. With a data file, pass
+    /// all changes to [`RunningServer::persist`]; otherwise every later response waits for them.
     pub fn control(&self) -> Control<'_> {
         self.portal.control(self.clock.now())
     }
 
-    /// The Manager at the same address.
     pub fn manager(&self) -> &Manager {
         &self.manager
     }
 
-    /// What a verb has changed of the fault rules is in force for connections, too.
+    /// Applies changed fault rules to the listener.
     pub fn faults_changed(&self) {
-        self.doors.look();
+        self.gate.refresh();
     }
 
-    /// Keeps what a verb changed, if anything is kept.
-    ///
-    /// # Errors
-    /// When the data file cannot be written.
-    pub async fn keep(&self, changes: &Changes) -> Result<(), NotKept> {
+    /// Writes `changes` to the data file, if there is one.
+    pub async fn persist(&self, changes: &Changes) -> Result<(), PersistError> {
         match &self.store {
-            Some(store) => store.keep(&self.portal, changes).await,
+            Some(store) => store.persist(&self.portal, changes).await,
             None => Ok(()),
         }
     }
 
-    /// Returns when the data file cannot be written any more, and why: nothing that is asked is answered then, and the
-    /// portal is to be ended.
+    /// Resolves with the reason once the data file can no longer be written. The portal cannot
+    /// serve requests after that and must be shut down.
     pub async fn failed(&self) -> String {
         match &self.store {
             Some(store) => store.failed().await,
@@ -327,8 +336,8 @@ impl Running {
         }
     }
 
-    /// What came in and what went out, from the start or the last reset, in the words of a run's account. Requests
-    /// without a route belong to no endpoint and are not in it.
+    /// Returns the request counters since the start or the last reset, in the form that a run's
+    /// result uses. Requests that matched no route are excluded.
     pub fn counters(&self) -> PortalCounters {
         let mut counters = PortalCounters {
             struck: self.control().injection_counts(),
@@ -351,7 +360,7 @@ impl Running {
         counters
     }
 
-    /// What the ready line says.
+    /// Returns the contents of the ready line.
     pub fn ready<'a>(&'a self, ca_pem_file: Option<&'a std::path::Path>) -> Ready<'a> {
         Ready {
             agents_url: &self.agents_url,
@@ -362,46 +371,52 @@ impl Running {
         }
     }
 
-    /// Crashes the portal and starts it again on the same address: connections break in the middle of whatever they were
-    /// at. Without its data agents, tokens, documents and operations are gone. Certificate, release keys, the clock's
-    /// setting, the control API and all counters stay.
+    /// Simulates a crash, which drops all agent connections, and restarts on the same address.
+    ///
+    /// Unless `with_data` is set, agents, tokens, documents and operations are lost. The
+    /// certificate, release keys, clock offset, control API and all counters are preserved.
     ///
     /// # Errors
-    /// When somebody else has taken the address in between. The control API goes on; calling this again tries again.
+    /// Fails if another process has taken the address in the meantime. The control API keeps
+    /// running, and the call can be retried.
     pub async fn restart(&mut self, with_data: bool) -> Result<(), BindError> {
-        self.agents.end(Phase::Killed).await;
-        // What is left of the portal's memory dies with it, not before: a request that was answered was counted.
+        self.agents.stop(Phase::Killed).await;
+        // Clear the state only after the listener has stopped, so that every answered request has
+        // been counted.
         if !with_data {
             self.manager.reset();
             let changes = self.control().restart_without_data();
-            // A file that cannot be written ends the portal anyway, see `failed`.
-            let _ = self.keep(&changes).await;
+            // A write failure stops the portal anyway; see `failed`.
+            let _ = self.persist(&changes).await;
         }
-        let listener = serve::listen(self.agents_at)?;
-        self.agents = self.agents_face.start(listener);
-        tracing::info!(address = %self.agents_at, with_data, "restarted");
+        let listener = serve::listen(self.agents_address)?;
+        self.agents = self.agent_service.start(listener);
+        tracing::info!(address = %self.agents_address, with_data, "restarted");
         Ok(())
     }
 
-    /// Ends both addresses: no new connection, requests that are being answered are finished (for at most 5 s).
+    /// Stops both listeners gracefully. In-flight requests get at most 5 s to finish.
     pub async fn shutdown(mut self) {
-        // Nobody is to be waited for who waits for a request that will not come.
+        // Fail pending journal waits, which would otherwise delay the shutdown.
         self.journal.clear();
-        tokio::join!(self.agents.end(Phase::Ending), self.lab.end(Phase::Ending));
+        tokio::join!(
+            self.agents.stop(Phase::Ending),
+            self.lab.stop(Phase::Ending)
+        );
         if let Some(store) = &self.store {
             store.close().await;
         }
     }
 }
 
-/// A listening address and the task that serves it.
-struct Serving {
+/// The task that serves a listener, and the channel that stops it.
+struct ListenerTask {
     phase: watch::Sender<Phase>,
     task: JoinHandle<()>,
 }
 
-impl Serving {
-    async fn end(&mut self, phase: Phase) {
+impl ListenerTask {
+    async fn stop(&mut self, phase: Phase) {
         self.phase.send_replace(phase);
         if !self.task.is_finished()
             && let Err(error) = (&mut self.task).await
@@ -411,23 +426,23 @@ impl Serving {
     }
 }
 
-/// The agents' address, ready to be served.
-struct AgentsFace {
+/// Everything needed to start, or restart, the agent listener.
+struct AgentService {
     api: Arc<AgentApi>,
-    /// Answers in place of `api`, if present.
+    /// Handles requests instead of `api`, if present.
     proxy: Option<Arc<Proxy>>,
     tls: Option<Arc<ServerConfig>>,
     faults: ConnectionFaults,
-    patience: Patience,
+    timeouts: ConnectionTimeouts,
     connections: Arc<Connections>,
 }
 
-impl AgentsFace {
-    fn start(&self, listener: TcpListener) -> Serving {
-        let (phase, watched) = watch::channel(Phase::Serving);
-        let face = Face {
+impl AgentService {
+    fn start(&self, listener: TcpListener) -> ListenerTask {
+        let (phase, phase_receiver) = watch::channel(Phase::Serving);
+        let listener_config = ListenerConfig {
             tls: self.tls.clone(),
-            patience: self.patience,
+            patience: self.timeouts,
             connections: Arc::clone(&self.connections),
             faults: self.faults.clone(),
         };
@@ -444,30 +459,39 @@ impl AgentsFace {
                 let (api, progress) = (Arc::clone(&api), Arc::clone(&progress));
                 let proxied = proxied.clone();
                 async move {
-                    let mut answer = match proxied {
-                        None => api.answer(request, content_length_line).await,
+                    let mut response = match proxied {
+                        None => api.handle(request, content_length_line).await,
                         Some(proxied) => Box::pin(proxied.forward(request)).await,
                     };
-                    match &mut answer {
-                        Ok(answer) => progress.request_answered(answer),
+                    match &mut response {
+                        Ok(response) => progress.request_answered(response),
                         Err(_) => progress.request_ended(),
                     }
-                    answer
+                    response
                 }
             })
         };
-        Serving {
+        ListenerTask {
             phase,
-            task: tokio::spawn(serve::serve(listener, face, watched, service)),
+            task: tokio::spawn(serve::serve(
+                listener,
+                listener_config,
+                phase_receiver,
+                service,
+            )),
         }
     }
 }
 
-fn start_lab(listener: TcpListener, router: axum::Router, patience: Patience) -> Serving {
-    let (phase, watched) = watch::channel(Phase::Serving);
-    let face = Face {
+fn start_lab(
+    listener: TcpListener,
+    router: axum::Router,
+    timeouts: ConnectionTimeouts,
+) -> ListenerTask {
+    let (phase, phase_receiver) = watch::channel(Phase::Serving);
+    let listener_config = ListenerConfig {
         tls: None,
-        patience,
+        patience: timeouts,
         connections: Arc::default(),
         faults: ConnectionFaults::default(),
     };
@@ -477,25 +501,29 @@ fn start_lab(listener: TcpListener, router: axum::Router, patience: Patience) ->
             progress.request_begins();
             let (router, progress) = (router.clone(), Arc::clone(&progress));
             async move {
-                let answer: Result<Response<axum::body::Body>, std::convert::Infallible> =
+                let response: Result<Response<axum::body::Body>, std::convert::Infallible> =
                     router.oneshot(request).await;
                 progress.request_ended();
-                answer
+                response
             }
         })
     };
-    Serving {
+    ListenerTask {
         phase,
-        task: tokio::spawn(serve::serve(listener, face, watched, service)),
+        task: tokio::spawn(serve::serve(
+            listener,
+            listener_config,
+            phase_receiver,
+            service,
+        )),
     }
 }
 
-/// The address that a listener got.
-fn address(listener: &TcpListener, asked: SocketAddr) -> SocketAddr {
-    listener.local_addr().unwrap_or(asked)
+fn address(listener: &TcpListener, requested: SocketAddr) -> SocketAddr {
+    listener.local_addr().unwrap_or(requested)
 }
 
-/// An address that this machine can connect to: "every address" is none.
+/// Replaces a wildcard address with loopback, so that a client can connect to it.
 fn reachable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),

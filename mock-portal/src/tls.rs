@@ -1,8 +1,8 @@
-//! TLS of the agents' address: certificates made for a run, or read from files.
+//! TLS for the agent API, with a generated certificate or one from files.
 //!
-//! The one place of this crate that chooses the cryptography of TLS ([`provider`]). It decides nothing about who may
-//! connect: an agent proves itself by its signatures, never by a client certificate. [`TlsFaults`] is what can be wrong
-//! with it on purpose.
+//! [`provider`] is the only place in this crate that selects the TLS cryptography. TLS does not
+//! authenticate clients: agents use request signatures, never client certificates. [`TlsFaults`]
+//! injects TLS errors.
 
 mod faults;
 
@@ -18,63 +18,63 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
+pub(crate) use faults::TlsFaultAction;
 pub use faults::TlsFaults;
-pub(crate) use faults::Wrong;
 
-/// The cryptography of every TLS connection of this crate: ring.
+/// Returns the crypto provider for all TLS connections of this crate: ring.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A certificate chain, its private key and, when both were made here, the authority that signed them.
+/// A certificate chain with its private key and, if it was generated, the CA that signed it.
 pub struct Certificate {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    made: Option<Made>,
+    generated: Option<GeneratedCertificate>,
 }
 
-/// How [`Certificate::self_signed`] made it, and the PEM texts of that.
-struct Made {
-    recipe: Recipe,
+/// The template and PEM forms of a certificate from [`Certificate::self_signed`].
+struct GeneratedCertificate {
+    template: CertificateTemplate,
     chain_pem: String,
     key_pem: String,
 }
 
-/// What a certificate is made of, beside a new key.
+/// Everything needed to issue a certificate, except its key.
 #[derive(Clone)]
-struct Recipe {
+struct CertificateTemplate {
     authority: Arc<Authority>,
     leaf: CertificateParams,
 }
 
-/// Somebody who signs certificates.
+/// A certificate authority.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-/// A certificate that no server can run with.
+/// A certificate cannot be loaded, generated or used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The text holds no certificate in PEM.
+    /// The input contains no PEM certificate.
     #[error("no certificate in it: expected PEM with BEGIN CERTIFICATE, the server's own first")]
     NoCertificate,
-    /// A block of the text is not what it says.
+    /// A PEM block is malformed.
     #[error("invalid PEM: {0}")]
     Pem(rustls::pki_types::pem::Error),
-    /// The text holds no private key in PEM.
+    /// The input contains no PEM private key.
     #[error("no private key in it: expected PEM with BEGIN PRIVATE KEY, not encrypted")]
     NoKey,
-    /// Certificate and key do not belong together, or rustls cannot use them.
+    /// The certificate and key do not match, or rustls does not support them.
     #[error("certificate and key cannot be used together: {0}")]
     Unusable(rustls::Error),
-    /// The system's random source failed, or a certificate could not be made.
+    /// Generating a certificate failed, for example because of the system's random source.
     #[error("a certificate could not be made: {0}")]
     Making(rcgen::Error),
 }
 
-/// The names that a certificate made here is good for: this machine, as itself.
-fn own_names() -> Result<Vec<SanType>, rcgen::Error> {
+/// Returns the subject names of a generated certificate: `localhost` and the loopback addresses.
+fn loopback_names() -> Result<Vec<SanType>, rcgen::Error> {
     Ok(vec![
         SanType::DnsName("localhost".try_into()?),
         SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST)),
@@ -82,7 +82,8 @@ fn own_names() -> Result<Vec<SanType>, rcgen::Error> {
     ])
 }
 
-/// Parameters with a validity that no wrong clock falls out of: a test of clocks must fail at the protocol, not here.
+/// Returns parameters with a very long validity, so that clock-skew tests fail in the protocol and
+/// not in TLS.
 fn parameters(name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.not_before = rcgen::date_time_ymd(1970, 1, 1);
@@ -104,25 +105,25 @@ impl Authority {
     }
 }
 
-impl Recipe {
-    /// A server of this machine.
+impl CertificateTemplate {
+    /// Returns the template for a server on loopback.
     fn new(authority: Arc<Authority>) -> Result<Self, rcgen::Error> {
         let mut leaf = parameters("mock-portal");
-        leaf.subject_alt_names = own_names()?;
+        leaf.subject_alt_names = loopback_names()?;
         leaf.use_authority_key_identifier_extension = true;
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         Ok(Self { authority, leaf })
     }
 
-    fn make(self) -> Result<Certificate, rcgen::Error> {
+    fn issue(self) -> Result<Certificate, rcgen::Error> {
         let key = KeyPair::generate()?;
         let leaf = self.leaf.signed_by(&key, &self.authority.issuer)?;
         Ok(Certificate {
             chain: vec![leaf.der().clone()],
             key: PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
-            made: Some(Made {
-                recipe: self,
+            generated: Some(GeneratedCertificate {
+                template: self,
                 chain_pem: leaf.pem(),
                 key_pem: key.serialize_pem(),
             }),
@@ -131,30 +132,27 @@ impl Recipe {
 }
 
 impl Certificate {
-    /// Makes an authority and a certificate signed by it for `localhost`, 127.0.0.1, ::1 and `also`, the address that
-    /// is listened on.
+    /// Generates a CA and a certificate signed by it for `localhost`, 127.0.0.1, ::1 and
+    /// `listen_ip`.
     ///
     /// # Errors
-    /// [`TlsError::Making`] when the system's random source fails.
-    pub fn self_signed(also: Option<IpAddr>) -> Result<Self, TlsError> {
-        Self::make(also).map_err(TlsError::Making)
+    /// Returns [`TlsError::Making`] if the system's random source fails.
+    pub fn self_signed(listen_ip: Option<IpAddr>) -> Result<Self, TlsError> {
+        Self::generate(listen_ip).map_err(TlsError::Making)
     }
 
-    fn make(also: Option<IpAddr>) -> Result<Self, rcgen::Error> {
-        let mut recipe = Recipe::new(Authority::new("mock-portal test authority")?)?;
-        let names = &mut recipe.leaf.subject_alt_names;
-        if let Some(address) = also.filter(|address| !address.is_unspecified())
+    fn generate(listen_ip: Option<IpAddr>) -> Result<Self, rcgen::Error> {
+        let mut template = CertificateTemplate::new(Authority::new("mock-portal test authority")?)?;
+        let names = &mut template.leaf.subject_alt_names;
+        if let Some(address) = listen_ip.filter(|address| !address.is_unspecified())
             && !names.contains(&SanType::IpAddress(address))
         {
             names.push(SanType::IpAddress(address));
         }
-        recipe.make()
+        template.issue()
     }
 
-    /// Reads a chain (the server's own certificate first) from PEM.
-    ///
-    /// # Errors
-    /// When there is none, or one cannot be read.
+    /// Parses a PEM certificate chain, leaf first. Fails if it is empty.
     pub fn read_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(pem)
             .collect::<Result<_, _>>()
@@ -166,10 +164,7 @@ impl Certificate {
         }
     }
 
-    /// Reads a private key (PKCS#8, PKCS#1 or SEC1, not encrypted) from PEM.
-    ///
-    /// # Errors
-    /// When there is none, or it cannot be read.
+    /// Parses an unencrypted PEM private key in PKCS#8, PKCS#1 or SEC1 format.
     pub fn read_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
         PrivateKeyDer::from_pem_slice(pem).map_err(|error| match error {
             rustls::pki_types::pem::Error::NoItemsFound => TlsError::NoKey,
@@ -177,33 +172,34 @@ impl Certificate {
         })
     }
 
-    /// A certificate of somebody else's authority.
-    pub fn given(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Self {
+    /// Wraps an existing chain and key.
+    pub fn from_der(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Self {
         Self {
             chain,
             key,
-            made: None,
+            generated: None,
         }
     }
 
-    /// The authority's certificate in PEM, for the agents' `ca_file`; none for a certificate from files.
+    /// Returns the CA's PEM certificate, for the agents' `ca_file`. Returns `None` for a
+    /// certificate from files.
     pub fn ca_pem(&self) -> Option<&str> {
-        let made = self.made.as_ref()?;
-        Some(&made.recipe.authority.pem)
+        let generated = self.generated.as_ref()?;
+        Some(&generated.template.authority.pem)
     }
 
-    /// The server's chain and private key in PEM, to write them to files; none for a certificate from files.
+    /// Returns the chain and private key in PEM. Returns `None` for a certificate from files.
     pub fn pem(&self) -> Option<(&str, &str)> {
-        self.made
+        self.generated
             .as_ref()
-            .map(|made| (made.chain_pem.as_str(), made.key_pem.as_str()))
+            .map(|generated| (generated.chain_pem.as_str(), generated.key_pem.as_str()))
     }
 
-    /// What the accept loop needs. HTTP/1.1 only; sessions are resumed by tickets, so that a thousand agents that come
-    /// back need no table here.
+    /// Builds the rustls configuration. It offers only HTTP/1.1, and resumes sessions with tickets
+    /// so that the server needs no session cache for a large fleet.
     ///
     /// # Errors
-    /// [`TlsError::Unusable`] when key and certificate do not belong together.
+    /// Returns [`TlsError::Unusable`] if the key does not match the certificate.
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, TlsError> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -221,12 +217,12 @@ impl Certificate {
 
 impl std::fmt::Debug for Certificate {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let from = if self.made.is_some() {
+        let origin = if self.generated.is_some() {
             "made here"
         } else {
             "from files"
         };
-        write!(formatter, "Certificate({from}, private key redacted)")
+        write!(formatter, "Certificate({origin}, private key redacted)")
     }
 }
 
@@ -235,26 +231,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_made_here_is_read_back_and_served() {
-        let made = Certificate::self_signed(None).unwrap();
-        let (chain, key) = made.pem().unwrap();
-        let read = Certificate::given(
+    fn generated_certificate_round_trips_through_pem() {
+        let generated = Certificate::self_signed(None).unwrap();
+        let (chain, key) = generated.pem().unwrap();
+        let parsed = Certificate::from_der(
             Certificate::read_chain(chain.as_bytes()).unwrap(),
             Certificate::read_key(key.as_bytes()).unwrap(),
         );
-        assert_eq!(read.chain, made.chain);
-        assert_eq!(read.ca_pem(), None);
-        read.server_config().unwrap();
+        assert_eq!(parsed.chain, generated.chain);
+        assert_eq!(parsed.ca_pem(), None);
+        parsed.server_config().unwrap();
     }
 
     #[test]
-    fn what_cannot_be_served_says_why() {
+    fn unusable_certificate_errors_name_the_cause() {
         let (one, other) = (
             Certificate::self_signed(None).unwrap(),
             Certificate::self_signed(None).unwrap(),
         );
         let (chain, key) = one.pem().unwrap();
-        for (error, says) in [
+        for (error, expected) in [
             (
                 Certificate::read_chain(b"").unwrap_err(),
                 "BEGIN CERTIFICATE",
@@ -268,18 +264,18 @@ mod tests {
                 "no private key",
             ),
             (
-                Certificate::given(one.chain.clone(), other.key.clone_key())
+                Certificate::from_der(one.chain.clone(), other.key.clone_key())
                     .server_config()
                     .unwrap_err(),
                 "together",
             ),
         ] {
-            assert!(error.to_string().contains(says), "{error}");
+            assert!(error.to_string().contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn no_key_shows_in_debug() {
+    fn debug_redacts_private_key() {
         assert_eq!(
             format!("{:?}", Certificate::self_signed(None).unwrap()),
             "Certificate(made here, private key redacted)"

@@ -1,14 +1,15 @@
-//! One connection below HTTP: how long it may be silent, what hyper does not tell about a request, and the faults of the
-//! wire.
+//! The connection layer below HTTP: timeouts, request details that hyper hides, and wire-level
+//! faults.
 //!
-//! hyper has one clock for a head that is being read and for a connection that waits for the next request. An agent
-//! calls every 30 s and keeps its connection; a head that takes so long is an attack or a fault. So the two are told
-//! apart here, by looking at when bytes come.
+//! hyper uses one timeout both for reading a head and for waiting for the next request. An agent
+//! keeps its connection open and sends a request every 30 s, but a head that takes that long is an
+//! attack or a fault. This module separates the two timeouts by observing when bytes arrive.
 //!
-//! No byte is changed, but for an answer that has a [`Script`] in its extensions: it says what is sent, when, and how the
-//! connection ends. All others pay one look at an atomic for it.
+//! Bytes pass through unchanged unless a response has a [`Script`] in its extensions, which defines
+//! the bytes to send, their timing and how the connection ends. For all other responses, the
+//! overhead is one atomic load.
 
-mod play;
+mod player;
 
 use std::io;
 use std::net::IpAddr;
@@ -22,24 +23,24 @@ use http::Response;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use play::Play;
-pub use play::Reset;
+pub use player::Reset;
+use player::ScriptPlayer;
 pub use portal_core::fault::script::Script;
 
-/// How long a connection may keep the server waiting. After a slow response, the idle time can start late by the shorter of
-/// `head` and `idle`.
+/// The timeouts of a connection. After a slow response, the idle timeout can start late by the
+/// shorter of `head` and `idle`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Patience {
+pub struct ConnectionTimeouts {
     /// For the TLS handshake.
     pub handshake: Duration,
-    /// From a head's first byte to its last.
+    /// From the first byte of a request head to the last.
     pub head: Duration,
-    /// Between two requests. At least 75 s: more than twice an agent's pace, so that the server is never the one that
-    /// closes while a request is on its way.
+    /// Between two requests. Use at least 75 s, more than twice an agent's sync interval, so that
+    /// the server never closes a connection while a request is in flight.
     pub idle: Duration,
 }
 
-impl Default for Patience {
+impl Default for ConnectionTimeouts {
     fn default() -> Self {
         Self {
             handshake: Duration::from_secs(10),
@@ -49,12 +50,12 @@ impl Default for Patience {
     }
 }
 
-/// What a connection is at; shared by the socket's side and the requests' side of it.
+/// The state of a connection, shared between its stream and its request handler.
 #[derive(Debug, Default)]
 pub struct Progress {
     phase: AtomicU8,
     content_length_line: AtomicBool,
-    /// Of the answer that hyper writes next.
+    /// The script for the response that hyper writes next.
     script: Mutex<Option<Box<Script>>>,
     peer: Option<IpAddr>,
 }
@@ -62,11 +63,11 @@ pub struct Progress {
 const WAITING: u8 = 0;
 const HEAD: u8 = 1;
 const BUSY: u8 = 2;
-/// An answer is sent as its script has it, or the script has ended the connection.
+/// A script is sending the response or has ended the connection.
 const SCRIPTED: u8 = 3;
 
 impl Progress {
-    /// Of a connection from there.
+    /// Creates the state for a connection from `peer`.
     pub fn from(peer: Option<IpAddr>) -> Self {
         Self {
             peer,
@@ -74,87 +75,87 @@ impl Progress {
         }
     }
 
-    /// Who is on the other end.
     pub fn peer(&self) -> Option<IpAddr> {
         self.peer
     }
 
-    /// A request's head is complete. Tells whether a `Content-Length` line came since the last one: hyper takes it out
-    /// where `Transfer-Encoding` stands beside it, so this is the only trace of a head that has both.
+    /// Marks a request head as complete. Returns whether a `Content-Length` line has arrived since
+    /// the previous head. hyper removes that header if `Transfer-Encoding` is also present, so this
+    /// is the only way to detect a head with both.
     ///
-    /// A client that sends a second request before it has the first one's answer can be taken for one; agents do not.
+    /// Pipelined requests can cause a false positive, but agents do not pipeline.
     pub fn request_begins(&self) -> bool {
         self.phase.store(BUSY, Relaxed);
         self.content_length_line.swap(false, Relaxed)
     }
 
-    /// The answer is on its way; the next request may be waited for.
+    /// Marks the response as handed over, so that the connection is idle again.
     pub fn request_ended(&self) {
         self.phase.store(WAITING, Relaxed);
     }
 
-    /// The same for an answer that may have a [`Script`] in its extensions, which is played then. Its body must be there as
-    /// a whole.
-    pub fn request_answered<B>(&self, answer: &mut Response<B>) {
-        let Some(script) = answer.extensions_mut().remove::<Script>() else {
+    /// Like [`Self::request_ended`], but plays the [`Script`] in the response's extensions, if any.
+    /// The response body must not be streamed.
+    pub fn request_answered<B>(&self, response: &mut Response<B>) {
+        let Some(script) = response.extensions_mut().remove::<Script>() else {
             return self.request_ended();
         };
         *self.script.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(script));
         self.phase.store(SCRIPTED, Relaxed);
     }
 
-    /// Whether a script has the connection, or has ended it.
+    /// Returns whether a script controls the connection or has ended it.
     pub(crate) fn is_scripted(&self) -> bool {
         self.phase.load(Relaxed) == SCRIPTED
     }
 }
 
-/// A socket, or TLS over one, that watches its own progress.
+/// A TCP or TLS stream that enforces timeouts and plays fault scripts.
 #[derive(Debug)]
-pub struct Watched<T> {
+pub struct MonitoredStream<T> {
     inner: T,
     progress: Arc<Progress>,
-    patience: Patience,
+    timeouts: ConnectionTimeouts,
     timer: Pin<Box<Sleep>>,
     /// The phase that `timer` was started for; none if it must be restarted.
-    timed: Option<u8>,
+    timer_phase: Option<u8>,
     line: LineFinder,
-    play: Option<Box<Play>>,
+    player: Option<Box<ScriptPlayer>>,
 }
 
-impl<T> Watched<T> {
-    /// Watches `inner` from now on.
-    pub fn new(inner: T, patience: Patience, progress: Arc<Progress>) -> Self {
+impl<T> MonitoredStream<T> {
+    pub fn new(inner: T, timeouts: ConnectionTimeouts, progress: Arc<Progress>) -> Self {
         Self {
             inner,
             progress,
-            patience,
-            timer: Box::pin(sleep_until(Instant::now() + patience.idle)),
-            timed: Some(WAITING),
+            timeouts,
+            timer: Box::pin(sleep_until(Instant::now() + timeouts.idle)),
+            timer_phase: Some(WAITING),
             line: LineFinder::default(),
-            play: None,
+            player: None,
         }
     }
 
-    /// Who gets what is written now, if not the socket.
-    fn play(&mut self) -> Option<&mut Play> {
-        if self.play.is_none() && self.progress.is_scripted() {
+    /// Returns the script player that intercepts writes, if a script is active.
+    fn player(&mut self) -> Option<&mut ScriptPlayer> {
+        if self.player.is_none() && self.progress.is_scripted() {
             let mut script = (self.progress.script.lock()).unwrap_or_else(PoisonError::into_inner);
-            let silence = self.patience.idle;
-            self.play = (script.take()).map(|script| Box::new(Play::new(*script, silence)));
+            let hang_timeout = self.timeouts.idle;
+            self.player =
+                (script.take()).map(|script| Box::new(ScriptPlayer::new(*script, hang_timeout)));
         }
-        self.play.as_deref_mut()
+        self.player.as_deref_mut()
     }
 
     /// Completes when the connection has been idle for too long, or fails when a request's head takes too long.
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let phase = self.progress.phase.load(Relaxed);
         loop {
-            if self.timed.replace(phase) != Some(phase) {
+            if self.timer_phase.replace(phase) != Some(phase) {
                 let limit = match phase {
-                    WAITING => self.patience.idle,
-                    HEAD => self.patience.head,
-                    _ => self.patience.head.min(self.patience.idle),
+                    WAITING => self.timeouts.idle,
+                    HEAD => self.timeouts.head,
+                    _ => self.timeouts.head.min(self.timeouts.idle),
                 };
                 self.timer.as_mut().reset(Instant::now() + limit);
             }
@@ -169,13 +170,13 @@ impl<T> Watched<T> {
                     )));
                 }
                 // A request has no limit here, but its end may not cause another read, so the timer keeps running.
-                _ => self.timed = None,
+                _ => self.timer_phase = None,
             }
         }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Watched<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for MonitoredStream<T> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -186,30 +187,30 @@ impl<T: AsyncRead + Unpin> AsyncRead for Watched<T> {
         let Poll::Ready(()) = Pin::new(&mut this.inner).poll_read(context, buffer)? else {
             return this.poll_timeout(context);
         };
-        let came = &buffer.filled()[before..];
+        let received = &buffer.filled()[before..];
         let phase = this.progress.phase.load(Relaxed);
-        if !came.is_empty() && phase != HEAD {
+        if !received.is_empty() && phase != HEAD {
             // A whole request can begin and end between two pending reads, which then see the same phase.
-            this.timed = None;
+            this.timer_phase = None;
             if phase == WAITING {
                 this.progress.phase.store(HEAD, Relaxed);
             }
         }
-        if this.line.feed(came) {
+        if this.line.feed(received) {
             this.progress.content_length_line.store(true, Relaxed);
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<T: AsyncRead + AsyncWrite + Reset + Unpin> AsyncWrite for Watched<T> {
+impl<T: AsyncRead + AsyncWrite + Reset + Unpin> AsyncWrite for MonitoredStream<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if let Some(play) = self.play() {
-            play.take(bytes);
+        if let Some(player) = self.player() {
+            player.buffer(bytes);
             return Poll::Ready(Ok(bytes.len()));
         }
         Pin::new(&mut self.inner).poll_write(context, bytes)
@@ -217,9 +218,9 @@ impl<T: AsyncRead + AsyncWrite + Reset + Unpin> AsyncWrite for Watched<T> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if let Some(play) = &mut this.play {
-            ready!(play.poll(&mut this.inner, context))?;
-            this.play = None;
+        if let Some(player) = &mut this.player {
+            ready!(player.poll(&mut this.inner, context))?;
+            this.player = None;
             this.progress.request_ended();
         }
         Pin::new(&mut this.inner).poll_flush(context)
@@ -234,8 +235,8 @@ impl<T: AsyncRead + AsyncWrite + Reset + Unpin> AsyncWrite for Watched<T> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let Some(play) = self.play() {
-            slices.iter().for_each(|slice| play.take(slice));
+        if let Some(player) = self.player() {
+            slices.iter().for_each(|slice| player.buffer(slice));
             return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
         }
         Pin::new(&mut self.inner).poll_write_vectored(context, slices)
@@ -246,11 +247,11 @@ impl<T: AsyncRead + AsyncWrite + Reset + Unpin> AsyncWrite for Watched<T> {
     }
 }
 
-/// Finds a line that begins with `content-length`, however the bytes are cut into reads. A body of JSON never holds
-/// one: a raw line break is only ever between its tokens.
+/// Finds a line that starts with `content-length`, even across reads. A JSON body never contains
+/// one, because raw line breaks occur only between tokens.
 #[derive(Debug, Default)]
 struct LineFinder {
-    /// How much of the needle the last bytes are.
+    /// The length of the needle's prefix that the latest bytes match.
     matched: usize,
 }
 
@@ -258,25 +259,26 @@ const NEEDLE: &[u8] = b"\ncontent-length";
 
 impl LineFinder {
     fn feed(&mut self, bytes: &[u8]) -> bool {
-        let (mut found, mut at) = (false, 0);
-        while at < bytes.len() {
+        let (mut found, mut index) = (false, 0);
+        while index < bytes.len() {
             if self.matched == 0 {
-                // The needle's first byte occurs nowhere else in it, so nothing before the next one matters.
-                match bytes[at..].iter().position(|byte| *byte == b'\n') {
-                    Some(skip) => at += skip,
+                // The needle's first byte occurs only once in it, so it is safe to skip to the next
+                // newline.
+                match bytes[index..].iter().position(|byte| *byte == b'\n') {
+                    Some(skip) => index += skip,
                     None => return found,
                 }
             }
-            if bytes[at].to_ascii_lowercase() == NEEDLE[self.matched] {
+            if bytes[index].to_ascii_lowercase() == NEEDLE[self.matched] {
                 self.matched += 1;
-                at += 1;
+                index += 1;
                 if self.matched == NEEDLE.len() {
                     (found, self.matched) = (true, 0);
                 }
             } else if self.matched == 0 {
-                at += 1;
+                index += 1;
             } else {
-                self.matched = 0; // and the same byte again, as a possible first one
+                self.matched = 0; // retry the same byte as the start of a match
             }
         }
         found
@@ -290,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_content_length_line_is_found_however_it_is_cut() {
+    fn finds_content_length_across_reads() {
         let rows: &[(&str, bool)] = &[
             ("POST / HTTP/1.1\r\nContent-Length: 1\r\n\r\n", true),
             ("POST / HTTP/1.1\r\nCONTENT-LENGTH:1\r\n", true),
@@ -314,20 +316,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silence_is_judged_by_what_the_connection_is_at() {
-        let patience = Patience {
+    async fn timeout_depends_on_connection_phase() {
+        let timeouts = ConnectionTimeouts {
             handshake: Duration::from_secs(1),
             head: Duration::from_secs(10),
             idle: Duration::from_secs(90),
         };
-        /// Reads until the watched end gives up, and tells after how many seconds, and how.
-        async fn ends(
-            mut watched: Watched<tokio::io::DuplexStream>,
+        /// Reads until the stream ends. Returns the elapsed seconds and the result.
+        async fn read_until_closed(
+            mut stream: MonitoredStream<tokio::io::DuplexStream>,
         ) -> (u64, Result<usize, io::ErrorKind>) {
             let start = Instant::now();
             let reading = async {
                 loop {
-                    match watched.read(&mut [0; 64]).await {
+                    match stream.read(&mut [0; 64]).await {
                         Ok(0) => return Ok(0),
                         Ok(_) => {}
                         Err(error) => return Err(error.kind()),
@@ -335,45 +337,49 @@ mod tests {
                 }
             };
             let day = Duration::from_secs(86_400);
-            let ended = tokio::time::timeout(day, reading)
+            let result = tokio::time::timeout(day, reading)
                 .await
-                .expect("it gives up within a day");
-            (start.elapsed().as_secs(), ended)
+                .expect("the stream ends within a day");
+            (start.elapsed().as_secs(), result)
         }
         let connection = || {
             let (client, server) = tokio::io::duplex(1024);
             let progress = Arc::new(Progress::default());
             (
                 client,
-                Watched::new(server, patience, Arc::clone(&progress)),
+                MonitoredStream::new(server, timeouts, Arc::clone(&progress)),
                 progress,
             )
         };
 
-        let (_client, watched, _progress) = connection();
-        assert_eq!(ends(watched).await, (90, Ok(0)), "idle: closed in peace");
+        let (_client, stream, _progress) = connection();
+        assert_eq!(
+            read_until_closed(stream).await,
+            (90, Ok(0)),
+            "an idle connection closes without an error"
+        );
 
-        let (mut client, watched, _progress) = connection();
+        let (mut client, stream, _progress) = connection();
         client.write_all(b"GET / HTT").await.unwrap();
-        let (seconds, ended) = ends(watched).await;
-        assert_eq!(ended, Err(io::ErrorKind::TimedOut), "a head that stalls");
+        let (seconds, result) = read_until_closed(stream).await;
+        assert_eq!(
+            result,
+            Err(io::ErrorKind::TimedOut),
+            "a stalled head times out"
+        );
         assert!((10..=20).contains(&seconds), "{seconds} s");
 
-        let (client, watched, progress) = connection();
+        let (client, stream, progress) = connection();
         progress.request_begins();
-        let answered = async {
+        let slow_request = async {
             tokio::time::timeout(Duration::from_secs(3600), std::future::pending::<()>())
                 .await
                 .unwrap_err();
             progress.request_ended();
             client
         };
-        let (_client, (seconds, ended)) = tokio::join!(answered, ends(watched));
-        assert_eq!(
-            ended,
-            Ok(0),
-            "a request that takes an hour is not the connection's silence"
-        );
+        let (_client, (seconds, result)) = tokio::join!(slow_request, read_until_closed(stream));
+        assert_eq!(result, Ok(0), "a slow request does not count as idle time");
         assert!((3690..=3710).contains(&seconds), "{seconds} s");
     }
 
@@ -383,7 +389,8 @@ mod tests {
         for (head, pause) in [(0, 30), (0, 89), (9, 1), (9, 0)] {
             let (mut client, server) = tokio::io::duplex(1024);
             let progress = Arc::new(Progress::default());
-            let mut watched = Watched::new(server, Patience::default(), Arc::clone(&progress));
+            let mut stream =
+                MonitoredStream::new(server, ConnectionTimeouts::default(), Arc::clone(&progress));
             let start = Instant::now();
             let requests = async {
                 for _ in 0..20 {
@@ -395,7 +402,7 @@ mod tests {
             };
             let served = async {
                 let mut count = 0;
-                while watched.read_exact(&mut [0; 2]).await.is_ok() {
+                while stream.read_exact(&mut [0; 2]).await.is_ok() {
                     progress.request_begins();
                     progress.request_ended();
                     count += 1;

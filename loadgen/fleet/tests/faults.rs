@@ -18,7 +18,7 @@ use http::{HeaderMap, Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use mock_portal::serve::{self, ConnectionFaults, Connections, Face, Phase};
+use mock_portal::serve::{self, ConnectionFaults, Connections, ListenerConfig, Phase};
 use mock_portal::wire::{Progress, Script};
 use protocol::dialect::Dialect;
 use record::Outcome;
@@ -32,9 +32,9 @@ type Struck = Arc<Mutex<Option<Fault>>>;
 fn portal(phase: watch::Receiver<Phase>) -> (Transport, Struck) {
     let listener = serve::listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let url = format!("http://{}/agent/v1", listener.local_addr().unwrap());
-    let face = Face {
+    let face = ListenerConfig {
         tls: None,
-        patience: mock_portal::wire::Patience::default(),
+        patience: mock_portal::wire::ConnectionTimeouts::default(),
         connections: Arc::new(Connections::default()),
         faults: ConnectionFaults::default(),
     };

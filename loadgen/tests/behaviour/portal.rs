@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mock_portal::tls::Certificate;
-use mock_portal::{Config, Running, Server};
+use mock_portal::{Config, RunningServer, Server};
 use record::PortalCounters;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 /// A mock portal in this process.
 pub(crate) struct Portal {
     runtime: Runtime,
-    pub(crate) running: Running,
+    pub(crate) running: RunningServer,
 }
 
 impl Portal {

@@ -26,54 +26,53 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 pub use self::counters::{ConnectionsView, CountersView};
-use super::{Asked, BASE_PATH, ControlApi, Done, Refusal, done};
+use super::{BASE_PATH, CallOutput, ControlApi, ControlApiError, ControlRequest, json_response};
 use crate::journal::export::{self, Format};
-use crate::journal::verify::Found;
+use crate::journal::verify::MatchResult;
 use crate::journal::{Match, Page};
 use crate::openapi::{self, Api};
 
-/// A call of the control API.
+/// One route of the control API.
 pub struct Call {
-    /// Its method.
     pub verb: Verb,
-    /// Its path below [`BASE_PATH`]; `{id}` stands for an ID.
+    /// The path below [`BASE_PATH`]. `{id}` is a path parameter.
     pub path: &'static str,
-    /// What `{id}` must be, where the path has one.
+    /// The schema of `{id}`, if the path has that parameter.
     pub id: Option<SchemaOf>,
-    /// What its query may have, in groups.
+    /// The accepted query parameters, in groups.
     pub query: &'static [&'static [Parameter]],
-    /// What its body is.
     pub body: Body,
-    /// What it does, in a line.
+    /// A one-line description.
     pub does: &'static str,
-    /// What it answers.
+    /// The schema of the response.
     pub answer: SchemaOf,
-    pub(super) run: fn(&ControlApi, &Asked) -> Result<Done, Refusal>,
+    pub(super) handler: fn(&ControlApi, &ControlRequest) -> Result<CallOutput, ControlApiError>,
 }
 
-/// Makes the JSON Schema of a type, and of what it is made of.
+/// Generates the JSON Schema of a type and registers the types that it refers to.
 pub type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
 fn schema_of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     generator.subschema_for::<T>()
 }
 
-/// A member of a query.
+/// A query parameter.
 #[derive(Debug)]
 pub struct Parameter {
-    /// Its name.
     pub name: &'static str,
-    /// What it must be.
     pub schema: SchemaOf,
-    /// A description.
+    /// The description.
     pub does: &'static str,
 }
 
-pub(crate) const fn parameter<T: JsonSchema>(name: &'static str, does: &'static str) -> Parameter {
+pub(crate) const fn parameter<T: JsonSchema>(
+    name: &'static str,
+    description: &'static str,
+) -> Parameter {
     Parameter {
         name,
         schema: schema_of::<T>,
-        does,
+        does: description,
     }
 }
 
@@ -116,35 +115,27 @@ const OPENAPI_QUERY: &[Parameter] = &[parameter::<Api>(
     "The API to describe. Default: the control API.",
 )];
 
-/// A method of the control API.
+/// An HTTP method of the control API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
-    /// Asks.
     Get,
-    /// Does something once more.
     Post,
-    /// Sets something.
     Put,
-    /// Takes something back.
     Delete,
 }
 
-/// What a call's body is.
+/// The request body that a call expects.
 #[derive(Debug, Clone, Copy)]
 pub enum Body {
-    /// There is none.
     None,
-    /// A JSON object.
     Json {
-        /// One that is taken.
+        /// A valid example.
         example: &'static str,
-        /// What it must be.
         schema: SchemaOf,
     },
 }
 
 impl Verb {
-    /// The method's name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Get => "GET",
@@ -164,7 +155,7 @@ impl Verb {
     }
 }
 
-/// All of them.
+/// All routes of the control API.
 pub const CALLS: &[Call] = &[
     Call {
         verb: Verb::Get,
@@ -174,7 +165,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "lists all calls",
         answer: schema_of::<Index>,
-        run: index,
+        handler: index,
     },
     Call {
         verb: Verb::Post,
@@ -187,7 +178,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "creates enrollment tokens; count numbers the nodes n1-1, n1-2 …, and servers_per_cluster the clusters c1-1, c1-2 …",
         answer: schema_of::<TokensMade>,
-        run: agents::make_tokens,
+        handler: agents::create_tokens,
     },
     Call {
         verb: Verb::Get,
@@ -197,7 +188,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "lists the fleet; state is active, rotating or revoked; the next page begins at cursor=next_cursor",
         answer: schema_of::<AgentsPage>,
-        run: agents::agents,
+        handler: agents::agents,
     },
     Call {
         verb: Verb::Get,
@@ -207,7 +198,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows an agent with its keys, last report and request anomalies",
         answer: schema_of::<agents::AgentView>,
-        run: agents::agent,
+        handler: agents::agent,
     },
     Call {
         verb: Verb::Post,
@@ -217,7 +208,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "revokes an agent",
         answer: schema_of::<AgentSummary>,
-        run: agents::revoke,
+        handler: agents::revoke,
     },
     Call {
         verb: Verb::Put,
@@ -230,7 +221,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "sets a cluster's desired state; secrets are sent as plain text and sealed for each agent",
         answer: schema_of::<DesiredSet>,
-        run: clusters::set_desired,
+        handler: clusters::set_desired,
     },
     Call {
         verb: Verb::Get,
@@ -240,7 +231,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows a cluster's document without its secrets",
         answer: schema_of::<DesiredView>,
-        run: clusters::desired,
+        handler: clusters::desired,
     },
     Call {
         verb: Verb::Post,
@@ -253,7 +244,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "queues an operation; secrets are sent as plain text; without target the portal chooses the node",
         answer: schema_of::<OperationPosted>,
-        run: clusters::post_operation,
+        handler: clusters::post_operation,
     },
     Call {
         verb: Verb::Put,
@@ -266,7 +257,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "sets a server's record in the simulated Hetzner API; omitted fields match the token",
         answer: schema_of::<HetznerServer>,
-        run: agents::put_hetzner_server,
+        handler: agents::put_hetzner_server,
     },
     Call {
         verb: Verb::Put,
@@ -279,7 +270,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "creates or replaces a site; its hosts receive it at their next check-in",
         answer: schema_of::<SiteView>,
-        run: manager::put_site,
+        handler: manager::put_site,
     },
     Call {
         verb: Verb::Get,
@@ -289,7 +280,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows a site, its volume states and its hosts' last reports",
         answer: schema_of::<SiteView>,
-        run: manager::site,
+        handler: manager::site,
     },
     Call {
         verb: Verb::Put,
@@ -302,7 +293,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "sets the mail configuration; the first capable mail host claims it",
         answer: schema_of::<MailView>,
-        run: manager::put_mail,
+        handler: manager::put_mail,
     },
     Call {
         verb: Verb::Get,
@@ -312,7 +303,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows the mail configuration without secrets, and the host that holds the claim",
         answer: schema_of::<MailView>,
-        run: manager::mail,
+        handler: manager::mail,
     },
     Call {
         verb: Verb::Delete,
@@ -322,7 +313,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "releases the mail claim for the next capable host",
         answer: schema_of::<MailView>,
-        run: manager::release_mail,
+        handler: manager::release_mail,
     },
     Call {
         verb: Verb::Post,
@@ -335,7 +326,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "creates a Manager API key; loopback clients need none",
         answer: schema_of::<KeyMade>,
-        run: manager::make_api_key,
+        handler: manager::create_api_key,
     },
     Call {
         verb: Verb::Get,
@@ -345,7 +336,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows an operation with its events",
         answer: schema_of::<OperationView>,
-        run: clusters::operation,
+        handler: clusters::operation,
     },
     Call {
         verb: Verb::Post,
@@ -358,7 +349,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "signs and publishes a release manifest, byte for byte",
         answer: schema_of::<ReleasePublished>,
-        run: releases::publish_release,
+        handler: releases::publish_release,
     },
     Call {
         verb: Verb::Get,
@@ -368,7 +359,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "lists the releases and the keys that sign them",
         answer: schema_of::<releases::ReleasesView>,
-        run: releases::releases,
+        handler: releases::releases,
     },
     Call {
         verb: Verb::Post,
@@ -381,7 +372,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "adds a fault rule in the form of a scenario's do.inject, replacing any rule with the same name",
         answer: schema_of::<FaultView>,
-        run: faults::add_fault,
+        handler: faults::add_fault,
     },
     Call {
         verb: Verb::Get,
@@ -391,7 +382,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "lists the fault rules, including expired ones, with their injection counts",
         answer: schema_of::<faults::FaultsView>,
-        run: faults::faults,
+        handler: faults::faults,
     },
     Call {
         verb: Verb::Delete,
@@ -401,7 +392,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "removes a fault rule by number or name",
         answer: schema_of::<FaultView>,
-        run: faults::clear_fault,
+        handler: faults::clear_fault,
     },
     Call {
         verb: Verb::Delete,
@@ -411,7 +402,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "removes all fault rules",
         answer: schema_of::<faults::FaultsView>,
-        run: faults::clear_faults,
+        handler: faults::clear_faults,
     },
     Call {
         verb: Verb::Put,
@@ -424,7 +415,7 @@ pub const CALLS: &[Call] = &[
         },
         does: "sets the offset of the portal's clock",
         answer: schema_of::<ClockView>,
-        run: faults::set_clock,
+        handler: faults::set_clock,
     },
     Call {
         verb: Verb::Get,
@@ -434,7 +425,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows the portal's clock",
         answer: schema_of::<ClockView>,
-        run: faults::clock,
+        handler: faults::clock,
     },
     Call {
         verb: Verb::Get,
@@ -444,7 +435,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "shows response counts by endpoint, status and code, with latencies and connections",
         answer: schema_of::<CountersView>,
-        run: counters::counters,
+        handler: counters::counters,
     },
     Call {
         verb: Verb::Get,
@@ -455,7 +446,7 @@ pub const CALLS: &[Call] = &[
         does: "lists requests with the reasons for rejections: the newest limit (100), or those after since=next; code is an error \
          code, ok or refused",
         answer: schema_of::<Page>,
-        run: journal::journal,
+        handler: journal::journal,
     },
     Call {
         verb: Verb::Post,
@@ -467,8 +458,8 @@ pub const CALLS: &[Call] = &[
             schema: schema_of::<journal::VerifyInput>,
         },
         does: "checks the number of matching requests (default: at least one); a 409 response lists the nearest matches",
-        answer: schema_of::<Found>,
-        run: journal::verify,
+        answer: schema_of::<MatchResult>,
+        handler: journal::verify,
     },
     Call {
         verb: Verb::Post,
@@ -480,8 +471,8 @@ pub const CALLS: &[Call] = &[
             schema: schema_of::<journal::WaitInput>,
         },
         does: "waits for count matching requests, from now or after since; returns 409 on timeout",
-        answer: schema_of::<Found>,
-        run: journal::wait,
+        answer: schema_of::<MatchResult>,
+        handler: journal::wait,
     },
     Call {
         verb: Verb::Get,
@@ -491,7 +482,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "exports the journal without secrets as JSON Lines, or as HAR with format=har",
         answer: export::har_schema,
-        run: journal::export_journal,
+        handler: journal::export_journal,
     },
     Call {
         verb: Verb::Get,
@@ -501,7 +492,7 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "returns the OpenAPI 3.1 document of this API, or of the agent API with api=agent",
         answer: schema_of::<Map<String, Value>>,
-        run: openapi,
+        handler: openapi,
     },
     Call {
         verb: Verb::Post,
@@ -511,17 +502,17 @@ pub const CALLS: &[Call] = &[
         body: Body::None,
         does: "clears all state except addresses and release keys, and returns the final counters",
         answer: schema_of::<CountersView>,
-        run: counters::reset,
+        handler: counters::reset,
     },
 ];
 
 impl Call {
-    /// Whether it says that something is so, and 409 where it is not.
-    pub fn judges(&self) -> bool {
+    /// Returns whether the call checks an assertion, and responds with 409 if it fails.
+    pub fn is_assertion(&self) -> bool {
         matches!(self.path, "/journal/verify" | "/journal/wait")
     }
 
-    /// The type of its answer's content where that can be lines instead of one JSON value.
+    /// Returns the content type of the JSON Lines form of the response, if the call has one.
     pub fn lines(&self) -> Option<&'static str> {
         (self.path == "/journal/export").then_some(Format::Jsonl.content_type())
     }
@@ -529,7 +520,7 @@ impl Call {
 
 #[derive(Serialize, JsonSchema)]
 struct Index {
-    /// All of them.
+    /// All calls.
     calls: Vec<IndexLine>,
 }
 
@@ -548,7 +539,7 @@ struct IndexLine {
     does: &'static str,
 }
 
-fn index(_: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
+fn index(_: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
     let line = |call: &Call| IndexLine {
         call: format!("{} {BASE_PATH}{}", call.verb.as_str(), call.path),
         query: call.query_names(),
@@ -558,47 +549,47 @@ fn index(_: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
         },
         does: call.does,
     };
-    done(&Index {
+    json_response(&Index {
         calls: CALLS.iter().map(line).collect(),
     })
 }
 
-fn openapi(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let document = match asked.query.word::<Api>("api")?.unwrap_or(Api::Lab) {
+fn openapi(api: &ControlApi, request: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+    let document = match request.query.get_enum::<Api>("api")?.unwrap_or(Api::Lab) {
         Api::Lab => openapi::lab(),
         Api::Agent => openapi::agent(&api.portal.settings().dialect),
     };
-    done(&document)
+    json_response(&document)
 }
 
 impl ControlApi {
-    /// The portal's verbs, now.
+    /// Returns the portal's control interface at the current time.
     pub(super) fn control(&self) -> portal_core::Control<'_> {
         self.portal.control(self.clock.now())
     }
 }
 
-impl Asked {
-    /// The ID in the path.
-    fn id<T>(&self) -> Result<T, Refusal>
+impl ControlRequest {
+    /// Parses the `{id}` path parameter.
+    fn id<T>(&self) -> Result<T, ControlApiError>
     where
         T: std::str::FromStr,
         T::Err: std::fmt::Display,
     {
         self.id.parse().map_err(|error| {
-            Refusal::invalid(format!("the path: {error}"), "correct the ID in the path")
+            ControlApiError::invalid(format!("the path: {error}"), "correct the ID in the path")
         })
     }
 }
 
-impl From<ControlError> for Refusal {
+impl From<ControlError> for ControlApiError {
     fn from(error: ControlError) -> Self {
-        const AGAIN: &str = "nothing was changed; correct it and send it again";
+        const RETRY_HINT: &str = "nothing was changed; correct it and send it again";
         let text = error.to_string();
         let (detail, hint) = match &error {
-            // Each has its own hint.
-            ControlError::Fault(mistakes) if mistakes.len() > 1 => (text.as_str(), AGAIN),
-            _ => text.split_once("; ").unwrap_or((&text, AGAIN)),
+            // Each validation error includes its own hint.
+            ControlError::Fault(errors) if errors.len() > 1 => (text.as_str(), RETRY_HINT),
+            _ => text.split_once("; ").unwrap_or((&text, RETRY_HINT)),
         };
         match error.status() {
             404 => Self::not_found(detail, hint),

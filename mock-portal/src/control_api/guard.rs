@@ -1,8 +1,10 @@
-//! Who may call the control API: it can revoke a fleet, so a web page must not be able to.
+//! Access control for the control API. The API can revoke a whole fleet, so a web page must not be
+//! able to call it.
 //!
-//! Without a token only this machine calls it: the address is a loopback one, and `PortalKind` must name one, or a page whose
-//! name was pointed at 127.0.0.1 would be let in (DNS rebinding). With a token, the token is what counts. Writes from a
-//! browser need the same origin either way.
+//! Without a token, the API listens on loopback and the `PortalKind` header must also name a
+//! loopback address. Otherwise a page whose domain resolves to 127.0.0.1 would get access (DNS
+//! rebinding). With a token, the token replaces that check. In both cases, writes from a browser
+//! must be same-origin.
 
 use std::net::IpAddr;
 
@@ -10,27 +12,27 @@ use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method};
 
-use super::refusal::{Code, Refusal};
+use super::error::{Code, ControlApiError};
 
-/// The token of the control API. `Debug` does not show it.
+/// The bearer token of the control API. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LabToken(String);
 
-/// A text that cannot be sent as a bearer token. Does not repeat it.
+/// The text cannot be used as a bearer token. The message does not include the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid lab token: it must be 8 to 200 visible ASCII characters")]
-pub struct LabTokenRefused;
+pub struct InvalidLabToken;
 
 impl std::str::FromStr for LabToken {
-    type Err = LabTokenRefused;
+    type Err = InvalidLabToken;
 
-    fn from_str(text: &str) -> Result<Self, LabTokenRefused> {
-        let fits =
+    fn from_str(text: &str) -> Result<Self, InvalidLabToken> {
+        let is_valid =
             (8..=200).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
-        if fits {
+        if is_valid {
             Ok(Self(text.to_owned()))
         } else {
-            Err(LabTokenRefused)
+            Err(InvalidLabToken)
         }
     }
 }
@@ -42,41 +44,39 @@ impl std::fmt::Debug for LabToken {
 }
 
 impl LabToken {
-    /// Compares without telling by its duration how much was right.
-    fn is(&self, other: &str) -> bool {
+    /// Compares in constant time, so that timing does not reveal how many bytes matched.
+    fn matches(&self, other: &str) -> bool {
         let (own, other) = (self.0.as_bytes(), other.as_bytes());
         own.len() == other.len()
-            && own
-                .iter()
-                .zip(other)
-                .fold(0, |differ, (a, b)| differ | (a ^ b))
-                == 0
+            && own.iter().zip(other).fold(0, |diff, (a, b)| diff | (a ^ b)) == 0
     }
 
-    /// The token, for the header of a call.
+    /// Returns the token for use in an `Authorization` header.
     pub fn expose(&self) -> &str {
         &self.0
     }
 }
 
-/// Lets a request through or says why not.
-pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Refusal> {
-    let host = only(&request.headers, &HOST)?.ok_or_else(|| {
-        Refusal::invalid(
+/// Checks that a request may use the control API.
+pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), ControlApiError> {
+    let host = single_header(&request.headers, &HOST)?.ok_or_else(|| {
+        ControlApiError::invalid(
             "the request has no Host header",
             "send HTTP/1.1 with a Host header, as every client does",
         )
     })?;
     match token {
         Some(token) => {
-            let given = only(&request.headers, &AUTHORIZATION)?;
-            let right = given.and_then(bearer).is_some_and(|given| token.is(given));
-            if !right {
-                let detail = match given {
+            let authorization = single_header(&request.headers, &AUTHORIZATION)?;
+            let is_authorized = authorization
+                .and_then(bearer)
+                .is_some_and(|presented| token.matches(presented));
+            if !is_authorized {
+                let detail = match authorization {
                     None => "this control API requires a token",
                     Some(_) => "the token is not the one that this server was started with",
                 };
-                return Err(Refusal::new(
+                return Err(ControlApiError::new(
                     Code::Unauthorized,
                     detail,
                     "send Authorization: Bearer TOKEN",
@@ -84,7 +84,7 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Ref
             }
         }
         None if !is_loopback(host) => {
-            return Err(Refusal::new(
+            return Err(ControlApiError::new(
                 Code::Forbidden,
                 format!("Host {host:?} does not name this machine's loopback"),
                 "call it as 127.0.0.1, [::1] or localhost; from elsewhere start the server with --lab-token",
@@ -93,10 +93,10 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Ref
         None => {}
     }
     if is_write(&request.method)
-        && let Some(origin) = only(&request.headers, &ORIGIN)?
+        && let Some(origin) = single_header(&request.headers, &ORIGIN)?
         && origin != format!("http://{host}")
     {
-        return Err(Refusal::new(
+        return Err(ControlApiError::new(
             Code::Forbidden,
             format!("cross-origin write from {origin:?}; only http://{host} is allowed"),
             "call it from a page of this server, or from a non-browser client",
@@ -105,18 +105,21 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Ref
     Ok(())
 }
 
-/// The one value of a header, if it is there.
-fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Refusal> {
+/// Returns the value of a header, if present. Rejects repeated headers.
+fn single_header<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> Result<Option<&'a str>, ControlApiError> {
     let mut values = headers.get_all(name).iter();
     let first = values.next();
     if values.next().is_some() {
-        return Err(Refusal::invalid(
+        return Err(ControlApiError::invalid(
             format!("the header {name} was sent more than once"),
             "send it once",
         ));
     }
     first.map(|value| value.to_str()).transpose().map_err(|_| {
-        Refusal::invalid(
+        ControlApiError::invalid(
             format!("the header {name} is not ASCII"),
             "send it in visible ASCII",
         )
@@ -127,7 +130,7 @@ fn is_write(method: &Method) -> bool {
     !matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// The token of `Bearer TOKEN`; the scheme's case does not matter (RFC 9110, 11.1).
+/// Extracts the token from `Bearer TOKEN`. The scheme is case-insensitive (RFC 9110, 11.1).
 fn bearer(value: &str) -> Option<&str> {
     let (scheme, token) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -137,11 +140,11 @@ fn bearer(value: &str) -> Option<&str> {
 fn is_loopback(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => match rest.split_once(']') {
-            Some((address, port)) if is_port(port) => address,
+            Some((address, port)) if is_port_suffix(port) => address,
             _ => return false,
         },
         None => match host.split_once(':') {
-            Some((name, port)) if is_port(&format!(":{port}")) => name,
+            Some((name, port)) if is_port_suffix(&format!(":{port}")) => name,
             Some(_) => return false,
             None => host,
         },
@@ -152,8 +155,8 @@ fn is_loopback(host: &str) -> bool {
             .is_ok_and(|address| address.is_loopback())
 }
 
-/// Nothing, or `:` and digits.
-fn is_port(text: &str) -> bool {
+/// Accepts an empty string or `:` followed by a port number.
+fn is_port_suffix(text: &str) -> bool {
     text.is_empty()
         || text
             .strip_prefix(':')
@@ -167,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_is_told_by_the_host() {
+    fn detects_loopback_hosts() {
         for (host, loopback) in [
             ("127.0.0.1:8471", true),
             ("127.0.0.1", true),
@@ -190,9 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_let_through_or_told_why_not() {
+    fn checks_host_origin_and_token() {
         let token: LabToken = "correct-horse".parse().unwrap();
-        /// A token of the server, a method, headers; and what is said, or nothing.
+        /// The server's token, the method, the headers and the expected error code.
         type Row<'a> = (
             Option<&'a LabToken>,
             &'a str,
@@ -200,13 +203,13 @@ mod tests {
             Option<Code>,
         );
         let local = ("host", "127.0.0.1:8471");
-        let far = ("host", "lab.example");
+        let remote = ("host", "lab.example");
         let rows: &[Row<'_>] = &[
             (None, "GET", &[local], None),
             (None, "POST", &[local], None),
             (None, "GET", &[], Some(Code::InvalidRequest)),
             (None, "GET", &[local, local], Some(Code::InvalidRequest)),
-            (None, "GET", &[far], Some(Code::Forbidden)),
+            (None, "GET", &[remote], Some(Code::Forbidden)),
             (
                 None,
                 "POST",
@@ -234,13 +237,13 @@ mod tests {
             (
                 Some(&token),
                 "GET",
-                &[far, ("authorization", "Bearer correct-horse")],
+                &[remote, ("authorization", "Bearer correct-horse")],
                 None,
             ),
             (
                 Some(&token),
                 "GET",
-                &[far, ("authorization", "bearer correct-horse")],
+                &[remote, ("authorization", "bearer correct-horse")],
                 None,
             ),
             (Some(&token), "GET", &[local], Some(Code::Unauthorized)),
@@ -266,23 +269,23 @@ mod tests {
                 Some(&token),
                 "PUT",
                 &[
-                    far,
+                    remote,
                     ("authorization", "Bearer correct-horse"),
                     ("origin", "http://evil.example"),
                 ],
                 Some(Code::Forbidden),
             ),
         ];
-        for (token, method, headers, refused) in rows {
+        for (token, method, headers, expected) in rows {
             let mut request = Request::builder().method(*method).uri("/_lab/v1/reset");
             for (name, value) in *headers {
                 request = request.header(*name, *value);
             }
             let (parts, ()) = request.body(()).unwrap().into_parts();
-            let answer = check(*token, &parts).err().map(|refusal| refusal.code);
+            let actual = check(*token, &parts).err().map(|error| error.code);
             assert_eq!(
-                answer,
-                *refused,
+                actual,
+                *expected,
                 "{method} {headers:?} with a token: {}",
                 token.is_some()
             );
@@ -290,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_not_shown_and_not_any_text() {
+    fn token_is_redacted_and_validated() {
         assert_eq!(
             format!("{:?}", "correct-horse".parse::<LabToken>().unwrap()),
             "LabToken(redacted)"

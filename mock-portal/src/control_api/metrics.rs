@@ -1,8 +1,9 @@
-//! `GET /metrics` and `GET /healthz`: for scrapers and for whoever starts the portal, beside the control API.
+//! `GET /metrics` and `GET /healthz`, served at the control API's address.
 //!
-//! Names, kinds, labels and help texts are the catalogue's (crate `record`); here is only where each value comes from.
-//! Nothing is kept for it: a scrape reads what counts anyway. Labels are closed sets (an endpoint, an outcome, a state, a
-//! kind), so the number of series does not grow with the fleet.
+//! Metric names, types, labels and help texts come from the catalogue in the `record` crate; this
+//! module only supplies the values. A scrape reads existing counters and needs no extra state.
+//! Every label (endpoint, outcome, state, kind) has a fixed set of values, so the number of series
+//! does not grow with the fleet.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,12 +24,12 @@ use serde::Serialize;
 use super::ControlApi;
 use crate::latency::Buckets;
 
-/// The path of the metrics, from the root of the control API's address.
+/// The path of the metrics endpoint, relative to the root of the control address.
 pub const METRICS_PATH: &str = "/metrics";
-/// The path that tells whether the portal is well.
+/// The path of the health check.
 pub const HEALTH_PATH: &str = "/healthz";
 
-/// All metrics as a response.
+/// Renders all metrics in the Prometheus text format.
 pub(super) fn metrics(api: &ControlApi) -> Response {
     let mut exposition = Exposition::default();
     for Family { metric, series } in families(api) {
@@ -50,7 +51,7 @@ pub(super) fn metrics(api: &ControlApi) -> Response {
         .into_response()
 }
 
-/// Whether the portal is well: it answers, and what it promises is kept.
+/// Reports the portal as healthy unless its data file cannot be written.
 pub(super) fn health(api: &ControlApi) -> Response {
     let json = [(CONTENT_TYPE, "application/json")];
     let failure = api.store.as_ref().and_then(|store| store.failure());
@@ -62,18 +63,18 @@ pub(super) fn health(api: &ControlApi) -> Response {
                 why: None,
             },
         ),
-        Some(why) => (
+        Some(reason) => (
             StatusCode::SERVICE_UNAVAILABLE,
             Health {
                 status: "failed",
-                why: Some(why),
+                why: Some(reason),
             },
         ),
     };
-    (status, json, super::line(&health)).into_response()
+    (status, json, super::json_line(&health)).into_response()
 }
 
-/// What `GET /healthz` says.
+/// The response of `GET /healthz`.
 #[derive(Serialize, JsonSchema)]
 struct Health<'a> {
     /// `ok`, or `failed`.
@@ -83,7 +84,6 @@ struct Health<'a> {
     why: Option<&'a str>,
 }
 
-/// The JSON Schema of the health.
 pub(crate) fn health_schema(generator: &mut SchemaGenerator) -> Schema {
     generator.subschema_for::<Health<'static>>()
 }
@@ -92,7 +92,7 @@ pub(crate) fn health_schema(generator: &mut SchemaGenerator) -> Schema {
 #[derive(Debug)]
 struct Family {
     metric: Metric,
-    /// The labels' values in the order of [`Metric::dimensions`], and the value.
+    /// For each series, the label values in the order of [`Metric::dimensions`] and the value.
     series: Vec<(Vec<&'static str>, Value)>,
 }
 
@@ -102,13 +102,13 @@ enum Value {
     Distribution(Buckets),
 }
 
-/// What stands for an endpoint where a request had no route.
+/// The `endpoint` label of requests that matched no route.
 const NO_ENDPOINT: &str = "none";
 
 fn families(api: &ControlApi) -> Vec<Family> {
     let control = api.control();
-    let (census, answers) = (control.census(), control.counters().answers);
-    let of = |endpoint: Option<Endpoint>| endpoint.map_or(NO_ENDPOINT, Endpoint::label);
+    let (census, counter_lines) = (control.census(), control.counters().answers);
+    let endpoint_label = |endpoint: Option<Endpoint>| endpoint.map_or(NO_ENDPOINT, Endpoint::label);
     let number = |metric, value| Family {
         metric,
         series: vec![(vec![], Value::Number(value))],
@@ -117,26 +117,28 @@ fn families(api: &ControlApi) -> Vec<Family> {
     let check_ins = api.check_ins.by_status();
     let endpoints = std::iter::once(None).chain(Endpoint::ALL.iter().copied().map(Some));
     let requests = endpoints.map(|endpoint| {
-        let lines = answers.iter().filter(|line| line.endpoint == endpoint);
-        let checked_in = match endpoint {
+        let lines = counter_lines
+            .iter()
+            .filter(|line| line.endpoint == endpoint);
+        let check_in_count = match endpoint {
             Some(Endpoint::CheckIn) => check_ins.values().sum(),
             _ => 0,
         };
-        let count = lines.map(|line| line.count).sum::<u64>() + checked_in;
-        (vec![of(endpoint)], Value::Number(count))
+        let count = lines.map(|line| line.count).sum::<u64>() + check_in_count;
+        (vec![endpoint_label(endpoint)], Value::Number(count))
     });
-    let answered = answers.iter().filter(|line| line.status != 0);
-    let answered = answered.map(|line| {
+    let responses = counter_lines.iter().filter(|line| line.status != 0);
+    let responses = responses.map(|line| {
         let outcome = line.code.map_or(Outcome::Ok, Outcome::Problem);
-        let labels = vec![of(line.endpoint), outcome.label()];
+        let labels = vec![endpoint_label(line.endpoint), outcome.label()];
         (labels, Value::Number(line.count))
     });
     let mut by_outcome: ByLabel<Outcome, u64> = ByLabel::default();
     for (status, count) in &check_ins {
         by_outcome[Outcome::of_check_in_status(*status)] += count;
     }
-    let checked_in = by_outcome.counted().filter(|(_, count)| *count > 0);
-    let checked_in = checked_in.map(|(outcome, count)| {
+    let check_in_responses = by_outcome.counted().filter(|(_, count)| *count > 0);
+    let check_in_responses = check_in_responses.map(|(outcome, count)| {
         let labels = vec![Endpoint::CheckIn.label(), outcome.label()];
         (labels, Value::Number(count))
     });
@@ -155,7 +157,7 @@ fn families(api: &ControlApi) -> Vec<Family> {
         },
         Family {
             metric: Metric::PortalAnswers,
-            series: answered.chain(checked_in).collect(),
+            series: responses.chain(check_in_responses).collect(),
         },
         Family {
             metric: Metric::PortalAnswer,
@@ -179,18 +181,18 @@ fn families(api: &ControlApi) -> Vec<Family> {
             series: operations(&census),
         },
         number(Metric::PortalEventsRepeated, census.events_repeated),
-        number(Metric::PortalJournalDropped, api.journal.fill().dropped),
+        number(Metric::PortalJournalDropped, api.journal.usage().dropped),
     ]
 }
 
-/// Kinds that the protocol does not know share one series a state.
+/// Counts operations by kind and state. Unknown kinds share one series per state.
 fn operations(census: &Census) -> Vec<(Vec<&'static str>, Value)> {
-    let mut counted = BTreeMap::<_, u64>::new();
+    let mut counts = BTreeMap::<_, u64>::new();
     for ((kind, state), count) in &census.operations {
         let labels = [Kind::from(kind).label(), state.as_str()];
-        *counted.entry(labels).or_default() += count;
+        *counts.entry(labels).or_default() += count;
     }
-    let series = counted.into_iter();
+    let series = counts.into_iter();
     series
         .map(|(labels, count)| (labels.to_vec(), Value::Number(count)))
         .collect()

@@ -1,15 +1,16 @@
-//! The control API: what whoever tests agents asks of the portal and sets in it, under `/_lab/v1`.
+//! The control API under `/_lab/v1`, which tests use to configure and inspect the portal.
 //!
-//! A map: [`calls`] is the table of all calls, this file turns it into a router, `guard` says who may call, `reading`
-//! reads bodies and queries, `refusal` says how a call is refused. What a call does stands in `portal-core`.
+//! [`calls`] holds the route table, and this module builds a router from it. `guard` checks access,
+//! `parse` reads bodies and queries, and `error` defines the error responses. The calls themselves
+//! are implemented in `portal-core`.
 
 pub mod calls;
+mod error;
 mod guard;
 pub mod metrics;
 mod page;
+pub(crate) mod parse;
 mod proxy;
-pub(crate) mod reading;
-mod refusal;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,50 +29,45 @@ use tokio::time::timeout;
 
 use crate::agent_api::{BODY_TIME_MAX, CheckIns};
 use crate::clock::Clock;
-use crate::doors::Doors;
+use crate::connection_gate::ConnectionGate;
 use crate::journal::Journal;
 use crate::latency::Latencies;
 use crate::serve::Connections;
-use crate::store::{NotKept, Store};
+use crate::store::{PersistError, Store};
 
-pub use guard::{LabToken, LabTokenRefused};
-pub(crate) use refusal::schema as refusal_schema;
-pub use refusal::{Code, Refusal};
+pub(crate) use error::schema as error_schema;
+pub use error::{Code, ControlApiError};
+pub use guard::{InvalidLabToken, LabToken};
 
 use calls::{CALLS, Call, Verb};
-use reading::Query;
-use refusal::suggestion;
+use error::suggestion;
+use parse::Query;
 
-/// What every path of the control API begins with.
+/// The prefix of all control API paths.
 pub const BASE_PATH: &str = "/_lab/v1";
-/// Bytes of a control call's body; a document with all its secrets in clear is far below it.
+/// The size limit of a request body. A desired-state document with all its plaintext secrets is far
+/// smaller.
 pub(crate) const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// What the control API is about.
+/// The shared state of the control API's handlers.
 pub struct ControlApi {
-    /// Whose verbs they are.
     pub portal: Arc<Portal>,
-    /// The Manager beside it.
     pub manager: Arc<Manager>,
-    /// The time at which they are asked.
     pub clock: Clock,
-    /// The agents' doors, which fault rules can close.
-    pub doors: Arc<Doors>,
-    /// The token that every call must bring; none where only this machine can call.
+    /// Must be refreshed when fault rules change, because they can close the agent port.
+    pub doors: Arc<ConnectionGate>,
+    /// The token that every call must present. May be `None` only on a loopback address.
     pub token: Option<LabToken>,
-    /// What came to the agents' address.
     pub journal: Arc<Journal>,
-    /// How long it took.
     pub latencies: Arc<Latencies>,
-    /// What came to the agents' address and not to the portal.
+    /// Counts the requests that went to the Manager instead of the portal.
     pub check_ins: Arc<CheckIns>,
-    /// The agents' connections.
     pub connections: Arc<Connections>,
-    /// Keeps what calls change.
+    /// Persists changes, if there is a data file.
     pub store: Option<Arc<Store>>,
 }
 
-/// The control API as a service; to be called without a socket, too.
+/// Builds the control API's router. It can also be called in process, without a socket.
 pub fn router(api: Arc<ControlApi>) -> Router {
     restricted_router(api, |_, _| Ok(()))
 }
@@ -81,68 +77,78 @@ pub(crate) fn proxy_router(api: Arc<ControlApi>) -> Router {
     restricted_router(api, proxy::allow)
 }
 
-/// A router that asks `allow` about each call's path and body first.
+/// Builds a router that first passes each call's path and body to `allow`.
 fn restricted_router(
     api: Arc<ControlApi>,
-    allow: fn(&str, &[u8]) -> Result<(), Refusal>,
+    allow: fn(&str, &[u8]) -> Result<(), ControlApiError>,
 ) -> Router {
     let mut router = Router::new();
     for call in CALLS {
-        let answer = async move |State(api): State<Arc<ControlApi>>,
-                                 asked: Result<Asked, Refusal>| {
-            let asked = asked?;
-            allow(call.path, &asked.body)?;
-            call.takes(&asked)?;
-            let done = (call.run)(&api, &asked);
-            if call.verb != Verb::Get {
-                api.doors.look();
-            }
-            api.kept(done).await
-        };
+        let handler =
+            async move |State(api): State<Arc<ControlApi>>,
+                        request: Result<ControlRequest, ControlApiError>| {
+                let request = request?;
+                allow(call.path, &request.body)?;
+                call.validate(&request)?;
+                let output = (call.handler)(&api, &request);
+                if call.verb != Verb::Get {
+                    api.doors.refresh();
+                }
+                api.persist_and_respond(output).await
+            };
         let path = format!("{BASE_PATH}{}", call.path);
-        router = router.route(&path, on(call.verb.filter(), answer));
+        router = router.route(&path, on(call.verb.filter(), handler));
     }
-    // Whoever watches over the process has no token, and learns nothing but that it answers.
+    // The health check needs no token: supervisors have none, and the response reveals only the
+    // health.
     let health = async |State(api): State<Arc<ControlApi>>| metrics::health(&api);
     router = router.route(metrics::HEALTH_PATH, get(health));
     router = router.route(
         "/",
-        get(async |asked: Result<Asked, Refusal>| page::respond(asked.map(drop))),
+        get(async |request: Result<ControlRequest, ControlApiError>| {
+            page::respond(request.map(drop))
+        }),
     );
     router = router.route(
         metrics::METRICS_PATH,
         get(
-            async |State(api): State<Arc<ControlApi>>, asked: Result<Asked, Refusal>| {
-                asked.map(|_| metrics::metrics(&api))
+            async |State(api): State<Arc<ControlApi>>,
+                   request: Result<ControlRequest, ControlApiError>| {
+                request.map(|_| metrics::metrics(&api))
             },
         ),
     );
     router
-        .fallback(async |asked: Result<Asked, Refusal>| {
-            asked.map_or_else(|refusal| refusal, no_such_call)
+        .fallback(async |request: Result<ControlRequest, ControlApiError>| {
+            request.map_or_else(|error| error, unknown_call)
         })
-        .method_not_allowed_fallback(async |asked: Result<Asked, Refusal>| match asked {
-            Ok(asked) => no_such_method(&asked),
-            Err(refusal) => refusal.into_response(),
+        .method_not_allowed_fallback(async |request: Result<ControlRequest, ControlApiError>| {
+            match request {
+                Ok(request) => unknown_method(&request),
+                Err(error) => error.into_response(),
+            }
         })
         .with_state(api)
 }
 
-/// A call that may be answered: whoever sent it was let in, and it is there as a whole.
+/// A control request that passed the access checks and whose body has been read.
 #[derive(Debug)]
-struct Asked {
+struct ControlRequest {
     method: Method,
     path: String,
-    /// What stands for `{id}` in the path; empty where the path has none.
+    /// The value of the `{id}` path parameter; empty if the path has none.
     id: String,
     query: Query,
     body: Bytes,
 }
 
-impl FromRequest<Arc<ControlApi>> for Asked {
-    type Rejection = Refusal;
+impl FromRequest<Arc<ControlApi>> for ControlRequest {
+    type Rejection = ControlApiError;
 
-    async fn from_request(request: Request, api: &Arc<ControlApi>) -> Result<Self, Refusal> {
+    async fn from_request(
+        request: Request,
+        api: &Arc<ControlApi>,
+    ) -> Result<Self, ControlApiError> {
         let (mut head, body) = request.into_parts();
         guard::check(api.token.as_ref(), &head)?;
         let id = match RawPathParams::from_request_parts(&mut head, api).await {
@@ -152,23 +158,23 @@ impl FromRequest<Arc<ControlApi>> for Asked {
                 .map(|(_, value)| value.to_owned())
                 .unwrap_or_default(),
             Err(_) => {
-                return Err(Refusal::invalid(
+                return Err(ControlApiError::invalid(
                     "the path is not UTF-8",
                     "correct the ID in it",
                 ));
             }
         };
-        let query = Query::read(head.uri.query())?;
-        let whole = Limited::new(body, BODY_BYTES_MAX).collect();
-        let body = timeout(BODY_TIME_MAX, whole)
+        let query = Query::parse(head.uri.query())?;
+        let read_body = Limited::new(body, BODY_BYTES_MAX).collect();
+        let body = timeout(BODY_TIME_MAX, read_body)
             .await
-            .map_err(|_| Refusal::invalid("timed out reading the body", "send it again"))?
+            .map_err(|_| ControlApiError::invalid("timed out reading the body", "send it again"))?
             .map_err(|error| {
                 if error.is::<LengthLimitError>() {
                     let detail = format!("the body is larger than {BODY_BYTES_MAX} bytes");
-                    Refusal::new(Code::TooLarge, detail, "send a smaller body")
+                    ControlApiError::new(Code::TooLarge, detail, "send a smaller body")
                 } else {
-                    Refusal::invalid("the body was truncated", "send it again")
+                    ControlApiError::invalid("the body was truncated", "send it again")
                 }
             })?;
         Ok(Self {
@@ -187,13 +193,13 @@ impl Call {
         query.map(|parameter| parameter.name).collect()
     }
 
-    /// Whether a call takes what came with it; nothing was changed when it does not.
-    fn takes(&self, asked: &Asked) -> Result<(), Refusal> {
-        asked.query.only(&self.query_names())?;
-        let nothing = matches!(asked.body.trim_ascii(), b"" | b"{}");
-        if matches!(self.body, calls::Body::None) && !nothing {
+    /// Rejects unknown query parameters and unexpected bodies before the handler runs.
+    fn validate(&self, request: &ControlRequest) -> Result<(), ControlApiError> {
+        request.query.reject_unknown(&self.query_names())?;
+        let is_empty = matches!(request.body.trim_ascii(), b"" | b"{}");
+        if matches!(self.body, calls::Body::None) && !is_empty {
             let detail = format!("{} {} takes no body", self.verb.as_str(), self.path);
-            return Err(Refusal::invalid(
+            return Err(ControlApiError::invalid(
                 detail,
                 "nothing was changed; leave the body out",
             ));
@@ -202,123 +208,137 @@ impl Call {
     }
 }
 
-fn no_such_call(asked: Asked) -> Refusal {
-    let detail = format!("there is no call {} {}", asked.method, asked.path);
+fn unknown_call(request: ControlRequest) -> ControlApiError {
+    let detail = format!("there is no call {} {}", request.method, request.path);
     let paths = || {
         CALLS
             .iter()
             .map(|call| format!("{BASE_PATH}{}", call.path))
             .collect::<Vec<_>>()
     };
-    let hint = match suggestion(&asked.path, paths().iter().map(String::as_str)) {
-        Some(near) => format!("did you mean {near}? GET {BASE_PATH} lists all calls"),
+    let hint = match suggestion(&request.path, paths().iter().map(String::as_str)) {
+        Some(similar) => format!("did you mean {similar}? GET {BASE_PATH} lists all calls"),
         None => format!("GET {BASE_PATH} lists all calls"),
     };
-    Refusal::not_found(detail, hint)
+    ControlApiError::not_found(detail, hint)
 }
 
-fn no_such_method(asked: &Asked) -> Response {
+fn unknown_method(request: &ControlRequest) -> Response {
     let segments = |path: &str| path.split('/').map(str::to_owned).collect::<Vec<_>>();
-    let given = segments(asked.path.strip_prefix(BASE_PATH).unwrap_or_default());
-    let fits = |call: &&Call| {
-        let known = segments(call.path);
-        known.len() == given.len()
-            && known
+    let request_segments = segments(request.path.strip_prefix(BASE_PATH).unwrap_or_default());
+    let matches_path = |call: &&Call| {
+        let call_segments = segments(call.path);
+        call_segments.len() == request_segments.len()
+            && call_segments
                 .iter()
-                .zip(&given)
+                .zip(&request_segments)
                 .all(|(a, b)| a == b || a.starts_with('{'))
     };
     let allow = CALLS
         .iter()
-        .filter(fits)
+        .filter(matches_path)
         .map(|call| call.verb.as_str())
         .collect::<Vec<_>>()
         .join(", ");
-    let detail = format!("there is no call {} {}", asked.method, asked.path);
-    let refusal = Refusal::new(
+    let detail = format!("there is no call {} {}", request.method, request.path);
+    let error = ControlApiError::new(
         Code::MethodNotAllowed,
         detail,
         format!("this path takes {allow}"),
     );
-    let mut response = refusal.into_response();
+    let mut response = error.into_response();
     if let Ok(allow) = HeaderValue::from_str(&allow) {
         response.headers_mut().insert(ALLOW, allow);
     }
     response
 }
 
-/// What a call came to: its answer, and what it changed.
-struct Done {
-    answer: Answer,
+/// A handler's response and the state changes that it made.
+struct CallOutput {
+    response: CallResponse,
     changes: Changes,
 }
 
-/// An answer that is there, or one that takes its time.
-enum Answer {
-    Now(Response),
-    Later(Pin<Box<dyn Future<Output = Result<Response, Refusal>> + Send>>),
+/// A response that is available immediately or has to be awaited.
+enum CallResponse {
+    Ready(Response),
+    Deferred(Pin<Box<dyn Future<Output = Result<Response, ControlApiError>> + Send>>),
 }
 
 impl ControlApi {
-    /// The answer of a call, once what it tells of is kept; of a refused one, too, which may tell of what others changed.
-    async fn kept(&self, done: Result<Done, Refusal>) -> Result<Response, Refusal> {
+    /// Returns the response once the changes are persisted. An error response also waits, because
+    /// it may reveal changes made by other requests.
+    async fn persist_and_respond(
+        &self,
+        output: Result<CallOutput, ControlApiError>,
+    ) -> Result<Response, ControlApiError> {
         if let Some(store) = &self.store {
-            let nothing = Changes::default();
-            let changes = done.as_ref().map_or(&nothing, |done| &done.changes);
-            store.keep(&self.portal, changes).await?;
+            let no_changes = Changes::default();
+            let changes = output
+                .as_ref()
+                .map_or(&no_changes, |output| &output.changes);
+            store.persist(&self.portal, changes).await?;
         }
-        match done?.answer {
-            Answer::Now(response) => Ok(response),
-            Answer::Later(response) => response.await,
+        match output?.response {
+            CallResponse::Ready(response) => Ok(response),
+            CallResponse::Deferred(response) => response.await,
         }
     }
 }
 
-impl From<NotKept> for Refusal {
-    fn from(why: NotKept) -> Self {
+impl From<PersistError> for ControlApiError {
+    fn from(error: PersistError) -> Self {
         Self::new(
             Code::Internal,
-            why.to_string(),
+            error.to_string(),
             "see the portal's log; it exits after this error",
         )
     }
 }
 
-/// 200 with a JSON body, of a call that changed nothing.
-fn done(value: &impl Serialize) -> Result<Done, Refusal> {
-    changed(value, Changes::default())
+/// Returns 200 with a JSON body, for a call that changed nothing.
+fn json_response(value: &impl Serialize) -> Result<CallOutput, ControlApiError> {
+    json_with_changes(value, Changes::default())
 }
 
-/// 200 with a JSON body, and what the call changed.
-fn changed(value: &impl Serialize, changes: Changes) -> Result<Done, Refusal> {
-    let answer = Answer::Now(answered("application/json", line(value)));
-    Ok(Done { answer, changes })
+/// Returns 200 with a JSON body, together with the changes to persist.
+fn json_with_changes(
+    value: &impl Serialize,
+    changes: Changes,
+) -> Result<CallOutput, ControlApiError> {
+    let response = CallResponse::Ready(response_with_type("application/json", json_line(value)));
+    Ok(CallOutput { response, changes })
 }
 
-/// 200 with a JSON body, once it is there, of a call that changes nothing.
-fn later<T: Serialize>(
-    value: impl Future<Output = Result<T, Refusal>> + Send + 'static,
-) -> Result<Done, Refusal> {
-    let answer = async move { Ok(answered("application/json", line(&value.await?))) };
-    Ok(Done {
-        answer: Answer::Later(Box::pin(answer)),
+/// Returns 200 with a JSON body once `value` resolves, for a call that changes nothing.
+fn json_deferred<T: Serialize>(
+    value: impl Future<Output = Result<T, ControlApiError>> + Send + 'static,
+) -> Result<CallOutput, ControlApiError> {
+    let response = async move {
+        Ok(response_with_type(
+            "application/json",
+            json_line(&value.await?),
+        ))
+    };
+    Ok(CallOutput {
+        response: CallResponse::Deferred(Box::pin(response)),
         changes: Changes::default(),
     })
 }
 
-/// 200 with a body of that type.
-fn answered(kind: &'static str, body: impl IntoResponse) -> Response {
+/// Builds a 200 response with the given content type.
+fn response_with_type(content_type: &'static str, body: impl IntoResponse) -> Response {
     let mut response = body.into_response();
     response
         .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
-/// JSON with a line break at its end, for terminals.
-fn line(value: &impl Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(value)
-        .expect("views are made of strings, numbers, lists and maps by name");
-    line.push(b'\n');
-    line
+/// Serializes `value` as JSON with a trailing newline, for terminals.
+fn json_line(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = serde_json::to_vec(value)
+        .expect("views contain only strings, numbers, lists and maps with string keys");
+    bytes.push(b'\n');
+    bytes
 }

@@ -7,14 +7,14 @@ use http::header::{CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
 use protocol::hash::Sha256Hex;
 
-use super::Refusal;
+use super::ControlApiError;
 
 const HTML: &str = include_str!("page/index.html");
 const SCRIPT: &str = include_str!("page/script.js");
 
 /// A browser cannot send a bearer token when it navigates, so a 401 also carries the page, which then asks for the token.
-pub(super) fn respond(admitted: Result<(), Refusal>) -> Response {
-    let mut response = admitted.into_response();
+pub(super) fn respond(access: Result<(), ControlApiError>) -> Response {
+    let mut response = access.into_response();
     if matches!(response.status(), StatusCode::OK | StatusCode::UNAUTHORIZED) {
         let hash = STANDARD.encode(Sha256Hex::of(SCRIPT.as_bytes()).as_bytes());
         let policy = format!(

@@ -4,12 +4,12 @@ use protocol::limits::CLOCK_SKEW_SECONDS_MAX;
 use scenario::Fault;
 use scenario::fault::Injection;
 
-use super::Refusal;
+use super::ControlApiError;
 
 /// Rejects calls that need the upstream's state, and faults that need the agents' keys.
-pub(super) fn allow(path: &str, body: &[u8]) -> Result<(), Refusal> {
+pub(super) fn allow(path: &str, body: &[u8]) -> Result<(), ControlApiError> {
     if !path.starts_with("/faults") {
-        return Err(Refusal::invalid(
+        return Err(ControlApiError::invalid(
             "a proxy serves only the /faults calls",
             "send this call to the upstream portal",
         ));
@@ -21,7 +21,7 @@ pub(super) fn allow(path: &str, body: &[u8]) -> Result<(), Refusal> {
         Some(Fault::Clock(clock))
             if clock.offset_ms.unsigned_abs() > CLOCK_SKEW_SECONDS_MAX * 1_000 =>
         {
-            Err(Refusal::invalid(
+            Err(ControlApiError::invalid(
                 "a proxy cannot shift the clock beyond the permitted skew, because it cannot sign requests again",
                 format!(
                     "use problem = {{ code = \"clock_skew\", portal_time_offset_ms = {} }} with times = 1",

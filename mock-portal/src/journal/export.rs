@@ -1,8 +1,8 @@
-//! The journal as a file that can be given away: JSON lines, or an HTTP Archive.
+//! Exports the journal in a shareable form: JSON Lines or an HTTP Archive (HAR).
 //!
-//! What is not kept cannot leak: no headers, so no signatures, and no answers, so nothing that was sealed. What agents
-//! wrote into their bodies goes through `without_secrets`; a body that is no JSON, and whatever a query said, stays here.
-//! The file is made while it is read, a page at a time.
+//! The journal stores neither headers nor responses, so signatures and sealed boxes cannot leak.
+//! Secret fields in request bodies are redacted by `redact_secrets`. Query strings and non-JSON
+//! bodies are omitted. The export is streamed one page at a time.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -30,7 +30,6 @@ pub enum Format {
 }
 
 impl Format {
-    /// The type of its content.
     pub const fn content_type(self) -> &'static str {
         match self {
             Self::Jsonl => "application/jsonl",
@@ -39,7 +38,7 @@ impl Format {
     }
 }
 
-/// The JSON Schema of an HTTP Archive, as far as a reader needs it to take one for it.
+/// Returns a minimal JSON Schema that identifies an HTTP Archive.
 pub(crate) fn har_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "description": "An HTTP Archive 1.2.", "type": "object", "required": ["log"],
@@ -49,19 +48,19 @@ pub(crate) fn har_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Entries that are read at a time.
-const PAGE: usize = 100;
+/// The number of entries that are read at a time.
+const PAGE_SIZE: usize = 100;
 
-/// The file of all entries that are meant, with a number above `since`, up to the one that is the last now.
+/// Exports the matching entries after `since`. Entries that arrive after this call are excluded.
 pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) -> File {
     let last = journal.ring().last();
     let mut filter = Filter {
         matching,
         since: Some(since),
-        limit: PAGE,
+        limit: PAGE_SIZE,
         bodies: true,
     };
-    let mut between = "";
+    let mut separator = "";
     let pages = std::iter::from_fn(move || {
         let page = journal.page(&filter);
         filter.since = Some(page.next);
@@ -78,9 +77,9 @@ pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) 
                     text.push_str(&line.expect("a line is made of strings, numbers and lists"));
                     text.push('\n');
                 }
-                Format::Har => text.push_str(&format!("{between}{}", har(line))),
+                Format::Har => text.push_str(&format!("{separator}{}", har_entry(line))),
             }
-            between = ",\n";
+            separator = ",\n";
         }
         (!text.is_empty()).then(|| Bytes::from(text))
     });
@@ -95,7 +94,7 @@ pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) 
     File(Box::new(head.into_iter().chain(pages).chain(tail)))
 }
 
-/// A file, piece by piece.
+/// A streamed export.
 pub struct File(Box<dyn Iterator<Item = Bytes> + Send>);
 
 impl Iterator for File {
@@ -114,32 +113,32 @@ impl Body for File {
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.get_mut().next().map(|piece| Ok(Frame::data(piece))))
+        Poll::Ready(self.get_mut().next().map(|chunk| Ok(Frame::data(chunk))))
     }
 }
 
-/// An entry without what only its agent and the portal should know.
+/// Removes the data that only the agent and the portal may know.
 fn shareable(mut line: Line) -> Line {
     if let Some((path, _)) = line.target.split_once('?') {
         line.target = format!("{path}?{REDACTED}");
-        // What was to be signed has the query in it.
-        if let Some(why) = &mut line.explanation {
-            why.signature = None;
-            if let Some((path, _)) = why.came.split_once('?') {
-                why.came = format!("{path}?{REDACTED}");
+        // The canonical string of a signature includes the query.
+        if let Some(explanation) = &mut line.explanation {
+            explanation.signature = None;
+            if let Some((path, _)) = explanation.came.split_once('?') {
+                explanation.came = format!("{path}?{REDACTED}");
             }
         }
     }
     line.body = line.body.and_then(|body| {
         let mut body: Value = serde_json::from_str(&body).ok()?;
-        without_secrets(&mut body);
+        redact_secrets(&mut body);
         Some(body.to_string())
     });
     line
 }
 
-/// Parts of the names of members whose values are secret, sealed, or proofs of a key.
-const SECRET: [&str; 16] = [
+/// Substrings of the names of fields that hold secrets, sealed boxes or key proofs.
+const SECRET_NAME_FRAGMENTS: [&str; 16] = [
     "token",
     "secret",
     "passw",
@@ -158,50 +157,59 @@ const SECRET: [&str; 16] = [
     "proof",
 ];
 
-/// Takes out what is secret by its name, at any depth.
-fn without_secrets(value: &mut Value) {
+/// Recursively redacts fields whose names indicate a secret.
+fn redact_secrets(value: &mut Value) {
     match value {
-        Value::Object(members) => {
-            for (name, value) in members {
+        Value::Object(fields) => {
+            for (name, value) in fields {
                 let name = name.to_ascii_lowercase();
-                if SECRET.iter().any(|part| name.contains(part)) {
+                if SECRET_NAME_FRAGMENTS
+                    .iter()
+                    .any(|fragment| name.contains(fragment))
+                {
                     *value = REDACTED.into();
                 } else {
-                    without_secrets(value);
+                    redact_secrets(value);
                 }
             }
         }
-        Value::Array(values) => values.iter_mut().for_each(without_secrets),
+        Value::Array(values) => values.iter_mut().for_each(redact_secrets),
         _ => {}
     }
 }
 
-/// An entry of an HTTP Archive. What the journal does not keep is -1 or empty, as the format has it; what the format has
-/// no place for stands in `_journal`.
-fn har(mut line: Line) -> Value {
+/// Builds a HAR entry. Values that the journal does not store are -1 or empty, as the format
+/// specifies. Data without a HAR equivalent goes in `_journal`.
+fn har_entry(mut line: Line) -> Value {
     let ms = line.latency_us as f64 / 1000.0;
-    let begun = Timestamp::from_unix_ms(line.at.unix_ms() - line.latency_us.div_ceil(1000) as i64);
-    let why = line.explanation.as_ref();
-    let why = why.map(|why| format!("{}: expected {}; got {}", why.rule, why.expected, why.came));
+    let started_at =
+        Timestamp::from_unix_ms(line.at.unix_ms() - line.latency_us.div_ceil(1000) as i64);
+    let explanation = line.explanation.as_ref();
+    let explanation = explanation.map(|explanation| {
+        format!(
+            "{}: expected {}; got {}",
+            explanation.rule, explanation.expected, explanation.came
+        )
+    });
     let status = http::StatusCode::from_u16(line.status).ok();
-    let kind = match (line.code, why.is_some()) {
+    let content_type = match (line.code, explanation.is_some()) {
         (Some(_), _) => protocol::problem::Problem::CONTENT_TYPE,
         (None, false) => "application/json",
-        (None, true) => "", // a page, or the Manager's own words
+        (None, true) => "", // an injected page, or a response from the Manager
     };
     let mut entry = json!({
-        "startedDateTime": begun, "time": ms,
+        "startedDateTime": started_at, "time": ms,
         "request": {
             "method": line.method, "url": format!("http://mock-portal{}", line.target), "httpVersion": "HTTP/1.1",
             "cookies": [], "headers": [], "queryString": [], "headersSize": -1, "bodySize": -1,
         },
         "response": {
             "status": line.status, "statusText": status.and_then(|status| status.canonical_reason()).unwrap_or_default(),
-            "httpVersion": "HTTP/1.1", "cookies": [], "headers": [], "content": {"size": -1, "mimeType": kind},
+            "httpVersion": "HTTP/1.1", "cookies": [], "headers": [], "content": {"size": -1, "mimeType": content_type},
             "redirectURL": "", "headersSize": -1, "bodySize": -1,
         },
         "cache": {}, "timings": {"send": 0, "wait": ms, "receive": 0},
-        "comment": why.unwrap_or_default(),
+        "comment": explanation.unwrap_or_default(),
     });
     if let Some(body) = line.body.take() {
         entry["request"]["postData"] = json!({"mimeType": "application/json", "text": body});

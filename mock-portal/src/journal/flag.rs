@@ -1,7 +1,9 @@
-//! What is odd about requests that the portal takes all the same: members that it does not know, and agents that are a burden.
+//! Anomalies of accepted requests: unknown fields, and timing that puts unnecessary load on a
+//! portal.
 //!
-//! [`Habits`] is told of each request that an agent made, and by which moments; it reads no clock. An agent that keeps to the
-//! protocol is never flagged, whatever happens to it: whoever tells of a request says whether it went wrong.
+//! [`AnomalyDetector`] receives each request with its timestamps and reads no clock. A conforming
+//! agent is never flagged, even under faults, because the caller marks the requests that went wrong
+//! as excused.
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -32,7 +34,6 @@ pub enum Flag {
 }
 
 impl Flag {
-    /// All there are.
     pub const ALL: [Self; 4] = [
         Self::UnknownMembers,
         Self::Overlapping,
@@ -40,7 +41,7 @@ impl Flag {
         Self::NoJitter,
     ];
 
-    /// Its word.
+    /// Returns the serialized name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::UnknownMembers => "unknown_members",
@@ -54,89 +55,95 @@ impl Flag {
 impl FromStr for Flag {
     type Err = String;
 
-    fn from_str(word: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|flag| flag.as_str() == word);
+    fn from_str(name: &str) -> Result<Self, String> {
+        let flag = Self::ALL
+            .into_iter()
+            .find(|candidate| candidate.as_str() == name);
         let known = || Self::ALL.map(Self::as_str).join(", ");
-        found.ok_or_else(|| format!("{word:?} is not a flag: it must be one of {}", known()))
+        flag.ok_or_else(|| format!("{name:?} is not a flag: it must be one of {}", known()))
     }
 }
 
 impl<'de> Deserialize<'de> for Flag {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let word = String::deserialize(deserializer)?;
-        word.parse().map_err(D::Error::custom)
+        let name = String::deserialize(deserializer)?;
+        name.parse().map_err(D::Error::custom)
     }
 }
 
-/// Between two syncs at least: what the protocol leaves to chance begins above it.
+/// The minimum interval between syncs. The protocol's jitter range lies above it.
 const SYNC_INTERVAL_MIN: Duration = Duration::from_secs(20);
-/// Intervals in a row that are compared.
-const INTERVALS: u32 = 10;
-/// How far the shortest and the longest of them lie apart at least. Of right agents one in 10¹⁰ rows is closer.
+/// The number of consecutive intervals that are compared to detect missing jitter.
+const JITTER_WINDOW: u32 = 10;
+/// The minimum difference between the shortest and the longest of those intervals. A conforming
+/// agent falls below it in one of 10¹⁰ sequences.
 const SPREAD_MIN: Duration = Duration::from_millis(500);
 
-/// A request that an agent made.
+/// The timing of one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Made {
-    /// Where it went.
+pub struct RequestTiming {
     pub endpoint: Endpoint,
-    /// When its head was there, by a clock that never goes back.
+    /// The monotonic time at which the head arrived.
     pub began: Duration,
-    /// When its answer was.
+    /// The monotonic time at which the response was ready.
     pub ended: Duration,
-    /// Whether nothing can be said by it: it was refused, a fault has struck it, or its agent has just started.
+    /// Whether the timing is meaningless because the request was rejected, triggered a fault or
+    /// came from an agent that has just started.
     pub excused: bool,
 }
 
-/// How each agent has asked since something went wrong last.
+/// Tracks each agent's request timing since its last excused request.
 #[derive(Debug)]
-pub struct Habits {
-    tempo: f64,
-    agents: HashMap<AgentId, Habit>,
+pub struct AnomalyDetector {
+    time_scale: f64,
+    agents: HashMap<AgentId, AgentHistory>,
 }
 
 #[derive(Debug, Default)]
-struct Habit {
-    /// When the last answer was there.
+struct AgentHistory {
+    /// The time of the latest response.
     ended: Duration,
     last_sync: Option<Duration>,
-    /// Up to when its syncs suffice: each does for the shortest interval.
-    suffices: Duration,
-    /// Intervals that differ too little, the shortest and the longest of them.
-    alike: u32,
+    /// The time up to which past syncs have used the rate budget. Each sync uses one minimum
+    /// interval.
+    budget_used_until: Duration,
+    /// The number of consecutive, nearly equal intervals. `shortest` and `longest` are their
+    /// extremes.
+    similar_count: u32,
     shortest: Duration,
     longest: Duration,
 }
 
-impl Habits {
-    /// Of agents that live at this tempo; 1 is a node's, below it is faster.
-    pub fn at_tempo(tempo: f64) -> Self {
+impl AnomalyDetector {
+    /// Creates a detector for agents at the given time scale: 1 is real time, and smaller values
+    /// are faster.
+    pub fn with_time_scale(time_scale: f64) -> Self {
         Self {
-            tempo,
+            time_scale,
             agents: HashMap::default(),
         }
     }
 
-    /// Forgets all agents.
     pub fn clear(&mut self) {
         self.agents.clear();
     }
 
-    /// What is odd about a request, by those before it; to be told in the order in which they ended.
-    pub fn judge(&mut self, agent: &AgentId, made: Made) -> Vec<Flag> {
-        if made.excused {
+    /// Returns the anomalies of a request, given the agent's earlier ones. Requests must be passed
+    /// in the order in which they ended.
+    pub fn evaluate(&mut self, agent: &AgentId, timing: RequestTiming) -> Vec<Flag> {
+        if timing.excused {
             self.agents.remove(agent);
             return Vec::new();
         }
-        let tempo = self.tempo;
-        let habit = match self.agents.get_mut(agent) {
-            Some(habit) => habit,
+        let time_scale = self.time_scale;
+        let history = match self.agents.get_mut(agent) {
+            Some(history) => history,
             None => self.agents.entry(agent.clone()).or_default(),
         };
-        let is_overlapping = made.began < habit.ended;
-        habit.ended = habit.ended.max(made.ended);
-        let (is_too_often, has_no_jitter) = match made.endpoint {
-            Endpoint::Sync => habit.syncs(made.began, tempo),
+        let is_overlapping = timing.began < history.ended;
+        history.ended = history.ended.max(timing.ended);
+        let (is_too_often, has_no_jitter) = match timing.endpoint {
+            Endpoint::Sync => history.record_sync(timing.began, time_scale),
             _ => (false, false),
         };
         let flags = [
@@ -144,56 +151,57 @@ impl Habits {
             (Flag::TooOften, is_too_often),
             (Flag::NoJitter, has_no_jitter),
         ];
-        let flags = flags.into_iter().filter(|(_, is_so)| *is_so);
+        let flags = flags.into_iter().filter(|(_, applies)| *applies);
         flags.map(|(flag, _)| flag).collect()
     }
 }
 
-impl Habit {
-    /// Whether it syncs too often, and without jitter.
-    fn syncs(&mut self, now: Duration, tempo: f64) -> (bool, bool) {
-        let interval_min = SYNC_INTERVAL_MIN.mul_f64(tempo);
-        // One may come early: the one before was late, or its answer was lost on the way.
-        let is_too_often = self.suffices > now + interval_min;
-        self.suffices = self.suffices.max(now) + interval_min;
+impl AgentHistory {
+    /// Records a sync. Returns whether the agent syncs too often and whether it lacks jitter.
+    fn record_sync(&mut self, now: Duration, time_scale: f64) -> (bool, bool) {
+        let interval_min = SYNC_INTERVAL_MIN.mul_f64(time_scale);
+        // One early sync is allowed: the previous one may have been late, or its response lost.
+        let is_too_often = self.budget_used_until > now + interval_min;
+        self.budget_used_until = self.budget_used_until.max(now) + interval_min;
         if let Some(interval) = self.last_sync.map(|last| now.saturating_sub(last)) {
             let (shortest, longest) = (self.shortest.min(interval), self.longest.max(interval));
-            let is_alike = self.alike > 0 && longest - shortest < SPREAD_MIN.mul_f64(tempo);
-            (self.alike, self.shortest, self.longest) = match is_alike {
-                true => (self.alike + 1, shortest, longest),
+            let is_similar =
+                self.similar_count > 0 && longest - shortest < SPREAD_MIN.mul_f64(time_scale);
+            (self.similar_count, self.shortest, self.longest) = match is_similar {
+                true => (self.similar_count + 1, shortest, longest),
                 false => (1, interval, interval),
             };
         }
         self.last_sync = Some(now);
-        (is_too_often, self.alike >= INTERVALS)
+        (is_too_often, self.similar_count >= JITTER_WINDOW)
     }
 }
 
-/// What is told of unknown members at most: so many, so long.
-const MEMBERS_MAX: usize = 10;
-const MEMBER_BYTES_MAX: usize = 100;
+/// Limits on the number and length of reported unknown field paths.
+const UNKNOWN_FIELDS_MAX: usize = 10;
+const FIELD_PATH_BYTES_MAX: usize = 100;
 
-/// What only the members of a body tell.
+/// The results of inspecting the fields of a request body.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Members {
-    /// The paths of those that this portal does not know, the first ten.
+pub(crate) struct BodyFields {
+    /// The paths of the first ten unknown fields.
     pub(crate) unknown: Vec<String>,
     /// Whether it is the first report since its agent was started.
     pub(crate) is_first: bool,
 }
 
-impl Members {
-    /// Those of a request that the portal has taken.
-    pub(crate) fn of(endpoint: Endpoint, body: &[u8]) -> Self {
+impl BodyFields {
+    /// Inspects the body of an accepted request.
+    pub(crate) fn inspect(endpoint: Endpoint, body: &[u8]) -> Self {
         match endpoint {
             Endpoint::Enroll => Self::read::<EnrollRequest>(body).0,
             Endpoint::Events => Self::read::<OperationEvents>(body).0,
             Endpoint::RotateKey => Self::read::<RotateKeyRequest>(body).0,
             Endpoint::Sync => {
-                let (members, report) = Self::read::<SyncReport>(body);
+                let (fields, report) = Self::read::<SyncReport>(body);
                 Self {
                     is_first: report.is_some_and(|report| report.sequence <= 1),
-                    ..members
+                    ..fields
                 }
             }
             Endpoint::Manifest | Endpoint::CheckIn => Self::default(),
@@ -203,18 +211,18 @@ impl Members {
     fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> (Self, Option<T>) {
         let mut unknown = Vec::new();
         let mut json = serde_json::Deserializer::from_slice(body);
-        let read = serde_ignored::deserialize(&mut json, |path| {
-            if unknown.len() < MEMBERS_MAX {
-                let mut path = path.to_string().replace(".?", ""); // a value that may be null is no level
-                path.truncate(path.floor_char_boundary(MEMBER_BYTES_MAX));
+        let parsed = serde_ignored::deserialize(&mut json, |path| {
+            if unknown.len() < UNKNOWN_FIELDS_MAX {
+                let mut path = path.to_string().replace(".?", ""); // an `Option` does not add a path segment
+                path.truncate(path.floor_char_boundary(FIELD_PATH_BYTES_MAX));
                 unknown.push(path);
             }
         });
-        let members = Self {
+        let fields = Self {
             unknown,
             is_first: false,
         };
-        (members, read.ok())
+        (fields, parsed.ok())
     }
 }
 
@@ -224,17 +232,21 @@ mod tests {
 
     use super::*;
 
-    /// Flags of requests of one agent, each with the second in which it began and how many it took.
-    fn flags(made: impl IntoIterator<Item = (Endpoint, f64, f64)>) -> Vec<Vec<Flag>> {
+    /// Returns the flags of one agent's requests, given as endpoint, start and duration in seconds.
+    fn flags(requests: impl IntoIterator<Item = (Endpoint, f64, f64)>) -> Vec<Vec<Flag>> {
         let agent = "agt_1".parse().unwrap();
-        let mut habits = Habits::at_tempo(1.0);
-        let made = made.into_iter().map(|(endpoint, began, took)| Made {
-            endpoint,
-            began: Duration::from_secs_f64(began),
-            ended: Duration::from_secs_f64(began + took),
-            excused: false,
-        });
-        made.map(|made| habits.judge(&agent, made)).collect()
+        let mut detector = AnomalyDetector::with_time_scale(1.0);
+        let requests = requests
+            .into_iter()
+            .map(|(endpoint, began, duration)| RequestTiming {
+                endpoint,
+                began: Duration::from_secs_f64(began),
+                ended: Duration::from_secs_f64(began + duration),
+                excused: false,
+            });
+        requests
+            .map(|timing| detector.evaluate(&agent, timing))
+            .collect()
     }
 
     fn syncs(at: impl IntoIterator<Item = f64>) -> Vec<Vec<Flag>> {
@@ -242,67 +254,64 @@ mod tests {
     }
 
     #[test]
-    fn one_request_at_a_time() {
+    fn flags_overlapping_requests() {
         let (sync, events) = (Endpoint::Sync, Endpoint::Events);
-        let polite = flags([(sync, 0.0, 2.0), (events, 2.0, 1.0), (events, 3.1, 1.0)]);
-        assert_eq!(polite.concat(), []);
-        // The longer one is told later.
-        let hasty = flags([(events, 1.0, 1.0), (sync, 0.0, 5.0), (events, 6.0, 1.0)]);
-        assert_eq!(hasty, [vec![], vec![Flag::Overlapping], vec![]]);
+        let sequential = flags([(sync, 0.0, 2.0), (events, 2.0, 1.0), (events, 3.1, 1.0)]);
+        assert_eq!(sequential.concat(), []);
+        // The longer request is recorded later.
+        let overlapping = flags([(events, 1.0, 1.0), (sync, 0.0, 5.0), (events, 6.0, 1.0)]);
+        assert_eq!(overlapping, [vec![], vec![Flag::Overlapping], vec![]]);
     }
 
     #[test]
-    fn a_sync_every_20_seconds_and_one_may_be_early() {
+    fn flags_frequent_syncs_but_allows_one_early() {
         assert_eq!(syncs([0.0, 27.0, 33.0, 61.0, 90.0, 97.0]).concat(), []);
-        let hasty = syncs([0.0, 10.0, 20.0, 30.0, 40.0]);
+        let frequent = syncs([0.0, 10.0, 20.0, 30.0, 40.0]);
         let flagged = vec![Flag::TooOften];
-        assert_eq!(hasty[..3].concat(), []);
-        assert_eq!(hasty[3..], [flagged.clone(), flagged]);
+        assert_eq!(frequent[..3].concat(), []);
+        assert_eq!(frequent[3..], [flagged.clone(), flagged]);
     }
 
     #[test]
-    fn intervals_that_do_not_differ_are_told_after_ten() {
-        let clockwork = syncs((0..12).map(|cycle| f64::from(cycle) * 30.01));
-        assert_eq!(clockwork[..10].concat(), []);
-        assert_eq!(
-            clockwork[10..],
-            [vec![Flag::NoJitter], vec![Flag::NoJitter]]
-        );
+    fn flags_missing_jitter_after_ten_intervals() {
+        let regular = syncs((0..12).map(|cycle| f64::from(cycle) * 30.01));
+        assert_eq!(regular[..10].concat(), []);
+        assert_eq!(regular[10..], [vec![Flag::NoJitter], vec![Flag::NoJitter]]);
         let with_jitter = syncs((0..40).map(|cycle| f64::from(cycle * 30 + cycle % 2)));
         assert_eq!(with_jitter.concat(), []);
     }
 
-    // A retry, a sync with a corrected clock, the first one after a restart.
+    // Covers retries, syncs with a corrected clock and the first sync after a restart.
     #[test]
-    fn whatever_follows_something_that_went_wrong_is_right() {
+    fn request_after_excused_one_is_not_flagged() {
         let agent = "agt_1".parse().unwrap();
-        let mut habits = Habits::at_tempo(1.0);
+        let mut detector = AnomalyDetector::with_time_scale(1.0);
         for second in 0..60 {
-            let made = Made {
+            let timing = RequestTiming {
                 endpoint: Endpoint::Sync,
                 began: Duration::from_secs(second),
                 ended: Duration::from_secs(second + 2),
                 excused: second % 2 == 0,
             };
-            assert_eq!(habits.judge(&agent, made), [], "second {second}");
+            assert_eq!(detector.evaluate(&agent, timing), [], "second {second}");
         }
     }
 
     #[test]
-    fn members_are_told_by_their_paths() {
+    fn reports_unknown_fields_by_path() {
         let events = json!({"events": [{"sequence": 1, "at": "2026-11-30T01:02:03Z", "step": null, "state": "succeeded",
             "message": null, "log_tail": null, "reason": null, "result": {"any": 1}, "mood": "good"}], "new": {"a": 1}});
-        let members = Members::of(Endpoint::Events, events.to_string().as_bytes());
-        assert_eq!(members.unknown, ["events.0.mood", "new"]);
+        let fields = BodyFields::inspect(Endpoint::Events, events.to_string().as_bytes());
+        assert_eq!(fields.unknown, ["events.0.mood", "new"]);
         let many: String = (0..99)
             .map(|at| format!("\"{at}{}\":1,", "x".repeat(999)))
             .collect();
-        let many = Members::of(Endpoint::Sync, format!("{{{many}\"x\":1}}").as_bytes());
+        let many = BodyFields::inspect(Endpoint::Sync, format!("{{{many}\"x\":1}}").as_bytes());
         assert!(many.unknown.len() == 10 && many.unknown.iter().all(|name| name.len() == 100));
     }
 
     #[test]
-    fn a_flag_is_one_word_everywhere() {
+    fn flag_names_match_in_json_and_from_str() {
         for flag in Flag::ALL {
             assert_eq!(json!(flag), flag.as_str());
             assert_eq!(flag.as_str().parse(), Ok(flag));

@@ -1,7 +1,7 @@
-//! Which requests are meant, and what is not so about the others.
+//! Request filters, and the reasons why a request does not match one.
 //!
-//! [`Match`] is declared once, by the table below, for all its forms: a body's members, a query's, and the options of the
-//! command line.
+//! [`Match`] is declared once, in the table below, and serves as JSON body fields, query parameters
+//! and command-line options.
 
 use std::borrow::Cow;
 
@@ -11,20 +11,21 @@ use protocol::problem::ProblemCode;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Entry, Flag, Kind};
-use crate::control_api::Refusal;
+use super::{Entry, EntryKind, Flag};
+use crate::control_api::ControlApiError;
 use crate::control_api::calls::{Parameter, parameter};
-use crate::control_api::reading::{Inside, Members, Query};
+use crate::control_api::parse::{Fields, Query, Shape};
 
-/// A condition a row: what it does, its name, its type, and its value's name and variable on the command line.
+/// Declares [`Match`]. Each row has a condition's description, name, type, command-line value name
+/// and environment variable.
 macro_rules! conditions {
-    ($(#[doc = $does:literal] $name:ident: $Type:ty, $value:literal, $variable:literal;)+) => {
+    ($(#[doc = $description:literal] $name:ident: $Type:ty, $value:literal, $variable:literal;)+) => {
         /// A request filter. All given conditions must match.
         #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::Args)]
         #[serde(deny_unknown_fields)]
         pub struct Match {
             $(
-                #[doc = $does]
+                #[doc = $description]
                 #[arg(long, value_name = $value, env = $variable)]
                 #[serde(skip_serializing_if = "Option::is_none")]
                 pub $name: Option<$Type>,
@@ -32,14 +33,14 @@ macro_rules! conditions {
         }
 
         impl Match {
-            /// As members of a query.
+            /// The conditions as query parameters.
             pub(crate) const QUERY: &'static [Parameter] =
-                &[$(parameter::<$Type>(stringify!($name), $does.trim_ascii())),+];
-            /// As members of an object.
-            pub(crate) const MEMBERS: Members = Members(&[$((stringify!($name), Inside::Free)),+]);
+                &[$(parameter::<$Type>(stringify!($name), $description.trim_ascii())),+];
+            /// The conditions as JSON fields.
+            pub(crate) const MEMBERS: Fields = Fields(&[$((stringify!($name), Shape::Any)),+]);
 
-            /// Reads it from a query.
-            pub(crate) fn read(query: &Query) -> Result<Self, Refusal> {
+            /// Parses the conditions from a query.
+            pub(crate) fn read(query: &Query) -> Result<Self, ControlApiError> {
                 Ok(Self { $($name: query.get(stringify!($name))?),+ })
             }
         }
@@ -65,26 +66,26 @@ conditions! {
     flag: Flag, "FLAG", "MOCK_PORTAL_JOURNAL_FLAG";
 }
 
-/// An answer as it is asked for.
+/// A filter on the outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CodeFilter {
-    /// With what was asked for; a check-in also with 304.
+    /// A successful response, including 304 for a check-in.
     Ok,
-    /// With any status from 400 on, whoever gave it.
+    /// Any status of 400 or above, regardless of its source.
     Refused,
-    /// Refused with that code.
+    /// An error response with this code.
     Code(ProblemCode),
 }
 
 impl CodeFilter {
-    fn takes(self, kind: Kind) -> bool {
-        let is_it = match self {
-            // A page in the portal's place may have a 200, too.
+    fn matches(self, kind: EntryKind) -> bool {
+        let outcome_matches = match self {
+            // An injected page may also have status 200.
             Self::Ok => kind.status < 400 && kind.rule.is_none(),
             Self::Refused => kind.status >= 400,
-            Self::Code(wanted) => kind.code == Some(wanted),
+            Self::Code(expected) => kind.code == Some(expected),
         };
-        is_it && !kind.lost
+        outcome_matches && !kind.lost
     }
 
     fn as_str(&self) -> &'static str {
@@ -110,8 +111,8 @@ impl JsonSchema for CodeFilter {
 impl std::str::FromStr for CodeFilter {
     type Err = String;
 
-    fn from_str(word: &str) -> Result<Self, String> {
-        match word {
+    fn from_str(name: &str) -> Result<Self, String> {
+        match name {
             "ok" => Ok(Self::Ok),
             "refused" => Ok(Self::Refused),
             code => code
@@ -130,43 +131,43 @@ impl Serialize for CodeFilter {
 
 impl<'de> Deserialize<'de> for CodeFilter {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let word = String::deserialize(deserializer)?;
-        word.parse().map_err(serde::de::Error::custom)
+        let name = String::deserialize(deserializer)?;
+        name.parse().map_err(serde::de::Error::custom)
     }
 }
 
-/// A condition that a request does not fulfil.
+/// A condition that a request does not meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Unlike<'a> {
-    /// Which one, by its name.
+pub(super) struct Mismatch<'a> {
+    /// The name of the condition.
     pub(super) condition: &'static str,
     /// The actual value, if any.
-    pub(super) came: Option<Cow<'a, str>>,
+    pub(super) actual: Option<Cow<'a, str>>,
 }
 
-impl Unlike<'_> {
-    pub(super) fn into_owned(self) -> Unlike<'static> {
-        Unlike {
+impl Mismatch<'_> {
+    pub(super) fn into_owned(self) -> Mismatch<'static> {
+        Mismatch {
             condition: self.condition,
-            came: self.came.map(|came| came.into_owned().into()),
+            actual: self.actual.map(|actual| actual.into_owned().into()),
         }
     }
 }
 
 impl Match {
-    /// Whether a request is meant.
-    pub(super) fn takes(&self, entry: &Entry) -> bool {
-        self.unlike(entry).next().is_none()
+    pub(super) fn matches(&self, entry: &Entry) -> bool {
+        self.mismatches(entry).next().is_none()
     }
 
-    /// Whether a request that was forgotten may have been meant.
-    pub(super) fn may_take(&self, kind: Kind) -> bool {
-        self.unlike_kind(kind).next().is_none()
+    /// Returns whether an evicted request of this kind may have matched.
+    pub(super) fn may_match(&self, kind: EntryKind) -> bool {
+        self.kind_mismatches(kind).next().is_none()
     }
 
-    /// The conditions that a request does not fulfil.
-    pub(super) fn unlike<'a>(&self, entry: &'a Entry) -> impl Iterator<Item = Unlike<'a>> {
-        // Those of its kind are judged below. A new condition has to go to one of the two.
+    /// Returns the conditions that `entry` does not meet.
+    pub(super) fn mismatches<'a>(&self, entry: &'a Entry) -> impl Iterator<Item = Mismatch<'a>> {
+        // The ignored fields are checked by `kind_mismatches`. The exhaustive pattern forces a new
+        // condition into one of the two.
         let Self {
             agent,
             node,
@@ -177,19 +178,23 @@ impl Match {
             rule: _,
             flag: _,
         } = self;
-        let from = entry.node.as_ref();
-        let whose = [
-            other("agent", agent.as_ref(), entry.agent.as_ref()),
-            other("node", node.as_ref(), from.map(|node| &node.name)),
-            other("cluster", cluster.as_ref(), from.map(|node| &node.cluster)),
+        let source = entry.node.as_ref();
+        let source_mismatches = [
+            compare("agent", agent.as_ref(), entry.agent.as_ref()),
+            compare("node", node.as_ref(), source.map(|node| &node.name)),
+            compare(
+                "cluster",
+                cluster.as_ref(),
+                source.map(|node| &node.cluster),
+            ),
         ];
-        whose
+        source_mismatches
             .into_iter()
             .flatten()
-            .chain(self.unlike_kind(entry.kind()))
+            .chain(self.kind_mismatches(entry.kind()))
     }
 
-    fn unlike_kind<'a>(&self, kind: Kind) -> impl Iterator<Item = Unlike<'a>> + use<'a> {
+    fn kind_mismatches<'a>(&self, kind: EntryKind) -> impl Iterator<Item = Mismatch<'a>> + use<'a> {
         let Self {
             agent: _,
             node: _,
@@ -200,35 +205,35 @@ impl Match {
             rule,
             flag,
         } = self;
-        let is_of = |rule: &str| kind.rule.is_some_and(|broken| broken.contains(rule));
-        let unlike = |condition, fulfilled: bool, came: Option<Cow<'a, str>>| {
-            (!fulfilled).then_some(Unlike { condition, came })
+        let rule_matches = |rule: &str| kind.rule.is_some_and(|violated| violated.contains(rule));
+        let mismatch = |condition, is_met: bool, actual: Option<Cow<'a, str>>| {
+            (!is_met).then_some(Mismatch { condition, actual })
         };
         [
-            unlike(
+            mismatch(
                 "endpoint",
                 endpoint.is_none_or(|endpoint| kind.endpoint == Some(endpoint)),
                 kind.endpoint.map(|endpoint| endpoint.label().into()),
             ),
-            unlike(
+            mismatch(
                 "code",
-                code.is_none_or(|code| code.takes(kind)),
+                code.is_none_or(|code| code.matches(kind)),
                 Some(match kind.code {
                     _ if kind.lost => "no response".into(),
                     Some(code) => code.as_str().into(),
-                    None if CodeFilter::Ok.takes(kind) => "ok".into(),
+                    None if CodeFilter::Ok.matches(kind) => "ok".into(),
                     None => "none".into(),
                 }),
             ),
             status
                 .filter(|status| *status != kind.status)
-                .and_then(|_| unlike("status", false, Some(kind.status.to_string().into()))),
-            unlike(
+                .and_then(|_| mismatch("status", false, Some(kind.status.to_string().into()))),
+            mismatch(
                 "rule",
-                rule.as_deref().is_none_or(is_of),
+                rule.as_deref().is_none_or(rule_matches),
                 kind.rule.map(Into::into),
             ),
-            unlike(
+            mismatch(
                 "flag",
                 flag.is_none_or(|flag| kind.flags[flag as usize]),
                 Some("another or none".into()),
@@ -239,13 +244,13 @@ impl Match {
     }
 }
 
-fn other<'a, T: PartialEq + AsRef<str>>(
+fn compare<'a, T: PartialEq + AsRef<str>>(
     condition: &'static str,
-    wanted: Option<&T>,
-    came: Option<&'a T>,
-) -> Option<Unlike<'a>> {
-    (wanted.is_some() && wanted != came).then(|| Unlike {
+    expected: Option<&T>,
+    actual: Option<&'a T>,
+) -> Option<Mismatch<'a>> {
+    (expected.is_some() && expected != actual).then(|| Mismatch {
         condition,
-        came: came.map(|came| came.as_ref().into()),
+        actual: actual.map(|actual| actual.as_ref().into()),
     })
 }

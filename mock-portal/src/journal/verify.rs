@@ -1,6 +1,7 @@
-//! How many requests there were, held against how many there should be.
+//! Compares the number of matching requests with an expected count.
 //!
-//! A journal that has forgotten cannot say that there were no more: whatever needs that is not so, and says what to do.
+//! If evicted entries could change the result, the verification fails and the error explains how to
+//! avoid that.
 
 use std::fmt;
 
@@ -8,29 +9,31 @@ use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::matching::Unlike;
+use super::matching::Mismatch;
 use super::{Entry, Journal, Line, Match, Ring};
 
-/// How many entries are shown beside a number.
-const SHOWN: usize = 5;
+/// The maximum number of sample entries in a result.
+const SAMPLES_MAX: usize = 5;
 
 /// The requests that match a filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Found {
-    /// How many there are.
+#[schemars(rename = "Found")]
+pub struct MatchResult {
+    /// The number of matches.
     pub count: u64,
     /// Up to five matches, newest first; after a wait, the awaited request.
     pub matches: Vec<Line>,
     /// On failure, up to five requests that match all conditions but one, newest first.
-    pub nearest: Vec<Miss>,
+    pub nearest: Vec<NearMiss>,
     /// Evicted requests that might have matched.
-    pub forgotten: Option<Forgotten>,
+    pub forgotten: Option<EvictedEntries>,
 }
 
-/// A request that fulfils all conditions but one.
+/// A request that meets all conditions but one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Miss {
-    /// The condition that it does not fulfil.
+#[schemars(rename = "Miss")]
+pub struct NearMiss {
+    /// The condition that it does not meet.
     pub condition: &'static str,
     /// The actual value, if any.
     pub came: Option<String>,
@@ -40,20 +43,21 @@ pub struct Miss {
 
 /// Evicted entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Forgotten {
+#[schemars(rename = "Forgotten")]
+pub struct EvictedEntries {
     /// The count.
     pub count: u64,
     /// The time of the first.
     pub from: Timestamp,
     /// The time of the last. The journal is complete after it.
     pub to: Timestamp,
-    /// The number of the last of them.
+    /// The sequence number of the last.
     pub last: u64,
 }
 
-impl Forgotten {
-    /// One, with its number and its time.
-    pub(super) fn one(number: u64, at: Timestamp) -> Self {
+impl EvictedEntries {
+    /// Describes a single evicted entry.
+    pub(super) fn single(number: u64, at: Timestamp) -> Self {
         Self {
             count: 1,
             from: at,
@@ -62,8 +66,7 @@ impl Forgotten {
         }
     }
 
-    /// Both together.
-    pub(super) fn and(self, other: Self) -> Self {
+    pub(super) fn merge(self, other: Self) -> Self {
         Self {
             count: self.count + other.count,
             from: self.from.min(other.from),
@@ -73,64 +76,64 @@ impl Forgotten {
     }
 }
 
-/// How many requests there should be. Written as a person says it: `exactly 1`.
+/// The expected number of requests. Displayed as, for example, `exactly 1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expected {
+pub struct ExpectedCount {
     /// The minimum number of matches.
     pub at_least: u64,
-    /// Not more, if that matters.
+    /// The maximum number of matches, if any.
     pub at_most: Option<u64>,
 }
 
-impl fmt::Display for Expected {
+impl fmt::Display for ExpectedCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.at_least, self.at_most) {
-            (least, Some(most)) if least == most => write!(f, "exactly {most}"),
-            (0, Some(most)) => write!(f, "at most {most}"),
-            (least, Some(most)) => write!(f, "{least} to {most}"),
-            (least, None) => write!(f, "at least {least}"),
+            (min, Some(max)) if min == max => write!(f, "exactly {max}"),
+            (0, Some(max)) => write!(f, "at most {max}"),
+            (min, Some(max)) => write!(f, "{min} to {max}"),
+            (min, None) => write!(f, "at least {min}"),
         }
     }
 }
 
-/// There were not as many requests as there should be, or nobody can say so.
+/// The number of matching requests is not as expected, or cannot be determined.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NotSo {
-    /// What was expected, and what there was.
+pub struct VerificationError {
+    /// States the expected and the actual count.
     pub detail: String,
-    /// Where to look, or what to do.
+    /// Suggests a next step.
     pub hint: String,
-    /// What there was, in full.
-    pub found: Box<Found>,
+    /// The full search result.
+    pub found: Box<MatchResult>,
 }
 
-impl Expected {
-    /// Holds what was found against it.
+impl ExpectedCount {
+    /// Compares a search result with this expectation.
     ///
     /// # Errors
-    /// It is not so, or entries that would decide it are forgotten.
-    pub fn judge(self, found: Found) -> Result<Found, NotSo> {
-        let came = match found.count {
+    /// Fails if the count is out of range, or if evicted entries could change the result.
+    pub fn evaluate(self, result: MatchResult) -> Result<MatchResult, VerificationError> {
+        let actual = match result.count {
             0 => "no request matches".to_owned(),
             1 => "1 request matches".to_owned(),
             count => format!("{count} requests match"),
         };
-        let said = format!("{came}, and {self} was expected");
-        let too_few = found.count < self.at_least;
-        let (detail, hint) = if self.at_most.is_some_and(|most| found.count > most) {
-            (said, "`matches` has the newest of them".to_owned())
-        } else if let Some(Forgotten {
+        let summary = format!("{actual}, and {self} was expected");
+        let too_few = result.count < self.at_least;
+        let (detail, hint) = if self.at_most.is_some_and(|max| result.count > max) {
+            (summary, "`matches` has the newest of them".to_owned())
+        } else if let Some(EvictedEntries {
             count, from, to, ..
-        }) = found.forgotten
-            && (too_few || self.at_most.is_some_and(|most| found.count + count > most))
+        }) = result.forgotten
+            && (too_few || self.at_most.is_some_and(|max| result.count + count > max))
         {
-            let why =
-                format!("{said}; {count} more that may match were dropped, from {from} to {to}");
+            let detail =
+                format!("{summary}; {count} more that may match were dropped, from {from} to {to}");
             let hint =
                 "start the portal with a larger --journal, or call POST /reset before the test";
-            (why, hint.to_owned())
+            (detail, hint.to_owned())
         } else if too_few {
-            let hint = match found.nearest.first() {
+            let hint = match result.nearest.first() {
                 None => "no similar request; GET /journal lists all requests".to_owned(),
                 Some(miss) => format!(
                     "request {} is the nearest: its {} is {}",
@@ -139,75 +142,75 @@ impl Expected {
                     miss.came.as_deref().unwrap_or("unknown"),
                 ),
             };
-            (said, hint)
+            (summary, hint)
         } else {
-            return Ok(Found {
+            return Ok(MatchResult {
                 nearest: Vec::new(),
-                ..found
+                ..result
             });
         };
-        Err(NotSo {
+        Err(VerificationError {
             detail,
             hint,
-            found: Box::new(found),
+            found: Box::new(result),
         })
     }
 }
 
 impl Journal {
-    /// Looks for the requests that are meant, among those with a number above `since`.
-    pub fn find(&self, matching: &Match, since: u64) -> Found {
+    /// Finds the matching requests after sequence number `since`.
+    pub fn find(&self, matching: &Match, since: u64) -> MatchResult {
         let mut count = 0;
         let mut matches: Vec<(u64, Entry)> = Vec::new();
-        let mut nearest: Vec<(Unlike<'static>, u64, Entry)> = Vec::new();
+        let mut nearest: Vec<(Mismatch<'static>, u64, Entry)> = Vec::new();
         let ring = self.ring();
         for (number, entry) in ring.after(since).rev() {
-            let mut unlike = matching.unlike(entry);
-            match (unlike.next(), unlike.next()) {
+            let mut mismatches = matching.mismatches(entry);
+            match (mismatches.next(), mismatches.next()) {
                 (None, _) => {
                     count += 1;
-                    if matches.len() < SHOWN {
+                    if matches.len() < SAMPLES_MAX {
                         matches.push((number, entry.clone()));
                     }
                 }
-                (Some(only), None) if nearest.len() < SHOWN => {
+                (Some(only), None) if nearest.len() < SAMPLES_MAX => {
                     nearest.push((only.into_owned(), number, entry.clone()));
                 }
                 (Some(_), _) => {}
             }
         }
-        let forgotten = ring.forgotten_of(matching, since);
+        let evicted = ring.evicted_matches(matching, since);
         drop(ring);
         let line = |(number, entry)| self.line(number, entry, false);
-        Found {
+        MatchResult {
             count,
             matches: matches.into_iter().map(line).collect(),
             nearest: nearest
                 .into_iter()
-                .map(|(unlike, number, entry)| Miss {
-                    condition: unlike.condition,
-                    came: unlike.came.map(Into::into),
+                .map(|(mismatch, number, entry)| NearMiss {
+                    condition: mismatch.condition,
+                    came: mismatch.actual.map(Into::into),
                     entry: line((number, entry)),
                 })
                 .collect(),
-            forgotten,
+            forgotten: evicted,
         }
     }
 }
 
 impl Ring {
-    /// Requests with a number above `since` that may have been meant and are no longer there.
-    pub(super) fn forgotten_of(&self, matching: &Match, since: u64) -> Option<Forgotten> {
-        let may_be_meant = self
-            .forgotten
+    /// Summarizes the evicted requests after `since` that may have matched.
+    pub(super) fn evicted_matches(&self, matching: &Match, since: u64) -> Option<EvictedEntries> {
+        let candidates = self
+            .evicted
             .iter()
-            .filter(|(kind, forgotten)| forgotten.last > since && matching.may_take(**kind));
-        may_be_meant
-            .map(|(_, forgotten)| Forgotten {
-                count: forgotten.count.min(forgotten.last - since),
-                ..*forgotten
+            .filter(|(kind, evicted)| evicted.last > since && matching.may_match(**kind));
+        candidates
+            .map(|(_, evicted)| EvictedEntries {
+                count: evicted.count.min(evicted.last - since),
+                ..*evicted
             })
-            .reduce(Forgotten::and)
+            .reduce(EvictedEntries::merge)
     }
 }
 
@@ -221,9 +224,9 @@ mod tests {
     use crate::journal::Capacity;
     use crate::journal::tests::{entry, matching};
 
-    /// A journal with room for so many, after a rotation of `a` and then so many syncs of `b`.
-    fn rotated(room: usize, syncs: usize) -> Journal {
-        let journal = Journal::new(Capacity::of(room));
+    /// Builds a journal with one key rotation by `a`, followed by `syncs` syncs by `b`.
+    fn journal_with_rotation(capacity: usize, syncs: usize) -> Journal {
+        let journal = Journal::new(Capacity::of(capacity));
         journal.push(entry("a", Endpoint::RotateKey, None, "{}"));
         for _ in 0..syncs {
             journal.push(entry("b", Endpoint::Sync, None, "{}"));
@@ -231,16 +234,16 @@ mod tests {
         journal
     }
 
-    const EXACTLY_1: Expected = Expected {
+    const EXACTLY_1: ExpectedCount = ExpectedCount {
         at_least: 1,
         at_most: Some(1),
     };
 
     #[test]
-    fn a_number_is_held_against_what_is_expected() {
-        let journal = rotated(10, 2);
+    fn compares_count_with_expectation() {
+        let journal = journal_with_rotation(10, 2);
         let syncs = matching(json!({"endpoint": "sync"}));
-        for (at_least, at_most, is_so, says) in [
+        for (at_least, at_most, should_pass, expected_detail) in [
             (2, Some(2), true, ""),
             (1, None, true, ""),
             (0, Some(2), true, ""),
@@ -269,22 +272,26 @@ mod tests {
                 "2 requests match, and 3 to 4 was expected",
             ),
         ] {
-            let expected = Expected { at_least, at_most };
-            match expected.judge(journal.find(&syncs, 0)) {
-                Ok(found) => assert!(is_so && found.count == 2, "{expected}: {found:?}"),
-                Err(why) => assert_eq!((why.detail.as_str(), is_so), (says, false), "{expected}"),
+            let expected = ExpectedCount { at_least, at_most };
+            match expected.evaluate(journal.find(&syncs, 0)) {
+                Ok(result) => assert!(should_pass && result.count == 2, "{expected}: {result:?}"),
+                Err(error) => assert_eq!(
+                    (error.detail.as_str(), should_pass),
+                    (expected_detail, false),
+                    "{expected}"
+                ),
             }
         }
     }
 
     #[test]
-    fn the_nearest_are_told_with_what_is_not_so_about_them() {
-        let journal = rotated(10, 7);
+    fn reports_near_misses_with_failed_condition() {
+        let journal = journal_with_rotation(10, 7);
         let skewed = Some(ProblemCode::ClockSkew);
         journal.push(entry("b", Endpoint::RotateKey, skewed, "{}"));
-        let meant = matching(json!({"agent": "b", "endpoint": "rotate-key", "code": "ok"}));
-        let why = EXACTLY_1.judge(journal.find(&meant, 0)).unwrap_err();
-        let nearest = why.found.nearest.iter();
+        let filter = matching(json!({"agent": "b", "endpoint": "rotate-key", "code": "ok"}));
+        let error = EXACTLY_1.evaluate(journal.find(&filter, 0)).unwrap_err();
+        let nearest = error.found.nearest.iter();
         let nearest: Vec<_> = nearest
             .map(|miss| (miss.entry.sequence, miss.condition, miss.came.as_deref()))
             .collect();
@@ -298,62 +305,66 @@ mod tests {
                 sync(6),
                 sync(5)
             ],
-            "five, the newest first"
+            "five entries, newest first"
         );
         assert!(
-            why.hint
+            error
+                .hint
                 .contains("request 9 is the nearest: its code is clock_skew"),
-            "{why:?}"
+            "{error:?}"
         );
     }
 
     #[test]
-    fn a_journal_that_forgot_what_counts_says_so_and_never_yes() {
+    fn fails_when_evicted_entries_could_change_result() {
         let rotation = matching(json!({"agent": "a", "endpoint": "rotate-key"}));
-        // Only syncs made room: whoever asks for rotations is not concerned.
+        // Only syncs were evicted, which does not affect a filter for rotations.
         let journal = Journal::new(Capacity::of(3));
         for _ in 0..5 {
             journal.push(entry("b", Endpoint::Sync, None, "{}"));
         }
         journal.push(entry("a", Endpoint::RotateKey, None, "{}"));
         assert_eq!(
-            EXACTLY_1.judge(journal.find(&rotation, 0)).unwrap().count,
+            EXACTLY_1
+                .evaluate(journal.find(&rotation, 0))
+                .unwrap()
+                .count,
             1
         );
 
-        // The rotation itself made room: nobody can say that there was none, or no other.
-        let journal = rotated(3, 3);
-        let none = Expected {
+        // The rotation itself was evicted, so neither "none" nor "exactly one" can be verified.
+        let journal = journal_with_rotation(3, 3);
+        let none = ExpectedCount {
             at_least: 0,
             at_most: Some(0),
         };
         for expected in [none, EXACTLY_1] {
-            let why = expected.judge(journal.find(&rotation, 0)).unwrap_err();
+            let error = expected.evaluate(journal.find(&rotation, 0)).unwrap_err();
             assert!(
-                why.detail.contains("1 more that may match were dropped"),
-                "{why:?}"
+                error.detail.contains("1 more that may match were dropped"),
+                "{error:?}"
             );
             assert!(
-                why.hint.contains("--journal") && why.hint.contains("/reset"),
-                "{why:?}"
+                error.hint.contains("--journal") && error.hint.contains("/reset"),
+                "{error:?}"
             );
         }
         journal.push(entry("a", Endpoint::RotateKey, None, "{}"));
-        EXACTLY_1.judge(journal.find(&rotation, 0)).unwrap_err();
-        // With the one that is forgotten there were two at most.
-        let at_most_2 = Expected {
+        EXACTLY_1.evaluate(journal.find(&rotation, 0)).unwrap_err();
+        // Including the evicted rotation, there were at most two.
+        let at_most_2 = ExpectedCount {
             at_least: 0,
             at_most: Some(2),
         };
-        at_most_2.judge(journal.find(&rotation, 0)).unwrap();
-        // What is there is there.
-        let at_least = Expected {
+        at_most_2.evaluate(journal.find(&rotation, 0)).unwrap();
+        // The stored entries are enough to prove a lower bound.
+        let at_least = ExpectedCount {
             at_least: 1,
             at_most: None,
         };
-        at_least.judge(journal.find(&rotation, 0)).unwrap();
+        at_least.evaluate(journal.find(&rotation, 0)).unwrap();
 
         journal.clear();
-        none.judge(journal.find(&rotation, 0)).unwrap();
+        none.evaluate(journal.find(&rotation, 0)).unwrap();
     }
 }

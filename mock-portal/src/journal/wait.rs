@@ -1,7 +1,8 @@
-//! Who waits for a request that has not come yet.
+//! Waits for matching requests without polling.
 //!
-//! Nobody asks again and again: whoever adds an entry tells those whom it concerns. They are found by one condition of
-//! theirs, so that a request that concerns nobody looks into a few empty places, however many wait.
+//! Adding an entry notifies the waiters that it matches. Waiters are indexed by one of their
+//! conditions, so an unrelated request costs a few hash lookups regardless of the number of
+//! waiters.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -12,19 +13,19 @@ use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, NodeName};
 use tokio::sync::oneshot;
 
-use super::verify::{Expected, Forgotten, Found, NotSo};
+use super::verify::{EvictedEntries, ExpectedCount, MatchResult, VerificationError};
 use super::{Entry, Journal, Match};
 
-/// All who wait.
+/// The pending waits.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    last: u64,
-    by_mark: HashMap<Mark, Vec<Waiter>>,
+    last_id: u64,
+    by_key: HashMap<WaiterKey, Vec<Waiter>>,
 }
 
-/// What a waiter is found by: the first of these that its match names.
+/// The index key of a waiter: the first of these conditions that its filter sets.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Mark {
+enum WaiterKey {
     Agent(AgentId),
     Node(NodeName),
     Cluster(ClusterId),
@@ -36,12 +37,12 @@ enum Mark {
 struct Waiter {
     id: u64,
     matching: Match,
-    /// How many have to come until it is told.
-    missing: u64,
-    arrived: oneshot::Sender<(u64, Entry)>,
+    /// The number of matches that are still needed.
+    remaining: u64,
+    sender: oneshot::Sender<(u64, Entry)>,
 }
 
-impl Mark {
+impl WaiterKey {
     fn of(matching: &Match) -> Self {
         let Match {
             agent,
@@ -58,8 +59,8 @@ impl Mark {
             .unwrap_or(Self::None)
     }
 
-    /// All that an entry can be found by.
-    fn all_of(entry: &Entry) -> impl Iterator<Item = Self> {
+    /// Returns all keys under which a waiter for `entry` may be indexed.
+    fn candidates_for(entry: &Entry) -> impl Iterator<Item = Self> {
         let node = entry.node.as_ref();
         [
             entry.agent.clone().map(Self::Agent),
@@ -74,135 +75,138 @@ impl Mark {
 }
 
 impl Waiters {
-    /// Tells those for whom this entry is the last one missing.
-    pub(super) fn tell(&mut self, number: u64, entry: &Entry) {
-        if self.by_mark.is_empty() {
+    /// Counts `entry` for each matching waiter, and notifies those that are now complete.
+    pub(super) fn notify(&mut self, number: u64, entry: &Entry) {
+        if self.by_key.is_empty() {
             return;
         }
-        for mark in Mark::all_of(entry) {
-            let Some(waiters) = self.by_mark.get_mut(&mark) else {
+        for key in WaiterKey::candidates_for(entry) {
+            let Some(waiters) = self.by_key.get_mut(&key) else {
                 continue;
             };
-            let is_served = |waiter: &mut Waiter| {
-                let takes = waiter.matching.takes(entry);
-                waiter.missing -= u64::from(takes);
-                waiter.missing == 0
+            let is_complete = |waiter: &mut Waiter| {
+                let is_match = waiter.matching.matches(entry);
+                waiter.remaining -= u64::from(is_match);
+                waiter.remaining == 0
             };
-            for waiter in waiters.extract_if(.., is_served) {
-                // Who has gone meanwhile needs nothing.
-                let _ = waiter.arrived.send((number, entry.clone()));
+            for waiter in waiters.extract_if(.., is_complete) {
+                // The waiter may have been dropped in the meantime.
+                let _ = waiter.sender.send((number, entry.clone()));
             }
             if waiters.is_empty() {
-                self.by_mark.remove(&mark);
+                self.by_key.remove(&key);
             }
         }
     }
 
     fn add(&mut self, waiter: Waiter) {
-        let mark = Mark::of(&waiter.matching);
-        self.by_mark.entry(mark).or_default().push(waiter);
+        let key = WaiterKey::of(&waiter.matching);
+        self.by_key.entry(key).or_default().push(waiter);
     }
 
     fn remove(&mut self, matching: &Match, id: u64) {
-        let mark = Mark::of(matching);
-        if let Some(waiters) = self.by_mark.get_mut(&mark) {
+        let key = WaiterKey::of(matching);
+        if let Some(waiters) = self.by_key.get_mut(&key) {
             waiters.retain(|waiter| waiter.id != id);
             if waiters.is_empty() {
-                self.by_mark.remove(&mark);
+                self.by_key.remove(&key);
             }
         }
     }
 }
 
-/// A wait for a request. Dropping it ends it.
+/// A pending wait for a request. Dropping it cancels the wait.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct PendingWait {
     journal: Arc<Journal>,
     id: u64,
     matching: Match,
     count: NonZeroU64,
     since: u64,
-    /// What may have been meant and was no longer there when it began.
-    forgotten: Option<Forgotten>,
-    arrived: oneshot::Receiver<(u64, Entry)>,
+    /// Possible matches that had been evicted before the wait began.
+    evicted: Option<EvictedEntries>,
+    receiver: oneshot::Receiver<(u64, Entry)>,
 }
 
 impl Journal {
-    /// Begins to wait for the `count`-th request that is meant, from now on or among those with a number above `since`.
+    /// Starts waiting for the `count`-th matching request after sequence number `since`, or from
+    /// now on.
     pub fn wait(
         self: &Arc<Self>,
         matching: Match,
         count: NonZeroU64,
         since: Option<u64>,
-    ) -> Waiting {
-        let (arrives, arrived) = oneshot::channel();
+    ) -> PendingWait {
+        let (sender, receiver) = oneshot::channel();
         let mut ring = self.ring();
         let since = since.unwrap_or(ring.last());
-        let mut there = ring.after(since).filter(|(_, entry)| matching.takes(entry));
-        let mut missing = count.get();
-        let last = there.find(|_| {
-            missing -= 1;
-            missing == 0
+        let mut stored = ring
+            .after(since)
+            .filter(|(_, entry)| matching.matches(entry));
+        let mut remaining = count.get();
+        let last = stored.find(|_| {
+            remaining -= 1;
+            remaining == 0
         });
         let last = last.map(|(number, entry)| (number, entry.clone()));
-        drop(there);
-        let forgotten = ring.forgotten_of(&matching, since);
-        ring.waiters.last += 1;
-        let id = ring.waiters.last;
+        drop(stored);
+        let evicted = ring.evicted_matches(&matching, since);
+        ring.waiters.last_id += 1;
+        let id = ring.waiters.last_id;
         match last {
-            // Nobody can have gone yet.
-            Some(last) => _ = arrives.send(last),
+            // Cannot fail, because the receiver is still in scope.
+            Some(last) => _ = sender.send(last),
             None => ring.waiters.add(Waiter {
                 id,
                 matching: matching.clone(),
-                missing,
-                arrived: arrives,
+                remaining,
+                sender: sender,
             }),
         }
         drop(ring);
-        Waiting {
+        PendingWait {
             journal: Arc::clone(self),
             id,
             matching,
             count,
             since,
-            forgotten,
-            arrived,
+            evicted,
+            receiver,
         }
     }
 }
 
-impl Waiting {
-    /// Waits at most so long.
+impl PendingWait {
+    /// Waits for at most `timeout`.
     ///
     /// # Errors
-    /// It did not come, or the journal was emptied.
-    pub async fn within(mut self, patience: Duration) -> Result<Found, NotSo> {
+    /// Fails if the wait times out or the journal is cleared.
+    pub async fn within(mut self, timeout: Duration) -> Result<MatchResult, VerificationError> {
         let count = self.count.get();
-        match tokio::time::timeout(patience, &mut self.arrived).await {
-            Ok(Ok((number, entry))) => Ok(Found {
+        match tokio::time::timeout(timeout, &mut self.receiver).await {
+            Ok(Ok((number, entry))) => Ok(MatchResult {
                 count,
                 matches: vec![self.journal.line(number, entry, false)],
-                forgotten: self.forgotten,
-                ..Found::default()
+                forgotten: self.evicted,
+                ..MatchResult::default()
             }),
-            Ok(Err(_)) => Err(NotSo {
+            Ok(Err(_)) => Err(VerificationError {
                 detail: "the journal was cleared during the wait".to_owned(),
                 hint: "the portal was reset or is shutting down; wait again".to_owned(),
                 found: Box::default(),
             }),
             Err(_) => {
-                let expected = Expected {
+                let expected = ExpectedCount {
                     at_least: count,
                     at_most: None,
                 };
-                expected.judge(self.journal.find(&self.matching, self.since))
+                expected.evaluate(self.journal.find(&self.matching, self.since))
             }
         }
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PendingWait {
     fn drop(&mut self) {
         self.journal.ring().waiters.remove(&self.matching, self.id);
     }
@@ -224,70 +228,82 @@ mod tests {
     }
 
     /// Waits for the second sync of node `n-a`.
-    fn second(journal: &Arc<Journal>, since: Option<u64>) -> Waiting {
-        let meant = matching(json!({"node": "n-a", "endpoint": "sync"}));
-        journal.wait(meant, NonZeroU64::new(2).unwrap(), since)
+    fn wait_for_second_sync(journal: &Arc<Journal>, since: Option<u64>) -> PendingWait {
+        let filter = matching(json!({"node": "n-a", "endpoint": "sync"}));
+        journal.wait(filter, NonZeroU64::new(2).unwrap(), since)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_wait_ends_with_the_request_that_was_missing() {
+    async fn wait_returns_nth_matching_request() {
         let journal = Arc::new(Journal::new(Capacity::default()));
         sync(&journal, "a");
-        let (from_now, from_start) = (second(&journal, None), second(&journal, Some(0)));
+        let (from_now, from_start) = (
+            wait_for_second_sync(&journal, None),
+            wait_for_second_sync(&journal, Some(0)),
+        );
         for agent in ["b", "a", "b", "a", "a"] {
             sync(&journal, agent);
         }
-        for (waiting, number) in [
+        for (pending, number) in [
             (from_now, 5),
             (from_start, 3),
-            (second(&journal, Some(0)), 3),
-            (second(&journal, Some(3)), 6),
+            (wait_for_second_sync(&journal, Some(0)), 3),
+            (wait_for_second_sync(&journal, Some(3)), 6),
         ] {
-            let found = waiting.within(Duration::ZERO).await.unwrap();
-            assert_eq!((found.count, found.matches[0].sequence), (2, number));
+            let result = pending.within(Duration::ZERO).await.unwrap();
+            assert_eq!((result.count, result.matches[0].sequence), (2, number));
         }
-        assert!(journal.ring().waiters.by_mark.is_empty(), "nobody is left");
+        assert!(
+            journal.ring().waiters.by_key.is_empty(),
+            "no waiters remain"
+        );
     }
 
-    // Which one the second is cannot be said any more.
+    // After an eviction, the second match cannot be identified with certainty.
     #[tokio::test(start_paused = true)]
-    async fn a_wait_tells_what_had_made_room_before() {
+    async fn wait_reports_earlier_evictions() {
         let journal = Arc::new(Journal::new(Capacity::of(3)));
         for _ in 0..5 {
             sync(&journal, "a");
         }
-        for (since, forgotten) in [(0, Some(2)), (2, None)] {
-            let waiting = second(&journal, Some(since));
-            let found = waiting.within(Duration::ZERO).await.unwrap();
-            assert_eq!(found.forgotten.map(|it| it.count), forgotten);
+        for (since, evicted) in [(0, Some(2)), (2, None)] {
+            let pending = wait_for_second_sync(&journal, Some(since));
+            let result = pending.within(Duration::ZERO).await.unwrap();
+            assert_eq!(result.forgotten.map(|it| it.count), evicted);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_wait_in_vain_ends_with_what_there_was() {
+    async fn wait_fails_on_timeout_or_clear() {
         let journal = Arc::new(Journal::new(Capacity::default()));
-        let (begun, waiting) = (Instant::now(), second(&journal, None));
+        let (started_at, pending) = (Instant::now(), wait_for_second_sync(&journal, None));
         sync(&journal, "a");
         sync(&journal, "b");
-        let why = waiting.within(MINUTE).await.unwrap_err();
-        assert_eq!(begun.elapsed(), MINUTE);
-        assert_eq!(why.detail, "1 request matches, and at least 2 was expected");
-        assert_eq!(why.found.nearest[0].came.as_deref(), Some("n-b"));
+        let error = pending.within(MINUTE).await.unwrap_err();
+        assert_eq!(started_at.elapsed(), MINUTE);
+        assert_eq!(
+            error.detail,
+            "1 request matches, and at least 2 was expected"
+        );
+        assert_eq!(error.found.nearest[0].came.as_deref(), Some("n-b"));
 
-        let waiting = second(&journal, None);
+        let pending = wait_for_second_sync(&journal, None);
         journal.clear();
-        let why = waiting.within(MINUTE).await.unwrap_err();
-        assert!(why.detail.contains("cleared"), "{why:?}");
-        assert_eq!(begun.elapsed(), MINUTE, "it is told at once");
+        let error = pending.within(MINUTE).await.unwrap_err();
+        assert!(error.detail.contains("cleared"), "{error:?}");
+        assert_eq!(started_at.elapsed(), MINUTE, "the wait fails immediately");
 
-        drop(second(&journal, None));
-        assert!(journal.ring().waiters.by_mark.is_empty(), "nobody is left");
+        drop(wait_for_second_sync(&journal, None));
+        assert!(
+            journal.ring().waiters.by_key.is_empty(),
+            "no waiters remain"
+        );
     }
 
     #[test]
-    fn whoever_waits_is_found_by_each_condition() {
+    fn waiter_is_notified_for_each_condition_type() {
         let journal = Arc::new(Journal::new(Capacity::default()));
-        for said in [
+        for filter_json in [
             json!({}),
             json!({"agent": "a"}),
             json!({"node": "n-a"}),
@@ -296,9 +312,9 @@ mod tests {
             json!({"code": "ok"}),
             json!({"status": 200, "agent": "a"}),
         ] {
-            let mut waiting = journal.wait(matching(said.clone()), NonZeroU64::MIN, None);
+            let mut pending = journal.wait(matching(filter_json.clone()), NonZeroU64::MIN, None);
             sync(&journal, "a");
-            assert!(waiting.arrived.try_recv().is_ok(), "{said}");
+            assert!(pending.receiver.try_recv().is_ok(), "{filter_json}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The agents' side: one path for each endpoint of the table, with every refusal that it can answer.
+//! The OpenAPI document of the agent API: one path per endpoint, with all its possible error
+//! responses.
 
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Authentication, Endpoint};
@@ -22,7 +23,7 @@ use protocol::verified::SignedManifest;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
-use super::{content, generator, head, in_path};
+use super::{content, document_header, generator, path_parameter};
 
 const DESCRIPTION: &str = "The API that agents call. Every request after enrollment is signed (SIGN-1 to SIGN-8): three headers carry the agent ID, a \
  timestamp and an Ed25519 signature over `METHOD LF PATH LF TIMESTAMP LF HEX(SHA-256(BODY))`. Checks run in a fixed order \
@@ -31,11 +32,11 @@ const DESCRIPTION: &str = "The API that agents call. Every request after enrollm
  404 `not_found` and a wrong method 405 `method_not_allowed` with `Allow`, both as `application/problem+json`. The profile \
  `strict` returns 400 `invalid_request` for HTTP that a proxy might reject.";
 
-/// The document of a portal that speaks this dialect.
+/// Generates the document for a portal that uses `dialect`.
 pub fn document(dialect: &Dialect) -> Map<String, Value> {
     let mut generator = generator();
     let mut paths = Map::new();
-    for endpoint in served() {
+    for endpoint in portal_endpoints() {
         let path = path_of(endpoint, dialect);
         let method = endpoint.method().to_ascii_lowercase();
         paths.insert(
@@ -43,23 +44,23 @@ pub fn document(dialect: &Dialect) -> Map<String, Value> {
             json!({ method: operation(endpoint, dialect, &mut generator) }),
         );
     }
-    let kinds = kinds(&mut generator);
+    let operation_kinds = operation_kinds(&mut generator);
     generator.subschema_for::<Manifest>();
     let mut schemas = generator.take_definitions(true);
     schemas.insert("Problem".to_owned(), problem(dialect, &mut generator));
     if let Some(Value::Object(offer)) = schemas.get_mut("OperationOffer") {
-        offer.insert("allOf".to_owned(), kinds);
+        offer.insert("allOf".to_owned(), operation_kinds);
     }
     schemas.extend(generator.take_definitions(true));
 
-    let mut document = head("Portal agent API", DESCRIPTION, "http://127.0.0.1:8470");
+    let mut document = document_header("Portal agent API", DESCRIPTION, "http://127.0.0.1:8470");
     document.insert("paths".to_owned(), paths.into());
     document.insert("components".to_owned(), json!({ "schemas": schemas }));
     document
 }
 
-/// The endpoints of this protocol: the check-in protocol has a server of its own.
-fn served() -> impl Iterator<Item = Endpoint> {
+/// Returns the portal's endpoints. Check-ins belong to the Manager and are excluded.
+fn portal_endpoints() -> impl Iterator<Item = Endpoint> {
     let all = Endpoint::ALL.iter().copied();
     all.filter(|endpoint| *endpoint != Endpoint::CheckIn)
 }
@@ -69,7 +70,7 @@ fn path_of(endpoint: Endpoint, dialect: &Dialect) -> String {
 }
 
 /// The schema of a body. The components describe canonical forms, so they do not apply to a translated message.
-fn on_the_wire(dialect: &Dialect, message: Option<Message>, canonical: Schema) -> Schema {
+fn wire_schema(dialect: &Dialect, message: Option<Message>, canonical: Schema) -> Schema {
     match message.filter(|it| dialect.translates(*it)) {
         None => canonical,
         Some(message) => json_schema!({
@@ -97,24 +98,25 @@ fn reshapes_errors(dialect: &Dialect) -> bool {
     })
 }
 
-/// Every refusal that an endpoint can answer, in the order of SIGN-6; 405 belongs to the path and not to the endpoint.
-fn refusals(endpoint: Endpoint) -> Vec<ProblemCode> {
+/// Returns the error codes of an endpoint in the order of SIGN-6. 405 is omitted because it belongs
+/// to the path.
+fn error_codes(endpoint: Endpoint) -> Vec<ProblemCode> {
     use ProblemCode as Code;
-    let names_something = matches!(endpoint, Endpoint::Events | Endpoint::Manifest);
+    let has_path_parameter = matches!(endpoint, Endpoint::Events | Endpoint::Manifest);
     let has_protocol = matches!(endpoint, Endpoint::Enroll | Endpoint::Sync);
     let has_body = endpoint.method() == "POST";
-    let of_enrollment = matches!(endpoint.authentication(), Authentication::Token);
+    let is_enrollment = matches!(endpoint.authentication(), Authentication::Token);
     let mut codes = vec![];
-    let mut when = |applies: bool, more: &[Code]| {
+    let mut add_if = |applies: bool, extra: &[Code]| {
         if applies {
-            codes.extend_from_slice(more);
+            codes.extend_from_slice(extra);
         }
     };
-    when(names_something, &[Code::NotFound]);
-    when(true, &[Code::BodyTooLarge]);
-    when(has_body, &[Code::UnsupportedMediaType]);
-    when(
-        !of_enrollment,
+    add_if(has_path_parameter, &[Code::NotFound]);
+    add_if(true, &[Code::BodyTooLarge]);
+    add_if(has_body, &[Code::UnsupportedMediaType]);
+    add_if(
+        !is_enrollment,
         &[
             Code::BadSignature,
             Code::UnknownAgent,
@@ -123,14 +125,14 @@ fn refusals(endpoint: Endpoint) -> Vec<ProblemCode> {
             Code::Replayed,
         ],
     );
-    when(true, &[Code::TooManyRequests, Code::InvalidRequest]);
-    when(has_protocol, &[Code::ProtocolTooOld]);
-    when(
-        of_enrollment || endpoint == Endpoint::RotateKey,
+    add_if(true, &[Code::TooManyRequests, Code::InvalidRequest]);
+    add_if(has_protocol, &[Code::ProtocolTooOld]);
+    add_if(
+        is_enrollment || endpoint == Endpoint::RotateKey,
         &[Code::InvalidKey],
     );
-    when(
-        of_enrollment,
+    add_if(
+        is_enrollment,
         &[
             Code::InvalidToken,
             Code::ServerMismatch,
@@ -140,12 +142,12 @@ fn refusals(endpoint: Endpoint) -> Vec<ProblemCode> {
             Code::ImageMismatch,
         ],
     );
-    when(true, &[Code::Internal]);
+    add_if(true, &[Code::Internal]);
     codes
 }
 
 fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenerator) -> Value {
-    let (summary, request, answer) = match endpoint {
+    let (summary, request, response) = match endpoint {
         Endpoint::Enroll => (
             "Exchange a token and public keys for an identity and the node's configuration",
             Some(generator.subschema_for::<EnrollRequest>()),
@@ -173,17 +175,17 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
         ),
         Endpoint::CheckIn => ("", None, json_schema!(true)),
     };
-    let request = request.map(|schema| on_the_wire(dialect, Message::request(endpoint), schema));
-    let answer = on_the_wire(dialect, Message::response(endpoint), answer);
+    let request = request.map(|schema| wire_schema(dialect, Message::request(endpoint), schema));
+    let response = wire_schema(dialect, Message::response(endpoint), response);
     let mut parameters = vec![];
     match endpoint {
         Endpoint::Events => {
             let schema = generator.subschema_for::<OperationId>();
-            parameters.push(in_path("id", "The operation's ID.", &schema));
+            parameters.push(path_parameter("id", "The operation's ID.", &schema));
         }
         Endpoint::Manifest => {
             let schema = generator.subschema_for::<ReleaseVersion>();
-            parameters.push(in_path("version", "The release.", &schema));
+            parameters.push(path_parameter("version", "The release.", &schema));
         }
         _ => {}
     }
@@ -194,14 +196,14 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
     let mut responses = Map::new();
     responses.insert(
         dialect.success_statuses(endpoint)[0].to_string(),
-        json!({"description": "Done.", "content": content("application/json", &answer)}),
+        json!({"description": "Done.", "content": content("application/json", &response)}),
     );
     let mut by_status = std::collections::BTreeMap::<u16, Vec<ProblemCode>>::new();
-    for code in refusals(endpoint) {
+    for code in error_codes(endpoint) {
         by_status.entry(code.status()).or_default().push(code);
     }
     for (status, codes) in by_status {
-        responses.insert(status.to_string(), refused(status, &codes, dialect));
+        responses.insert(status.to_string(), error_response(status, &codes, dialect));
     }
 
     let mut operation = json!({
@@ -216,9 +218,9 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
     operation
 }
 
-/// The three headers of a signature (SIGN-3).
+/// Describes the three signature headers (SIGN-3).
 fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<Value> {
-    let at = json_schema!({"type": "string", "pattern": "^(0|[1-9][0-9]{0,9})$"});
+    let timestamp_schema = json_schema!({"type": "string", "pattern": "^(0|[1-9][0-9]{0,9})$"});
     let mut headers = [
         (
             dialect.header_agent_id(),
@@ -230,7 +232,7 @@ fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<
             format!(
                 "Unix seconds; at most {CLOCK_SKEW_SECONDS_MAX} off the portal's time (SIGN-4), never twice (SIGN-5)."
             ),
-            at,
+            timestamp_schema,
         ),
         (
             dialect.header_signature(),
@@ -255,12 +257,13 @@ fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<
         );
         headers[2].2 = json_schema!({"type": "string"});
     }
-    let header = |(name, does, schema): (&str, String, Schema)| json!({"name": name, "in": "header", "required": true, "description": does, "schema": schema});
+    let header = |(name, description, schema): (&str, String, Schema)| json!({"name": name, "in": "header", "required": true, "description": description, "schema": schema});
     headers.into_iter().map(header).collect()
 }
 
-/// The answer of a status: the codes that it can have here, and what goes with them.
-fn refused(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Value {
+/// Describes the error response for a status: its possible codes, and the fields and headers that
+/// they require.
+fn error_response(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Value {
     let mut required = vec![];
     let mut headers = Map::new();
     for code in codes {
@@ -270,8 +273,8 @@ fn refused(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Value {
             _ => {}
         }
     }
-    let mut header = |name: &str, does: &str, schema: Value| {
-        let header = json!({"description": does, "required": true, "schema": schema});
+    let mut header = |name: &str, description: &str, schema: Value| {
+        let header = json!({"description": description, "required": true, "schema": schema});
         headers.insert(name.to_owned(), header);
     };
     match status {
@@ -297,12 +300,12 @@ fn refused(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Value {
         "properties": {"status": {"const": status}, code: {"enum": codes}}, "required": required,
     });
     if codes.contains(&ProblemCode::ClockSkew) {
-        // The other codes of its status come without the time.
+        // The other codes with this status do not include the portal's time.
         narrowed["if"] = json!({"properties": {code: {"const": ProblemCode::ClockSkew}}});
         narrowed["then"] = json!({"required": [dialect.member_portal_time()]});
     }
     let schema = json_schema!({"allOf": [{"$ref": "#/components/schemas/Problem"}, narrowed]});
-    let schema = on_the_wire(
+    let schema = wire_schema(
         dialect,
         reshapes_errors(dialect).then_some(Message::Error),
         schema,
@@ -317,7 +320,7 @@ fn refused(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Value {
     response
 }
 
-/// What [`Problem::encode`] writes.
+/// Returns the schema of the body that [`Problem::encode`] writes.
 fn problem(dialect: &Dialect, generator: &mut SchemaGenerator) -> Value {
     json!({
         "description": "A refusal (RFC 9457, WIRE-4).", "type": "object",
@@ -335,9 +338,9 @@ fn problem(dialect: &Dialect, generator: &mut SchemaGenerator) -> Value {
     })
 }
 
-/// What the parameters of an offered operation must be, by its kind; the results stand beside them for whoever reads
-/// them out of an event.
-fn kinds(generator: &mut SchemaGenerator) -> Value {
+/// Returns the schema of an operation's parameters for each kind. Also registers the result
+/// schemas, for clients that read results from events.
+fn operation_kinds(generator: &mut SchemaGenerator) -> Value {
     use protocol::pbx::enroll::S3Access;
     let conditions = OperationKind::KNOWN.iter().filter_map(|kind| {
         let (params, _result) = match kind {
@@ -399,8 +402,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_is_answered_by_some_endpoint_or_by_a_path() {
-        let mut codes: Vec<ProblemCode> = served().flat_map(refusals).collect();
+    fn every_error_code_is_documented() {
+        let mut codes: Vec<ProblemCode> = portal_endpoints().flat_map(error_codes).collect();
         codes.push(ProblemCode::MethodNotAllowed);
         codes.sort_unstable();
         codes.dedup();
@@ -408,9 +411,9 @@ mod tests {
     }
 
     #[test]
-    fn the_paths_are_those_that_are_routed() {
+    fn documented_paths_match_routes() {
         let dialect = Dialect::default();
-        for endpoint in served() {
+        for endpoint in portal_endpoints() {
             let path = path_of(endpoint, &dialect)
                 .replace("{id}", "op_1")
                 .replace("{version}", "1.0");

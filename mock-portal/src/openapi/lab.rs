@@ -1,19 +1,19 @@
-//! The control API: the table of its calls, and what lies beside it at its address.
+//! The OpenAPI document of the control API, including the health and metrics endpoints.
 
 use protocol::problem::Problem;
 use schemars::{SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
-use super::{content, generator, head, in_path};
+use super::{content, document_header, generator, path_parameter};
 use crate::control_api::calls::{Body, CALLS, Call};
 use crate::control_api::metrics::{HEALTH_PATH, METRICS_PATH, health_schema};
-use crate::control_api::{BASE_PATH, BODY_BYTES_MAX, Code, refusal_schema};
+use crate::control_api::{BASE_PATH, BODY_BYTES_MAX, Code, error_schema};
 
 const DESCRIPTION: &str = "Configures and inspects the mock portal. Without a token, only loopback clients with a loopback `Host` are accepted. Writes \
  from a browser must be same-origin. Unknown body fields and query parameters are rejected, as is a fraction in place of an \
  integer (`12.0`). An unknown path returns 404, and a wrong method 405 with `Allow`.";
 
-/// The document.
+/// Generates the document of the control API.
 pub fn document() -> Map<String, Value> {
     let mut generator = generator();
     let mut paths = Map::new();
@@ -32,7 +32,7 @@ pub fn document() -> Map<String, Value> {
         json!({"get": metrics(&mut generator)}),
     );
 
-    let mut document = head(
+    let mut document = document_header(
         "Control API of the mock portal",
         DESCRIPTION,
         "http://127.0.0.1:8471",
@@ -54,7 +54,7 @@ fn operation(call: &Call, generator: &mut SchemaGenerator) -> Value {
     let mut parameters: Vec<Value> = call
         .id
         .iter()
-        .map(|schema| in_path("id", "The resource's ID.", &schema(generator)))
+        .map(|schema| path_parameter("id", "The resource's ID.", &schema(generator)))
         .collect();
     parameters.extend(call.query.iter().copied().flatten().map(|parameter| {
         json!({
@@ -62,10 +62,11 @@ fn operation(call: &Call, generator: &mut SchemaGenerator) -> Value {
             "schema": (parameter.schema)(generator),
         })
     }));
-    let answer = (call.answer)(generator);
-    let mut done = json!({"description": "Done.", "content": content("application/json", &answer)});
-    if let Some(kind) = call.lines() {
-        done["content"][kind] = json!({"schema": {"type": "string"}});
+    let response_schema = (call.answer)(generator);
+    let mut success =
+        json!({"description": "Done.", "content": content("application/json", &response_schema)});
+    if let Some(content_type) = call.lines() {
+        success["content"][content_type] = json!({"schema": {"type": "string"}});
     }
     let mut codes = vec![
         Code::InvalidRequest,
@@ -75,11 +76,11 @@ fn operation(call: &Call, generator: &mut SchemaGenerator) -> Value {
         Code::Internal,
     ];
     codes.extend(call.id.map(|_| Code::NotFound));
-    codes.extend(call.judges().then_some(Code::Conflict));
+    codes.extend(call.is_assertion().then_some(Code::Conflict));
     let mut operation = json!({
         "operationId": format!("{}{}", call.verb.as_str().to_ascii_lowercase(), call.path.replace(['/', '{', '}'], "-")),
         "summary": call.does, "parameters": parameters, "security": [{}, {"lab_token": []}],
-        "responses": responses(done, &codes, generator),
+        "responses": responses(success, &codes, generator),
     });
     if let Body::Json { example, schema } = call.body {
         let mut content = content("application/json", &schema(generator));
@@ -92,13 +93,13 @@ fn operation(call: &Call, generator: &mut SchemaGenerator) -> Value {
     operation
 }
 
-fn responses(done: Value, codes: &[Code], generator: &mut SchemaGenerator) -> Value {
-    let refusal = refusal_schema(generator);
-    let mut responses = json!({ "200": done });
+fn responses(success: Value, codes: &[Code], generator: &mut SchemaGenerator) -> Value {
+    let error_body = error_schema(generator);
+    let mut responses = json!({ "200": success });
     for code in codes {
         let status = code.status().as_u16();
         let schema = json_schema!({
-            "allOf": [refusal, {"properties": {"status": {"const": status}, "code": {"const": code}}}],
+            "allOf": [error_body, {"properties": {"status": {"const": status}, "code": {"const": code}}}],
         });
         let mut response = json!({
             "description": code.status().canonical_reason().unwrap_or_default(),
@@ -115,17 +116,17 @@ fn responses(done: Value, codes: &[Code], generator: &mut SchemaGenerator) -> Va
 
 fn health(generator: &mut SchemaGenerator) -> Value {
     let health = health_schema(generator);
-    let done = json!({"description": "The portal is healthy.", "content": content("application/json", &health)});
+    let success = json!({"description": "The portal is healthy.", "content": content("application/json", &health)});
     let failed = json!({"description": "The portal cannot write its data file.", "content": content("application/json", &health)});
     json!({
         "operationId": "health", "summary": "reports the portal's health; needs no token",
-        "security": [{}], "responses": {"200": done, "503": failed},
+        "security": [{}], "responses": {"200": success, "503": failed},
     })
 }
 
 fn metrics(generator: &mut SchemaGenerator) -> Value {
     let text = json_schema!({"type": "string"});
-    let done = json!({"description": "The Prometheus text format.", "content": content("text/plain", &text)});
+    let success = json!({"description": "The Prometheus text format.", "content": content("text/plain", &text)});
     let codes = [
         Code::InvalidRequest,
         Code::Unauthorized,
@@ -134,6 +135,6 @@ fn metrics(generator: &mut SchemaGenerator) -> Value {
     ];
     json!({
         "operationId": "metrics", "summary": "returns Prometheus metrics", "security": [{}, {"lab_token": []}],
-        "responses": responses(done, &codes, generator),
+        "responses": responses(success, &codes, generator),
     })
 }

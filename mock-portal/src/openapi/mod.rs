@@ -1,9 +1,10 @@
-//! Both APIs in OpenAPI 3.1, made from what they are made of: the types that are read and written, the table of endpoints
-//! and their refusals, the table of control calls.
+//! OpenAPI 3.1 documents for both APIs, generated from the message types, the endpoint table and
+//! the control API's route table.
 //!
-//! [`agent`] is the agents' side, [`lab`] the control API. `mock-portal openapi` prints them, `GET /_lab/v1/openapi.json`
-//! serves them, `docs/openapi/` holds a copy of each that a test compares, and a generator of hostile requests looks
-//! whether the portal answers anything that they do not describe (`e2e/python/hostile.py`).
+//! [`agent`] describes the agent API and [`lab`] the control API. `mock-portal openapi` prints
+//! them, and `GET /_lab/v1/openapi.json` serves them. A test compares them with the copies in
+//! `docs/openapi/`, and `e2e/python/hostile.py` sends generated requests to find undocumented
+//! responses.
 
 mod agent;
 mod lab;
@@ -17,7 +18,7 @@ use serde_json::{Map, Value, json};
 pub use agent::document as agent;
 pub use lab::document as lab;
 
-/// Which of the two APIs.
+/// The API to describe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Api {
@@ -27,19 +28,20 @@ pub enum Api {
     Lab,
 }
 
-/// The dialect of JSON Schema that OpenAPI 3.1 speaks, with its definitions where OpenAPI has them.
+/// Returns a generator for OpenAPI 3.1's version of JSON Schema, with definitions under
+/// `/components/schemas`.
 fn generator() -> SchemaGenerator {
     SchemaSettings::draft2020_12()
         .with(|settings| {
             settings.definitions_path = "/components/schemas".into();
             settings.meta_schema = None;
-            settings.transforms.push(Box::new(bounded));
+            settings.transforms.push(Box::new(add_integer_bounds));
         })
         .into_generator()
 }
 
-/// Says of every whole number how large it can be: the format alone binds nobody.
-fn bounded(schema: &mut Schema) {
+/// Adds explicit bounds to every integer schema, because validators do not enforce `format`.
+fn add_integer_bounds(schema: &mut Schema) {
     let bounds = match schema.get("format").and_then(Value::as_str) {
         Some("uint16") => Some((json!(0), json!(u16::MAX))),
         Some("uint32") => Some((json!(0), json!(u32::MAX))),
@@ -47,19 +49,19 @@ fn bounded(schema: &mut Schema) {
         Some("int64") => Some((json!(i64::MIN), json!(i64::MAX))),
         _ => None,
     };
-    if let Some((least, most)) = bounds {
-        for (name, bound) in [("minimum", least), ("maximum", most)] {
+    if let Some((min, max)) = bounds {
+        for (name, bound) in [("minimum", min), ("maximum", max)] {
             if schema.get(name).is_none() {
                 schema.insert(name.to_owned(), bound);
             }
         }
     }
-    transform_subschemas(&mut bounded, schema);
+    transform_subschemas(&mut add_integer_bounds, schema);
 }
 
-/// What both documents begin with.
-fn head(title: &str, description: &str, server: &str) -> Map<String, Value> {
-    let head = json!({
+/// Returns the top-level fields that both documents share.
+fn document_header(title: &str, description: &str, server: &str) -> Map<String, Value> {
+    let header = json!({
         "openapi": "3.1.0",
         "info": {
             "title": title, "description": description, "version": env!("CARGO_PKG_VERSION"),
@@ -67,18 +69,18 @@ fn head(title: &str, description: &str, server: &str) -> Map<String, Value> {
         },
         "servers": [{"url": server, "description": "The default address of `mock-portal serve`."}],
     });
-    match head {
-        Value::Object(head) => head,
+    match header {
+        Value::Object(header) => header,
         _ => Map::new(),
     }
 }
 
-/// A body of JSON.
-fn content(kind: &str, schema: &Schema) -> Value {
-    json!({ kind: {"schema": schema} })
+/// Builds the `content` object for one media type.
+fn content(media_type: &str, schema: &Schema) -> Value {
+    json!({ media_type: {"schema": schema} })
 }
 
-/// A member of a path, in the order in which it stands there.
-fn in_path(name: &str, does: &str, schema: &Schema) -> Value {
-    json!({"name": name, "in": "path", "required": true, "description": does, "schema": schema})
+/// Describes a path parameter.
+fn path_parameter(name: &str, description: &str, schema: &Schema) -> Value {
+    json!({"name": name, "in": "path", "required": true, "description": description, "schema": schema})
 }

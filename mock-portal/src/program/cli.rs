@@ -1,4 +1,4 @@
-//! What can be written on the command line; every option is also an environment variable.
+//! The command-line interface. Options can also be set through environment variables.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use protocol::id::{ClusterId, NodeName};
 #[derive(Debug, Parser)]
 #[command(name = "mock-portal", version, after_help = EXAMPLES)]
 pub(super) struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
     /// Log filter: a level, or target=level,…
@@ -114,7 +114,7 @@ Examples:
 
 /// Options that `serve` and `proxy` share.
 #[derive(Debug, Args)]
-pub(super) struct Listening {
+pub(super) struct ListenOptions {
     /// Address of the agent API; port 0 picks a free port.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8470", value_parser = address,
           env = "MOCK_PORTAL_LISTEN")]
@@ -154,7 +154,7 @@ pub(super) struct Proxy {
     #[arg(long, value_name = "URL", env = "MOCK_PORTAL_UPSTREAM")]
     pub upstream: String,
     #[command(flatten)]
-    pub listening: Listening,
+    pub listening: ListenOptions,
     /// Seed for the random choices of fault rules.
     #[arg(long, value_name = "N", default_value_t = 1, env = "MOCK_PORTAL_SEED")]
     pub seed: u64,
@@ -192,7 +192,7 @@ Examples:
 #[command(after_help = SERVE_EXAMPLES)]
 pub(super) struct Serve {
     #[command(flatten)]
-    pub listening: Listening,
+    pub listening: ListenOptions,
     /// Persist the portal's state in this file, which contains plaintext secrets (mode 0600).
     ///
     /// Clusters, agents, keys, documents, operations, releases, the clock, the replay cache and the release key survive
@@ -233,27 +233,26 @@ With lab set to the ready line's lab_url:
   curl -s \"$lab/journal?code=refused&limit=5\"   list rejected requests
   curl -s -X POST $lab/reset                 clear the state";
 
-/// The profiles as words of the command line, each with what it means.
+/// Returns a parser for profile names, with help text for each.
 fn profiles() -> impl TypedValueParser<Value = Profile> {
-    let words = Profile::ALL
+    let values = Profile::ALL
         .iter()
         .map(|it| PossibleValue::new(it.word()).help(it.help()));
-    PossibleValuesParser::new(words).try_map(|word| {
-        let profile = Profile::ALL.iter().find(|it| it.word() == word);
+    PossibleValuesParser::new(values).try_map(|name| {
+        let profile = Profile::ALL.iter().find(|it| it.word() == name);
         profile.copied().ok_or("unknown profile")
     })
 }
 
-/// Where the certificate comes from.
+/// The source of the TLS certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Tls {
-    /// Made for this run.
+    /// Generated at startup.
     SelfSigned,
-    /// From files.
     Files {
-        /// The chain, PEM, the server's own certificate first.
+        /// The PEM certificate chain, leaf first.
         chain: PathBuf,
-        /// Its private key, PEM.
+        /// The PEM private key.
         key: PathBuf,
     },
 }
@@ -323,7 +322,7 @@ Examples:
   mock-portal openapi lab | jq '.paths | keys'
   curl -s \"$lab/openapi.json?api=agent\"     the same from a running portal";
 
-/// [`mock_portal::openapi::Api`] as a word of the command line.
+/// The command-line form of [`mock_portal::openapi::Api`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum ApiName {
     /// The agent API.
@@ -339,7 +338,7 @@ pub(super) struct Journal {
     #[command(subcommand)]
     pub command: Option<JournalCommand>,
     #[command(flatten)]
-    pub lab: Lab,
+    pub lab: LabOptions,
     #[command(flatten)]
     pub matching: Match,
     /// Number of most recent entries to print.
@@ -373,7 +372,7 @@ pub(super) enum JournalCommand {
 #[command(after_help = VERIFY_EXAMPLES)]
 pub(super) struct Verify {
     #[command(flatten)]
-    pub lab: Lab,
+    pub lab: LabOptions,
     #[command(flatten)]
     pub matching: Match,
     /// The exact number of matches.
@@ -400,9 +399,9 @@ Exit codes:
   1  it does not, or entries were evicted; the nearest matches are printed
   2  wrong usage";
 
-/// Where a running portal is asked.
+/// Options for connecting to a running portal's control API.
 #[derive(Debug, Args)]
-pub(super) struct Lab {
+pub(super) struct LabOptions {
     /// The control API of a running portal: the ready line's lab_url.
     #[arg(
         long,
@@ -436,7 +435,7 @@ pub(super) enum FaultCommand {
     /// List the fault rules and their injection counts.
     List {
         #[command(flatten)]
-        lab: Lab,
+        lab: LabOptions,
         /// Print JSON.
         #[arg(long, env = "MOCK_PORTAL_JSON")]
         json: bool,
@@ -446,11 +445,11 @@ pub(super) enum FaultCommand {
     /// Remove one fault rule, or all.
     Clear {
         /// The rule's name or number [default: all rules].
-        // It becomes a part of an address, where other signs would mean something.
+        // The name becomes part of a URL, so special characters are rejected.
         #[arg(value_name = "NAME", value_parser = scenario::fault::name)]
         name: Option<String>,
         #[command(flatten)]
-        lab: Lab,
+        lab: LabOptions,
     },
     /// Print the fault reference.
     Kinds,
@@ -480,14 +479,14 @@ pub(super) struct AddFault {
     #[arg(long, value_name = "DURATION", default_value = "10m")]
     pub lasts: String,
     #[command(flatten)]
-    pub lab: Lab,
+    pub lab: LabOptions,
 }
 
 /// Options of `token`.
 #[derive(Debug, Args)]
 pub(super) struct Token {
     #[command(flatten)]
-    pub lab: Lab,
+    pub lab: LabOptions,
     /// The cluster; with --servers-per-cluster the clusters are ID-1, ID-2 …
     #[arg(long, value_name = "ID", env = "MOCK_PORTAL_CLUSTER")]
     pub cluster: ClusterId,

@@ -1,4 +1,4 @@
-//! A client of a running portal's control API, for the commands that ask it something.
+//! The control API client, for commands that talk to a running portal.
 
 use std::time::Duration;
 
@@ -8,63 +8,52 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use super::cli::Lab;
+use super::cli::LabOptions;
 
-/// How long a call may take.
-const CALL: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Calls the control API. Its errors say what to do, in the portal's words where it refused.
+/// A blocking client. Its errors include a hint, which comes from the portal if it rejected the
+/// call.
 pub(super) struct Client {
     runtime: Runtime,
     http: reqwest::Client,
-    lab: Lab,
+    lab: LabOptions,
 }
 
-/// The portal refused a call, or said that something is not so.
+/// The body of an error response: the portal rejected the call, or a verification failed.
 #[derive(Debug, thiserror::Error)]
-#[error("the portal rejected the request: {}; {}", said(.0, "detail"), said(.0, "hint"))]
-pub(super) struct Refused(pub(super) Value);
+#[error("the portal rejected the request: {}; {}", error_field(.0, "detail"), error_field(.0, "hint"))]
+pub(super) struct ApiError(pub(super) Value);
 
-/// What a refusal's body says of that name.
-fn said<'a>(body: &'a Value, member: &str) -> &'a str {
-    body[member].as_str().unwrap_or("no reason given")
+/// Returns a string field of an error response.
+fn error_field<'a>(body: &'a Value, field: &str) -> &'a str {
+    body[field].as_str().unwrap_or("no reason given")
 }
 
 impl Client {
-    /// A client of the portal that the options name.
-    pub(super) fn new(lab: Lab) -> anyhow::Result<Self> {
+    pub(super) fn new(lab: LabOptions) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .context("cannot start the async runtime")?;
         let http = agent_drive::unmeasured::client_builder()
-            .tls_backend_preconfigured(tls())
-            .timeout(CALL)
+            .tls_backend_preconfigured(tls_config())
+            .timeout(CALL_TIMEOUT)
             .build()
             .context("cannot create the HTTP client")?;
         Ok(Self { runtime, http, lab })
     }
 
-    /// Asks. A path is what follows the control API's URL: `/agents?state=active`.
-    ///
-    /// # Errors
-    /// [`Refused`], or there was no answer.
+    /// `path` is relative to the control API's URL, for example `/agents?state=active`. Like the
+    /// other methods, this fails with [`ApiError`] if the portal rejects the call.
     pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.call(Method::GET, path, None::<&()>)
     }
 
-    /// Does something once more.
-    ///
-    /// # Errors
-    /// [`Refused`], or there was no answer.
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> anyhow::Result<Value> {
         self.call(Method::POST, path, Some(body))
     }
 
-    /// Takes something away.
-    ///
-    /// # Errors
-    /// [`Refused`], or there was no answer.
     pub(super) fn delete(&self, path: &str) -> anyhow::Result<Value> {
         self.call(Method::DELETE, path, None::<&()>)
     }
@@ -83,28 +72,28 @@ impl Client {
         if let Some(token) = &self.lab.lab_token {
             request = request.bearer_auth(token.expose());
         }
-        let (status, answer) = self.runtime.block_on(async {
+        let (status, response_body) = self.runtime.block_on(async {
             let url = protocol::text::mask_url(&url);
             let response = request.send().await.map_err(reqwest::Error::without_url).with_context(|| {
                 format!("no response from {url}; is `mock-portal serve` running, and is --lab-url its lab_url?")
             })?;
             let status = response.status();
-            let answer: Value = response
+            let response_body: Value = response
                 .json()
                 .await
                 .with_context(|| format!("{url} is not a control API: the response is not JSON"))?;
-            anyhow::Ok((status, answer))
+            anyhow::Ok((status, response_body))
         })?;
         if status.is_success() {
-            Ok(answer)
+            Ok(response_body)
         } else {
-            Err(Refused(answer).into())
+            Err(ApiError(response_body).into())
         }
     }
 }
 
-/// The control API is spoken to without TLS; a client needs a configuration all the same.
-fn tls() -> rustls::ClientConfig {
+/// The control API does not use TLS, but the HTTP client still requires a configuration.
+fn tls_config() -> rustls::ClientConfig {
     rustls::ClientConfig::builder_with_provider(mock_portal::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("ring has the default protocol versions")

@@ -1,4 +1,4 @@
-//! `mock-portal fault`: things go wrong at a running portal, and right again.
+//! `mock-portal fault`: adds, lists and clears the fault rules of a running portal.
 
 use std::fmt::Write as _;
 
@@ -9,23 +9,23 @@ use serde_json::{Value, json};
 
 use super::cli::{AddFault, FaultCommand};
 use super::client::Client;
-use super::{Failure, answer, answer_all};
+use super::{Failure, print_bytes, print_json};
 
 pub(super) fn run(command: FaultCommand) -> Result<(), Failure> {
     match command {
-        FaultCommand::Kinds => answer_all(reference::faults().as_bytes())?,
+        FaultCommand::Kinds => print_bytes(reference::faults().as_bytes())?,
         FaultCommand::List { lab, json } => {
-            let listed = Client::new(lab)?.get("/faults")?;
+            let response = Client::new(lab)?.get("/faults")?;
             match json {
-                true => answer(&listed)?,
-                false => answer_all(lines(&listed, false).as_bytes())?,
+                true => print_json(&response)?,
+                false => print_bytes(format_rules(&response, false).as_bytes())?,
             }
         }
         FaultCommand::Add(options) => {
-            // Its mistakes are told here, with what to write instead, whether or not a portal runs.
-            let rule = written(&options).map_err(Failure::Usage)?;
+            // Validate locally, so that errors are reported even if no portal is running.
+            let rule = rule_json(&options).map_err(Failure::Usage)?;
             let added = Client::new(options.lab)?.post("/faults", &rule)?;
-            answer_all(lines(&json!({ "faults": [added] }), false).as_bytes())?;
+            print_bytes(format_rules(&json!({ "faults": [added] }), false).as_bytes())?;
         }
         FaultCommand::Clear { name, lab } => {
             let client = Client::new(lab)?;
@@ -33,17 +33,17 @@ pub(super) fn run(command: FaultCommand) -> Result<(), Failure> {
                 None => client.delete("/faults")?,
                 Some(name) => json!({ "faults": [client.delete(&format!("/faults/{name}"))?] }),
             };
-            answer_all(lines(&cleared, true).as_bytes())?;
+            print_bytes(format_rules(&cleared, true).as_bytes())?;
         }
     }
     Ok(())
 }
 
-/// The rule that was written in pieces, as the control API takes it.
-fn written(options: &AddFault) -> anyhow::Result<Value> {
-    let is_word = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+/// Assembles the options into a rule in the control API's JSON form.
+fn rule_json(options: &AddFault) -> anyhow::Result<Value> {
+    let is_bare_name = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
     let fault = match options.fault.trim() {
-        word if is_word(word) => format!("\"{word}\""),
+        name if is_bare_name(name) => format!("\"{name}\""),
         key => format!("{{ {key} }}"),
     };
     let times = options.times.map(|times| format!("times = {times}\n"));
@@ -56,24 +56,24 @@ fn written(options: &AddFault) -> anyhow::Result<Value> {
     );
     Injection::parse("rule", &text)
         .map(|injection| injection.written)
-        .map_err(|mistakes| {
-            let told: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
-            anyhow!("{}; see `mock-portal fault kinds`", told.join("; "))
+        .map_err(|errors| {
+            let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            anyhow!("{}; see `mock-portal fault kinds`", messages.join("; "))
         })
 }
 
-/// A line for each rule; `cleared` are no longer there.
-fn lines(listed: &Value, cleared: bool) -> String {
+/// Formats one line per rule. `cleared` marks the rules as removed.
+fn format_rules(response: &Value, cleared: bool) -> String {
     let mut text = String::new();
-    for fault in listed["faults"].as_array().into_iter().flatten() {
+    for fault in response["faults"].as_array().into_iter().flatten() {
         let state = match fault["in_force"].as_bool() {
             _ if cleared => "removed",
             Some(true) => "active",
             _ => "over",
         };
         let rule = &fault["rule"];
-        let struck = match rule["fault"].as_str() {
-            // Nobody is there to count.
+        let trigger_count = match rule["fault"].as_str() {
+            // The server cannot count connections while its port is closed.
             Some("refuse") => String::new(),
             _ => format!(", triggered {} times", fault["struck"]),
         };
@@ -81,10 +81,10 @@ fn lines(listed: &Value, cleared: bool) -> String {
             Value::Object(when) if !when.is_empty() => format!(", when {}", rule["when"]),
             _ => String::new(),
         };
-        // Writing to a text does not fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             text,
-            "{}  {state}{struck}: {}{when}",
+            "{}  {state}{trigger_count}: {}{when}",
             fault["name"].as_str().unwrap_or_default(),
             rule["fault"],
         );

@@ -1,4 +1,4 @@
-//! `mock-portal journal`: what agents asked of a running portal, and whether it was as it should be.
+//! `mock-portal journal`: prints and verifies the requests that a running portal received.
 
 use std::fmt::Write as _;
 
@@ -8,10 +8,10 @@ use mock_portal::journal::Match;
 use serde_json::{Value, json};
 
 use super::cli::{Journal, JournalCommand, Verify};
-use super::client::{Client, Refused};
-use super::{Failure, answer, answer_all};
+use super::client::{ApiError, Client};
+use super::{Failure, print_bytes, print_json};
 
-/// How long the portal is asked to wait for the next request: less than a call may take.
+/// The timeout of each wait call. It must be shorter than the client's timeout.
 const WAIT_SECONDS: u64 = 20;
 
 pub(super) fn run(options: Journal) -> Result<(), Failure> {
@@ -21,15 +21,15 @@ pub(super) fn run(options: Journal) -> Result<(), Failure> {
     }
 }
 
-/// Prints entries, the oldest first.
+/// Prints entries, oldest first.
 fn show(options: Journal) -> Result<(), Failure> {
     let client = Client::new(options.lab)?;
     let matching = query(&options.matching);
     let mut page = client.get(&format!("/journal?limit={}{matching}", options.limit))?;
-    let is_all = list(&page, "entries").len() < options.limit as usize;
+    let is_complete = array_field(&page, "entries").len() < options.limit as usize;
     if let Some(requests) = page["dropped"]
         .as_u64()
-        .filter(|dropped| is_all && *dropped > 0)
+        .filter(|dropped| is_complete && *dropped > 0)
     {
         tracing::warn!(
             requests,
@@ -38,20 +38,20 @@ fn show(options: Journal) -> Result<(), Failure> {
     }
     loop {
         let mut text = String::new();
-        for entry in list(&page, "entries") {
+        for entry in array_field(&page, "entries") {
             match options.json {
                 true => _ = writeln!(text, "{entry}"),
-                false => text.push_str(&told(entry, "")),
+                false => text.push_str(&format_entry(entry, "")),
             }
         }
-        let is_read = command_line::print_if_open(text.as_bytes());
-        if !is_read.map_err(|error| anyhow!("{}", StdoutError(&error)))? || !options.follow {
+        let stdout_open = command_line::print_if_open(text.as_bytes());
+        if !stdout_open.map_err(|error| anyhow!("{}", StdoutError(&error)))? || !options.follow {
             return Ok(());
         }
         let next = page["next"].as_u64().unwrap_or_default();
-        next_comes(&client, &options.matching, next)?;
+        wait_for_next(&client, &options.matching, next)?;
         page = client.get(&format!("/journal?since={next}{matching}"))?;
-        let requests = missed(&page, next);
+        let requests = missed_entries(&page, next);
         if requests > 0 {
             tracing::warn!(
                 requests,
@@ -61,85 +61,90 @@ fn show(options: Journal) -> Result<(), Failure> {
     }
 }
 
-/// How many requests were gone before they could be read by whoever has read up to that number.
-fn missed(page: &Value, read: u64) -> u64 {
+/// Returns the number of entries after `last_read` that were evicted before they could be read.
+fn missed_entries(page: &Value, last_read: u64) -> u64 {
     let first = page["first"].as_u64().unwrap_or_default();
-    first.saturating_sub(read + 1)
+    first.saturating_sub(last_read + 1)
 }
 
-/// Returns when there is a request after that number.
-fn next_comes(client: &Client, matching: &Match, since: u64) -> Result<(), Failure> {
-    let order = json!({"match": matching, "since": since, "timeout_seconds": WAIT_SECONDS});
-    while judged(client.post("/journal/wait", &order))?.is_err() {}
+/// Blocks until a matching request arrives after sequence number `since`.
+fn wait_for_next(client: &Client, matching: &Match, since: u64) -> Result<(), Failure> {
+    let request = json!({"match": matching, "since": since, "timeout_seconds": WAIT_SECONDS});
+    while assertion_outcome(client.post("/journal/wait", &request))?.is_err() {}
     Ok(())
 }
 
-/// Says whether it is so: by the exit code, and in words.
+/// Runs a verification, prints the result and fails if the count is wrong.
 fn verify(options: Verify) -> Result<(), Failure> {
-    let order = json!({
+    let request = json!({
         "match": options.matching, "exactly": options.exactly, "at_least": options.at_least, "at_most": options.at_most,
     });
-    let verified = judged(Client::new(options.lab)?.post("/journal/verify", &order))?;
-    let (Ok(found) | Err(found)) = &verified;
+    let outcome = assertion_outcome(Client::new(options.lab)?.post("/journal/verify", &request))?;
+    let (Ok(result) | Err(result)) = &outcome;
     if options.json {
-        answer(found)?;
+        print_json(result)?;
     } else {
         let mut text = String::new();
-        for entry in list(found, "matches") {
-            text.push_str(&told(entry, ""));
+        for entry in array_field(result, "matches") {
+            text.push_str(&format_entry(entry, ""));
         }
-        for miss in list(found, "nearest") {
-            let but = format!(
+        for miss in array_field(result, "nearest") {
+            let mismatch = format!(
                 "  (its {} is {})",
-                word(&miss["condition"]),
-                word(&miss["came"])
+                display_value(&miss["condition"]),
+                display_value(&miss["came"])
             );
-            text.push_str(&told(&miss["entry"], &but));
+            text.push_str(&format_entry(&miss["entry"], &mismatch));
         }
-        answer_all(text.as_bytes())?;
+        print_bytes(text.as_bytes())?;
     }
-    match verified {
+    match outcome {
         Ok(_) => Ok(()),
-        Err(found) => {
-            let (detail, hint) = (word(&found["detail"]), word(&found["hint"]));
+        Err(result) => {
+            let (detail, hint) = (
+                display_value(&result["detail"]),
+                display_value(&result["hint"]),
+            );
             Err(Failure::Failed(anyhow!("{detail}; {hint}")))
         }
     }
 }
 
-/// What the portal says of something that was expected: it is so, or it is not.
-fn judged(answer: anyhow::Result<Value>) -> Result<Result<Value, Value>, Failure> {
-    let error = match answer {
-        Ok(found) => return Ok(Ok(found)),
+/// Separates the outcome of an assertion (the inner result) from a failure of the call itself (the
+/// outer result).
+fn assertion_outcome(response: anyhow::Result<Value>) -> Result<Result<Value, Value>, Failure> {
+    let error = match response {
+        Ok(result) => return Ok(Ok(result)),
         Err(error) => error,
     };
-    match error.downcast::<Refused>() {
-        Ok(Refused(found)) if found["status"] == 409 => Ok(Err(found)),
-        Ok(refused) if refused.0["status"] == 400 => Err(Failure::Usage(refused.into())),
-        Ok(refused) => Err(Failure::Failed(refused.into())),
+    match error.downcast::<ApiError>() {
+        Ok(ApiError(result)) if result["status"] == 409 => Ok(Err(result)),
+        Ok(rejected) if rejected.0["status"] == 400 => Err(Failure::Usage(rejected.into())),
+        Ok(rejected) => Err(Failure::Failed(rejected.into())),
         Err(error) => Err(Failure::Failed(error)),
     }
 }
 
-/// A match as the rest of a query.
+/// Encodes a filter as a suffix for a query string.
 fn query(matching: &Match) -> String {
     let conditions = json!(matching);
     let mut query = form_urlencoded::Serializer::new(String::new());
     for (name, value) in conditions.as_object().into_iter().flatten() {
-        query.append_pair(name, &word(value));
+        query.append_pair(name, &display_value(value));
     }
     match query.finish() {
-        none if none.is_empty() => none,
+        empty if empty.is_empty() => empty,
         query => format!("&{query}"),
     }
 }
 
-fn list<'a>(answer: &'a Value, name: &str) -> &'a [Value] {
-    answer[name].as_array().map_or(&[], Vec::as_slice)
+fn array_field<'a>(response: &'a Value, name: &str) -> &'a [Value] {
+    response[name].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// A value as a person reads it. What an agent wrote may not move a terminal's cursor.
-fn word(value: &Value) -> String {
+/// Formats a value for display. Control characters are replaced, so that an agent cannot inject
+/// terminal escapes.
+fn display_value(value: &Value) -> String {
     let text = match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
@@ -148,54 +153,61 @@ fn word(value: &Value) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// An entry in a line: number, time, node, endpoint or path, status and code; and why it was refused.
-fn told(entry: &Value, more: &str) -> String {
-    let of = |name: &str| word(&entry[name]);
-    let who = match &entry["node"] {
-        Value::Null => of("agent"),
-        _ => format!("{}/{}", of("cluster"), of("node")),
+/// Formats an entry as one line: number, time, node, endpoint or path, status, code and rejection
+/// reason.
+fn format_entry(entry: &Value, suffix: &str) -> String {
+    let field = |name: &str| display_value(&entry[name]);
+    let source = match &entry["node"] {
+        Value::Null => field("agent"),
+        _ => format!("{}/{}", field("cluster"), field("node")),
     };
-    let what = match &entry["endpoint"] {
-        Value::Null => format!("{} {}", of("method"), of("target")),
-        _ => of("endpoint"),
+    let route = match &entry["endpoint"] {
+        Value::Null => format!("{} {}", field("method"), field("target")),
+        _ => field("endpoint"),
     };
-    let mut how = match &entry["code"] {
+    let mut outcome = match &entry["code"] {
         Value::Null if entry["status"] == 0 => "no response".to_owned(),
-        Value::Null => of("status"),
-        _ => format!("{} {}", of("status"), of("code")),
+        Value::Null => field("status"),
+        _ => format!("{} {}", field("status"), field("code")),
     };
     if entry["lost"] == true && entry["status"] != 0 {
-        how.push_str(", lost");
+        outcome.push_str(", lost");
     }
-    let why = match &entry["explanation"] {
+    let explanation = match &entry["explanation"] {
         Value::Null => String::new(),
-        why => {
-            let said = |name: &str| word(&why[name]);
+        explanation => {
+            let explanation_field = |name: &str| display_value(&explanation[name]);
             format!(
                 "  {}: expected {}; got {}",
-                said("rule"),
-                said("expected"),
-                said("came")
+                explanation_field("rule"),
+                explanation_field("expected"),
+                explanation_field("came")
             )
         }
     };
     let faults = entry["faults"].as_array().into_iter().flatten();
-    let struck: String = faults
-        .map(|name| format!("  fault `{}`", word(name)))
+    let fault_names: String = faults
+        .map(|name| format!("  fault `{}`", display_value(name)))
         .collect();
-    let flags: Vec<String> = list(entry, "flags").iter().map(word).collect();
-    let mut odd = match flags.is_empty() {
+    let flags: Vec<String> = array_field(entry, "flags")
+        .iter()
+        .map(display_value)
+        .collect();
+    let mut anomalies = match flags.is_empty() {
         true => String::new(),
         false => format!("  anomalies: {}", flags.join(", ")),
     };
-    let unknown: Vec<String> = list(entry, "unknown_members").iter().map(word).collect();
+    let unknown: Vec<String> = array_field(entry, "unknown_members")
+        .iter()
+        .map(display_value)
+        .collect();
     if !unknown.is_empty() {
-        odd.push_str(&format!(" ({})", unknown.join(", ")));
+        anomalies.push_str(&format!(" ({})", unknown.join(", ")));
     }
     format!(
-        "{:>6}  {:<24}  {who:<20}  {what:<10}  {how}{why}{struck}{odd}{more}\n",
-        of("sequence"),
-        of("at")
+        "{:>6}  {:<24}  {source:<20}  {route:<10}  {outcome}{explanation}{fault_names}{anomalies}{suffix}\n",
+        field("sequence"),
+        field("at")
     )
 }
 
@@ -204,53 +216,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_a_line_whatever_an_agent_wrote() {
-        let done = json!({
+    fn formats_entry_as_one_sanitized_line() {
+        let accepted = json!({
             "sequence": 7, "at": "2026-11-30T01:02:03.004Z", "agent": "agt_1", "node": "n1", "cluster": "c1",
             "endpoint": "sync", "method": "POST", "target": "/agent/v1/sync", "status": 200, "code": null,
         });
         assert_eq!(
-            told(&done, ""),
+            format_entry(&accepted, ""),
             "     7  2026-11-30T01:02:03.004Z  c1/n1                 sync        200\n"
         );
         let lost = json!({"lost": true, "status": 200, "code": null});
-        assert!(told(&lost, "").contains("200, lost"));
-        let refused = json!({
+        assert!(format_entry(&lost, "").contains("200, lost"));
+        let rejected = json!({
             "sequence": 8, "at": "2026-11-30T01:02:03Z", "agent": null, "node": null, "cluster": null, "endpoint": null,
             "method": "GET", "target": "/\u{1b}[2Jx", "status": 404, "code": "not_found",
             "explanation": {"rule": "SIGN-6", "expected": "a path", "came": "a\nb"}, "faults": ["storm"],
         });
         assert_eq!(
-            told(&refused, ""),
+            format_entry(&rejected, ""),
             "     8  2026-11-30T01:02:03Z      -                     GET / [2Jx  404 not_found  SIGN-6: expected a path; got a b  fault `storm`\n"
         );
     }
 
     #[test]
-    fn what_is_odd_about_an_entry_stands_at_its_end() {
-        let odd = json!({"flags": ["too_often", "unknown_members"], "unknown_members": ["mood", "k3s.\u{7}x"]});
-        let line = told(&odd, "");
+    fn appends_anomalies_to_line() {
+        let anomalies = json!({"flags": ["too_often", "unknown_members"], "unknown_members": ["mood", "k3s.\u{7}x"]});
+        let line = format_entry(&anomalies, "");
         assert!(
             line.ends_with("  anomalies: too_often, unknown_members (mood, k3s. x)\n"),
             "{line:?}"
         );
     }
 
-    // A reset begins to count anew what was dropped, and numbers go on.
+    // A reset restarts the `dropped` count, but sequence numbers continue.
     #[test]
-    fn what_was_missed_is_told_after_a_reset_too() {
+    fn counts_missed_entries_after_reset() {
         let page = json!({"first": 5_301, "next": 5_400, "dropped": 300});
-        assert_eq!(missed(&page, 5_000), 300);
-        assert_eq!(missed(&page, 5_300), 0);
+        assert_eq!(missed_entries(&page, 5_000), 300);
+        assert_eq!(missed_entries(&page, 5_300), 0);
         assert_eq!(
-            missed(&json!({"first": 1}), 5_000),
+            missed_entries(&json!({"first": 1}), 5_000),
             0,
-            "it is another portal"
+            "the portal has restarted"
         );
     }
 
     #[test]
-    fn a_match_goes_into_a_query_as_it_is_meant() {
+    fn encodes_filter_as_query() {
         let matching = Match {
             status: Some(401),
             rule: Some("RFC 9112 & more".to_owned()),

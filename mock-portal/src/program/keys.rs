@@ -1,4 +1,4 @@
-//! `mock-portal keys`: files with keys for tests.
+//! `mock-portal keys`: creates and inspects test key files.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::Write as _;
@@ -13,29 +13,31 @@ use protocol::sign::SigningKey;
 use serde_json::json;
 
 use super::cli::Keys;
-use super::{Failure, answer, file};
+use super::{Failure, print_json, read_file};
 
 pub(super) fn run(command: Keys) -> Result<(), Failure> {
     match command {
-        Keys::Make { folder } => make(&folder),
+        Keys::Make { folder: directory } => make(&directory),
         Keys::Show { file } => show(&file),
     }
 }
 
-/// Reads the release key that an option names.
+/// Reads a release key file. `option` names the command-line option in error messages.
 pub(super) fn read(option: &str, path: &Path) -> Result<SigningKey, Failure> {
-    let bytes = zeroize::Zeroizing::new(file(option, path)?);
-    let refused = |why: String| Failure::Usage(anyhow!("{option} {}: {why}", path.display()));
-    let text = std::str::from_utf8(&bytes).map_err(|_| refused("not a text file".to_owned()))?;
-    keys::read(text).map_err(|error| refused(error.to_string()))
+    let bytes = zeroize::Zeroizing::new(read_file(option, path)?);
+    let usage_error =
+        |reason: String| Failure::Usage(anyhow!("{option} {}: {reason}", path.display()));
+    let text =
+        std::str::from_utf8(&bytes).map_err(|_| usage_error("not a text file".to_owned()))?;
+    keys::read(text).map_err(|error| usage_error(error.to_string()))
 }
 
 fn show(path: &Path) -> Result<(), Failure> {
-    Ok(answer(&public(&read("keys show", path)?))?)
+    Ok(print_json(&public(&read("keys show", path)?))?)
 }
 
-/// Writes all files or, when one is there already, none.
-fn make(folder: &Path) -> Result<(), Failure> {
+/// Writes all key files, or none if any of them already exists.
+fn make(directory: &Path) -> Result<(), Failure> {
     let key = keys::new().context("the system's random source failed")?;
     let certificate = Certificate::self_signed(None).context("the TLS files")?;
     let (chain, tls_key) = certificate.pem().context("the certificate was made here")?;
@@ -56,13 +58,13 @@ fn make(folder: &Path) -> Result<(), Failure> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
-        .create(folder)
-        .with_context(|| format!("cannot create the directory {}", folder.display()))?;
-    let there = files
+        .create(directory)
+        .with_context(|| format!("cannot create the directory {}", directory.display()))?;
+    let existing = files
         .iter()
-        .find(|(name, ..)| folder.join(name).symlink_metadata().is_ok());
-    if let Some((name, ..)) = there {
-        let path = folder.join(name);
+        .find(|(name, ..)| directory.join(name).symlink_metadata().is_ok());
+    if let Some((name, ..)) = existing {
+        let path = directory.join(name);
         return Err(anyhow!(
             "{} already exists; choose another directory",
             path.display()
@@ -70,10 +72,10 @@ fn make(folder: &Path) -> Result<(), Failure> {
         .into());
     }
     for (name, content, mode) in files {
-        write(&folder.join(name), content.as_bytes(), mode)?;
+        write(&directory.join(name), content.as_bytes(), mode)?;
     }
-    let path = |name: &str| folder.join(name).display().to_string();
-    Ok(answer(&json!({
+    let path = |name: &str| directory.join(name).display().to_string();
+    Ok(print_json(&json!({
         "release_keys": [public],
         "release_key_file": path("release.key"),
         "release_keys_file": path("release.json"),
@@ -82,7 +84,7 @@ fn make(folder: &Path) -> Result<(), Failure> {
     }))?)
 }
 
-/// A release key as agents know it.
+/// Returns the ID and public key, as agents are configured with them.
 fn public(key: &SigningKey) -> ReleaseKeyView {
     let public = key.public();
     ReleaseKeyView {
@@ -92,13 +94,13 @@ fn public(key: &SigningKey) -> ReleaseKeyView {
 }
 
 fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
-    let written = OpenOptions::new()
+    let result = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
         .open(path)
         .and_then(|mut file| file.write_all(content).and_then(|()| file.sync_all()));
-    match written {
+    match result {
         Ok(()) => Ok(()),
         Err(error) => bail!("{} cannot be written: {error}", path.display()),
     }

@@ -1,11 +1,12 @@
-//! The commands of `mock-portal`, and how each of them ends.
+//! Command dispatch, output and exit codes of `mock-portal`.
 //!
-//! Exit codes: 0 done, 1 failed, 2 wrong usage (the arguments, or a file that they name). An error is one line on
-//! stderr that says what, why and what to do; stdout holds answers only.
+//! Exit codes: 0 for success, 1 for failure and 2 for wrong usage (invalid arguments, or an invalid
+//! file that they name). An error is one line on stderr with the cause and a hint. Stdout carries
+//! only results.
 
 mod cli;
 mod client;
-mod described;
+mod docs;
 mod fault;
 mod journal;
 mod keys;
@@ -24,16 +25,16 @@ use scenario::fault::profile;
 
 use cli::{Cli, Command};
 
-/// How a command can end badly.
+/// The error of a command.
 enum Failure {
-    /// The arguments, or a file that they name: exit code 2.
+    /// Invalid arguments, or an invalid file that they name. Exit code 2.
     Usage(anyhow::Error),
-    /// Everything else: exit code 1.
+    /// Any other error. Exit code 1.
     Failed(anyhow::Error),
 }
 
 /// The exit code of [`Failure::Failed`].
-const FAILED: u8 = 1;
+const EXIT_FAILED: u8 = 1;
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
@@ -41,21 +42,20 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-/// Runs the program.
 pub(crate) fn main() -> ExitCode {
-    let cli = match command_line::parse(FAILED) {
+    let cli = match command_line::parse(EXIT_FAILED) {
         Ok(cli) => cli,
         Err(exit) => return exit,
     };
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Usage(error)) => told(&error, 2),
-        Err(Failure::Failed(error)) => told(&error, FAILED),
+        Err(Failure::Usage(error)) => report_error(&error, 2),
+        Err(Failure::Failed(error)) => report_error(&error, EXIT_FAILED),
     }
 }
 
 fn run(cli: Cli) -> Result<(), Failure> {
-    log(&cli.log, cli.log_format)?;
+    init_logging(&cli.log, cli.log_format)?;
     match cli.command {
         Command::Serve(options) => serve::run(options),
         Command::Proxy(options) => serve::proxy(options),
@@ -63,38 +63,40 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Token(options) => token::run(options),
         Command::Fault(command) => fault::run(command),
         Command::Profiles => {
-            let manners = |profile| {
+            let describe_behaviour = |profile| {
                 [
-                    strictness::told(profile),
+                    strictness::describe(profile),
                     ManagerSettings::of(profile).describe(),
                 ]
                 .concat()
             };
-            Ok(answer_all(profile::describe_all(manners).as_bytes())?)
+            Ok(print_bytes(
+                profile::describe_all(describe_behaviour).as_bytes(),
+            )?)
         }
         Command::Journal(options) => journal::run(options),
         Command::Openapi(options) => openapi::run(&options),
-        Command::Completions(options) => described::completions(&options),
-        Command::Man(options) => described::man(&options),
+        Command::Completions(options) => docs::completions(&options),
+        Command::Man(options) => docs::man(&options),
     }
 }
 
-fn told(error: &anyhow::Error, code: u8) -> ExitCode {
+fn report_error(error: &anyhow::Error, code: u8) -> ExitCode {
     let text = protocol::text::printable(&format!("{error:#}").replace('\n', " "));
-    // Nothing is left to tell when stderr is gone.
+    // If stderr is closed, the error cannot be reported anywhere.
     let _ = writeln!(std::io::stderr(), "mock-portal: {text}");
     ExitCode::from(code)
 }
 
-/// Logs go to stderr; stdout is for answers.
-fn log(filter: &str, format: LogFormat) -> Result<(), Failure> {
+/// Sends logs to stderr, since stdout is reserved for results.
+fn init_logging(filter: &str, format: LogFormat) -> Result<(), Failure> {
     let filter = command_line::log_filter(filter).map_err(|error| {
         Failure::Usage(anyhow::anyhow!(
             "invalid --log {filter:?}: {error}; use a level (info) or target=level,… (mock_portal=debug)"
         ))
     })?;
     let subscriber = tracing_subscriber::fmt()
-        // It would panic where nobody can be told.
+        // Logging an internal error would panic if stderr is closed.
         .log_internal_errors(false)
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
@@ -107,7 +109,7 @@ fn log(filter: &str, format: LogFormat) -> Result<(), Failure> {
 }
 
 /// Reads the file that `--dialect` names.
-fn dialect(path: &std::path::Path) -> Result<Dialect, Failure> {
+fn read_dialect(path: &std::path::Path) -> Result<Dialect, Failure> {
     agent_drive::client::read_dialect(path).map_err(usage)
 }
 
@@ -115,35 +117,35 @@ fn usage(message: String) -> Failure {
     Failure::Usage(anyhow::Error::msg(message))
 }
 
-/// Writes one line of an answer to stdout, at once: a script reads it from a pipe.
-fn answer(value: &impl serde::Serialize) -> anyhow::Result<()> {
+/// Prints one JSON line and flushes it, because scripts read it from a pipe.
+fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
-    answer_all(&line)
+    print_bytes(&line)
 }
 
-/// The answer: stdout.
-fn answer_all(bytes: &[u8]) -> anyhow::Result<()> {
+/// Writes to stdout.
+fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {
     command_line::print(bytes).map_err(|error| anyhow::anyhow!("{}", StdoutError(&error)))
 }
 
-/// No key, certificate chain or dialect is larger.
+/// The size limit for key, certificate chain and dialect files.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Reads a file that an option names.
-fn file(option: &str, path: &std::path::Path) -> Result<Vec<u8>, Failure> {
+/// Reads a file. `option` names the command-line option in error messages.
+fn read_file(option: &str, path: &std::path::Path) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| {
-        let most = FILE_BYTES_MAX as u64 + 1;
-        file.take(most).read_to_end(&mut bytes)
+    let result = std::fs::File::open(path).and_then(|file| {
+        let limit = FILE_BYTES_MAX as u64 + 1;
+        file.take(limit).read_to_end(&mut bytes)
     });
-    let why = match read {
+    let reason = match result {
         Ok(_) if bytes.len() <= FILE_BYTES_MAX => return Ok(bytes),
         Ok(_) => format!("it is larger than {} KiB", FILE_BYTES_MAX / 1024),
         Err(error) => format!("cannot read the file: {error}"),
     };
     Err(Failure::Usage(anyhow::anyhow!(
-        "{option} {}: {why}",
+        "{option} {}: {reason}",
         path.display()
     )))
 }

@@ -1,21 +1,25 @@
-//! `mock-portal openapi`: both APIs, described.
+//! `mock-portal openapi`: prints the OpenAPI document of either API.
 
 use anyhow::Context as _;
 use mock_portal::openapi;
 
 use super::cli::{ApiName, Openapi};
-use super::{Failure, answer_all};
+use super::{Failure, print_bytes};
 
-/// Prints a document, for people: it is read, compared and committed.
+/// Pretty-prints the document, because it is read, diffed and committed.
 pub(super) fn run(options: &Openapi) -> Result<(), Failure> {
     let document = match options.api {
         ApiName::Agent => {
-            let dialect = options.dialect.as_deref().map(super::dialect).transpose()?;
+            let dialect = options
+                .dialect
+                .as_deref()
+                .map(super::read_dialect)
+                .transpose()?;
             openapi::agent(&dialect.unwrap_or_default())
         }
         ApiName::Lab => openapi::lab(),
     };
     let mut text = serde_json::to_vec_pretty(&document).context("cannot serialize the document")?;
     text.push(b'\n');
-    Ok(answer_all(&text)?)
+    Ok(print_bytes(&text)?)
 }

@@ -1,4 +1,5 @@
-//! `mock-portal serve` and `proxy`: from arguments to a server that runs until it is told to end.
+//! `mock-portal serve` and `proxy`: configure a server from the arguments and run it until a signal
+//! arrives.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -16,15 +17,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::cli::{Listening, Proxy, Serve, Tls};
-use super::{Failure, answer, file, usage};
+use super::cli::{ListenOptions, Proxy, Serve, Tls};
+use super::{Failure, print_json, read_file, usage};
 
 pub(super) fn run(options: Serve) -> Result<(), Failure> {
     run_server(config(options)?, None)
 }
 
 pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
-    let config = listening(
+    let config = listen_config(
         options.listening,
         portal_core::Settings::of_seed(options.seed),
     )?;
@@ -58,7 +59,8 @@ fn run_server(config: Config, upstream: Option<Transport>) -> Result<(), Failure
     runtime.block_on(serve(config, upstream))
 }
 
-/// A connection is a descriptor, and the usual soft limit of 1,024 is less than a fleet: takes what the hard one allows.
+/// Raises the open-file limit to the hard limit. Each connection needs a descriptor, and the usual
+/// 1,024 is too few for a fleet.
 fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -74,14 +76,16 @@ fn raise_open_files() {
 }
 
 async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failure> {
-    // Before the ready line: whoever reads it may send a signal at once.
+    // Install the handlers before printing the ready line, since its reader may send a signal
+    // immediately.
     let mut terminate = signal(SignalKind::terminate()).context("SIGTERM cannot be caught")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT cannot be caught")?;
-    // Where files may not grow any more, a write fails, and that is told as of a full disk; the signal alone would end all.
+    // By default, exceeding the file size limit kills the process. With a handler, the write fails
+    // and is reported like a full disk.
     let too_large = SignalKind::from_raw(Signal::XFSZ.as_raw());
-    let _until_the_end = signal(too_large).context("SIGXFSZ cannot be caught")?;
-    let plain =
-        Some(config.agents).filter(|at| config.certificate.is_none() && !at.ip().is_loopback());
+    let _xfsz_handler = signal(too_large).context("SIGXFSZ cannot be caught")?;
+    let exposed_plain_http = Some(config.agents)
+        .filter(|address| config.certificate.is_none() && !address.ip().is_loopback());
     let started = match upstream {
         None => Server::start(config).await,
         Some(upstream) => Server::start_proxy(config, upstream).await,
@@ -96,22 +100,22 @@ async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failur
         }
         error @ (StartError::Tls(_) | StartError::Data(_)) => Failure::Usage(error.into()),
     })?;
-    if let Some(address) = plain {
+    if let Some(address) = exposed_plain_http {
         tracing::warn!(%address, "pbx-agent accepts plain http on loopback only (WIRE-3); add --tls unless only check-in agents connect");
     }
     let ca_pem_file = running.ca_pem.as_deref().map(ca_file).transpose()?;
-    answer(&running.ready(ca_pem_file.as_ref().map(NamedTempFile::path)))?;
+    print_json(&running.ready(ca_pem_file.as_ref().map(NamedTempFile::path)))?;
     tracing::info!(agents = %running.agents_url, lab = %running.lab_url, "ready");
 
-    let failed = tokio::select! {
+    let store_failure = tokio::select! {
         _ = terminate.recv() => { tracing::info!("SIGTERM: shutting down"); None }
         _ = interrupt.recv() => { tracing::info!("SIGINT: shutting down"); None }
-        why = running.failed() => Some(why),
+        reason = running.failed() => Some(reason),
     };
     running.shutdown().await;
-    match failed {
+    match store_failure {
         None => Ok(()),
-        Some(why) => Err(Failure::Failed(anyhow!("--data: {why}"))),
+        Some(reason) => Err(Failure::Failed(anyhow!("--data: {reason}"))),
     }
 }
 
@@ -123,7 +127,7 @@ fn config(options: Serve) -> Result<Config, Failure> {
     if let Some(path) = &options.release_key {
         settings.release_key = super::keys::read("--release-key", path)?;
     }
-    let mut config = listening(options.listening, settings)?;
+    let mut config = listen_config(options.listening, settings)?;
     config.data = options.data.map(|file| Data {
         release_key_named: options.release_key.is_some(),
         checkpoint_bytes: options.data_checkpoint.saturating_mul(1024),
@@ -133,9 +137,12 @@ fn config(options: Serve) -> Result<Config, Failure> {
     Ok(config)
 }
 
-fn listening(options: Listening, mut settings: portal_core::Settings) -> Result<Config, Failure> {
+fn listen_config(
+    options: ListenOptions,
+    mut settings: portal_core::Settings,
+) -> Result<Config, Failure> {
     if let Some(path) = &options.dialect {
-        settings.dialect = super::dialect(path)?;
+        settings.dialect = super::read_dialect(path)?;
     }
     let mut config = Config::new(settings);
     config.agents = options.listen;
@@ -157,15 +164,16 @@ fn certificate(tls: &Tls, listen: std::net::IpAddr) -> Result<Certificate, Failu
         }
         Tls::Files { chain, key } => (chain, key),
     };
-    let refused = |path: &Path, error| Failure::Usage(anyhow!("--tls {}: {error}", path.display()));
-    let chain = Certificate::read_chain(&file("--tls", chain_path)?)
-        .map_err(|error| refused(chain_path, error))?;
-    let key = zeroize::Zeroizing::new(file("--tls", key_path)?);
-    let key = Certificate::read_key(&key).map_err(|error| refused(key_path, error))?;
-    Ok(Certificate::given(chain, key))
+    let usage_error =
+        |path: &Path, error| Failure::Usage(anyhow!("--tls {}: {error}", path.display()));
+    let chain = Certificate::read_chain(&read_file("--tls", chain_path)?)
+        .map_err(|error| usage_error(chain_path, error))?;
+    let key = zeroize::Zeroizing::new(read_file("--tls", key_path)?);
+    let key = Certificate::read_key(&key).map_err(|error| usage_error(key_path, error))?;
+    Ok(Certificate::from_der(chain, key))
 }
 
-/// The authority's certificate in a file that goes when the program ends.
+/// Writes the CA certificate to a temporary file that is deleted on exit.
 fn ca_file(pem: &str) -> anyhow::Result<NamedTempFile> {
     let write = || {
         let mut file = tempfile::Builder::new()

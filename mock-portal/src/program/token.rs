@@ -1,17 +1,18 @@
-//! `mock-portal token`: enrollment tokens of a running portal.
+//! `mock-portal token`: creates enrollment tokens in a running portal.
 
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 
 use super::cli::Token;
 use super::client::Client;
-use super::{Failure, answer};
+use super::{Failure, print_json};
 
-/// Orders tokens and prints each as one JSON line: what `loadgen run --tokens` reads.
+/// Creates tokens and prints each as one JSON line, the format that `loadgen run --tokens` reads.
 pub(super) fn run(options: Token) -> Result<(), Failure> {
-    let mut order = Map::new();
-    let mut put =
-        |name: &str, value: Option<Value>| value.map(|value| order.insert(name.to_owned(), value));
+    let mut request = Map::new();
+    let mut put = |name: &str, value: Option<Value>| {
+        value.map(|value| request.insert(name.to_owned(), value))
+    };
     put("cluster_id", Some(json!(options.cluster)));
     put("node_name", Some(json!(options.node)));
     put("server_id", options.server_id.map(Value::from));
@@ -27,12 +28,12 @@ pub(super) fn run(options: Token) -> Result<(), Failure> {
         options.servers_per_cluster.map(Value::from),
     );
 
-    let made = Client::new(options.lab)?.post("/tokens", &order)?;
-    let tokens = made["tokens"]
+    let response = Client::new(options.lab)?.post("/tokens", &request)?;
+    let tokens = response["tokens"]
         .as_array()
         .ok_or_else(|| anyhow!("--lab-url is not a control API: the response has no `tokens`"))?;
     for token in tokens {
-        answer(token)?;
+        print_json(token)?;
     }
     Ok(())
 }

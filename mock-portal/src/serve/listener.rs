@@ -1,4 +1,4 @@
-//! A listening address, which can be closed for some time.
+//! A TCP listener that fault rules can close temporarily.
 
 use std::future::pending;
 use std::io;
@@ -10,25 +10,25 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// Connections that may wait to be accepted: a fleet that comes back in one second must not be refused by the kernel.
+/// Large enough that the kernel refuses no connection when a whole fleet reconnects within one
+/// second.
 const BACKLOG: i32 = 4096;
-/// How long the address is left alone when it cannot be opened again.
-const TAKEN: Duration = Duration::from_millis(100);
+/// The delay before retrying if the port cannot be reopened.
+const REOPEN_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// An address that cannot be listened on; says which and what to do.
+/// Listening on an address failed. The message names the address and suggests a fix.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address}: {why}")]
+#[error("cannot listen on {address}: {reason}")]
 pub struct BindError {
-    /// The address.
     pub address: SocketAddr,
-    /// What the system says, in its words or clearer ones, and what to do.
-    why: String,
+    /// The cause and a hint for the fix.
+    reason: String,
     source: io::Error,
 }
 
 impl BindError {
     fn new(address: SocketAddr, source: io::Error) -> Self {
-        let why = match source.kind() {
+        let reason = match source.kind() {
             io::ErrorKind::AddrInUse => {
                 "the address is in use; stop the process that uses it, or choose another port (0 picks a free one)".to_owned()
             }
@@ -40,29 +40,29 @@ impl BindError {
         };
         Self {
             address,
-            why,
+            reason,
             source,
         }
     }
 }
 
-/// Opens a listening socket; port 0 picks a free one. To be called inside a tokio runtime.
+/// Opens a listening socket; port 0 picks a free port. Must be called inside a tokio runtime.
 ///
 /// # Errors
-/// When the address is in use, not this machine's, or not allowed.
+/// Fails if the address is in use, is not local or needs privileges.
 pub fn listen(address: SocketAddr) -> Result<TcpListener, BindError> {
     let opened = bind(address).and_then(open);
     opened.map_err(|error| BindError::new(address, error))
 }
 
-/// Takes an address. Who calls there is refused until it is opened.
+/// Binds an address without listening. Connections are refused until `open` is called.
 fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
         Some(Protocol::TCP),
     )?;
-    socket.set_reuse_address(true)?; // a server that starts again must not wait for its old connections to fade
+    socket.set_reuse_address(true)?; // a restarted server must not wait for its old connections to time out
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     Ok(socket)
@@ -73,105 +73,110 @@ fn open(socket: Socket) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// A time in which nobody listens.
+/// An interval in which the port is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Closed {
-    /// Its first moment.
+pub struct ClosedInterval {
+    /// The start, inclusive.
     pub from: Instant,
-    /// The first moment after it, if it is known.
+    /// The end, exclusive, if known.
     pub until: Option<Instant>,
 }
 
-/// All times in which nobody listens, as far as they are known now. They may overlap, and may be over.
-pub type ClosedTimes = watch::Receiver<Vec<Closed>>;
+/// The currently known closed intervals. They may overlap or lie in the past.
+pub type ClosedTimes = watch::Receiver<Vec<ClosedInterval>>;
 
-/// An address that listens, but for some times.
+/// A listener that stops listening during the closed intervals.
 pub(super) struct Listener {
     address: SocketAddr,
-    /// None while it is closed.
+    /// `None` while the port is closed.
     open: Option<TcpListener>,
-    /// The address while it is closed. Nobody else gets it, not even a client as the port that it calls from, which would
-    /// then have called itself.
-    held: Option<Socket>,
+    /// Reserves the port while it is closed. Otherwise another socket could take it, and a client
+    /// that got it as its source port would connect to itself.
+    reserved: Option<Socket>,
     closed: Option<ClosedTimes>,
 }
 
 impl Listener {
-    /// Without times it is open for good, at no cost.
+    /// If `closed` is `None`, the listener stays open and has no overhead.
     pub(super) fn new(open: TcpListener, closed: Option<ClosedTimes>) -> Self {
         let address = open.local_addr();
         Self {
-            address: address.expect("a socket that listens has an address"),
+            address: address.expect("a listening socket has a local address"),
             open: Some(open),
-            held: None,
+            reserved: None,
             closed,
         }
     }
 
-    /// The next connection, or none when the address has just been closed. Nothing is lost when the future is dropped.
+    /// Returns the next connection, or `None` if the port has just been closed. This method is
+    /// cancel safe.
     pub(super) async fn accept(&mut self) -> io::Result<Option<TcpStream>> {
         loop {
             if let Some(listener) = &self.open {
                 tokio::select! {
                     biased;
-                    () = until(&mut self.closed, true) => {}
+                    () = wait_for_state(&mut self.closed, true) => {}
                     accepted = listener.accept() => return accepted.map(|(stream, _)| Some(stream)),
                 }
                 self.open = None;
-                self.held = bind(self.address).ok();
+                self.reserved = bind(self.address).ok();
                 tracing::info!(address = %self.address, "port closed by a fault rule");
                 return Ok(None);
             }
-            until(&mut self.closed, false).await;
-            let held = self.held.take().map_or_else(|| bind(self.address), Ok);
-            match held.and_then(open) {
+            wait_for_state(&mut self.closed, false).await;
+            let reserved = self.reserved.take().map_or_else(|| bind(self.address), Ok);
+            match reserved.and_then(open) {
                 Ok(listener) => self.open = Some(listener),
                 Err(error) => {
                     tracing::warn!(%error, address = %self.address, "cannot reopen the port yet; retrying");
-                    sleep_until(Instant::now() + TAKEN).await;
+                    sleep_until(Instant::now() + REOPEN_RETRY_DELAY).await;
                 }
             }
         }
     }
 }
 
-/// Returns when the address is to be closed, or when it is to be open.
-async fn until(closed: &mut Option<ClosedTimes>, is_closed: bool) {
-    let Some(times) = closed else {
+/// Waits until the schedule says that the port is closed (`is_closed`) or open.
+async fn wait_for_state(closed: &mut Option<ClosedTimes>, is_closed: bool) {
+    let Some(intervals) = closed else {
         if is_closed {
             pending::<()>().await;
         }
         return;
     };
     loop {
-        let (is_closed_now, change) = at(&times.borrow_and_update(), Instant::now());
+        let (is_closed_now, change) = state_at(&intervals.borrow_and_update(), Instant::now());
         if is_closed_now == is_closed {
             return;
         }
-        let told = async {
-            if times.changed().await.is_err() {
-                pending::<()>().await; // nobody is left who could say more
+        let updated = async {
+            if intervals.changed().await.is_err() {
+                pending::<()>().await; // the sender is gone, so there will be no more updates
             }
         };
-        let changes = async {
+        let next_boundary = async {
             match change {
-                Some(moment) => sleep_until(moment).await,
+                Some(instant) => sleep_until(instant).await,
                 None => pending().await,
             }
         };
         tokio::select! {
-            () = told => {}
-            () = changes => {}
+            () = updated => {}
+            () = next_boundary => {}
         }
     }
 }
 
-/// Whether the address is closed now, and when that may change next.
-fn at(times: &[Closed], now: Instant) -> (bool, Option<Instant>) {
-    let is_now = |time: &Closed| time.from <= now && time.until.is_none_or(|until| now < until);
-    let moments = times.iter().flat_map(|time| [Some(time.from), time.until]);
-    let next = moments.flatten().filter(|moment| *moment > now).min();
-    (times.iter().any(is_now), next)
+/// Returns whether the port is closed at `now`, and the next instant at which that may change.
+fn state_at(intervals: &[ClosedInterval], now: Instant) -> (bool, Option<Instant>) {
+    let contains_now = |interval: &ClosedInterval| {
+        interval.from <= now && interval.until.is_none_or(|until| now < until)
+    };
+    let boundaries = intervals
+        .iter()
+        .flat_map(|interval| [Some(interval.from), interval.until]);
+    let next = boundaries.flatten().filter(|instant| *instant > now).min();
+    (intervals.iter().any(contains_now), next)
 }
 
 #[cfg(test)]
@@ -179,33 +184,40 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_is_closed_at_the_times_that_are_told() {
-        let begun = Instant::now();
-        let after = |seconds| begun + Duration::from_secs(seconds);
-        let time = |from, until: Option<u64>| Closed {
+    async fn port_follows_closed_intervals() {
+        let started_at = Instant::now();
+        let after = |seconds| started_at + Duration::from_secs(seconds);
+        let interval = |from, until: Option<u64>| ClosedInterval {
             from: after(from),
             until: until.map(after),
         };
-        let (tell, times) =
-            watch::channel(vec![time(0, Some(1)), time(5, Some(8)), time(7, Some(9))]);
-        let mut times = Some(times);
-        for (is_closed, since) in [(true, 0), (false, 1), (true, 5), (false, 9)] {
-            until(&mut times, is_closed).await;
-            assert_eq!(begun.elapsed().as_secs(), since, "closed: {is_closed}");
+        let (sender, intervals) = watch::channel(vec![
+            interval(0, Some(1)),
+            interval(5, Some(8)),
+            interval(7, Some(9)),
+        ]);
+        let mut intervals = Some(intervals);
+        for (is_closed, expected_seconds) in [(true, 0), (false, 1), (true, 5), (false, 9)] {
+            wait_for_state(&mut intervals, is_closed).await;
+            assert_eq!(
+                started_at.elapsed().as_secs(),
+                expected_seconds,
+                "closed: {is_closed}"
+            );
         }
 
-        let cleared = async {
+        let update = async {
             sleep_until(after(20)).await;
-            tell.send_replace(vec![time(20, None)]);
+            sender.send_replace(vec![interval(20, None)]);
             sleep_until(after(30)).await;
-            tell.send_replace(vec![]);
+            sender.send_replace(vec![]);
         };
-        let seen = async {
-            until(&mut times, true).await;
-            let closed = begun.elapsed().as_secs();
-            until(&mut times, false).await;
-            (closed, begun.elapsed().as_secs())
+        let observe = async {
+            wait_for_state(&mut intervals, true).await;
+            let closed = started_at.elapsed().as_secs();
+            wait_for_state(&mut intervals, false).await;
+            (closed, started_at.elapsed().as_secs())
         };
-        assert_eq!(tokio::join!(cleared, seen).1, (20, 30));
+        assert_eq!(tokio::join!(update, observe).1, (20, 30));
     }
 }

@@ -1,12 +1,12 @@
-//! The database: one file with the whole memory at some moment, and the changes since.
+//! The data file: a database with a checkpoint of the portal's state and the changes made since.
 //!
 //! | Table | Key | Value |
 //! |---|---|---|
-//! | `about` | `about` | whose file this is, in JSON: program, schema number, release key, starts |
-//! | `memory` | `sequence`, `shared`, `shard-00` … | a [`Snapshot`], in JSON |
-//! | `changes` | the number of the last one in it | [`Changes`], one JSON value after the other |
+//! | `about` | `about` | metadata in JSON: program, schema version, release key, start count |
+//! | `memory` | `sequence`, `shared`, `shard-000` … | a [`Snapshot`] in JSON |
+//! | `changes` | the last sequence number of the batch | concatenated JSON values of [`Changes`] |
 //!
-//! It is read once, at the start. Everything else is the writer's.
+//! The file is read once at startup. After that, only the writer thread uses it.
 
 use std::fmt;
 use std::fs::{self, File, Permissions};
@@ -28,103 +28,75 @@ use zeroize::Zeroizing;
 
 use crate::keys;
 
-/// The number of the layout above and of the types in it. A file with a higher one is refused, one with a lower one has to
-/// be read by whoever raises it.
+/// The version of the table layout and the stored types. Files with a higher version are rejected.
+/// A change that raises the version must keep older files readable.
 pub const SCHEMA: u32 = 1;
 
-const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
-const MEMORY: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("memory");
-const CHANGES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("changes");
+const METADATA_TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
+const SNAPSHOT_TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("memory");
+const CHANGES_TABLE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("changes");
 
-/// Why a data file cannot be used, and what to do.
+/// The reason why a data file cannot be used. Each message suggests a fix.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
-    /// It is not there and cannot be made, or cannot be read.
+    /// The file cannot be created or read.
     #[error("{} cannot be opened: {error}; choose a file in a writable directory", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// What the system says.
-        error: io::Error,
-    },
-    /// Another portal has it.
+    Io { path: PathBuf, error: io::Error },
+    /// Another portal has locked the file.
     #[error("{} is in use by another portal; stop it, or choose another file", path.display())]
-    InUse {
-        /// The file.
-        path: PathBuf,
-    },
-    /// It is of something else.
+    InUse { path: PathBuf },
+    /// The file does not belong to `mock-portal`.
     #[error("{} is not a mock-portal data file: {why}; it was not changed, choose another file", path.display())]
-    Foreign {
-        /// The file.
-        path: PathBuf,
-        /// What it is, or is not.
-        why: String,
-    },
-    /// A later version made it.
+    Foreign { path: PathBuf, why: String },
+    /// A newer version wrote the file.
     #[error(
         "{} was written by a newer mock-portal: its schema is {schema}, but this version reads up to {SCHEMA}; use that version, or name another file",
         path.display()
     )]
-    Newer {
-        /// The file.
-        path: PathBuf,
-        /// Its number.
-        schema: u32,
-    },
-    /// It was made with another release key than the one that was named.
+    Newer { path: PathBuf, schema: u32 },
+    /// The file's release key differs from the one that was given explicitly.
     #[error(
         "{} uses release key {kept}, but {named} was given; omit --release-key, or choose another file",
         path.display()
     )]
     OtherReleaseKey {
-        /// The file.
         path: PathBuf,
-        /// The key in it.
+        /// The key in the file.
         kept: KeyId,
-        /// The key that was named.
+        /// The key that was given.
         named: KeyId,
     },
-    /// It holds something that was not written there by this program.
+    /// The file is corrupt.
     #[error("{} is damaged: {why}; keep it for inspection and choose another file", path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong in it.
-        why: String,
-    },
-    /// It cannot be written.
+    Damaged { path: PathBuf, why: String },
     #[error("{} cannot be written: {error}; free some space, or check the disk", path.display())]
     Write {
-        /// The file.
         path: PathBuf,
-        /// What the database says.
         error: Box<redb::Error>,
     },
-    /// The thread that writes could not be started.
+    /// The writer thread could not be started.
     #[error("cannot start the data file's thread: {0}")]
     Thread(io::Error),
 }
 
-/// Whose file it is. Holds the release key, so it is not to be printed.
+/// The metadata of a data file. It contains the release key and must not be printed.
 #[derive(Serialize, Deserialize)]
-pub(super) struct About {
+pub(super) struct Metadata {
     program: String,
     schema: u32,
     release_key: String,
-    /// How often a portal was started with it, this time included.
+    /// The number of starts with this file, including the current one.
     pub(super) starts: u64,
 }
 
-/// What is read of an [`About`] before anything else is believed.
+/// The part of [`Metadata`] that is checked before the rest is parsed.
 #[derive(Deserialize)]
-struct Whose {
+struct MetadataHeader {
     program: String,
     schema: u32,
 }
 
-impl About {
-    /// Of a fresh file.
+impl Metadata {
     pub(super) fn new(release_key: &SigningKey) -> Self {
         Self {
             program: PROGRAM.to_owned(),
@@ -134,7 +106,7 @@ impl About {
         }
     }
 
-    pub(super) fn started_again(self) -> Self {
+    pub(super) fn with_next_start(self) -> Self {
         Self {
             starts: self.starts + 1,
             ..self
@@ -150,15 +122,14 @@ impl About {
 }
 
 const PROGRAM: &str = "mock-portal";
-/// What every file of the database begins with.
+/// The first bytes of every redb file.
 const MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
 
-/// How much is in a file.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sizes {
-    /// Bytes of the memory.
-    pub(super) memory_bytes: u64,
-    /// Bytes of the changes since.
+    /// The size of the checkpoint.
+    pub(super) snapshot_bytes: u64,
+    /// The size of the changes since the checkpoint.
     pub(super) changes_bytes: u64,
 }
 
@@ -169,7 +140,8 @@ pub(super) struct DataFile {
 }
 
 impl DataFile {
-    /// Opens or makes it; only its owner may read it, for it holds secrets in clear. What is refused is left as it is.
+    /// Opens or creates the file with mode 0600, because it contains plaintext secrets. A rejected
+    /// file is not modified.
     pub(super) fn open(path: &Path) -> Result<Self, DataError> {
         let io = |error| DataError::Io {
             path: path.to_owned(),
@@ -178,13 +150,13 @@ impl DataFile {
         match fs::metadata(path) {
             Ok(it) if !it.is_file() => return Err(foreign(path, "it is not a regular file")),
             Ok(it) if it.len() == 0 => {}
-            Ok(_) => look(path)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => make(path)?,
+            Ok(_) => validate(path)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => create(path)?,
             Err(error) => return Err(io(error)),
         }
         fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(io)?;
-        let opened = undamaged(path, || {
-            Database::create(path).map_err(|error| refused(path, error))
+        let opened = catch_corruption(path, || {
+            Database::create(path).map_err(|error| open_error(path, error))
         });
         Ok(Self {
             path: path.to_owned(),
@@ -196,23 +168,25 @@ impl DataFile {
         &self.path
     }
 
-    /// Whose it is; none if it was just made.
-    pub(super) fn about(&self) -> Result<Option<About>, DataError> {
-        undamaged(&self.path, || about(&self.path, &self.database))
+    /// Returns the metadata, or `None` if the file is new.
+    pub(super) fn metadata(&self) -> Result<Option<Metadata>, DataError> {
+        catch_corruption(&self.path, || read_metadata(&self.path, &self.database))
     }
 
-    pub(super) fn set_about(&mut self, about: &About) -> Result<(), DataError> {
-        let text = Zeroizing::new(serde_json::to_vec(about).expect("texts and numbers are JSON"));
-        self.written(|transaction| {
-            let mut table = transaction.open_table(ABOUT)?;
-            table.insert("about", text.as_slice())?;
+    pub(super) fn set_metadata(&mut self, metadata: &Metadata) -> Result<(), DataError> {
+        let json = Zeroizing::new(
+            serde_json::to_vec(metadata).expect("strings and numbers serialize to JSON"),
+        );
+        self.write_transaction(|transaction| {
+            let mut table = transaction.open_table(METADATA_TABLE)?;
+            table.insert("about", json.as_slice())?;
             Ok(())
         })
     }
 
-    /// Gives a fresh portal the memory and the changes since.
+    /// Restores the checkpoint and the later changes into a new portal.
     pub(super) fn load(&self, portal: &Portal) -> Result<Sizes, DataError> {
-        undamaged(&self.path, || self.read_all(portal))
+        catch_corruption(&self.path, || self.read_all(portal))
     }
 
     fn read_all(&self, portal: &Portal) -> Result<Sizes, DataError> {
@@ -221,9 +195,9 @@ impl DataFile {
             .database
             .begin_read()
             .map_err(|error| self.damaged(error))?;
-        match transaction.open_table(MEMORY) {
-            Ok(memory) => {
-                let snapshot = self.snapshot(&memory, &mut sizes.memory_bytes)?;
+        match transaction.open_table(SNAPSHOT_TABLE) {
+            Ok(snapshot_table) => {
+                let snapshot = self.snapshot(&snapshot_table, &mut sizes.snapshot_bytes)?;
                 portal
                     .load_snapshot(snapshot)
                     .map_err(|error: ShardCountMismatch| self.damaged(error))?;
@@ -231,7 +205,7 @@ impl DataFile {
             Err(redb::TableError::TableDoesNotExist(_)) => {}
             Err(error) => return Err(self.damaged(error)),
         }
-        match transaction.open_table(CHANGES) {
+        match transaction.open_table(CHANGES_TABLE) {
             Ok(changes) => {
                 for entry in changes.iter().map_err(|error| self.damaged(error))? {
                     let (_, bytes) = entry.map_err(|error| self.damaged(error))?;
@@ -248,10 +222,10 @@ impl DataFile {
     fn replay(&self, bytes: &[u8], portal: &Portal) -> Result<(), DataError> {
         for changes in serde_json::Deserializer::from_slice(bytes).into_iter::<Changes>() {
             let changes = changes.map_err(|error| self.damaged(error))?;
-            let due = portal.sequence() + 1;
-            if changes.sequence != due {
-                let came = changes.sequence;
-                return Err(self.damaged(format!("found changes {came}, expected {due}")));
+            let expected = portal.sequence() + 1;
+            if changes.sequence != expected {
+                let actual = changes.sequence;
+                return Err(self.damaged(format!("found changes {actual}, expected {expected}")));
             }
             portal.restore(&changes);
         }
@@ -260,13 +234,13 @@ impl DataFile {
 
     fn snapshot(
         &self,
-        memory: &impl redb::ReadableTable<&'static str, &'static [u8]>,
+        snapshot_table: &impl redb::ReadableTable<&'static str, &'static [u8]>,
         bytes: &mut u64,
     ) -> Result<Snapshot, DataError> {
         let mut shards = Vec::new();
         loop {
             let name = shard_name(shards.len());
-            match memory
+            match snapshot_table
                 .get(name.as_str())
                 .map_err(|error| self.damaged(error))?
             {
@@ -277,14 +251,16 @@ impl DataFile {
                 None => break,
             }
         }
-        let one = |name: &str| {
-            let found = memory.get(name).map_err(|error| self.damaged(error))?;
-            found.ok_or_else(|| self.damaged(format!("its checkpoint has no {name}")))
+        let get_required = |name: &str| {
+            let value = snapshot_table
+                .get(name)
+                .map_err(|error| self.damaged(error))?;
+            value.ok_or_else(|| self.damaged(format!("its checkpoint has no {name}")))
         };
         Ok(Snapshot {
-            sequence: self.read(one("sequence")?.value())?,
+            sequence: self.read(get_required("sequence")?.value())?,
             shards,
-            shared: self.read(one("shared")?.value())?,
+            shared: self.read(get_required("shared")?.value())?,
         })
     }
 
@@ -292,114 +268,117 @@ impl DataFile {
         serde_json::from_slice(bytes).map_err(|error| self.damaged(error))
     }
 
-    /// Adds changes, encoded one after the other; on the disk when this returns.
+    /// Appends a batch of encoded changes. They are durable when this returns.
     pub(super) fn append(&mut self, last_sequence: u64, bytes: &[u8]) -> Result<(), DataError> {
-        self.written(|transaction| {
-            let mut changes = transaction.open_table(CHANGES)?;
+        self.write_transaction(|transaction| {
+            let mut changes = transaction.open_table(CHANGES_TABLE)?;
             changes.insert(last_sequence, bytes)?;
             Ok(())
         })
     }
 
-    /// Puts the whole memory into the place of the changes before it; on the disk when this returns. Returns its bytes.
+    /// Durably replaces all stored changes with a checkpoint. Returns its size in bytes.
     pub(super) fn checkpoint(&mut self, snapshot: &Snapshot) -> Result<u64, DataError> {
         let mut bytes = 0;
-        self.written(|transaction| {
-            let mut memory = transaction.open_table(MEMORY)?;
-            memory.insert("sequence", text(&snapshot.sequence).as_slice())?;
-            memory.insert("shared", text(&snapshot.shared).as_slice())?;
+        self.write_transaction(|transaction| {
+            let mut snapshot_table = transaction.open_table(SNAPSHOT_TABLE)?;
+            snapshot_table.insert("sequence", to_json(&snapshot.sequence).as_slice())?;
+            snapshot_table.insert("shared", to_json(&snapshot.shared).as_slice())?;
             for (number, shard) in snapshot.shards.iter().enumerate() {
-                let text = text(shard);
-                bytes += text.len() as u64;
-                memory.insert(shard_name(number).as_str(), text.as_slice())?;
+                let json = to_json(shard);
+                bytes += json.len() as u64;
+                snapshot_table.insert(shard_name(number).as_str(), json.as_slice())?;
             }
-            drop(memory);
-            transaction.delete_table(CHANGES)?;
+            drop(snapshot_table);
+            transaction.delete_table(CHANGES_TABLE)?;
             Ok(())
         })?;
         Ok(bytes)
     }
 
-    fn written(
+    fn write_transaction(
         &self,
         write: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<(), DataError> {
-        let all = || {
+        let run = || {
             let transaction = self.database.begin_write()?;
             write(&transaction)?;
             transaction.commit()?;
             Ok(())
         };
-        all().map_err(|error: redb::Error| DataError::Write {
+        run().map_err(|error: redb::Error| DataError::Write {
             path: self.path.clone(),
             error: Box::new(error),
         })
     }
 
-    fn damaged(&self, why: impl ToString) -> DataError {
-        damaged(&self.path, why)
+    fn damaged(&self, reason: impl ToString) -> DataError {
+        damaged(&self.path, reason)
     }
 }
 
-/// Makes an empty database and puts it in place as a whole: a program that is killed meanwhile leaves no half of one.
-fn make(path: &Path) -> Result<(), DataError> {
+/// Creates an empty database atomically, so that a killed process leaves no partial file.
+fn create(path: &Path) -> Result<(), DataError> {
     let io = |error| DataError::Io {
         path: path.to_owned(),
         error,
     };
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+    let directory = match path.parent() {
+        Some(directory) if !directory.as_os_str().is_empty() => directory,
         Some(_) | None => Path::new("."),
     };
-    let new = tempfile::Builder::new()
+    let temp_file = tempfile::Builder::new()
         .prefix(".mock-portal-")
-        .tempfile_in(folder)
+        .tempfile_in(directory)
         .map_err(io)?;
-    drop(Database::create(new.path()).map_err(|error| refused(path, error))?);
-    match new.persist_noclobber(path) {
-        Ok(_) => File::open(folder)
-            .and_then(|folder| folder.sync_all())
+    drop(Database::create(temp_file.path()).map_err(|error| open_error(path, error))?);
+    match temp_file.persist_noclobber(path) {
+        Ok(_) => File::open(directory)
+            .and_then(|directory| directory.sync_all())
             .map_err(io),
-        // Another portal was quicker, and has it.
-        Err(lost) if lost.error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        Err(lost) => Err(io(lost.error)),
+        // Another portal created the file first.
+        Err(error) if error.error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(io(error.error)),
     }
 }
 
-/// Looks through a file without writing to it: whose it is, and whether all of it can be read. One that was not closed has
-/// to be repaired before that.
-fn look(path: &Path) -> Result<(), DataError> {
+/// Checks without writing that the file belongs to this program and is fully readable. A file that
+/// was not closed cleanly needs a repair first, so it is not checked here.
+fn validate(path: &Path) -> Result<(), DataError> {
     let io = |error| DataError::Io {
         path: path.to_owned(),
         error,
     };
-    let mut begins = Vec::new();
+    let mut prefix = Vec::new();
     let file = File::open(path).map_err(io)?;
     file.take(MAGIC.len() as u64)
-        .read_to_end(&mut begins)
+        .read_to_end(&mut prefix)
         .map_err(io)?;
-    if !MAGIC.starts_with(&begins) {
+    if !MAGIC.starts_with(&prefix) {
         return Err(foreign(path, "it is not a database"));
     }
-    if begins.len() < MAGIC.len() {
+    if prefix.len() < MAGIC.len() {
         return Err(damaged(path, "it is truncated"));
     }
-    undamaged(path, || {
+    catch_corruption(path, || {
         let database = match ReadOnlyDatabase::open(path) {
             Ok(database) => database,
             Err(DatabaseError::RepairAborted) => return Ok(()),
-            Err(error) => return Err(refused(path, error)),
+            Err(error) => return Err(open_error(path, error)),
         };
-        about(path, &database)?;
+        read_metadata(path, &database)?;
         let transaction = database
             .begin_read()
             .map_err(|error| damaged(path, error))?;
-        if let Ok(memory) = transaction.open_table(MEMORY) {
-            for entry in memory.iter().map_err(|error| damaged(path, error))? {
+        if let Ok(snapshot_table) = transaction.open_table(SNAPSHOT_TABLE) {
+            for entry in snapshot_table
+                .iter()
+                .map_err(|error| damaged(path, error))?
+            {
                 entry.map_err(|error| damaged(path, error))?;
             }
         }
-        if let Ok(changes) = transaction.open_table(CHANGES) {
+        if let Ok(changes) = transaction.open_table(CHANGES_TABLE) {
             for entry in changes.iter().map_err(|error| damaged(path, error))? {
                 entry.map_err(|error| damaged(path, error))?;
             }
@@ -408,11 +387,14 @@ fn look(path: &Path) -> Result<(), DataError> {
     })
 }
 
-fn about(path: &Path, database: &impl ReadableDatabase) -> Result<Option<About>, DataError> {
+fn read_metadata(
+    path: &Path,
+    database: &impl ReadableDatabase,
+) -> Result<Option<Metadata>, DataError> {
     let damaged = |error: &dyn fmt::Display| damaged(path, error);
-    let foreign = |why: &str| foreign(path, why);
+    let foreign = |reason: &str| foreign(path, reason);
     let transaction = database.begin_read().map_err(|error| damaged(&error))?;
-    let table = match transaction.open_table(ABOUT) {
+    let table = match transaction.open_table(METADATA_TABLE) {
         Ok(table) => table,
         Err(redb::TableError::TableDoesNotExist(_)) => {
             let mut tables = transaction.list_tables().map_err(|error| damaged(&error))?;
@@ -423,39 +405,43 @@ fn about(path: &Path, database: &impl ReadableDatabase) -> Result<Option<About>,
         }
         Err(error) => return Err(foreign(&error.to_string())),
     };
-    let Some(about) = table.get("about").map_err(|error| damaged(&error))? else {
+    let Some(metadata) = table.get("about").map_err(|error| damaged(&error))? else {
         return Err(foreign("it has no application marker"));
     };
-    let whose: Whose = serde_json::from_slice(about.value())
+    let header: MetadataHeader = serde_json::from_slice(metadata.value())
         .map_err(|_| foreign("it has no application marker"))?;
-    if whose.program != PROGRAM {
-        return Err(foreign(&format!("it belongs to {:?}", whose.program)));
+    if header.program != PROGRAM {
+        return Err(foreign(&format!("it belongs to {:?}", header.program)));
     }
-    if whose.schema > SCHEMA {
+    if header.schema > SCHEMA {
         return Err(DataError::Newer {
             path: path.to_owned(),
-            schema: whose.schema,
+            schema: header.schema,
         });
     }
-    let about = serde_json::from_slice(about.value()).map_err(|error| damaged(&error))?;
-    Ok(Some(about))
+    let metadata = serde_json::from_slice(metadata.value()).map_err(|error| damaged(&error))?;
+    Ok(Some(metadata))
 }
 
-/// The database believes what it reads: in a file that is damaged it comes to places that it holds for unreachable.
-fn undamaged<T>(path: &Path, read: impl FnOnce() -> Result<T, DataError>) -> Result<T, DataError> {
+/// Converts a panic into [`DataError::Damaged`]. redb trusts the file's contents and can reach
+/// `unreachable!` on a corrupt file.
+fn catch_corruption<T>(
+    path: &Path,
+    read: impl FnOnce() -> Result<T, DataError>,
+) -> Result<T, DataError> {
     let hook = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));
-    let done = panic::catch_unwind(AssertUnwindSafe(read));
+    let result = panic::catch_unwind(AssertUnwindSafe(read));
     panic::set_hook(hook);
-    done.unwrap_or_else(|panicked| {
-        let why = panicked.downcast_ref::<String>().map(String::as_str);
-        let why = why.or_else(|| panicked.downcast_ref::<&str>().copied());
-        Err(damaged(path, why.unwrap_or("it cannot be read")))
+    result.unwrap_or_else(|payload| {
+        let reason = payload.downcast_ref::<String>().map(String::as_str);
+        let reason = reason.or_else(|| payload.downcast_ref::<&str>().copied());
+        Err(damaged(path, reason.unwrap_or("it cannot be read")))
     })
 }
 
-/// Why the database does not open a file.
-fn refused(path: &Path, error: DatabaseError) -> DataError {
+/// Classifies an error from opening the database.
+fn open_error(path: &Path, error: DatabaseError) -> DataError {
     match error {
         DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch => {
             DataError::InUse {
@@ -475,27 +461,28 @@ fn refused(path: &Path, error: DatabaseError) -> DataError {
     }
 }
 
-fn damaged(path: &Path, why: impl ToString) -> DataError {
+fn damaged(path: &Path, reason: impl ToString) -> DataError {
     DataError::Damaged {
         path: path.to_owned(),
-        why: why.to_string(),
+        why: reason.to_string(),
     }
 }
 
-fn foreign(path: &Path, why: &str) -> DataError {
+fn foreign(path: &Path, reason: &str) -> DataError {
     DataError::Foreign {
         path: path.to_owned(),
-        why: why.to_owned(),
+        why: reason.to_owned(),
     }
 }
 
-/// Changes as they lie in the file.
-pub(super) fn encoded(changes: &Changes) -> Vec<u8> {
-    text(changes)
+/// Encodes changes in their stored form.
+pub(super) fn encode(changes: &Changes) -> Vec<u8> {
+    to_json(changes)
 }
 
-fn text(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("what a portal remembers is texts, numbers and maps by text")
+fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value)
+        .expect("portal state contains only strings, numbers and maps with string keys")
 }
 
 fn shard_name(number: usize) -> String {

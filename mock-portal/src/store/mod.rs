@@ -1,20 +1,18 @@
-//! `--data FILE`: what the portal knows, kept on a disk, so that a portal that was killed goes on where it was.
+//! `--data FILE`: persists the portal's state, so that it survives a crash.
 //!
-//! The portal decides and changes its memory; every answer then waits here until the changes that it tells of, and all
-//! before them, are on the disk. Changes of concurrent requests are written together, in the order of their numbers: one
-//! sync of the disk for all that came while the one before was under way. From time to time the whole memory is written
-//! down instead and the changes before it are dropped, so that neither the file nor a start grows with the portal's age.
+//! The portal first changes its in-memory state. Each response then waits until its changes, and
+//! all earlier ones, are on disk. A response that changed nothing also waits, since it may reveal
+//! another request's change. Changes of concurrent requests are committed together in sequence
+//! order, with one disk sync per batch. Periodic checkpoints replace the change log, so that
+//! neither the file size nor the startup time grows with the portal's age.
 //!
-//! A disk that takes nothing ends the portal: memory is then ahead of the file, and an answer would be a promise that
-//! nobody can keep (KEY-4).
+//! After a failed write, the memory is ahead of the file and responses would no longer be durable,
+//! so the portal stops (KEY-4). Each start uses fresh randomness, to avoid reusing ephemeral keys.
 //!
-//! | Module | What it is |
+//! | Module | Responsibility |
 //! |---|---|
-//! | `file` | the database: what is in it, and reading it back |
-//! | `writer` | the thread that writes, and what it does in which order |
-//!
-//! A response that changed nothing also waits for the disk, since it may reveal another request's change. After a failed write
-//! the memory is ahead of the file, so the portal stops. Each start uses fresh randomness, to avoid reusing ephemeral keys.
+//! | `file` | The database layout and loading |
+//! | `writer` | The writer thread and the order of writes |
 
 mod file;
 mod writer;
@@ -29,24 +27,25 @@ use portal_core::{Changes, Portal, Settings};
 use protocol::hash::Sha256Hex;
 use tokio::sync::{oneshot, watch};
 
-use file::{About, DataFile};
 pub use file::{DataError, SCHEMA};
-use writer::{Order, Writer};
+use file::{DataFile, Metadata};
+use writer::{WriteCommand, Writer};
 
-/// What is to be kept where.
+/// The options of a data file.
 #[derive(Debug, Clone)]
 pub struct Data {
-    /// The file; made if it is not there, and owned by one portal at a time.
+    /// Created if missing. Only one portal can use it at a time.
     pub file: PathBuf,
-    /// Whether the release key of the settings must be the file's: somebody named it, and documents that were set under
-    /// another would be refused by every agent. Otherwise the file's is taken.
+    /// Whether the release key in the settings was given explicitly. If so, it must match the
+    /// file's key, because agents would reject documents that were set under a different one.
+    /// Otherwise the file's key is used.
     pub release_key_named: bool,
-    /// Bytes of changes after which the whole memory is written down instead.
+    /// A checkpoint is written after this many bytes of changes.
     pub checkpoint_bytes: u64,
 }
 
 impl Data {
-    /// A file, whatever its release key.
+    /// Returns the default options, which use the file's own release key.
     pub fn new(file: impl Into<PathBuf>) -> Self {
         Self {
             file: file.into(),
@@ -56,38 +55,38 @@ impl Data {
     }
 }
 
-/// A data file that is open, before its portal is there.
-pub struct Opened {
+/// An open data file that has not been loaded into a portal yet.
+pub struct OpenedDataFile {
     file: DataFile,
-    about: About,
+    metadata: Metadata,
     checkpoint_bytes: u64,
 }
 
-/// Where changes are kept.
+/// A handle to the thread that persists changes.
 pub struct Store {
-    orders: Mutex<Option<Sender<Order>>>,
-    /// Everything up to this number is on the disk.
-    kept: Arc<AtomicU64>,
+    commands: Mutex<Option<Sender<WriteCommand>>>,
+    /// All changes up to this sequence number are on disk.
+    durable_sequence: Arc<AtomicU64>,
     failure: watch::Receiver<Option<String>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// An answer that must not be given: what it tells of is not on the disk, and will not be.
+/// Changes could not be written, so the response that depends on them must not be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the portal cannot write its data file; try again later")]
-pub struct NotKept;
+pub struct PersistError;
 
-/// Opens a data file and makes the settings those of the portal that it is of: its release key, and chance that was not
-/// used before.
+/// Opens a data file and updates `settings` with the file's release key and a seed that has not
+/// been used before.
 ///
 /// # Errors
-/// See [`DataError`]; the file is left as it was.
-pub fn open(data: &Data, settings: &mut Settings) -> Result<Opened, DataError> {
+/// See [`DataError`]. The file is not modified after an error.
+pub fn open(data: &Data, settings: &mut Settings) -> Result<OpenedDataFile, DataError> {
     let file = DataFile::open(&data.file)?;
-    let about = match file.about()? {
-        None => About::new(&settings.release_key),
-        Some(about) => {
-            let key = about.release_key(file.path())?;
+    let metadata = match file.metadata()? {
+        None => Metadata::new(&settings.release_key),
+        Some(metadata) => {
+            let key = metadata.release_key(file.path())?;
             let (kept, named) = (
                 key.public().key_id(),
                 settings.release_key.public().key_id(),
@@ -97,52 +96,53 @@ pub fn open(data: &Data, settings: &mut Settings) -> Result<Opened, DataError> {
                 return Err(DataError::OtherReleaseKey { path, kept, named });
             }
             settings.release_key = key;
-            about.started_again()
+            metadata.with_next_start()
         }
     };
-    // With the seed alone a portal that starts again would draw what it drew before, sealed boxes' keys included.
-    if about.starts > 1 {
-        let parts = [&settings.seed[..], &about.starts.to_le_bytes()].concat();
-        settings.seed = *Sha256Hex::of(&parts).as_bytes();
+    // With the same seed, a restarted portal would repeat its random values, including the keys of
+    // sealed boxes.
+    if metadata.starts > 1 {
+        let seed_input = [&settings.seed[..], &metadata.starts.to_le_bytes()].concat();
+        settings.seed = *Sha256Hex::of(&seed_input).as_bytes();
     }
-    Ok(Opened {
+    Ok(OpenedDataFile {
         file,
-        about,
+        metadata,
         checkpoint_bytes: data.checkpoint_bytes,
     })
 }
 
-impl Opened {
-    /// Gives a fresh portal what the file knows, and keeps its changes from now on.
+impl OpenedDataFile {
+    /// Loads the file into a new portal and starts the writer thread.
     ///
     /// # Errors
-    /// When the file is damaged.
+    /// Fails if the file is damaged.
     pub fn start(mut self, portal: &Arc<Portal>) -> Result<Store, DataError> {
         let sizes = self.file.load(portal)?;
-        // Only now: a file that is damaged is evidence.
-        self.file.set_about(&self.about)?;
-        let kept = Arc::new(AtomicU64::new(portal.sequence()));
-        let (orders, received) = channel();
-        let (failed, failure) = watch::channel(None);
+        // Write only after loading succeeded, so that a damaged file is preserved for inspection.
+        self.file.set_metadata(&self.metadata)?;
+        let durable_sequence = Arc::new(AtomicU64::new(portal.sequence()));
+        let (commands, receiver) = channel();
+        let (failure_sender, failure) = watch::channel(None);
         let writer = Writer {
             file: self.file,
             portal: Arc::clone(portal),
-            kept: Arc::clone(&kept),
+            durable_sequence: Arc::clone(&durable_sequence),
             sizes,
             checkpoint_bytes: self.checkpoint_bytes,
         };
         let thread = std::thread::Builder::new()
             .name("data-file".to_owned())
             .spawn(move || {
-                if let Err(error) = writer.run(&received) {
+                if let Err(error) = writer.run(&receiver) {
                     tracing::error!(%error, "the data file cannot be written");
-                    failed.send_replace(Some(error.to_string()));
+                    failure_sender.send_replace(Some(error.to_string()));
                 }
             })
             .map_err(DataError::Thread)?;
         Ok(Store {
-            orders: Mutex::new(Some(orders)),
-            kept,
+            commands: Mutex::new(Some(commands)),
+            durable_sequence,
             failure,
             thread: Mutex::new(Some(thread)),
         })
@@ -150,81 +150,82 @@ impl Opened {
 }
 
 impl Store {
-    /// Hands over what a request changed; the answer may be given when what is returned says so. To be called for every
-    /// answer, and at once: others wait for these changes. An answer that changed nothing waits for those before it,
-    /// which it may tell of.
-    pub fn keep(
+    /// Submits a request's changes. The response may be sent once the returned future succeeds.
+    ///
+    /// Call this promptly for every response, because later requests wait for these changes. With
+    /// no changes, the future waits for all earlier ones, which the response may reveal.
+    pub fn persist(
         &self,
         portal: &Portal,
         changes: &Changes,
-    ) -> impl Future<Output = Result<(), NotKept>> + Send + use<> {
-        let (done, kept) = oneshot::channel();
-        let order = if changes.changes.is_empty() {
-            Order::Await {
+    ) -> impl Future<Output = Result<(), PersistError>> + Send + use<> {
+        let (done, committed) = oneshot::channel();
+        let command = if changes.changes.is_empty() {
+            WriteCommand::Await {
                 sequence: portal.sequence(),
                 done,
             }
         } else {
-            Order::Keep {
+            WriteCommand::Persist {
                 sequence: changes.sequence,
-                bytes: file::encoded(changes),
+                bytes: file::encode(changes),
                 done,
             }
         };
-        let is_kept = matches!(&order, Order::Await { sequence, .. }
-            if *sequence <= self.kept.load(Ordering::Acquire));
-        let sent = is_kept || self.send(order);
+        let is_durable = matches!(&command, WriteCommand::Await { sequence, .. }
+            if *sequence <= self.durable_sequence.load(Ordering::Acquire));
+        let sent = is_durable || self.send(command);
         async move {
-            if is_kept {
+            if is_durable {
                 return Ok(());
             }
-            match (sent, kept.await) {
+            match (sent, committed.await) {
                 (true, Ok(())) => Ok(()),
-                _ => Err(NotKept),
+                _ => Err(PersistError),
             }
         }
     }
 
-    /// Why nothing can be kept any more, if it is so.
+    /// Returns the write error, if the store has failed.
     pub fn failure(&self) -> Option<String> {
         self.failure.borrow().clone()
     }
 
-    /// Returns when nothing can be kept any more, and why.
+    /// Resolves with the write error once the store fails.
     pub async fn failed(&self) -> String {
         let mut failure = self.failure.clone();
-        let why = failure.wait_for(Option::is_some).await;
-        match why.as_deref() {
-            Ok(Some(why)) => why.clone(),
-            // It ended without one: it was closed.
+        let reason = failure.wait_for(Option::is_some).await;
+        match reason.as_deref() {
+            Ok(Some(reason)) => reason.clone(),
+            // The store was closed without an error.
             _ => {
-                drop(why);
+                drop(reason);
                 std::future::pending().await
             }
         }
     }
 
-    /// Writes what is waiting and closes the file.
+    /// Writes the pending changes and closes the file.
     pub async fn close(&self) {
-        *self.orders() = None;
+        *self.commands() = None;
         let thread = self
             .thread
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         if let Some(thread) = thread {
-            // Whether it panicked was told where it did.
+            // A panic has already been reported by the thread.
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
     }
 
-    fn send(&self, order: Order) -> bool {
-        self.orders()
+    fn send(&self, command: WriteCommand) -> bool {
+        self.commands()
             .as_ref()
-            .is_some_and(|orders| orders.send(order).is_ok())
+            .is_some_and(|commands| commands.send(command).is_ok())
     }
 
-    fn orders(&self) -> std::sync::MutexGuard<'_, Option<Sender<Order>>> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+    fn commands(&self) -> std::sync::MutexGuard<'_, Option<Sender<WriteCommand>>> {
+        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

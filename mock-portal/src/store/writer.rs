@@ -1,8 +1,10 @@
-//! The thread that writes: everything that came while the last commit was under way is in the next one.
+//! The writer thread. It uses group commit: everything that arrives during one commit goes into the
+//! next.
 //!
-//! Requests hand their changes over in any order, and an answer may tell of changes that another request has not handed
-//! over yet. So what is written is always the longest run of numbers without a gap, and an answer goes out when all up to
-//! its own are on the disk. No change that was told of can be lost, and none is written without what it rests on.
+//! Requests submit their changes in any order, and a response may depend on changes that another
+//! request has not submitted yet. The writer therefore commits only the longest gap-free run of
+//! sequence numbers, and releases a response once all changes up to its number are on disk. No
+//! acknowledged change can be lost, and no change is written before its predecessors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,85 +17,81 @@ use tokio::sync::oneshot;
 use super::file::{DataError, DataFile, Sizes};
 use crate::clock::Clock;
 
-/// What a request wants.
-pub(super) enum Order {
-    /// Keep these changes.
-    Keep {
-        /// Their number.
+/// A request to the writer thread.
+pub(super) enum WriteCommand {
+    /// Persist these changes.
+    Persist {
         sequence: u64,
-        /// They themselves, encoded.
+        /// The encoded changes.
         bytes: Vec<u8>,
-        /// To be told when they are kept.
+        /// Notified once they are on disk.
         done: oneshot::Sender<()>,
     },
-    /// Say when all up to this number are kept.
+    /// Notify `done` once all changes up to `sequence` are on disk.
     Await {
-        /// The number.
         sequence: u64,
-        /// To be told.
         done: oneshot::Sender<()>,
     },
 }
 
-/// Owns the file.
 pub(super) struct Writer {
     pub(super) file: DataFile,
     pub(super) portal: Arc<Portal>,
-    /// Everything up to this number is on the disk.
-    pub(super) kept: Arc<AtomicU64>,
+    /// All changes up to this sequence number are on disk.
+    pub(super) durable_sequence: Arc<AtomicU64>,
     pub(super) sizes: Sizes,
-    /// Bytes of changes after which the memory is written down, if it is not larger itself: so what is written for it is
-    /// never more than what is written for changes.
+    /// A checkpoint is written once the changes reach both this size and that of the last
+    /// checkpoint, so checkpoints never cause more writes than the changes do.
     pub(super) checkpoint_bytes: u64,
 }
 
-/// Orders that are not carried out yet.
+/// Commands that have not been completed yet.
 #[derive(Default)]
-struct Waiting {
-    /// Changes by their number.
+struct PendingWrites {
+    /// Encoded changes by sequence number.
     changes: BTreeMap<u64, Vec<u8>>,
-    /// Who waits, by the number that they wait for.
-    told: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
+    /// Waiters by the sequence number that they wait for.
+    waiters: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
 }
 
 impl Writer {
-    /// Writes until nobody can send orders any more. An error ends it, and whoever waits learns that by the end of their
-    /// channel.
-    pub(super) fn run(mut self, orders: &Receiver<Order>) -> Result<(), DataError> {
-        let mut waiting = Waiting::default();
-        while let Ok(first) = orders.recv() {
-            waiting.take(first);
-            orders.try_iter().for_each(|order| waiting.take(order));
-            let before = self.kept.load(Ordering::Relaxed);
-            let (last, bytes) = waiting.run_after(before);
+    /// Runs until all senders are dropped. After an error, waiters see their channels close.
+    pub(super) fn run(mut self, commands: &Receiver<WriteCommand>) -> Result<(), DataError> {
+        let mut pending = PendingWrites::default();
+        while let Ok(first) = commands.recv() {
+            pending.add(first);
+            commands.try_iter().for_each(|command| pending.add(command));
+            let before = self.durable_sequence.load(Ordering::Relaxed);
+            let (last, bytes) = pending.take_batch(before);
             if last > before {
                 self.file.append(last, &bytes)?;
                 self.sizes.changes_bytes += bytes.len() as u64;
-                self.kept.store(last, Ordering::Release);
+                self.durable_sequence.store(last, Ordering::Release);
             }
-            waiting.tell(last);
-            let worth = self.checkpoint_bytes.max(self.sizes.memory_bytes);
-            if self.sizes.changes_bytes >= worth {
+            pending.notify(last);
+            let threshold = self.checkpoint_bytes.max(self.sizes.snapshot_bytes);
+            if self.sizes.changes_bytes >= threshold {
                 self.checkpoint()?;
-                waiting.forget(self.kept.load(Ordering::Relaxed));
+                pending.mark_durable(self.durable_sequence.load(Ordering::Relaxed));
             }
         }
         Ok(())
     }
 
-    /// Writes the whole memory down. It may be ahead of what was handed over; what is handed over later and is in it
-    /// already needs no place any more.
+    /// Writes a checkpoint. It may include changes that have not been submitted yet; those are
+    /// discarded when they arrive.
     fn checkpoint(&mut self) -> Result<(), DataError> {
         let clock = Clock::start();
         let snapshot = self.portal.snapshot();
         self.sizes = Sizes {
-            memory_bytes: self.file.checkpoint(&snapshot)?,
+            snapshot_bytes: self.file.checkpoint(&snapshot)?,
             changes_bytes: 0,
         };
-        self.kept.store(snapshot.sequence, Ordering::Release);
+        self.durable_sequence
+            .store(snapshot.sequence, Ordering::Release);
         tracing::debug!(
             sequence = snapshot.sequence,
-            bytes = self.sizes.memory_bytes,
+            bytes = self.sizes.snapshot_bytes,
             took = ?clock.elapsed(),
             "checkpoint written"
         );
@@ -101,10 +99,10 @@ impl Writer {
     }
 }
 
-impl Waiting {
-    fn take(&mut self, order: Order) {
-        let (sequence, done) = match order {
-            Order::Keep {
+impl PendingWrites {
+    fn add(&mut self, command: WriteCommand) {
+        let (sequence, done) = match command {
+            WriteCommand::Persist {
                 sequence,
                 bytes,
                 done,
@@ -112,42 +110,44 @@ impl Waiting {
                 self.changes.insert(sequence, bytes);
                 (sequence, done)
             }
-            Order::Await { sequence, done } => (sequence, done),
+            WriteCommand::Await { sequence, done } => (sequence, done),
         };
-        self.told.entry(sequence).or_default().push(done);
+        self.waiters.entry(sequence).or_default().push(done);
     }
 
-    /// The changes that follow on `kept` without a gap, one after the other, and the number of the last.
-    fn run_after(&mut self, kept: u64) -> (u64, Vec<u8>) {
-        let (mut last, mut run) = (kept, Vec::new());
-        self.forget_changes(kept);
+    /// Removes the gap-free run of changes after `durable`. Returns its last sequence number and
+    /// the concatenated bytes.
+    fn take_batch(&mut self, durable: u64) -> (u64, Vec<u8>) {
+        let (mut last, mut batch) = (durable, Vec::new());
+        self.discard_changes(durable);
         while let Some(bytes) = self.changes.remove(&(last + 1)) {
-            run.extend_from_slice(&bytes);
+            batch.extend_from_slice(&bytes);
             last += 1;
         }
-        (last, run)
+        (last, batch)
     }
 
-    /// Tells those who wait for a number up to this.
-    fn tell(&mut self, kept: u64) {
-        let later = self.told.split_off(&(kept + 1));
-        for done in std::mem::replace(&mut self.told, later)
+    /// Notifies the waiters for all sequence numbers up to `durable`.
+    fn notify(&mut self, durable: u64) {
+        let later = self.waiters.split_off(&(durable + 1));
+        for done in std::mem::replace(&mut self.waiters, later)
             .into_values()
             .flatten()
         {
-            // Whoever has gone away needs no answer.
+            // The waiter may have been dropped.
             let _ = done.send(());
         }
     }
 
-    /// Everything up to this number is kept, whoever handed it over or has not yet.
-    fn forget(&mut self, kept: u64) {
-        self.forget_changes(kept);
-        self.tell(kept);
+    /// Marks everything up to `durable` as written, including changes that have not been submitted
+    /// yet.
+    fn mark_durable(&mut self, durable: u64) {
+        self.discard_changes(durable);
+        self.notify(durable);
     }
 
-    fn forget_changes(&mut self, kept: u64) {
-        self.changes = self.changes.split_off(&(kept + 1));
+    fn discard_changes(&mut self, durable: u64) {
+        self.changes = self.changes.split_off(&(durable + 1));
     }
 }
 
@@ -155,39 +155,39 @@ impl Waiting {
 mod tests {
     use super::*;
 
-    fn keep(waiting: &mut Waiting, sequence: u64) -> oneshot::Receiver<()> {
-        let (done, told) = oneshot::channel();
+    fn submit(pending: &mut PendingWrites, sequence: u64) -> oneshot::Receiver<()> {
+        let (done, receiver) = oneshot::channel();
         let bytes = sequence.to_string().into_bytes();
-        waiting.take(Order::Keep {
+        pending.add(WriteCommand::Persist {
             sequence,
             bytes,
             done,
         });
-        told
+        receiver
     }
 
     #[test]
-    fn nothing_is_written_before_what_it_rests_on_and_nobody_is_told_before_it_is_written() {
-        let mut waiting = Waiting::default();
-        let mut five = keep(&mut waiting, 5);
-        assert_eq!(waiting.run_after(3), (3, vec![]), "4 is missing");
-        waiting.tell(3);
+    fn writes_in_order_and_notifies_after_write() {
+        let mut pending = PendingWrites::default();
+        let mut five = submit(&mut pending, 5);
+        assert_eq!(pending.take_batch(3), (3, vec![]), "4 is missing");
+        pending.notify(3);
         assert!(five.try_recv().is_err());
         let (done, mut reader) = oneshot::channel();
-        waiting.take(Order::Await { sequence: 4, done });
-        let mut four = keep(&mut waiting, 4);
-        let mut seven = keep(&mut waiting, 7);
-        assert_eq!(waiting.run_after(3), (5, b"45".to_vec()));
-        waiting.tell(5);
-        for told in [&mut four, &mut five, &mut reader] {
-            assert_eq!(told.try_recv(), Ok(()));
+        pending.add(WriteCommand::Await { sequence: 4, done });
+        let mut four = submit(&mut pending, 4);
+        let mut seven = submit(&mut pending, 7);
+        assert_eq!(pending.take_batch(3), (5, b"45".to_vec()));
+        pending.notify(5);
+        for receiver in [&mut four, &mut five, &mut reader] {
+            assert_eq!(receiver.try_recv(), Ok(()));
         }
-        // A memory that was written down meanwhile has 6 and 7 in it, though 6 was not handed over yet.
-        waiting.forget(7);
+        // A checkpoint covers 6 and 7, although 6 has not been submitted yet.
+        pending.mark_durable(7);
         assert_eq!(seven.try_recv(), Ok(()));
-        let mut six = keep(&mut waiting, 6);
-        assert_eq!(waiting.run_after(7), (7, vec![]));
-        waiting.tell(7);
+        let mut six = submit(&mut pending, 6);
+        assert_eq!(pending.take_batch(7), (7, vec![]));
+        pending.notify(7);
         assert_eq!(six.try_recv(), Ok(()));
     }
 }

@@ -1,6 +1,6 @@
-//! TLS that is not as it should be: certificates with one thing wrong, and connections that never get as far.
+//! TLS faults: certificates with one defect, and connections that never complete a handshake.
 //!
-//! Which connection meets what is decided elsewhere and asked for here, once for each.
+//! A callback selects the fault for each new connection.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,104 +11,109 @@ use rcgen::{SanType, date_time_ymd};
 use rustls::ServerConfig;
 use scenario::fault::kind::Tls;
 
-use super::{Authority, Certificate, Recipe, TlsError};
+use super::{Authority, Certificate, CertificateTemplate, TlsError};
 
-/// What new connections meet in place of TLS as it should be.
+/// Injects TLS faults into new connections.
 pub struct TlsFaults {
-    strikes: Box<dyn Fn(IpAddr) -> Option<Tls> + Send + Sync>,
-    /// The right certificate's, where it was made here.
-    recipe: Option<Recipe>,
-    /// What was needed so far.
-    shown: Mutex<BTreeMap<Tls, Arc<ServerConfig>>>,
+    select_fault: Box<dyn Fn(IpAddr) -> Option<Tls> + Send + Sync>,
+    /// The template of the valid certificate, if it was generated.
+    template: Option<CertificateTemplate>,
+    /// The faulty configurations that have been generated so far.
+    configs: Mutex<BTreeMap<Tls, Arc<ServerConfig>>>,
 }
 
-/// What one connection meets in place of TLS as it should be.
-pub(crate) enum Wrong {
-    /// TLS with a certificate that is wrong.
+/// The fault to apply to one connection.
+pub(crate) enum TlsFaultAction {
+    /// Serve TLS with a faulty certificate.
     Certificate(Arc<ServerConfig>),
-    /// No TLS.
+    /// Serve plain HTTP.
     Plain,
-    /// An end in the middle of the handshake.
+    /// Close the connection during the handshake.
     Closed,
 }
 
 impl TlsFaults {
-    /// `strikes` is asked at each new connection which fault it meets, if any, and told where it comes from.
+    /// `select_fault` is called with the peer address of each new connection and returns its fault,
+    /// if any.
     ///
-    /// The wrong certificates are made when they are first needed: each is `right` with one thing changed, by the same
-    /// authority. Of a certificate from files the authority's key is not here. In its place stands one for this machine by an
-    /// authority that nobody knows: clients refuse it as well, some of them for its authority in place of the fault.
+    /// Faulty certificates are generated on first use. Each is `valid` with one change, signed by
+    /// the same CA. For a certificate from files, the CA's key is unavailable, so a loopback
+    /// certificate from an unknown CA is used instead. Clients reject that too, but some report the
+    /// unknown CA instead of the intended fault.
     pub fn new(
-        right: &Certificate,
-        strikes: impl Fn(IpAddr) -> Option<Tls> + Send + Sync + 'static,
+        valid: &Certificate,
+        select_fault: impl Fn(IpAddr) -> Option<Tls> + Send + Sync + 'static,
     ) -> Self {
         Self {
-            strikes: Box::new(strikes),
-            recipe: right.made.as_ref().map(|made| made.recipe.clone()),
-            shown: Mutex::default(),
+            select_fault: Box::new(select_fault),
+            template: valid
+                .generated
+                .as_ref()
+                .map(|generated| generated.template.clone()),
+            configs: Mutex::default(),
         }
     }
 
-    /// What the next connection from there meets, if anything.
-    pub(crate) fn strike(&self, from: IpAddr) -> Option<Wrong> {
-        let fault = (self.strikes)(from)?;
-        let shown = match fault {
-            Tls::Plain => return Some(Wrong::Plain),
-            Tls::Closed => return Some(Wrong::Closed),
-            Tls::Expired => self.shown(fault, |recipe| {
-                recipe.leaf.not_after = date_time_ymd(2001, 1, 1);
+    /// Returns the fault for a new connection from `peer`, if any.
+    pub(crate) fn trigger(&self, peer: IpAddr) -> Option<TlsFaultAction> {
+        let fault = (self.select_fault)(peer)?;
+        let result = match fault {
+            Tls::Plain => return Some(TlsFaultAction::Plain),
+            Tls::Closed => return Some(TlsFaultAction::Closed),
+            Tls::Expired => self.faulty_config(fault, |template| {
+                template.leaf.not_after = date_time_ymd(2001, 1, 1);
                 Ok(())
             }),
-            Tls::NotYetValid => self.shown(fault, |recipe| {
-                recipe.leaf.not_before = date_time_ymd(2098, 1, 1);
+            Tls::NotYetValid => self.faulty_config(fault, |template| {
+                template.leaf.not_before = date_time_ymd(2098, 1, 1);
                 Ok(())
             }),
-            Tls::OtherName => self.shown(fault, |recipe| {
+            Tls::OtherName => self.faulty_config(fault, |template| {
                 let name = SanType::DnsName("other.invalid".try_into()?);
-                recipe.leaf.subject_alt_names = vec![name];
+                template.leaf.subject_alt_names = vec![name];
                 Ok(())
             }),
-            Tls::UnknownAuthority => self.shown(fault, |recipe| {
-                recipe.authority = stranger()?;
+            Tls::UnknownAuthority => self.faulty_config(fault, |template| {
+                template.authority = unknown_authority()?;
                 Ok(())
             }),
         };
-        Some(match shown {
-            Ok(config) => Wrong::Certificate(config),
+        Some(match result {
+            Ok(config) => TlsFaultAction::Certificate(config),
             Err(error) => {
                 tracing::error!(%error, fault = fault.word(), "closed in place of a wrong certificate");
-                Wrong::Closed
+                TlsFaultAction::Closed
             }
         })
     }
 
-    /// TLS with a certificate that has one thing changed. Its sessions are its own: nobody who knows the right certificate
-    /// goes on without looking at this one.
-    fn shown(
+    /// Returns a configuration whose certificate has one change. It has its own session tickets, so
+    /// a client cannot skip verification by resuming a session from the valid certificate.
+    fn faulty_config(
         &self,
         fault: Tls,
-        change: impl FnOnce(&mut Recipe) -> Result<(), rcgen::Error>,
+        change: impl FnOnce(&mut CertificateTemplate) -> Result<(), rcgen::Error>,
     ) -> Result<Arc<ServerConfig>, TlsError> {
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(config) = shown.get(&fault) {
+        let mut configs = self.configs.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(config) = configs.get(&fault) {
             return Ok(Arc::clone(config));
         }
-        let make = || {
-            let mut recipe = match &self.recipe {
-                Some(recipe) => recipe.clone(),
-                None => Recipe::new(stranger()?)?,
+        let issue = || {
+            let mut template = match &self.template {
+                Some(template) => template.clone(),
+                None => CertificateTemplate::new(unknown_authority()?)?,
             };
-            change(&mut recipe)?;
-            recipe.make()
+            change(&mut template)?;
+            template.issue()
         };
-        let config = make().map_err(TlsError::Making)?.server_config()?;
-        shown.insert(fault, Arc::clone(&config));
+        let config = issue().map_err(TlsError::Making)?.server_config()?;
+        configs.insert(fault, Arc::clone(&config));
         Ok(config)
     }
 }
 
-/// An authority that nobody knows.
-fn stranger() -> Result<Arc<Authority>, rcgen::Error> {
+/// Generates a CA that no client trusts.
+fn unknown_authority() -> Result<Arc<Authority>, rcgen::Error> {
     Authority::new("mock-portal unknown authority")
 }
 

@@ -1,4 +1,4 @@
-//! The agents' side without sockets: what reaches the portal, what is written back, what the journal says.
+//! Tests of the agent API without sockets: request handling, responses and journal entries.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -24,28 +24,29 @@ use serde_json::{Value, json};
 
 use super::client::{Agent, ENROLL, Message, SYNC, post, token};
 
-pub(crate) struct Bench {
+pub(crate) struct Harness {
     api: AgentApi,
     pub(crate) portal: Arc<Portal>,
     pub(crate) journal: Arc<Journal>,
     latencies: Arc<Latencies>,
 }
 
-/// A Manager that knows nothing.
+/// Creates a Manager without any sites.
 pub(crate) fn manager(portal: &Portal) -> Arc<Manager> {
-    let manners = ManagerSettings::of(Profile::Strict);
+    let behaviour = ManagerSettings::of(Profile::Strict);
     Arc::new(Manager::new(
-        manners,
+        behaviour,
         [0; 32],
         Arc::clone(portal.known_secrets()),
     ))
 }
 
-pub(crate) fn bench(profile: Profile) -> Bench {
+pub(crate) fn new_harness(profile: Profile) -> Harness {
     let settings = Settings::of_seed(7);
     let dialect = settings.dialect.clone();
     let portal = Arc::new(Portal::new(settings));
-    let journal = Arc::new(Journal::new(Capacity::default()).without(portal.known_secrets()));
+    let journal =
+        Arc::new(Journal::new(Capacity::default()).with_redaction(portal.known_secrets()));
     let latencies = Arc::new(Latencies::default());
     let api = AgentApi::new(Wiring {
         portal: Arc::clone(&portal),
@@ -58,7 +59,7 @@ pub(crate) fn bench(profile: Profile) -> Bench {
         check_ins: Arc::default(),
         store: None,
     });
-    Bench {
+    Harness {
         api,
         portal,
         journal,
@@ -66,20 +67,20 @@ pub(crate) fn bench(profile: Profile) -> Bench {
     }
 }
 
-impl Bench {
+impl Harness {
     pub(crate) async fn send(&self, message: &Message) -> Response<Value> {
         let request = request(message)
             .body(Full::new(Bytes::from(message.body.clone())))
             .unwrap();
-        self.answer(request).await.unwrap()
+        self.handle(request).await.unwrap()
     }
 
-    async fn answer<B>(&self, request: Request<B>) -> Result<Response<Value>, Aborted>
+    async fn handle<B>(&self, request: Request<B>) -> Result<Response<Value>, Aborted>
     where
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Send,
     {
-        let (head, body) = self.api.answer(request, false).await?.into_parts();
+        let (head, body) = self.api.handle(request, false).await?.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         Ok(Response::from_parts(
             head,
@@ -97,8 +98,8 @@ impl Bench {
             .entries
     }
 
-    /// How often each status was given at an endpoint: 0 is none.
-    fn counted(&self) -> Vec<(Option<Endpoint>, u16, u64)> {
+    /// Returns the response counts by endpoint and status. Status 0 means unanswered.
+    fn response_counts(&self) -> Vec<(Option<Endpoint>, u16, u64)> {
         let counters = self.portal.control(Clock::start().now()).counters();
         let lines = counters.answers.into_iter();
         lines
@@ -106,13 +107,13 @@ impl Bench {
             .collect()
     }
 
-    pub(crate) async fn enrolled(&self, node: &str) -> Agent {
+    pub(crate) async fn enroll(&self, node: &str) -> Agent {
         let mut agent = Agent::new(node);
-        let answer = self
+        let response = self
             .send(&agent.enrollment(&token(&self.portal, node)))
             .await;
-        assert_eq!(answer.status(), 200, "{answer:?}");
-        agent.id = answer.body()["agent_id"].as_str().unwrap().to_owned();
+        assert_eq!(response.status(), 200, "{response:?}");
+        agent.id = response.body()["agent_id"].as_str().unwrap().to_owned();
         agent
     }
 }
@@ -130,45 +131,51 @@ fn request(message: &Message) -> http::request::Builder {
         })
 }
 
-// Where nothing is set the server writes the machine's time, which is the portal's then.
+// Without a clock offset, hyper adds a `Date` with the system time, which equals the portal's.
 #[tokio::test]
-async fn a_portal_whose_clock_is_off_says_so_in_date_too() {
-    let bench = bench(Profile::Strict);
-    let mut agent = bench.enrolled("n1").await;
-    let right = bench.send(&agent.sync()).await;
-    assert!(!right.headers().contains_key("date"), "{right:?}");
+async fn date_header_reflects_clock_offset() {
+    let harness = new_harness(Profile::Strict);
+    let mut agent = harness.enroll("n1").await;
+    let without_offset = harness.send(&agent.sync()).await;
+    assert!(
+        !without_offset.headers().contains_key("date"),
+        "{without_offset:?}"
+    );
     let long_ago = ClockInput {
         offset_ms: -1_000_000_000_000,
         drift_ppm: 0,
     };
-    bench
+    harness
         .portal
         .control(Clock::start().now())
         .set_clock(long_ago);
-    let wrong = bench.send(&agent.sync()).await;
-    let date = wrong.headers()["date"].to_str().unwrap();
-    let year = &wrong.body()["portal_time"].as_str().unwrap()[..4];
-    assert!(date.contains(&format!(" {year} ")), "{wrong:?}");
+    let with_offset = harness.send(&agent.sync()).await;
+    let date = with_offset.headers()["date"].to_str().unwrap();
+    let year = &with_offset.body()["portal_time"].as_str().unwrap()[..4];
+    assert!(date.contains(&format!(" {year} ")), "{with_offset:?}");
 }
 
 #[tokio::test]
-async fn an_agent_enrolls_and_syncs_and_the_journal_has_both() {
-    let bench = bench(Profile::Strict);
-    let mut agent = bench.enrolled("n1").await;
-    let answer = bench.send(&agent.sync()).await;
+async fn journal_records_enrollment_and_sync() {
+    let harness = new_harness(Profile::Strict);
+    let mut agent = harness.enroll("n1").await;
+    let response = harness.send(&agent.sync()).await;
     assert_eq!(
-        (answer.status().as_u16(), &answer.headers()["content-type"]),
+        (
+            response.status().as_u16(),
+            &response.headers()["content-type"]
+        ),
         (200, &"application/json".parse().unwrap())
     );
-    assert!(answer.body()["portal_time"].is_string(), "{answer:?}");
+    assert!(response.body()["portal_time"].is_string(), "{response:?}");
 
-    let journal = bench.journal(true);
-    let said: Vec<_> = journal
+    let journal = harness.journal(true);
+    let entries: Vec<_> = journal
         .iter()
         .map(|line| (line.endpoint, line.status, line.proven, line.code))
         .collect();
     assert_eq!(
-        said,
+        entries,
         [
             (Some(Endpoint::Enroll), 200, true, None),
             (Some(Endpoint::Sync), 200, true, None)
@@ -189,7 +196,7 @@ async fn an_agent_enrolls_and_syncs_and_the_journal_has_both() {
         journal[1].body.as_ref().unwrap().contains("\"sequence\":1"),
         "{journal:?}"
     );
-    let measured: Vec<_> = bench
+    let measured: Vec<_> = harness
         .latencies
         .lines()
         .iter()
@@ -199,46 +206,46 @@ async fn an_agent_enrolls_and_syncs_and_the_journal_has_both() {
 }
 
 #[tokio::test]
-async fn a_wrong_signature_is_explained_down_to_the_byte() {
-    let bench = bench(Profile::Strict);
-    let agent = bench.enrolled("n1").await;
-    // Signed with a newline at the end, as half of all first attempts are (SIGN-2).
+async fn bad_signature_explanation_gives_byte_offset() {
+    let harness = new_harness(Profile::Strict);
+    let agent = harness.enroll("n1").await;
+    // A trailing newline in the signed string is a common implementation error (SIGN-2).
     let mut message = agent.signed("POST", SYNC, b"{}".to_vec());
-    let at: u64 = message.headers[1].1.parse().unwrap();
+    let timestamp: u64 = message.headers[1].1.parse().unwrap();
     let body = protocol::hash::Sha256Hex::of(b"{}");
-    let signed = format!("POST\n{SYNC}\n{at}\n{body}\n");
+    let signed = format!("POST\n{SYNC}\n{timestamp}\n{body}\n");
     message.headers[2].1 = agent.key.sign(signed.as_bytes()).to_string();
 
-    let answer = bench.send(&message).await;
+    let response = harness.send(&message).await;
     assert_eq!(
-        (answer.status().as_u16(), &answer.body()["code"]),
+        (response.status().as_u16(), &response.body()["code"]),
         (401, &json!("bad_signature"))
     );
-    assert_eq!(answer.headers()["www-authenticate"], "Pbx");
-    let line = bench.journal(false).pop().unwrap();
+    assert_eq!(response.headers()["www-authenticate"], "Pbx");
+    let line = harness.journal(false).pop().unwrap();
     assert_eq!(
         (line.agent.unwrap().as_str(), line.proven),
         (agent.id.as_str(), false)
     );
     let explanation = serde_json::to_value(line.explanation.unwrap()).unwrap();
     assert_eq!(explanation["signature"]["canonical"], signed.trim_end());
-    let found = &explanation["signature"]["near_miss"];
+    let near_miss = &explanation["signature"]["near_miss"];
     assert_eq!(
-        (&found["search"], &found["offset"]),
+        (&near_miss["search"], &near_miss["offset"]),
         (&json!("found"), &json!(signed.len() - 1)),
         "{explanation}"
     );
     assert_eq!(
-        (&found["expected"], &found["came"]),
+        (&near_miss["expected"], &near_miss["came"]),
         (&Value::Null, &json!(b'\n')),
         "{explanation}"
     );
 }
 
-/// A body that says how long it will be and would fail whoever reads it.
-struct Announced(u64);
+/// A body that announces its length and panics if it is read.
+struct UnreadableBody(u64);
 
-impl Body for Announced {
+impl Body for UnreadableBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -254,31 +261,35 @@ impl Body for Announced {
     }
 }
 
-// rule WIRE-2: an announced body is refused before a byte of it is read, one that only grows at its limit.
+// rule WIRE-2: a body with an excessive announced length is rejected unread, and a streamed body at
+// the limit.
 #[tokio::test]
-async fn a_body_that_is_too_large_is_not_read_whole() {
-    let bench = bench(Profile::Strict);
+async fn oversized_body_is_not_read_completely() {
+    let harness = new_harness(Profile::Strict);
     let limit = limits::BODY_BYTES_MAX as u64;
-    let head = || request(&post(ENROLL, b"")).header("Expect", "100-continue"); // nothing is drained then
-    let answer = bench
-        .answer(head().body(Announced(limit + 1)).unwrap())
+    let head = || request(&post(ENROLL, b"")).header("Expect", "100-continue"); // with this header, the body is not drained
+    let response = harness
+        .handle(head().body(UnreadableBody(limit + 1)).unwrap())
         .await
         .unwrap();
     assert_eq!(
-        (answer.status().as_u16(), &answer.body()["code"]),
+        (response.status().as_u16(), &response.body()["code"]),
         (413, &json!("body_too_large"))
     );
-    assert_eq!(answer.headers()["connection"], "close");
+    assert_eq!(response.headers()["connection"], "close");
 
     for (kib, status) in [(256, 400), (257, 413)] {
-        let body = Chunks::new(kib, Ends::Well);
-        let given = Arc::clone(&body.given);
-        let answer = bench.answer(head().body(body).unwrap()).await.unwrap();
-        assert_eq!(answer.status(), status, "{kib} KiB");
-        assert!(given.load(Relaxed) <= 257, "read on behind the limit");
+        let body = Chunks::new(kib, BodyEnd::Complete);
+        let polled = Arc::clone(&body.polled);
+        let response = harness.handle(head().body(body).unwrap()).await.unwrap();
+        assert_eq!(response.status(), status, "{kib} KiB");
+        assert!(
+            polled.load(Relaxed) <= 257,
+            "reading continued past the limit"
+        );
     }
     assert_eq!(
-        bench
+        harness
             .journal(true)
             .first()
             .map(|line| (line.body_sha256, line.body.clone())),
@@ -286,26 +297,26 @@ async fn a_body_that_is_too_large_is_not_read_whole() {
     );
 }
 
-/// KiBs of blanks, and how they end.
+/// A body of `count` KiB of spaces, with a configurable ending.
 struct Chunks {
     count: usize,
-    given: Arc<AtomicUsize>,
-    ends: Ends,
+    polled: Arc<AtomicUsize>,
+    end: BodyEnd,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Ends {
-    Well,
+enum BodyEnd {
+    Complete,
     Broken,
     Never,
 }
 
 impl Chunks {
-    fn new(count: usize, ends: Ends) -> Self {
+    fn new(count: usize, end: BodyEnd) -> Self {
         Self {
             count,
-            given: Arc::default(),
-            ends,
+            polled: Arc::default(),
+            end,
         }
     }
 }
@@ -318,125 +329,128 @@ impl Body for Chunks {
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, &'static str>>> {
-        if self.given.fetch_add(1, Relaxed) < self.count {
+        if self.polled.fetch_add(1, Relaxed) < self.count {
             return Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(&[b' '; 1024])))));
         }
-        match self.ends {
-            Ends::Well => Poll::Ready(None),
-            Ends::Broken => Poll::Ready(Some(Err("reset"))),
-            Ends::Never => Poll::Pending,
+        match self.end {
+            BodyEnd::Complete => Poll::Ready(None),
+            BodyEnd::Broken => Poll::Ready(Some(Err("reset"))),
+            BodyEnd::Never => Poll::Pending,
         }
     }
 }
 
-// rule WIRE-7: a request whose body does not come is never answered, and is counted as that.
+// rule WIRE-7: a request whose body does not arrive gets no response and is counted as unanswered.
 #[tokio::test(start_paused = true)]
-async fn a_body_that_does_not_come_ends_the_request() {
-    let bench = bench(Profile::Strict);
-    for (ends, aborted) in [
-        (Ends::Broken, Aborted::Broken),
-        (Ends::Never, Aborted::Stalled),
+async fn incomplete_body_aborts_request() {
+    let harness = new_harness(Profile::Strict);
+    for (end, aborted) in [
+        (BodyEnd::Broken, Aborted::Broken),
+        (BodyEnd::Never, Aborted::Stalled),
     ] {
         let start = tokio::time::Instant::now();
-        let answer = bench
-            .answer(
-                request(&post(SYNC, b""))
-                    .body(Chunks::new(1, ends))
-                    .unwrap(),
-            )
+        let response = harness
+            .handle(request(&post(SYNC, b"")).body(Chunks::new(1, end)).unwrap())
             .await;
-        assert_eq!(answer.unwrap_err(), aborted);
+        assert_eq!(response.unwrap_err(), aborted);
         let waited = start.elapsed().as_secs();
         assert_eq!(
             waited,
-            if matches!(ends, Ends::Never) {
+            if matches!(end, BodyEnd::Never) {
                 limits::REQUEST_SECONDS_MAX
             } else {
                 0
             }
         );
     }
-    let nowhere = bench
-        .answer(
+    let unrouted = harness
+        .handle(
             request(&post("/nowhere", b""))
-                .body(Chunks::new(0, Ends::Broken))
+                .body(Chunks::new(0, BodyEnd::Broken))
                 .unwrap(),
         )
         .await;
-    assert_eq!(nowhere.unwrap_err(), Aborted::Broken);
+    assert_eq!(unrouted.unwrap_err(), Aborted::Broken);
     assert_eq!(
-        bench.counted(),
+        harness.response_counts(),
         [(None, 0, 1), (Some(Endpoint::Sync), 0, 2)]
     );
-    assert!(bench.journal(false).is_empty(), "nothing was answered");
+    assert!(
+        harness.journal(false).is_empty(),
+        "aborted requests are not journaled"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_whose_client_goes_away_is_counted_once() {
-    let bench = bench(Profile::Strict);
-    let late = json!({"name": "late", "fault": {"delay": "1m"}});
-    let control = bench.portal.control(Clock::start().now());
-    control.add_fault(&late).unwrap();
+async fn cancelled_request_is_counted_once() {
+    let harness = new_harness(Profile::Strict);
+    let delay_rule = json!({"name": "late", "fault": {"delay": "1m"}});
+    let control = harness.portal.control(Clock::start().now());
+    control.add_fault(&delay_rule).unwrap();
     for path in [SYNC, "/api/v1/agents"] {
         let message = post(path, b"{}");
-        let patience = Duration::from_secs(1);
-        let answer = tokio::time::timeout(patience, bench.send(&message)).await;
-        assert!(answer.is_err(), "{answer:?}");
+        let timeout = Duration::from_secs(1);
+        let response = tokio::time::timeout(timeout, harness.send(&message)).await;
+        assert!(response.is_err(), "{response:?}");
     }
     let endpoints = [Endpoint::Sync, Endpoint::CheckIn];
     assert_eq!(
-        bench.counted(),
+        harness.response_counts(),
         endpoints.map(|endpoint| (Some(endpoint), 0, 1))
     );
 }
 
 #[tokio::test]
-async fn a_strict_portal_refuses_odd_http_and_a_friendly_one_lets_it_pass() {
-    let odd = |message: &Message| {
+async fn only_strict_profile_rejects_unusual_http() {
+    let http10 = |message: &Message| {
         request(message)
             .version(Version::HTTP_10)
             .body(Full::new(Bytes::from(message.body.clone())))
             .unwrap()
     };
-    let strict = bench(Profile::Strict);
-    let mut agent = strict.enrolled("n1").await;
-    let answer = strict.answer(odd(&agent.sync())).await.unwrap();
+    let strict = new_harness(Profile::Strict);
+    let mut agent = strict.enroll("n1").await;
+    let response = strict.handle(http10(&agent.sync())).await.unwrap();
     assert_eq!(
-        (answer.status().as_u16(), &answer.body()["code"]),
+        (response.status().as_u16(), &response.body()["code"]),
         (400, &json!("invalid_request"))
     );
-    assert_eq!(answer.headers()["connection"], "close");
+    assert_eq!(response.headers()["connection"], "close");
     assert!(
-        answer.body()["detail"]
+        response.body()["detail"]
             .as_str()
             .unwrap()
             .contains("RFC 9112, 2.3"),
-        "{answer:?}"
+        "{response:?}"
     );
-    assert!(strict.counted().contains(&(Some(Endpoint::Sync), 400, 1)));
+    assert!(
+        strict
+            .response_counts()
+            .contains(&(Some(Endpoint::Sync), 400, 1))
+    );
     let line = strict.journal(false).pop().unwrap();
     assert_eq!(
         (line.explanation.unwrap().rule, line.endpoint),
         ("RFC 9112, 2.3", Some(Endpoint::Sync))
     );
 
-    let friendly = bench(Profile::Friendly);
-    let mut agent = friendly.enrolled("n1").await;
-    let answer = friendly.answer(odd(&agent.sync())).await.unwrap();
-    assert_eq!(answer.status(), 200, "{answer:?}");
+    let friendly = new_harness(Profile::Friendly);
+    let mut agent = friendly.enroll("n1").await;
+    let response = friendly.handle(http10(&agent.sync())).await.unwrap();
+    assert_eq!(response.status(), 200, "{response:?}");
     let mut absolute = agent.sync();
     absolute.path = format!("http://127.0.0.1:8470{SYNC}");
     assert_eq!(
         friendly.send(&absolute).await.status(),
         200,
-        "what is signed is the path"
+        "the signature covers only the path"
     );
 }
 
-// rule SIGN-6: a body that was not read does not change the order; route and method come before its size.
+// rule SIGN-6: the route and the method are checked before the size, even if the body is not read.
 #[tokio::test]
-async fn the_route_is_asked_before_the_size() {
-    let bench = bench(Profile::Strict);
+async fn route_is_checked_before_body_size() {
+    let harness = new_harness(Profile::Strict);
     let too_large = limits::BODY_BYTES_MAX as u64 + 1;
     for (method, path, status) in [
         ("POST", "/nowhere", 404),
@@ -448,13 +462,16 @@ async fn the_route_is_asked_before_the_size() {
             .uri(path)
             .header("Host", "h")
             .header("Expect", "100-continue");
-        let answer = bench
-            .answer(request.body(Announced(too_large)).unwrap())
+        let response = harness
+            .handle(request.body(UnreadableBody(too_large)).unwrap())
             .await
             .unwrap();
-        assert_eq!(answer.status(), status, "{method} {path}");
+        assert_eq!(response.status(), status, "{method} {path}");
         assert_eq!(
-            answer.headers().get("allow").map(|allow| allow.as_bytes()),
+            response
+                .headers()
+                .get("allow")
+                .map(|allow| allow.as_bytes()),
             (status == 405).then_some(&b"POST"[..])
         );
     }

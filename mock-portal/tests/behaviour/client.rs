@@ -1,9 +1,9 @@
-//! An agent by hand: keys, signed requests as bytes, and HTTP/1.1 over whatever carries bytes.
+//! A minimal test agent: keys, signed requests and raw HTTP/1.1 over any byte stream.
 
 use std::collections::BTreeMap;
 
 use mock_portal::clock::Clock;
-use mock_portal::{Config, Running, Server};
+use mock_portal::{Config, RunningServer, Server};
 use portal_core::control::TokensInput;
 use portal_core::{Portal, Settings};
 use protocol::dialect::Dialect;
@@ -18,30 +18,30 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 pub(crate) const SYNC: &str = "/agent/v1/sync";
 pub(crate) const ENROLL: &str = "/agent/v1/enroll";
 
-/// A server on free ports with everything of seed 7.
-pub(crate) async fn server(change: impl FnOnce(&mut Config)) -> Running {
+/// Starts a server on free ports with seed 7.
+pub(crate) async fn server(configure: impl FnOnce(&mut Config)) -> RunningServer {
     let mut config = Config::new(Settings::of_seed(7));
-    change(&mut config);
+    configure(&mut config);
     Server::start(config).await.unwrap()
 }
 
-/// The address in a URL.
+/// Extracts the socket address from a URL.
 pub(crate) fn address(url: &str) -> std::net::SocketAddr {
     url.split('/').nth(2).unwrap().parse().unwrap()
 }
 
-/// A token for that node of cluster `c1`.
+/// Creates an enrollment token for `node` in cluster `c1`.
 pub(crate) fn token(portal: &Portal, node: &str) -> EnrollmentToken {
     let input: TokensInput =
         serde_json::from_value(json!({"cluster_id": "c1", "node_name": node})).unwrap();
-    let (made, _) = portal
+    let (created, _) = portal
         .control(Clock::start().now())
         .make_tokens(&input)
         .unwrap();
-    made.tokens.into_iter().next().unwrap().token
+    created.tokens.into_iter().next().unwrap().token
 }
 
-/// A request's headers and body, ready for any carrier.
+/// An HTTP request, independent of the transport.
 #[derive(Debug, Clone)]
 pub(crate) struct Message {
     pub(crate) method: &'static str,
@@ -51,7 +51,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// As HTTP/1.1 with a `PortalKind` and, with POST, a `Content-Length`.
+    /// Encodes the request as HTTP/1.1, with `PortalKind` and, except for GET, `Content-Length`.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut text = format!(
             "{} {} HTTP/1.1\r\nHost: 127.0.0.1\r\n",
@@ -70,7 +70,7 @@ impl Message {
     }
 }
 
-/// An unsigned POST of JSON.
+/// Builds an unsigned JSON POST request.
 pub(crate) fn post(path: &str, body: &[u8]) -> Message {
     let headers = vec![("Content-Type", "application/json".to_owned())];
     Message {
@@ -81,7 +81,7 @@ pub(crate) fn post(path: &str, body: &[u8]) -> Message {
     }
 }
 
-/// An agent's keys and, once it has one, its ID.
+/// An agent's keys and, after enrollment, its ID.
 #[derive(Debug, Clone)]
 pub(crate) struct Agent {
     pub(crate) id: String,
@@ -92,7 +92,7 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// An agent that nobody knows yet; its keys come from the node's name.
+    /// Creates an agent that is not enrolled. Its keys are derived from the node name.
     pub(crate) fn new(node: &str) -> Self {
         let seed = *Sha256Hex::of(node.as_bytes()).as_bytes();
         Self {
@@ -104,20 +104,20 @@ impl Agent {
         }
     }
 
-    /// One that has enrolled over this connection.
-    pub(crate) async fn enrolled<S>(stream: &mut S, portal: &Portal, node: &str) -> Self
+    /// Creates an agent and enrolls it over `stream`.
+    pub(crate) async fn enroll<S>(stream: &mut S, portal: &Portal, node: &str) -> Self
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let mut agent = Self::new(node);
         let enrollment = agent.enrollment(&token(portal, node));
-        let answer = exchange(stream, &enrollment).await.unwrap();
-        assert_eq!(answer.status, 200, "{:?}", answer.json());
-        agent.id = answer.json()["agent_id"].as_str().unwrap().to_owned();
+        let response = exchange(stream, &enrollment).await.unwrap();
+        assert_eq!(response.status, 200, "{:?}", response.json());
+        agent.id = response.json()["agent_id"].as_str().unwrap().to_owned();
         agent
     }
 
-    /// The request that enrolls it.
+    /// Builds the enrollment request.
     pub(crate) fn enrollment(&self, token: &EnrollmentToken) -> Message {
         let sealing = SealingSecretKey::from_seed(*self.key.seed()).public();
         let request = json!({
@@ -128,7 +128,7 @@ impl Agent {
         post(ENROLL, request.to_string().as_bytes())
     }
 
-    /// A report, never the same twice.
+    /// Builds a report with the next sequence number.
     pub(crate) fn report(&mut self) -> Value {
         self.sequence += 1;
         json!({
@@ -142,7 +142,8 @@ impl Agent {
         })
     }
 
-    /// A rotation to another key, signed with the one that it has; the sealing key is of the same seed.
+    /// Builds a key rotation request, signed with the current key. The new sealing key uses the
+    /// seed of `new`.
     pub(crate) fn rotation(&self, new: &SigningKey) -> Message {
         let sealing = SealingSecretKey::from_seed(*new.seed()).public();
         let proof = rotation_proof_bytes(&self.key.public(), &new.public());
@@ -152,19 +153,25 @@ impl Agent {
         self.signed("POST", "/agent/v1/rotate-key", body)
     }
 
-    /// A signed sync.
     pub(crate) fn sync(&mut self) -> Message {
         let body = self.report().to_string().into_bytes();
         self.signed("POST", SYNC, body)
     }
 
-    /// A signed request, now.
+    /// Builds a request that is signed at the current time.
     pub(crate) fn signed(&self, method: &'static str, path: &str, body: Vec<u8>) -> Message {
-        let at = UnixSeconds(u64::try_from(Clock::start().now().wall.unix_seconds()).unwrap());
-        let signed = canonical(&Dialect::default(), method, path, at, &Sha256Hex::of(&body));
+        let timestamp =
+            UnixSeconds(u64::try_from(Clock::start().now().wall.unix_seconds()).unwrap());
+        let signed = canonical(
+            &Dialect::default(),
+            method,
+            path,
+            timestamp,
+            &Sha256Hex::of(&body),
+        );
         let mut headers = vec![
             ("Pbx-Agent-Id", self.id.clone()),
-            ("Pbx-Timestamp", at.to_string()),
+            ("Pbx-Timestamp", timestamp.to_string()),
             ("Pbx-Signature", self.key.sign(&signed).to_string()),
         ];
         if method != "GET" {
@@ -179,22 +186,22 @@ impl Agent {
     }
 }
 
-/// An answer read from the wire.
+/// A response read from the wire.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
-    /// Names in lower case.
+    /// Header names are in lower case.
     pub(crate) headers: BTreeMap<String, String>,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
 
-    /// Status and code of a refusal.
-    pub(crate) fn refusal(&self) -> (u16, String) {
+    /// Returns the status and the error code, which is empty if there is none.
+    pub(crate) fn status_and_code(&self) -> (u16, String) {
         (
             self.status,
             self.json()["code"].as_str().unwrap_or_default().to_owned(),
@@ -202,8 +209,8 @@ impl Answer {
     }
 }
 
-/// Reads one answer with a `Content-Length`; none when the connection ends before it.
-pub(crate) async fn read_answer<S: AsyncRead + Unpin>(stream: &mut S) -> Option<Answer> {
+/// Reads one response with a `Content-Length`. Returns `None` if the connection ends first.
+pub(crate) async fn read_response<S: AsyncRead + Unpin>(stream: &mut S) -> Option<TestResponse> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.ok()?);
@@ -227,19 +234,19 @@ pub(crate) async fn read_answer<S: AsyncRead + Unpin>(stream: &mut S) -> Option<
         .map_or(0, |length| length.parse().unwrap());
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
-    Some(Answer {
+    Some(TestResponse {
         status,
         headers,
         body,
     })
 }
 
-/// Sends a request and reads its answer.
+/// Sends a request and reads its response.
 pub(crate) async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     message: &Message,
-) -> Option<Answer> {
+) -> Option<TestResponse> {
     stream.write_all(&message.bytes()).await.ok()?;
     stream.flush().await.ok()?;
-    read_answer(stream).await
+    read_response(stream).await
 }

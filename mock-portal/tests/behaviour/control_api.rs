@@ -1,4 +1,4 @@
-//! The control API without sockets: each call, and what it says to mistakes.
+//! Tests of the control API without sockets: each call and its error responses.
 
 use std::sync::Arc;
 
@@ -7,9 +7,9 @@ use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt as _;
 use mock_portal::clock::Clock;
+use mock_portal::connection_gate::ConnectionGate;
 use mock_portal::control_api::calls::{self, CALLS};
 use mock_portal::control_api::{BASE_PATH, ControlApi, LabToken, router};
-use mock_portal::doors::Doors;
 use mock_portal::journal::{Capacity, Journal};
 use mock_portal::latency::Latencies;
 use portal_core::{Portal, Settings};
@@ -22,7 +22,7 @@ fn lab(token: Option<LabToken>) -> Router {
     let portal = Arc::new(Portal::new(Settings::of_seed(7)));
     let clock = Clock::start();
     router(Arc::new(ControlApi {
-        doors: Arc::new(Doors::new(Arc::clone(&portal), clock, false)),
+        doors: Arc::new(ConnectionGate::new(Arc::clone(&portal), clock, false)),
         manager: manager(&portal),
         portal,
         clock,
@@ -35,7 +35,7 @@ fn lab(token: Option<LabToken>) -> Router {
     }))
 }
 
-/// Calls and reads status, `Allow` and JSON.
+/// Makes a call and returns the status, the `Allow` header and the JSON body.
 async fn call(lab: &Router, method: &str, path: &str, body: &str) -> (StatusCode, String, Value) {
     let request = Request::builder()
         .method(method)
@@ -55,29 +55,32 @@ async fn call(lab: &Router, method: &str, path: &str, body: &str) -> (StatusCode
     let body = body.collect().await.unwrap().to_bytes();
     assert!(
         body.ends_with(b"\n"),
-        "{method} {path}: no line for a terminal"
+        "{method} {path}: the body has no trailing newline"
     );
-    let kind = if head.status == 200 {
+    let content_type = if head.status == 200 {
         "application/json"
     } else {
         "application/problem+json"
     };
-    assert_eq!(head.headers["content-type"], kind, "{method} {path}");
+    assert_eq!(
+        head.headers["content-type"], content_type,
+        "{method} {path}"
+    );
     (head.status, allow, serde_json::from_slice(&body).unwrap())
 }
 
-async fn good(lab: &Router, method: &str, path: &str, body: Value) -> Value {
+async fn call_ok(lab: &Router, method: &str, path: &str, body: Value) -> Value {
     let body = if body.is_null() {
         String::new()
     } else {
         body.to_string()
     };
-    let (status, _, answer) = call(lab, method, path, &body).await;
-    assert_eq!(status, 200, "{method} {path}: {answer}");
-    answer
+    let (status, _, response) = call(lab, method, path, &body).await;
+    assert_eq!(status, 200, "{method} {path}: {response}");
+    response
 }
 
-/// The example that the list of calls shows.
+/// Returns a call's example body from the route table.
 fn example(method: &str, path: &str) -> Value {
     let call = CALLS
         .iter()
@@ -90,26 +93,26 @@ fn example(method: &str, path: &str) -> Value {
 }
 
 #[tokio::test]
-async fn every_call_does_what_the_list_says() {
+async fn documented_calls_accept_their_examples() {
     let lab = lab(None);
-    let listed = good(&lab, "GET", "", Value::Null).await["calls"]
+    let listed = call_ok(&lab, "GET", "", Value::Null).await["calls"]
         .as_array()
         .unwrap()
         .len();
     assert_eq!(listed, CALLS.len());
 
-    let tokens = good(&lab, "POST", "/tokens", example("POST", "/tokens")).await;
+    let tokens = call_ok(&lab, "POST", "/tokens", example("POST", "/tokens")).await;
     assert_eq!(tokens["tokens"][0]["node_name"], "n1");
     assert!(tokens["tokens"][0]["server_id"].is_null(), "{tokens}");
     assert_eq!(
-        good(&lab, "GET", "/agents", Value::Null).await,
+        call_ok(&lab, "GET", "/agents", Value::Null).await,
         json!({"agents": [], "next_cursor": null})
     );
     assert_eq!(
-        good(&lab, "GET", "/clusters/c1/desired", Value::Null).await["desired"],
+        call_ok(&lab, "GET", "/clusters/c1/desired", Value::Null).await["desired"],
         Value::Null
     );
-    let set = good(
+    let result = call_ok(
         &lab,
         "PUT",
         "/clusters/c1/desired",
@@ -117,32 +120,32 @@ async fn every_call_does_what_the_list_says() {
     )
     .await;
     assert_eq!(
-        set,
+        result,
         json!({"generation": 1, "warnings": []}),
-        "the example is a good document"
+        "the example is a valid document"
     );
-    let shown = good(&lab, "GET", "/clusters/c1/desired", Value::Null).await;
+    let view = call_ok(&lab, "GET", "/clusters/c1/desired", Value::Null).await;
     assert_eq!(
-        (&shown["generation"], &shown["desired"]["release"]),
+        (&view["generation"], &view["desired"]["release"]),
         (&json!(1), &json!("2026.11.1"))
     );
     assert!(
-        !shown.to_string().contains("in clear"),
-        "a secret is shown: {shown}"
+        !view.to_string().contains("in clear"),
+        "a secret is shown: {view}"
     );
 
-    let posted = good(
+    let queued = call_ok(
         &lab,
         "POST",
         "/clusters/c1/operations",
         example("POST", "/clusters/{id}/operations"),
     )
     .await;
-    assert_eq!(posted["warnings"], json!([]));
-    let operation = good(
+    assert_eq!(queued["warnings"], json!([]));
+    let operation = call_ok(
         &lab,
         "GET",
-        &format!("/operations/{}", posted["id"].as_str().unwrap()),
+        &format!("/operations/{}", queued["id"].as_str().unwrap()),
         Value::Null,
     )
     .await;
@@ -153,11 +156,11 @@ async fn every_call_does_what_the_list_says() {
 
     let server = example("PUT", "/hetzner/servers/{id}");
     assert_eq!(
-        good(&lab, "PUT", "/hetzner/servers/42", server.clone()).await,
+        call_ok(&lab, "PUT", "/hetzner/servers/42", server.clone()).await,
         server
     );
 
-    let releases = good(&lab, "GET", "/releases", Value::Null).await;
+    let releases = call_ok(&lab, "GET", "/releases", Value::Null).await;
     assert_eq!(releases["releases"][0]["version"], "2026.11.1");
     let manifest = json!({
         "version": "2026.12.1", "created_at": "2026-12-01T00:00:00Z", "floor": 13, "template_engine": "minijinja",
@@ -165,42 +168,42 @@ async fn every_call_does_what_the_list_says() {
         "addons": [],
     });
     assert_eq!(
-        good(&lab, "POST", "/releases", manifest).await["version"],
+        call_ok(&lab, "POST", "/releases", manifest).await["version"],
         "2026.12.1"
     );
     assert_eq!(
-        good(&lab, "GET", "/releases", Value::Null).await["releases"]
+        call_ok(&lab, "GET", "/releases", Value::Null).await["releases"]
             .as_array()
             .unwrap()
             .len(),
         2
     );
 
-    let clock = good(&lab, "PUT", "/clock", example("PUT", "/clock")).await;
+    let clock = call_ok(&lab, "PUT", "/clock", example("PUT", "/clock")).await;
     assert_eq!(clock["offset_ms"], -90_000);
     assert_eq!(
-        good(&lab, "GET", "/clock", Value::Null).await["offset_ms"],
+        call_ok(&lab, "GET", "/clock", Value::Null).await["offset_ms"],
         -90_000
     );
     assert_eq!(
-        good(&lab, "GET", "/counters", Value::Null).await["answers"],
+        call_ok(&lab, "GET", "/counters", Value::Null).await["answers"],
         json!([])
     );
     assert_eq!(
-        good(&lab, "GET", "/journal", Value::Null).await,
+        call_ok(&lab, "GET", "/journal", Value::Null).await,
         json!({"entries": [], "next": 0, "dropped": 0, "first": 1})
     );
 
     assert_eq!(
-        good(&lab, "POST", "/reset", Value::Null).await["answers"],
+        call_ok(&lab, "POST", "/reset", Value::Null).await["answers"],
         json!([])
     );
     assert_eq!(
-        good(&lab, "GET", "/clock", Value::Null).await["offset_ms"],
+        call_ok(&lab, "GET", "/clock", Value::Null).await["offset_ms"],
         0
     );
     assert_eq!(
-        good(&lab, "GET", "/releases", Value::Null).await["releases"]
+        call_ok(&lab, "GET", "/releases", Value::Null).await["releases"]
             .as_array()
             .unwrap()
             .len(),
@@ -211,11 +214,12 @@ async fn every_call_does_what_the_list_says() {
 }
 
 #[tokio::test]
-async fn a_mistake_is_told_with_its_place_and_the_way_out() {
+async fn errors_name_the_location_and_a_fix() {
     let lab = lab(None);
-    good(&lab, "POST", "/tokens", example("POST", "/tokens")).await;
-    let many = format!("{{\"cluster_id\": \"{}\"}}", "x".repeat(1 << 20));
-    /// Method, path, body; status, code, and what the detail and the hint say.
+    call_ok(&lab, "POST", "/tokens", example("POST", "/tokens")).await;
+    let oversized = format!("{{\"cluster_id\": \"{}\"}}", "x".repeat(1 << 20));
+    /// The method, path and body, then the expected status, code and fragments of the detail and
+    /// hint.
     type Row<'a> = (&'a str, &'a str, &'a str, u16, &'a str, &'a [&'a str]);
     let rows: &[Row<'_>] = &[
         (
@@ -294,7 +298,7 @@ async fn a_mistake_is_told_with_its_place_and_the_way_out() {
         (
             "POST",
             "/tokens",
-            &many,
+            &oversized,
             413,
             "too_large",
             &["1048576 bytes"],
@@ -592,23 +596,23 @@ async fn a_mistake_is_told_with_its_place_and_the_way_out() {
             &["takes no body"],
         ),
     ];
-    for (method, path, body, status, code, says) in rows {
-        let (got, allow, answer) = call(&lab, method, path, body).await;
+    for (method, path, body, status, code, fragments) in rows {
+        let (actual_status, allow, response) = call(&lab, method, path, body).await;
         assert_eq!(
-            (got.as_u16(), answer["code"].as_str()),
+            (actual_status.as_u16(), response["code"].as_str()),
             (*status, Some(*code)),
-            "{method} {path}: {answer}"
+            "{method} {path}: {response}"
         );
-        assert_eq!(answer["status"], *status);
+        assert_eq!(response["status"], *status);
         let text = format!(
             "{} {}",
-            answer["detail"].as_str().unwrap(),
-            answer["hint"].as_str().unwrap()
+            response["detail"].as_str().unwrap(),
+            response["hint"].as_str().unwrap()
         );
-        for part in *says {
+        for fragment in *fragments {
             assert!(
-                text.contains(part),
-                "{method} {path}: {part:?} is not in {text:?}"
+                text.contains(fragment),
+                "{method} {path}: {fragment:?} is not in {text:?}"
             );
         }
         assert_eq!(
@@ -617,12 +621,15 @@ async fn a_mistake_is_told_with_its_place_and_the_way_out() {
             "{method} {path}: Allow {allow:?}"
         );
     }
-    let (_, _, answer) = call(&lab, "GET", "/clusters/c1/desired", "").await;
-    assert_eq!(answer["generation"], 0, "a refused call changed something");
+    let (_, _, response) = call(&lab, "GET", "/clusters/c1/desired", "").await;
+    assert_eq!(
+        response["generation"], 0,
+        "a rejected call changed the state"
+    );
 }
 
 #[tokio::test]
-async fn whoever_may_not_call_learns_nothing() {
+async fn unauthorized_requests_do_not_reveal_routes() {
     let open = lab(None);
     let locked = lab(Some("correct-horse".parse().unwrap()));
     for (lab, name, value, status) in [

@@ -1,4 +1,5 @@
-//! `--data FILE`: what was acknowledged is there after a kill, and a file that is not ours is left alone.
+//! Tests of `--data FILE`: acknowledged changes survive a kill, and unrelated files are not
+//! modified.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use mock_portal::clock::Clock;
-use mock_portal::store::{self, Data, NotKept, SCHEMA};
+use mock_portal::store::{self, Data, PersistError, SCHEMA};
 use mock_portal::{Config, Server, keys};
 use portal_core::control::ClockInput;
 use portal_core::{Changes, Portal, PortalNow, Settings};
@@ -22,45 +23,46 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use crate::client::*;
-use crate::program::{PROGRAM, Serving, failing};
+use crate::program::{PROGRAM, PortalProcess, run_failing};
 
-/// Agents that work at once, and how many of them share a cluster.
+/// The number of concurrent agents, and the number per cluster.
 const AGENTS: usize = 24;
 const AGENTS_PER_CLUSTER: usize = 3;
-/// How often the portal is killed.
+/// The number of times that the portal is killed.
 const KILLS: usize = 6;
 
-/// What one agent was told, and what may have happened besides because an answer was lost.
+/// The state that the portal has acknowledged to one agent, plus changes whose response may have
+/// been lost.
 #[derive(Debug, Clone)]
-struct Known {
+struct AgentModel {
     agent: Agent,
-    /// The request that enrolls it, once it has a token.
+    /// The enrollment request, once the agent has a token.
     enrollment: Option<Message>,
     enrolled: bool,
-    /// Syncs that were answered 200.
+    /// The number of syncs that got a 200.
     syncs: u64,
-    /// The last of them, as it was sent.
+    /// The last successful sync, exactly as sent.
     last_sync: Option<Message>,
-    /// A rotation that was sent: the key, and whether it was answered.
+    /// A pending rotation: the new key, and whether the portal acknowledged it.
     rotation: Option<(SigningKey, bool)>,
-    /// Rotations that are over.
+    /// The number of completed rotations.
     rotations: u64,
     /// Acknowledged events by operation.
     events: BTreeMap<String, u64>,
 }
 
-/// What everybody was told by the control API.
+/// The changes that the control API has acknowledged.
 #[derive(Debug, Default)]
-struct Told {
+struct Acknowledged {
     generations: BTreeMap<String, u64>,
     operations: BTreeSet<String>,
     unused_tokens: BTreeSet<(String, String, String)>,
 }
 
-type Killed = io::Error;
+type Disconnected = io::Error;
 
-/// Sends and reads; an error is what a killed portal looks like.
-async fn ask(stream: &mut TcpStream, message: &Message) -> Result<Answer, Killed> {
+/// Sends a request and reads the response. An error means that the portal was killed.
+async fn send(stream: &mut TcpStream, message: &Message) -> Result<TestResponse, Disconnected> {
     exchange(stream, message)
         .await
         .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
@@ -79,7 +81,7 @@ fn lab_call(method: &'static str, path: &str, body: &Value) -> Message {
     }
 }
 
-impl Known {
+impl AgentModel {
     fn new(number: usize) -> Self {
         let mut agent = Agent::new(&format!("n{number}"));
         agent.cluster = format!("c{}", number / AGENTS_PER_CLUSTER);
@@ -95,80 +97,92 @@ impl Known {
         }
     }
 
-    /// A token and an identity. The same token is tried again after a kill, whether it was used or not (ENR-10).
-    async fn enroll(&mut self, agents: &mut TcpStream, lab: &mut TcpStream) -> Result<(), Killed> {
+    /// Gets a token and enrolls. After a kill, the same token is retried whether or not it was used
+    /// (ENR-10).
+    async fn enroll(
+        &mut self,
+        agents: &mut TcpStream,
+        lab: &mut TcpStream,
+    ) -> Result<(), Disconnected> {
         if self.enrollment.is_none() {
-            let order = json!({"cluster_id": self.agent.cluster, "node_name": self.agent.node});
-            let answer = ask(lab, &lab_call("POST", "/tokens", &order)).await?;
-            let token = answer.json()["tokens"][0]["token"]
+            let input = json!({"cluster_id": self.agent.cluster, "node_name": self.agent.node});
+            let response = send(lab, &lab_call("POST", "/tokens", &input)).await?;
+            let token = response.json()["tokens"][0]["token"]
                 .as_str()
                 .unwrap()
                 .parse();
             self.enrollment = Some(self.agent.enrollment(&token.unwrap()));
         }
-        let answer = ask(agents, self.enrollment.as_ref().unwrap()).await?;
-        assert_eq!(answer.status, 200, "{answer:?}");
-        let id = answer.json()["agent_id"].as_str().unwrap().to_owned();
+        let response = send(agents, self.enrollment.as_ref().unwrap()).await?;
+        assert_eq!(response.status, 200, "{response:?}");
+        let id = response.json()["agent_id"].as_str().unwrap().to_owned();
         assert!(
             !self.enrolled || id == self.agent.id,
-            "another agent for the same token"
+            "the same token produced a different agent"
         );
         self.agent.id = id;
         self.enrolled = true;
         Ok(())
     }
 
-    /// A sync with the key that the portal knows; a new one whose registration may be lost is tried first.
+    /// Syncs with the key that the portal has registered. A new key whose registration may have
+    /// been lost is tried first.
     async fn sync(
         &mut self,
         agents: &mut TcpStream,
-        told: &AtomicU64,
-    ) -> Result<Option<String>, Killed> {
+        sync_count: &AtomicU64,
+    ) -> Result<Option<String>, Disconnected> {
         if let Some((new, is_registered)) = self.rotation.clone() {
             let old = std::mem::replace(&mut self.agent.key, new);
-            let answer = ask(agents, &self.agent.sync()).await?;
-            match answer.refusal() {
+            let response = send(agents, &self.agent.sync()).await?;
+            match response.status_and_code() {
                 (200, _) => {
                     self.rotation = None;
                     self.rotations += 1;
                 }
                 (401, code) => {
                     assert_eq!(code, "bad_signature");
-                    assert!(!is_registered, "a key that was acknowledged is forgotten");
+                    assert!(!is_registered, "an acknowledged key was lost");
                     (self.agent.key, self.rotation) = (old, None);
                 }
-                refusal => panic!("{refusal:?}"),
+                other => panic!("{other:?}"),
             }
         }
         let request = self.agent.sync();
-        let answer = ask(agents, &request).await?;
-        assert_eq!(answer.status, 200, "{answer:?}");
+        let response = send(agents, &request).await?;
+        assert_eq!(response.status, 200, "{response:?}");
         self.syncs += 1;
         self.last_sync = Some(request);
-        told.fetch_add(1, Relaxed);
-        let operation = answer.json()["operation"]["id"].as_str().map(str::to_owned);
+        sync_count.fetch_add(1, Relaxed);
+        let operation = response.json()["operation"]["id"]
+            .as_str()
+            .map(str::to_owned);
         Ok(operation)
     }
 
-    async fn rotate(&mut self, agents: &mut TcpStream, rng: &mut StdRng) -> Result<(), Killed> {
+    async fn rotate(
+        &mut self,
+        agents: &mut TcpStream,
+        rng: &mut StdRng,
+    ) -> Result<(), Disconnected> {
         let new = SigningKey::from_seed(rng.random());
         let request = self.agent.rotation(&new);
         self.rotation = Some((new.clone(), false));
-        let answer = ask(agents, &request).await?;
-        assert_eq!(answer.status, 200, "{answer:?}");
+        let response = send(agents, &request).await?;
+        assert_eq!(response.status, 200, "{response:?}");
         self.rotation = Some((new, true));
         Ok(())
     }
 
-    /// The next events of an operation; the last one ends it.
+    /// Sends the next events of an operation, sometimes including the final one.
     async fn report(
         &mut self,
         agents: &mut TcpStream,
         operation: &str,
         rng: &mut StdRng,
-    ) -> Result<(), Killed> {
+    ) -> Result<(), Disconnected> {
         let first = self.events.get(operation).copied().unwrap_or(0) + 1;
-        // No two calls alike: within one second the second of them would be a replay.
+        // Identical requests within one second would be rejected as replays.
         let message = format!("{:x}", rng.random::<u64>());
         let step = |sequence| json!({"sequence": sequence, "at": "2026-11-30T01:02:03Z", "step": "save", "state": "started", "message": message});
         let mut events: Vec<Value> = (first..first + rng.random_range(1..3)).map(step).collect();
@@ -178,71 +192,80 @@ impl Known {
         }
         let body = json!({ "events": events }).to_string().into_bytes();
         let path = format!("/agent/v1/operations/{operation}/events");
-        let answer = ask(agents, &self.agent.signed("POST", &path, body)).await?;
-        assert_eq!(answer.status, 200, "{answer:?}");
-        let accepted = answer.json()["accepted_sequence"].as_u64().unwrap();
+        let response = send(agents, &self.agent.signed("POST", &path, body)).await?;
+        assert_eq!(response.status, 200, "{response:?}");
+        let accepted = response.json()["accepted_sequence"].as_u64().unwrap();
         self.events.insert(operation.to_owned(), accepted);
         Ok(())
     }
 }
 
-/// Works until the portal is gone. Whatever it says was answered.
-async fn work(
-    known: &mut Known,
+/// Generates load until the portal is killed. Returns only acknowledged changes.
+async fn run_agent(
+    model: &mut AgentModel,
     urls: (String, String),
     seed: u64,
-    told: Arc<AtomicU64>,
+    sync_count: Arc<AtomicU64>,
     progress: Arc<Notify>,
-) -> (Told, Killed) {
-    let mut said = Told::default();
+) -> (Acknowledged, Disconnected) {
+    let mut acknowledged = Acknowledged::default();
     let mut rng = StdRng::seed_from_u64(seed);
-    let killed = work_on(known, &urls, &mut rng, &told, &progress, &mut said).await;
-    (said, killed.unwrap_err())
+    let disconnected = agent_loop(
+        model,
+        &urls,
+        &mut rng,
+        &sync_count,
+        &progress,
+        &mut acknowledged,
+    )
+    .await;
+    (acknowledged, disconnected.unwrap_err())
 }
 
-async fn work_on(
-    known: &mut Known,
+async fn agent_loop(
+    model: &mut AgentModel,
     (agents, lab): &(String, String),
     rng: &mut StdRng,
-    told: &AtomicU64,
+    sync_count: &AtomicU64,
     progress: &Notify,
-    said: &mut Told,
-) -> Result<std::convert::Infallible, Killed> {
+    acknowledged: &mut Acknowledged,
+) -> Result<std::convert::Infallible, Disconnected> {
     let mut agents = TcpStream::connect(address(agents)).await?;
     let mut lab = TcpStream::connect(address(lab)).await?;
-    if !known.enrolled {
-        known.enroll(&mut agents, &mut lab).await?;
+    if !model.enrolled {
+        model.enroll(&mut agents, &mut lab).await?;
     }
     loop {
-        let cluster = known.agent.cluster.clone();
-        if let Some(operation) = known.sync(&mut agents, told).await? {
-            known.report(&mut agents, &operation, rng).await?;
+        let cluster = model.agent.cluster.clone();
+        if let Some(operation) = model.sync(&mut agents, sync_count).await? {
+            model.report(&mut agents, &operation, rng).await?;
         }
         progress.notify_one();
         match rng.random_range(0..20) {
-            0 => known.rotate(&mut agents, rng).await?,
+            0 => model.rotate(&mut agents, rng).await?,
             1 => {
                 let call = lab_call("PUT", &format!("/clusters/{cluster}/desired"), &document());
-                let answer = ask(&mut lab, &call).await?;
-                let generation = answer.json()["generation"].as_u64().unwrap();
-                said.generations.insert(cluster, generation);
+                let response = send(&mut lab, &call).await?;
+                let generation = response.json()["generation"].as_u64().unwrap();
+                acknowledged.generations.insert(cluster, generation);
             }
             2 => {
-                let order = json!({"kind": "snapshot.save", "params": {"name": "x"}});
-                let call = lab_call("POST", &format!("/clusters/{cluster}/operations"), &order);
-                let answer = ask(&mut lab, &call).await?;
-                said.operations
-                    .insert(answer.json()["id"].as_str().unwrap().to_owned());
+                let input = json!({"kind": "snapshot.save", "params": {"name": "x"}});
+                let call = lab_call("POST", &format!("/clusters/{cluster}/operations"), &input);
+                let response = send(&mut lab, &call).await?;
+                acknowledged
+                    .operations
+                    .insert(response.json()["id"].as_str().unwrap().to_owned());
             }
             3 => {
                 let node = format!("spare-{}", rng.random::<u64>());
-                let order = json!({"cluster_id": cluster, "node_name": node});
-                let answer = ask(&mut lab, &lab_call("POST", "/tokens", &order)).await?;
-                let token = answer.json()["tokens"][0]["token"]
+                let input = json!({"cluster_id": cluster, "node_name": node});
+                let response = send(&mut lab, &lab_call("POST", "/tokens", &input)).await?;
+                let token = response.json()["tokens"][0]["token"]
                     .as_str()
                     .unwrap()
                     .to_owned();
-                said.unused_tokens.insert((token, cluster, node));
+                acknowledged.unused_tokens.insert((token, cluster, node));
             }
             _ => {}
         }
@@ -259,85 +282,86 @@ fn document() -> Value {
     })
 }
 
-/// Everything that was acknowledged is there.
-async fn verify(portal: &Serving, fleet: &mut [Known], told: &Told) {
+/// Asserts that the portal still has every acknowledged change.
+async fn verify(portal: &PortalProcess, fleet: &mut [AgentModel], acknowledged: &Acknowledged) {
     let mut agents = TcpStream::connect(address(portal.url("agents_url")))
         .await
         .unwrap();
     let mut lab = TcpStream::connect(address(portal.url("lab_url")))
         .await
         .unwrap();
-    for known in fleet.iter_mut().filter(|known| known.enrolled) {
-        let id = &known.agent.id;
-        let shown = ask(
+    for model in fleet.iter_mut().filter(|model| model.enrolled) {
+        let id = &model.agent.id;
+        let view = send(
             &mut lab,
             &lab_call("GET", &format!("/agents/{id}"), &Value::Null),
         )
         .await
         .unwrap();
-        assert_eq!(shown.status, 200, "agent {id} is forgotten");
-        let reports = shown.json()["reports"].as_u64().unwrap();
+        assert_eq!(view.status, 200, "agent {id} was lost");
+        let reports = view.json()["reports"].as_u64().unwrap();
         assert!(
-            reports >= known.syncs,
-            "{id}: {reports} reports of {} are there",
-            known.syncs
+            reports >= model.syncs,
+            "{id}: only {reports} of {} reports were stored",
+            model.syncs
         );
-        // rule SIGN-5: what was answered before the kill is still a replay after it.
-        if let Some(request) = &known.last_sync {
-            let answer = ask(&mut agents, request).await.unwrap();
-            let switched = known.rotation.is_some() || answer.status == 401;
+        // rule SIGN-5: a request that was answered before the kill is still a replay after it.
+        if let Some(request) = &model.last_sync {
+            let response = send(&mut agents, request).await.unwrap();
+            let switched = model.rotation.is_some() || response.status == 401;
             assert!(
-                switched || answer.refusal() == (400, "replayed".to_owned()),
-                "{answer:?}"
+                switched || response.status_and_code() == (400, "replayed".to_owned()),
+                "{response:?}"
             );
         }
-        // rule ENR-10: the token is still this agent's, and its first keys get its first answer.
-        let answer = ask(&mut agents, known.enrollment.as_ref().unwrap())
+        // rule ENR-10: the token still belongs to this agent, and the original keys get the
+        // original response.
+        let response = send(&mut agents, model.enrollment.as_ref().unwrap())
             .await
             .unwrap();
-        assert_eq!(answer.json()["agent_id"], *id, "{answer:?}");
-        for (operation, accepted) in &known.events {
-            let shown = ask(
+        assert_eq!(response.json()["agent_id"], *id, "{response:?}");
+        for (operation, accepted) in &model.events {
+            let view = send(
                 &mut lab,
                 &lab_call("GET", &format!("/operations/{operation}"), &Value::Null),
             )
             .await
             .unwrap();
-            let there = shown.json()["accepted_sequence"].as_u64().unwrap();
+            let stored = view.json()["accepted_sequence"].as_u64().unwrap();
             assert!(
-                there >= *accepted,
-                "operation {operation}: {there} events of {accepted}"
+                stored >= *accepted,
+                "operation {operation}: only {stored} of {accepted} events were stored"
             );
         }
-        known.sync(&mut agents, &AtomicU64::new(0)).await.unwrap();
+        model.sync(&mut agents, &AtomicU64::new(0)).await.unwrap();
     }
-    for (cluster, generation) in &told.generations {
-        let shown = ask(
+    for (cluster, generation) in &acknowledged.generations {
+        let view = send(
             &mut lab,
             &lab_call("GET", &format!("/clusters/{cluster}/desired"), &Value::Null),
         )
         .await
         .unwrap();
         assert!(
-            shown.json()["generation"].as_u64().unwrap() >= *generation,
+            view.json()["generation"].as_u64().unwrap() >= *generation,
             "{cluster}"
         );
     }
-    for operation in &told.operations {
-        let shown = ask(
+    for operation in &acknowledged.operations {
+        let view = send(
             &mut lab,
             &lab_call("GET", &format!("/operations/{operation}"), &Value::Null),
         )
         .await
         .unwrap();
-        assert_eq!(shown.status, 200, "operation {operation} is forgotten");
+        assert_eq!(view.status, 200, "operation {operation} was lost");
     }
 }
 
-/// The seed of the run: the one that `PBX_LAB_SEED` names, or another one each time.
+/// Returns the seed from `PBX_LAB_SEED`, or a random one.
 #[expect(
     clippy::disallowed_methods,
-    reason = "a test has no options; the variable is the one that the other tests of chance take"
+    reason = "tests have no options, and all randomized tests read this variable"
 )]
 fn seed() -> u64 {
     match std::env::var("PBX_LAB_SEED") {
@@ -346,15 +370,16 @@ fn seed() -> u64 {
     }
 }
 
-/// Kill and restart, again and again, while everything that an agent and an operator can do is done. The seed that is
-/// printed makes the same fleet and the same moments by the count of answers; what is under way then is up to the machine.
+/// Repeatedly kills and restarts the portal under a mix of all agent and operator actions. The
+/// printed seed reproduces the fleet and the response counts at which kills happen, but not the
+/// requests in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_kill_under_load_loses_nothing_that_was_acknowledged() {
+async fn kill_under_load_loses_no_acknowledged_change() {
     let seed = seed();
     eprintln!("PBX_LAB_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("portal.data");
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("portal.data");
     let options = [
         "--log",
         "warn",
@@ -363,89 +388,96 @@ async fn a_kill_under_load_loses_nothing_that_was_acknowledged() {
         "--data-checkpoint",
         "256",
     ];
-    let mut fleet: Vec<Known> = (0..AGENTS).map(Known::new).collect();
-    let mut all = Told::default();
+    let mut fleet: Vec<AgentModel> = (0..AGENTS).map(AgentModel::new).collect();
+    let mut all_acknowledged = Acknowledged::default();
     let mut release_keys = None;
-    let told = Arc::new(AtomicU64::new(0));
+    let sync_count = Arc::new(AtomicU64::new(0));
     for kill in 0..KILLS {
-        let portal = Serving::on_free_ports(&options);
+        let portal = PortalProcess::on_free_ports(&options);
         let keys = release_keys.get_or_insert_with(|| portal.ready["release_keys"].clone());
         assert_eq!(
             portal.ready["release_keys"], *keys,
-            "agents know the first key"
+            "the release key survives restarts"
         );
-        verify(&portal, &mut fleet, &all).await;
+        verify(&portal, &mut fleet, &all_acknowledged).await;
 
         let progress = Arc::new(Notify::new());
-        let until = told.load(Relaxed) + rng.random_range(50..1500);
+        let kill_at = sync_count.load(Relaxed) + rng.random_range(50..1500);
         let mut tasks = tokio::task::JoinSet::new();
-        for (number, mut known) in fleet.drain(..).enumerate() {
+        for (number, mut model) in fleet.drain(..).enumerate() {
             let urls = (
                 portal.url("agents_url").to_owned(),
                 portal.url("lab_url").to_owned(),
             );
-            let (told, progress) = (Arc::clone(&told), Arc::clone(&progress));
+            let (sync_count, progress) = (Arc::clone(&sync_count), Arc::clone(&progress));
             let seed = rng.random();
             tasks.spawn(async move {
-                let (said, killed) = work(&mut known, urls, seed, told, progress).await;
-                (number, known, said, killed)
+                let (acknowledged, disconnected) =
+                    run_agent(&mut model, urls, seed, sync_count, progress).await;
+                (number, model, acknowledged, disconnected)
             });
         }
-        while told.load(Relaxed) < until {
+        while sync_count.load(Relaxed) < kill_at {
             progress.notified().await;
         }
-        drop(portal); // SIGKILL, at once
-        let mut back = BTreeMap::new();
-        while let Some(ended) = tasks.join_next().await {
-            let (number, known, said, _) = ended.unwrap();
-            back.insert(number, known);
-            for (cluster, generation) in said.generations {
-                let highest = all.generations.entry(cluster).or_default();
+        drop(portal); // sends SIGKILL
+        let mut finished = BTreeMap::new();
+        while let Some(joined) = tasks.join_next().await {
+            let (number, model, acknowledged, _) = joined.unwrap();
+            finished.insert(number, model);
+            for (cluster, generation) in acknowledged.generations {
+                let highest = all_acknowledged.generations.entry(cluster).or_default();
                 *highest = generation.max(*highest);
             }
-            all.operations.extend(said.operations);
-            all.unused_tokens.extend(said.unused_tokens);
+            all_acknowledged.operations.extend(acknowledged.operations);
+            all_acknowledged
+                .unused_tokens
+                .extend(acknowledged.unused_tokens);
         }
-        fleet = back.into_values().collect();
-        let syncs: u64 = fleet.iter().map(|known| known.syncs).sum();
+        fleet = finished.into_values().collect();
+        let syncs: u64 = fleet.iter().map(|model| model.syncs).sum();
         eprintln!(
             "kill {kill} after {syncs} syncs, {} operations",
-            all.operations.len()
+            all_acknowledged.operations.len()
         );
     }
 
-    let portal = Serving::on_free_ports(&options);
-    verify(&portal, &mut fleet, &all).await;
-    // A token that was made and not used is as good as new.
+    let portal = PortalProcess::on_free_ports(&options);
+    verify(&portal, &mut fleet, &all_acknowledged).await;
+    // Unused tokens must still be valid.
     let mut agents = TcpStream::connect(address(portal.url("agents_url")))
         .await
         .unwrap();
     assert!(
-        !all.unused_tokens.is_empty() && !all.operations.is_empty() && !all.generations.is_empty()
+        !all_acknowledged.unused_tokens.is_empty()
+            && !all_acknowledged.operations.is_empty()
+            && !all_acknowledged.generations.is_empty()
     );
     assert!(
-        fleet.iter().any(|known| known.rotations > 0)
-            && fleet.iter().any(|known| !known.events.is_empty())
+        fleet.iter().any(|model| model.rotations > 0)
+            && fleet.iter().any(|model| !model.events.is_empty())
     );
-    for (token, cluster, node) in &all.unused_tokens {
+    for (token, cluster, node) in &all_acknowledged.unused_tokens {
         let mut agent = Agent::new(node);
         agent.cluster.clone_from(cluster);
-        let answer = ask(&mut agents, &agent.enrollment(&token.parse().unwrap()))
+        let response = send(&mut agents, &agent.enrollment(&token.parse().unwrap()))
             .await
             .unwrap();
-        assert_eq!(answer.status, 200, "{answer:?}");
+        assert_eq!(response.status, 200, "{response:?}");
     }
-    let (status, told) = portal.end("-TERM");
-    assert!(status.success(), "{told}");
+    let (status, stderr) = portal.stop("-TERM");
+    assert!(status.success(), "{stderr}");
 }
 
-// rule KEY-4: a disk that takes no more is told at once, the portal ends, and what was acknowledged before is there.
+// rule KEY-4: a full disk is reported immediately and stops the portal, and acknowledged changes
+// survive.
 #[tokio::test]
-async fn key_4_a_full_disk_ends_the_portal_and_takes_nothing_back() {
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("portal.data");
+async fn key_4_full_disk_stops_portal_without_losing_acknowledged_changes() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("portal.data");
     let data = ["--log", "warn", "--data", file.to_str().unwrap()];
-    // A limit on the size of files, in blocks of 512 bytes; the signal that goes with it is ignored, as on a full disk.
+    // Limit the file size, in blocks of 512 bytes. Ignoring SIGXFSZ makes writes fail as on a full
+    // disk.
     let limited = "trap '' XFSZ; ulimit -f 3072; exec \"$0\" \"$@\"";
     let mut command = Command::new("sh");
     command
@@ -455,41 +487,44 @@ async fn key_4_a_full_disk_ends_the_portal_and_takes_nothing_back() {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    let portal = Serving::start(&mut command);
+    let portal = PortalProcess::start(&mut command);
     let mut agents = TcpStream::connect(address(portal.url("agents_url")))
         .await
         .unwrap();
     let mut lab = TcpStream::connect(address(portal.url("lab_url")))
         .await
         .unwrap();
-    let mut known = Known::new(0);
-    known.enroll(&mut agents, &mut lab).await.unwrap();
-    // A report as large as it may be, so that the disk is full soon.
-    let refused = loop {
-        let mut report = known.agent.report();
+    let mut model = AgentModel::new(0);
+    model.enroll(&mut agents, &mut lab).await.unwrap();
+    // Send reports close to the size limit to fill the disk quickly.
+    let last_response = loop {
+        let mut report = model.agent.report();
         report["problems"] = json!(vec!["x".repeat(1000); 200]);
-        let request = known
+        let request = model
             .agent
             .signed("POST", SYNC, report.to_string().into_bytes());
-        match ask(&mut agents, &request).await {
-            Ok(answer) if answer.status == 200 => known.syncs += 1,
-            refused => break refused,
+        match send(&mut agents, &request).await {
+            Ok(response) if response.status == 200 => model.syncs += 1,
+            last_response => break last_response,
         }
-        assert!(known.syncs < 100, "the disk is never full");
+        assert!(model.syncs < 100, "the disk never filled up");
     };
-    // The answer may be lost with the portal, but it is no other.
-    if let Ok(refused) = refused {
-        assert_eq!(refused.refusal(), (503, "internal".to_owned()));
+    // The response may be lost when the portal exits, but if it arrives it must be a 503.
+    if let Ok(last_response) = last_response {
+        assert_eq!(
+            last_response.status_and_code(),
+            (503, "internal".to_owned())
+        );
     }
-    let (status, told) = portal.ended();
-    assert_eq!(status.code(), Some(1), "{told}");
-    assert!(told.contains("cannot be written"), "{told}");
-    assert!(told.contains("free some space"), "{told}");
-    assert!(known.syncs > 0);
+    let (status, stderr) = portal.wait();
+    assert_eq!(status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("cannot be written"), "{stderr}");
+    assert!(stderr.contains("free some space"), "{stderr}");
+    assert!(model.syncs > 0);
 
-    let portal = Serving::on_free_ports(&data);
-    verify(&portal, &mut [known], &Told::default()).await;
-    portal.end("-TERM");
+    let portal = PortalProcess::on_free_ports(&data);
+    verify(&portal, &mut [model], &Acknowledged::default()).await;
+    portal.stop("-TERM");
 }
 
 fn config(file: &Path) -> Config {
@@ -498,11 +533,12 @@ fn config(file: &Path) -> Config {
     config
 }
 
-// rule SIGN-5: the memory of signatures outlives the portal, its time too, and is no longer than it must be.
+// rule SIGN-5: the replay cache and the clock survive a restart, and entries are retained no longer
+// than necessary.
 #[tokio::test]
-async fn sign_5_a_restart_forgets_no_signature_and_no_clock() {
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("portal.data");
+async fn sign_5_replay_cache_and_clock_survive_restart() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("portal.data");
     let mut agent = Agent::new("n1");
     let mut last: Option<Message> = None;
     let mut monotonic_ms = 0;
@@ -520,25 +556,25 @@ async fn sign_5_a_restart_forgets_no_signature_and_no_clock() {
                 >= monotonic_ms
         );
         if let Some(last) = &last {
-            let answer = ask(&mut stream, last).await.unwrap();
-            assert_eq!(answer.refusal(), (400, "replayed".to_owned()));
+            let response = send(&mut stream, last).await.unwrap();
+            assert_eq!(response.status_and_code(), (400, "replayed".to_owned()));
             assert_eq!(running.control().clock().offset_ms, 40_000);
         } else {
             let control = running.control();
             let input = serde_json::from_value(json!({"offset_ms": 40_000})).unwrap();
             let (_, changes) = control.set_clock(input);
-            running.keep(&changes).await.unwrap();
-            let order =
+            running.persist(&changes).await.unwrap();
+            let input =
                 serde_json::from_value(json!({"cluster_id": "c1", "node_name": "n1"})).unwrap();
-            let (made, changes) = control.make_tokens(&order).unwrap();
-            running.keep(&changes).await.unwrap();
-            let request = agent.enrollment(&made.tokens[0].token);
-            let answer = ask(&mut stream, &request).await.unwrap();
-            agent.id = answer.json()["agent_id"].as_str().unwrap().to_owned();
+            let (created, changes) = control.make_tokens(&input).unwrap();
+            running.persist(&changes).await.unwrap();
+            let request = agent.enrollment(&created.tokens[0].token);
+            let response = send(&mut stream, &request).await.unwrap();
+            agent.id = response.json()["agent_id"].as_str().unwrap().to_owned();
         }
         let sync = agent.sync();
-        let answer = ask(&mut stream, &sync).await.unwrap();
-        assert_eq!(answer.status, 200, "{answer:?}");
+        let response = send(&mut stream, &sync).await.unwrap();
+        assert_eq!(response.status, 200, "{response:?}");
         monotonic_ms = running
             .portal
             .latest_monotonic_ms(Clock::start().now().wall);
@@ -547,11 +583,12 @@ async fn sign_5_a_restart_forgets_no_signature_and_no_clock() {
     }
 }
 
-// rule SIGN-5: a clock that began at 0 again would keep every signature of the last run for as long as that one had run.
+// rule SIGN-5: if the clock restarted at 0, restored signatures would be retained for the length of
+// the previous run.
 #[tokio::test]
-async fn sign_5_the_monotonic_clock_goes_on_after_a_restart() {
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("portal.data");
+async fn sign_5_monotonic_clock_continues_after_restart() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("portal.data");
     let a_day_ms = 24 * 60 * 60 * 1000;
     let running = Server::start(config(&file)).await.unwrap();
     let later = PortalNow {
@@ -562,12 +599,12 @@ async fn sign_5_the_monotonic_clock_goes_on_after_a_restart() {
         .portal
         .control(later)
         .set_clock(ClockInput::default());
-    running.keep(&changes).await.unwrap();
+    running.persist(&changes).await.unwrap();
     running.shutdown().await;
 
     let running = Server::start(config(&file)).await.unwrap();
     let (_, changes) = running.control().set_clock(ClockInput::default());
-    running.keep(&changes).await.unwrap();
+    running.persist(&changes).await.unwrap();
     let now = running
         .portal
         .latest_monotonic_ms(Clock::start().now().wall);
@@ -575,62 +612,66 @@ async fn sign_5_the_monotonic_clock_goes_on_after_a_restart() {
     running.shutdown().await;
 }
 
-/// Whether a future is ready, asked once.
-async fn is_ready(future: &mut (impl Future<Output = Result<(), NotKept>> + Unpin)) -> bool {
+/// Polls a future once and returns whether it is ready.
+async fn is_ready(future: &mut (impl Future<Output = Result<(), PersistError>> + Unpin)) -> bool {
     tokio::select! {
         biased;
-        kept = future => { kept.unwrap(); true }
+        result = future => { result.unwrap(); true }
         () = std::future::ready(()) => false,
     }
 }
 
-// An answer can tell of what another request has changed and not handed over yet; it waits for that one, too.
+// A response may reveal a change that another request has not submitted yet, so it must wait for
+// that change too.
 #[tokio::test]
-async fn no_answer_goes_out_before_what_it_tells_of_is_kept() {
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("portal.data");
+async fn response_waits_for_earlier_changes() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("portal.data");
     let mut settings = Settings::of_seed(7);
     let opened = store::open(&Data::new(&file), &mut settings).unwrap();
     let portal = Arc::new(Portal::new(settings));
     let store = opened.start(&portal).unwrap();
-    let nothing = Changes::default();
-    store.keep(&portal, &nothing).await.unwrap();
+    let no_changes = Changes::default();
+    store.persist(&portal, &no_changes).await.unwrap();
 
     let control = portal.control(Clock::start().now());
     let (_, first) = control.set_clock(ClockInput::default());
     let (_, second) = control.set_clock(ClockInput::default());
-    let mut read = Box::pin(store.keep(&portal, &nothing));
-    let mut later = Box::pin(store.keep(&portal, &second));
-    assert!(!is_ready(&mut read).await, "a reader has not waited");
+    let mut read = Box::pin(store.persist(&portal, &no_changes));
+    let mut later = Box::pin(store.persist(&portal, &second));
+    assert!(
+        !is_ready(&mut read).await,
+        "a read did not wait for earlier changes"
+    );
     assert!(
         !is_ready(&mut later).await,
-        "the second was kept before the first"
+        "the second change was written before the first"
     );
-    store.keep(&portal, &first).await.unwrap();
+    store.persist(&portal, &first).await.unwrap();
     later.await.unwrap();
     read.await.unwrap();
     store.close().await;
-    // What comes after the end is not promised.
+    // Changes submitted after closing are not acknowledged.
     let (_, third) = control.set_clock(ClockInput::default());
-    assert_eq!(store.keep(&portal, &third).await, Err(NotKept));
+    assert_eq!(store.persist(&portal, &third).await, Err(PersistError));
 }
 
 #[tokio::test]
-async fn a_restart_draws_no_id_again() {
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("portal.data");
-    let mut drawn = BTreeSet::new();
+async fn restart_does_not_reuse_tokens() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("portal.data");
+    let mut issued = BTreeSet::new();
     for _ in 0..3 {
         let running = Server::start(config(&file)).await.unwrap();
-        let order = serde_json::from_value(json!({"cluster_id": "c1", "node_name": "n1"})).unwrap();
-        let (made, changes) = running.control().make_tokens(&order).unwrap();
-        // Forgotten again, so that the portal cannot see that it had drawn it.
-        let (_, emptied) = running.control().reset();
-        running.keep(&changes).await.unwrap();
-        running.keep(&emptied).await.unwrap();
+        let input = serde_json::from_value(json!({"cluster_id": "c1", "node_name": "n1"})).unwrap();
+        let (created, changes) = running.control().make_tokens(&input).unwrap();
+        // Reset, so that the portal cannot avoid the token by checking for duplicates.
+        let (_, reset_changes) = running.control().reset();
+        running.persist(&changes).await.unwrap();
+        running.persist(&reset_changes).await.unwrap();
         assert!(
-            drawn.insert(made.tokens[0].token.expose().to_owned()),
-            "{drawn:?}"
+            issued.insert(created.tokens[0].token.expose().to_owned()),
+            "{issued:?}"
         );
         running.shutdown().await;
     }
@@ -652,12 +693,12 @@ fn database(file: &Path, table: TableDefinition<'_, &str, &[u8]>, about: &Value)
 }
 
 #[test]
-fn a_file_that_is_not_ours_is_left_alone() {
+fn unusable_data_file_is_rejected_unmodified() {
     let newer = SCHEMA + 1;
-    type Make = fn(&Path);
-    let rows: &[(&str, Make, i32, &[&str])] = &[
+    type CreateFile = fn(&Path);
+    let rows: &[(&str, CreateFile, i32, &[&str])] = &[
         (
-            "a text",
+            "a text file",
             |file| std::fs::write(file, "# my notes").unwrap(),
             2,
             &["is not a mock-portal data file", "choose another file"],
@@ -669,13 +710,13 @@ fn a_file_that_is_not_ours_is_left_alone() {
             &["another application's database"],
         ),
         (
-            "another program's",
+            "another program's data file",
             |file| database(file, ABOUT, &json!({"program": "x", "schema": 1})),
             2,
             &["it belongs to \"x\""],
         ),
         (
-            "a later version's",
+            "a newer version's data file",
             |file| {
                 database(
                     file,
@@ -690,7 +731,7 @@ fn a_file_that_is_not_ours_is_left_alone() {
             ],
         ),
         (
-            "a folder",
+            "a directory",
             |file| std::fs::create_dir(file).unwrap(),
             2,
             &["it is not a regular file", "choose another file"],
@@ -702,35 +743,35 @@ fn a_file_that_is_not_ours_is_left_alone() {
             &["it is not a regular file"],
         ),
         (
-            "one that is cut off in its first bytes",
+            "a file truncated within the magic number",
             |file| std::fs::write(file, b"redb").unwrap(),
             2,
             &["is damaged: it is truncated", "keep it for inspection"],
         ),
         (
-            "one that is cut off",
+            "a truncated file",
             |file| {
                 database(file, OTHER, &json!({}));
-                let whole = std::fs::read(file).unwrap();
-                std::fs::write(file, &whole[..300]).unwrap();
+                let original = std::fs::read(file).unwrap();
+                std::fs::write(file, &original[..300]).unwrap();
             },
             2,
             &["is damaged"],
         ),
         (
-            "one that only begins like a database",
+            "a file with a partial magic number",
             |file| std::fs::write(file, "redbrick houses").unwrap(),
             2,
             &["is not a mock-portal data file"],
         ),
     ];
-    for (what, make, code, says) in rows {
-        let folder = TempDir::new().unwrap();
-        let file = folder.path().join("portal.data");
-        make(&file);
+    for (label, create_file, code, fragments) in rows {
+        let directory = TempDir::new().unwrap();
+        let file = directory.path().join("portal.data");
+        create_file(&file);
         let read = || file.is_file().then(|| std::fs::read(&file).unwrap());
         let before = read();
-        let (ended, told) = failing(&[
+        let (exit_code, stderr) = run_failing(&[
             "serve",
             "--listen",
             "127.0.0.1:0",
@@ -739,39 +780,43 @@ fn a_file_that_is_not_ours_is_left_alone() {
             "--data",
             file.to_str().unwrap(),
         ]);
-        assert_eq!(ended, Some(*code), "{what}: {told}");
-        for part in *says {
-            assert!(told.contains(part), "{what}: {part:?} is not in {told:?}");
+        assert_eq!(exit_code, Some(*code), "{label}: {stderr}");
+        for fragment in *fragments {
+            assert!(
+                stderr.contains(fragment),
+                "{label}: {fragment:?} is not in {stderr:?}"
+            );
         }
-        assert!(read() == before, "{what} was changed");
+        assert!(read() == before, "{label} was changed");
     }
 }
 
-/// Wherever a page is lost, that is said; the database itself holds such places for unreachable.
+/// Zeroes each page in turn. redb may hit `unreachable!` on such a file, which must be reported as
+/// damage.
 #[tokio::test]
-async fn a_file_that_has_lost_a_page_is_said_to_be_damaged() {
+async fn zeroed_page_is_reported_as_damage() {
     const PAGE: usize = 4096;
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("portal.data");
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("portal.data");
     let running = Server::start(config(&file)).await.unwrap();
-    let order = serde_json::from_value(json!({"cluster_id": "c1", "node_name": "n", "count": 500}));
-    let (_, changes) = running.control().make_tokens(&order.unwrap()).unwrap();
-    running.keep(&changes).await.unwrap();
+    let input = serde_json::from_value(json!({"cluster_id": "c1", "node_name": "n", "count": 500}));
+    let (_, changes) = running.control().make_tokens(&input.unwrap()).unwrap();
+    running.persist(&changes).await.unwrap();
     running.shutdown().await;
-    let whole = std::fs::read(&file).unwrap();
+    let original = std::fs::read(&file).unwrap();
     let mut damaged = 0;
-    for page in 0..whole.len() / PAGE {
-        let mut lost = whole.clone();
-        lost[page * PAGE..(page + 1) * PAGE].fill(0);
-        std::fs::write(&file, &lost).unwrap();
+    for page in 0..original.len() / PAGE {
+        let mut corrupted = original.clone();
+        corrupted[page * PAGE..(page + 1) * PAGE].fill(0);
+        std::fs::write(&file, &corrupted).unwrap();
         match Server::start(config(&file)).await {
-            // Nothing was in it.
+            // The page was unused.
             Ok(running) => running.shutdown().await,
             Err(error) => {
-                let said = error.to_string();
-                let is_told = said.contains("is damaged")
-                    || page == 0 && said.contains("is not a mock-portal data file");
-                assert!(is_told, "page {page}: {said}");
+                let message = error.to_string();
+                let is_reported = message.contains("is damaged")
+                    || page == 0 && message.contains("is not a mock-portal data file");
+                assert!(is_reported, "page {page}: {message}");
                 damaged += 1;
             }
         }
@@ -779,56 +824,60 @@ async fn a_file_that_has_lost_a_page_is_said_to_be_damaged() {
     assert!(damaged > 0);
 }
 
-/// Whenever the first start ends, the next one goes on or begins anew.
+/// Wherever the first start is interrupted, the next one either uses the file or creates it again.
 #[test]
-fn a_first_start_that_is_killed_is_in_the_way_of_none() {
+fn killed_first_start_does_not_block_next_start() {
     for _ in 0..20 {
-        let folder = TempDir::new().unwrap();
-        let file = folder.path().join("portal.data");
+        let directory = TempDir::new().unwrap();
+        let file = directory.path().join("portal.data");
         let data = ["--data", file.to_str().unwrap()];
-        let free = ["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"];
+        let serve_args = ["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"];
         let mut first = Command::new(env!("CARGO_BIN_EXE_mock-portal"))
-            .args([&free[..], &data].concat())
+            .args([&serve_args[..], &data].concat())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // As soon as anything of it is to be seen.
-        while std::fs::read_dir(folder.path()).unwrap().next().is_none() {
+        // Kill the portal as soon as it has created any file.
+        while std::fs::read_dir(directory.path())
+            .unwrap()
+            .next()
+            .is_none()
+        {
             std::thread::yield_now();
         }
         first.kill().unwrap();
         first.wait().unwrap();
-        Serving::on_free_ports(&data).end("-TERM");
+        PortalProcess::on_free_ports(&data).stop("-TERM");
     }
 }
 
 #[test]
-fn one_portal_owns_the_file_and_its_release_key_stays() {
+fn data_file_is_exclusive_and_retains_release_key() {
     use std::os::unix::fs::PermissionsExt as _;
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("portal.data");
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("portal.data");
     let data = ["--data", file.to_str().unwrap()];
-    // Made by hand, and readable by others.
+    // Create the file beforehand, readable by other users.
     std::fs::write(&file, "").unwrap();
-    let portal = Serving::on_free_ports(&data);
+    let portal = PortalProcess::on_free_ports(&data);
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "it holds secrets in clear");
-    let free = ["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"];
-    let (code, told) = failing(&[&free[..], &data].concat());
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("in use by another portal"), "{told}");
+    assert_eq!(mode & 0o777, 0o600, "the file contains plaintext secrets");
+    let serve_args = ["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"];
+    let (code, stderr) = run_failing(&[&serve_args[..], &data].concat());
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("in use by another portal"), "{stderr}");
 
     let first = portal.ready["release_keys"].clone();
-    portal.end("-TERM");
-    let portal = Serving::on_free_ports(&data);
+    portal.stop("-TERM");
+    let portal = PortalProcess::on_free_ports(&data);
     assert_eq!(portal.ready["release_keys"], first);
-    portal.end("-TERM");
+    portal.stop("-TERM");
 
-    let key = folder.path().join("release.key");
+    let key = directory.path().join("release.key");
     std::fs::write(&key, keys::write(&SigningKey::from_seed([9; 32])).as_str()).unwrap();
-    let named = ["--release-key", key.to_str().unwrap()];
-    let (code, told) = failing(&[&free[..], &data, &named].concat());
-    assert_eq!(code, Some(2), "{told}");
-    assert!(told.contains("omit --release-key"), "{told}");
+    let key_args = ["--release-key", key.to_str().unwrap()];
+    let (code, stderr) = run_failing(&[&serve_args[..], &data, &key_args].concat());
+    assert_eq!(code, Some(2), "{stderr}");
+    assert!(stderr.contains("omit --release-key"), "{stderr}");
 }

@@ -1,4 +1,5 @@
-//! Faults as whoever tests agents meets them: set by the control API, struck over HTTP, listed, and ended.
+//! Tests of fault rules: adding them through the control API, triggering them over HTTP, listing
+//! and clearing them.
 
 use scenario::Profile;
 use serde_json::{Value, json};
@@ -6,8 +7,8 @@ use tokio::net::TcpStream;
 
 use crate::client::*;
 
-/// A control call over its socket.
-async fn lab(url: &str, method: &'static str, path: &str, body: Value) -> Answer {
+/// Makes a control call over a new connection.
+async fn lab(url: &str, method: &'static str, path: &str, body: Value) -> TestResponse {
     let mut stream = TcpStream::connect(address(url)).await.unwrap();
     let mut message = post(&format!("/_lab/v1{path}"), body.to_string().as_bytes());
     message.method = method;
@@ -15,13 +16,13 @@ async fn lab(url: &str, method: &'static str, path: &str, body: Value) -> Answer
 }
 
 #[tokio::test]
-async fn a_storm_strikes_until_one_call_ends_it() {
+async fn fault_rule_triggers_until_cleared() {
     let running = server(|_| {}).await;
     let url = running.lab_url.clone();
     let mut stream = TcpStream::connect(address(&running.agents_url))
         .await
         .unwrap();
-    let mut agent = Agent::enrolled(&mut stream, &running.portal, "n1").await;
+    let mut agent = Agent::enroll(&mut stream, &running.portal, "n1").await;
 
     let problem = json!({"code": "too_many_requests", "retry_after": ["7", "soon"]});
     let storm =
@@ -29,26 +30,37 @@ async fn a_storm_strikes_until_one_call_ends_it() {
     let added = lab(&url, "POST", "/faults", storm.clone()).await;
     assert_eq!((added.status, &added.json()["rule"]), (200, &storm));
     for _ in 0..2 {
-        let answer = exchange(&mut stream, &agent.sync()).await.unwrap();
-        assert_eq!(answer.refusal(), (429, "too_many_requests".to_owned()));
-        assert_eq!(answer.headers["retry-after"], "soon", "both lines are sent");
+        let response = exchange(&mut stream, &agent.sync()).await.unwrap();
+        assert_eq!(
+            response.status_and_code(),
+            (429, "too_many_requests".to_owned())
+        );
+        assert_eq!(
+            response.headers["retry-after"], "soon",
+            "both lines are sent"
+        );
     }
     let listed = lab(&url, "GET", "/faults", json!({})).await.json();
     assert_eq!(listed["faults"][0]["struck"], 2);
     let cleared = lab(&url, "DELETE", "/faults", json!({})).await.json();
     assert_eq!(cleared["faults"][0]["name"], "storm");
-    assert_eq!(running.counters().struck["storm"], 2, "it has struck");
-    let answer = exchange(&mut stream, &agent.sync()).await.unwrap();
-    assert_eq!(answer.status, 200);
+    assert_eq!(
+        running.counters().struck["storm"],
+        2,
+        "cleared rules remain in the counters"
+    );
+    let response = exchange(&mut stream, &agent.sync()).await.unwrap();
+    assert_eq!(response.status, 200);
     assert_eq!(
         lab(&url, "DELETE", "/faults/storm", json!({})).await.status,
         404
     );
 }
 
-// What waits or hangs when a rule is taken back does so no longer; a minute would be the test's end.
+// Clearing a rule releases the requests that it delays or hangs. Each fault would outlast the
+// test's timeout.
 #[tokio::test]
-async fn who_takes_a_rule_back_lets_go_of_what_it_holds() {
+async fn clearing_rule_releases_blocked_requests() {
     let running = server(|_| {}).await;
     let url = running.lab_url.clone();
     let rows = [
@@ -61,58 +73,62 @@ async fn who_takes_a_rule_back_lets_go_of_what_it_holds() {
         assert_eq!(lab(&url, "POST", "/faults", rule).await.status, 200);
         let mut stream = TcpStream::connect(address(&running.agents_url)).await;
         let message = post("/agent/v1/sync", b"{}");
-        let asked = async { exchange(stream.as_mut().unwrap(), &message).await };
+        let request = async { exchange(stream.as_mut().unwrap(), &message).await };
         let cleared = async {
             while lab(&url, "GET", "/faults", json!({})).await.json()["faults"][0]["struck"] == 0 {}
             lab(&url, "DELETE", "/faults/long", json!({})).await;
         };
-        let both = async { tokio::join!(asked, cleared).0 };
-        let answer = tokio::time::timeout(std::time::Duration::from_secs(50), both).await;
-        let answer = answer.unwrap_or_else(|_| panic!("{fault}: it is held still"));
-        assert_eq!(answer.map(|it| it.status), status, "{fault}");
+        let both = async { tokio::join!(request, cleared).0 };
+        let response = tokio::time::timeout(std::time::Duration::from_secs(50), both).await;
+        let response = response.unwrap_or_else(|_| panic!("{fault}: the request is still blocked"));
+        assert_eq!(response.map(|it| it.status), status, "{fault}");
     }
     let entries = lab(&url, "GET", "/journal", json!({})).await.json();
-    assert_eq!(entries["entries"][2]["status"], 0, "no answer was given");
+    assert_eq!(
+        entries["entries"][2]["status"], 0,
+        "the request got no response"
+    );
     let tls = json!({"name": "x", "fault": {"tls": "expired"}});
     assert_eq!(lab(&url, "POST", "/faults", tls).await.status, 400);
 }
 
 #[tokio::test]
-async fn the_journal_tells_an_answer_that_came_from_what_a_fault_made_of_it() {
+async fn journal_distinguishes_delivered_and_lost_responses() {
     let running = server(|_| {}).await;
     let url = running.lab_url.clone();
     let mut agent = Agent::new("n1");
     let enrollment = agent.enrollment(&token(&running.portal, "n1"));
-    let struck = async |fault: Value, message: Message| {
+    let send_with_fault = async |fault: Value, message: Message| {
         let rule = json!({"name": "it", "fault": fault});
         assert_eq!(lab(&url, "POST", "/faults", rule).await.status, 200);
         let since = lab(&url, "GET", "/journal", json!({})).await.json()["next"].clone();
         let mut stream = TcpStream::connect(address(&running.agents_url)).await;
-        let answer = exchange(stream.as_mut().unwrap(), &message).await;
-        let mut found = Vec::new();
+        let response = exchange(stream.as_mut().unwrap(), &message).await;
+        let mut pages = Vec::new();
         for filter in ["", "&code=ok", "&code=refused"] {
             let path = format!("/journal?since={since}{filter}");
-            found.push(lab(&url, "GET", &path, json!({})).await.json()["entries"].clone());
+            pages.push(lab(&url, "GET", &path, json!({})).await.json()["entries"].clone());
         }
-        let entry = &found[0][0];
-        let is_in = |at: usize| found[at][0].is_object();
-        let told = json!([
+        let entry = &pages[0][0];
+        let has_entry = |index: usize| pages[index][0].is_object();
+        let summary = json!([
             entry["status"],
             entry["code"],
             entry["lost"],
-            is_in(1),
-            is_in(2)
+            has_entry(1),
+            has_entry(2)
         ]);
-        (told, answer)
+        (summary, response)
     };
-    let (told, enrolled) = struck(json!({"delay": "1ms"}), enrollment).await;
-    assert_eq!(told, json!([200, null, false, true, false]));
+    let (summary, enrolled) = send_with_fault(json!({"delay": "1ms"}), enrollment).await;
+    assert_eq!(summary, json!([200, null, false, true, false]));
     agent.id = enrolled.unwrap().json()["agent_id"]
         .as_str()
         .unwrap()
         .to_owned();
 
-    // The fault; status and code in the journal, whether the answer was lost, and whether it is ok, or refused.
+    // Each row has a fault, then the expected status, code and `lost`, and whether `code=ok` and
+    // `code=refused` match.
     let busy = json!({"problem": {"code": "too_many_requests"}});
     let rows = [
         (
@@ -143,12 +159,12 @@ async fn the_journal_tells_an_answer_that_came_from_what_a_fault_made_of_it() {
     ];
     for (fault, expected) in rows {
         assert_eq!(
-            struck(fault.clone(), agent.sync()).await.0,
+            send_with_fault(fault.clone(), agent.sync()).await.0,
             expected,
             "{fault}"
         );
     }
-    let counted = lab(&url, "GET", "/counters", json!({})).await.json()["answers"].clone();
+    let counters = lab(&url, "GET", "/counters", json!({})).await.json()["answers"].clone();
     let line = |status, code: Value, count| json!({"endpoint": "sync", "status": status, "code": code, "count": count});
     let syncs = [
         line(0, Value::Null, 3),
@@ -156,9 +172,9 @@ async fn the_journal_tells_an_answer_that_came_from_what_a_fault_made_of_it() {
         line(429, json!("too_many_requests"), 1),
     ];
     assert_eq!(
-        counted.as_array().unwrap()[1..],
+        counters.as_array().unwrap()[1..],
         syncs,
-        "each is there once"
+        "each request is counted once"
     );
 
     let check_in = || post("/api/v1/agents", br#"{"hostname": "h2", "siteId": 77}"#);
@@ -171,21 +187,21 @@ async fn the_journal_tells_an_answer_that_came_from_what_a_fault_made_of_it() {
     ];
     for (fault, expected) in rows {
         assert_eq!(
-            struck(fault.clone(), check_in()).await.0,
+            send_with_fault(fault.clone(), check_in()).await.0,
             expected,
             "{fault}"
         );
     }
-    let broken = struck(json!({"delay": "1ms"}), post("/api/v1/agents", b"{")).await;
+    let malformed = send_with_fault(json!({"delay": "1ms"}), post("/api/v1/agents", b"{")).await;
     assert_eq!(
-        broken.0,
+        malformed.0,
         json!([400, null, false, false, true]),
-        "the Manager's own"
+        "the Manager rejects the body itself"
     );
 }
 
 #[tokio::test]
-async fn a_profile_is_there_from_the_start_and_again_after_a_reset() {
+async fn profile_rules_apply_at_start_and_after_reset() {
     let running = server(|config| {
         config.profile = Profile::Storm;
         config.chance = false;
@@ -200,17 +216,17 @@ async fn a_profile_is_there_from_the_start_and_again_after_a_reset() {
             .map(|fault| fault["name"].clone())
             .collect::<Vec<_>>()
     };
-    let without_chance = ["first-of-all"];
-    assert_eq!(names().await, without_chance);
+    let deterministic_rules = ["first-of-all"];
+    assert_eq!(names().await, deterministic_rules);
     lab(&url, "DELETE", "/faults", json!({})).await;
     assert!(names().await.is_empty());
     lab(&url, "POST", "/reset", json!({})).await;
-    assert_eq!(names().await, without_chance);
+    assert_eq!(names().await, deterministic_rules);
 }
 
 // rule MGR-6
 #[tokio::test]
-async fn mgr_6_a_manager_has_bad_days_as_well() {
+async fn mgr_6_faults_apply_to_manager_responses() {
     let running = server(|_| {}).await;
     let url = running.lab_url.clone();
     let site = json!({"name": "One", "domains": [{"name": "example.com"}]});
@@ -221,12 +237,12 @@ async fn mgr_6_a_manager_has_bad_days_as_well() {
         let message = post("/api/v1/agents", report.as_bytes());
         exchange(stream.as_mut().unwrap(), &message).await.unwrap()
     };
-    let tag = |answer: &Answer| answer.headers["etag"].clone();
-    let true_one = check_in().await;
-    assert_eq!(tag(&check_in().await), tag(&true_one));
-    let counted = lab(&url, "GET", "/counters", json!({})).await.json();
+    let tag = |response: &TestResponse| response.headers["etag"].clone();
+    let unmodified = check_in().await;
+    assert_eq!(tag(&check_in().await), tag(&unmodified));
+    let counters = lab(&url, "GET", "/counters", json!({})).await.json();
     let line = json!({"endpoint": "check-in", "status": 200, "code": null, "count": 2});
-    assert_eq!(counted["answers"], json!([line]));
+    assert_eq!(counters["answers"], json!([line]));
     let journal = lab(&url, "GET", "/journal?node=a&bodies=true", json!({})).await;
     let entries = journal.json()["entries"].clone();
     assert_eq!(entries[1]["cluster"], "site_1");
@@ -250,15 +266,21 @@ async fn mgr_6_a_manager_has_bad_days_as_well() {
         assert_eq!(data.get("nginx").is_none(), no_nginx, "{fault}");
         lab(&url, "DELETE", "/faults/bad", json!({})).await;
     }
-    for (word, start) in [("odd_tag", "\"a,b/"), ("weak_tag", "W/\"")] {
-        lab(&url, "POST", "/faults", rule(json!({"snapshot": word}))).await;
+    for (fault_name, start) in [("odd_tag", "\"a,b/"), ("weak_tag", "W/\"")] {
+        lab(
+            &url,
+            "POST",
+            "/faults",
+            rule(json!({"snapshot": fault_name})),
+        )
+        .await;
         let tagged = tag(&check_in().await);
         assert!(tagged.starts_with(start), "{tagged}");
         let mut stream = TcpStream::connect(address(&running.manager_url)).await;
         let mut message = post("/api/v1/agents", report.as_bytes());
         message.headers.push(("If-None-Match", tagged.clone()));
         let same = exchange(stream.as_mut().unwrap(), &message).await.unwrap();
-        assert_eq!((same.status, tag(&same)), (304, tagged), "{word}");
+        assert_eq!((same.status, tag(&same)), (304, tagged), "{fault_name}");
         lab(&url, "DELETE", "/faults/bad", json!({})).await;
     }
     lab(&url, "POST", "/faults", rule(json!({"page": 200}))).await;

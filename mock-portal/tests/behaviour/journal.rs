@@ -1,4 +1,4 @@
-//! The journal as a test needs it: was there exactly one of those, wait until there is, and take it all home.
+//! Tests of the journal's control calls: verification, waiting, export and redaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use mock_portal::agent_api::Profile;
 use mock_portal::clock::Clock;
+use mock_portal::connection_gate::ConnectionGate;
 use mock_portal::control_api::{BASE_PATH, ControlApi, router};
-use mock_portal::doors::Doors;
 use protocol::sign::SigningKey;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -18,18 +18,22 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tower::ServiceExt as _;
 
-use super::agent_api::{Bench, bench, manager};
-use super::client::{Agent, address, exchange, post, read_answer, server, token};
+use super::agent_api::{Harness, manager, new_harness};
+use super::client::{Agent, address, exchange, post, read_response, server, token};
 
-fn lab(bench: &Bench) -> Router {
+fn lab(harness: &Harness) -> Router {
     let clock = Clock::start();
     router(Arc::new(ControlApi {
-        doors: Arc::new(Doors::new(Arc::clone(&bench.portal), clock, false)),
-        portal: Arc::clone(&bench.portal),
-        manager: manager(&bench.portal),
+        doors: Arc::new(ConnectionGate::new(
+            Arc::clone(&harness.portal),
+            clock,
+            false,
+        )),
+        portal: Arc::clone(&harness.portal),
+        manager: manager(&harness.portal),
         clock,
         token: None,
-        journal: Arc::clone(&bench.journal),
+        journal: Arc::clone(&harness.journal),
         latencies: Arc::default(),
         check_ins: Arc::default(),
         connections: Arc::default(),
@@ -37,7 +41,7 @@ fn lab(bench: &Bench) -> Router {
     }))
 }
 
-/// Calls, and reads status, type and text.
+/// Makes a call and returns the status, the content type and the body.
 async fn call(lab: &Router, method: &str, path: &str, body: Value) -> (u16, String, String) {
     let request = Request::builder()
         .method(method)
@@ -48,112 +52,112 @@ async fn call(lab: &Router, method: &str, path: &str, body: Value) -> (u16, Stri
     } else {
         Body::from(body.to_string())
     };
-    let answer = lab.clone().oneshot(request.body(body).unwrap()).await;
-    let (head, body) = answer.unwrap().into_parts();
+    let response = lab.clone().oneshot(request.body(body).unwrap()).await;
+    let (head, body) = response.unwrap().into_parts();
     let body = body.collect().await.unwrap().to_bytes();
-    let kind = head.headers["content-type"].to_str().unwrap().to_owned();
+    let content_type = head.headers["content-type"].to_str().unwrap().to_owned();
     (
         head.status.as_u16(),
-        kind,
+        content_type,
         String::from_utf8(body.to_vec()).unwrap(),
     )
 }
 
-async fn ask(lab: &Router, path: &str, body: Value) -> (u16, Value) {
+async fn post_json(lab: &Router, path: &str, body: Value) -> (u16, Value) {
     let (status, _, text) = call(lab, "POST", path, body).await;
     (status, serde_json::from_str(&text).unwrap())
 }
 
 #[tokio::test]
-async fn was_there_exactly_one_rotation_by_that_agent() {
-    let bench = bench(Profile::Strict);
-    let lab = lab(&bench);
-    let (first, second) = (bench.enrolled("n1").await, bench.enrolled("n2").await);
+async fn verifies_exact_count_for_one_agent() {
+    let harness = new_harness(Profile::Strict);
+    let lab = lab(&harness);
+    let (first, second) = (harness.enroll("n1").await, harness.enroll("n2").await);
     let new = |seed| SigningKey::from_seed([seed; 32]);
-    let one = |agent: &Agent| json!({"match": {"endpoint": "rotate-key", "agent": agent.id}, "exactly": 1});
+    let exactly_one = |agent: &Agent| json!({"match": {"endpoint": "rotate-key", "agent": agent.id}, "exactly": 1});
 
-    bench.send(&second.rotation(&new(2))).await;
-    let (status, told) = ask(&lab, "/journal/verify", one(&first)).await;
-    assert_eq!((status, &told["count"]), (409, &json!(0)), "{told}");
-    let nearest = |at: usize| {
-        let miss = &told["nearest"][at];
+    harness.send(&second.rotation(&new(2))).await;
+    let (status, result) = post_json(&lab, "/journal/verify", exactly_one(&first)).await;
+    assert_eq!((status, &result["count"]), (409, &json!(0)), "{result}");
+    let nearest = |index: usize| {
+        let miss = &result["nearest"][index];
         (miss["condition"].clone(), miss["came"].clone())
     };
-    assert_eq!(nearest(0), (json!("agent"), json!(second.id)), "{told}");
-    assert_eq!(nearest(1), (json!("endpoint"), json!("enroll")), "{told}");
+    assert_eq!(nearest(0), (json!("agent"), json!(second.id)), "{result}");
+    assert_eq!(nearest(1), (json!("endpoint"), json!("enroll")), "{result}");
 
-    let answer = bench.send(&first.rotation(&new(1))).await;
-    assert_eq!(answer.status(), 200, "{answer:?}");
-    let (status, told) = ask(&lab, "/journal/verify", one(&first)).await;
+    let response = harness.send(&first.rotation(&new(1))).await;
+    assert_eq!(response.status(), 200, "{response:?}");
+    let (status, result) = post_json(&lab, "/journal/verify", exactly_one(&first)).await;
     assert_eq!(
-        (status, &told["matches"][0]["node"]),
+        (status, &result["matches"][0]["node"]),
         (200, &json!("n1")),
-        "{told}"
+        "{result}"
     );
 
-    bench.send(&first.rotation(&new(3))).await;
-    let (status, told) = ask(&lab, "/journal/verify", one(&first)).await;
-    assert_eq!((status, &told["count"]), (409, &json!(2)), "{told}");
-    assert_eq!(told["matches"].as_array().unwrap().len(), 2, "{told}");
+    harness.send(&first.rotation(&new(3))).await;
+    let (status, result) = post_json(&lab, "/journal/verify", exactly_one(&first)).await;
+    assert_eq!((status, &result["count"]), (409, &json!(2)), "{result}");
+    assert_eq!(result["matches"].as_array().unwrap().len(), 2, "{result}");
 }
 
 #[tokio::test]
-async fn a_node_is_known_before_it_has_an_agent() {
-    let bench = bench(Profile::Strict);
-    let stranger = Agent::new("n1").enrollment(&"wrong".parse().unwrap());
-    assert_eq!(bench.send(&stranger).await.status(), 401);
-    let refused = json!({"match": {"node": "n1", "cluster": "c1", "rule": "ENR", "status": 401}});
-    let (status, told) = ask(&lab(&bench), "/journal/verify", refused).await;
-    assert_eq!(status, 200, "{told}");
+async fn rejected_enrollment_is_attributed_to_its_node() {
+    let harness = new_harness(Profile::Strict);
+    let bad_enrollment = Agent::new("n1").enrollment(&"wrong".parse().unwrap());
+    assert_eq!(harness.send(&bad_enrollment).await.status(), 401);
+    let filter = json!({"match": {"node": "n1", "cluster": "c1", "rule": "ENR", "status": 401}});
+    let (status, result) = post_json(&lab(&harness), "/journal/verify", filter).await;
+    assert_eq!(status, 200, "{result}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_test_waits_for_what_an_agent_will_do() {
-    let bench = bench(Profile::Strict);
-    let lab = lab(&bench);
-    let mut agent = bench.enrolled("n1").await;
+async fn wait_returns_match_or_times_out() {
+    let harness = new_harness(Profile::Strict);
+    let lab = lab(&harness);
+    let mut agent = harness.enroll("n1").await;
     let second_sync = json!({"match": {"endpoint": "sync", "node": "n1"}, "count": 2});
     let syncs = async {
-        bench.send(&agent.sync()).await;
-        bench.send(&agent.sync()).await;
+        harness.send(&agent.sync()).await;
+        harness.send(&agent.sync()).await;
     };
-    let waits = ask(&lab, "/journal/wait", second_sync.clone());
-    let ((status, told), ()) = tokio::join!(biased; waits, syncs);
+    let wait = post_json(&lab, "/journal/wait", second_sync.clone());
+    let ((status, result), ()) = tokio::join!(biased; wait, syncs);
     assert_eq!(
-        (status, &told["matches"][0]["sequence"]),
+        (status, &result["matches"][0]["sequence"]),
         (200, &json!(3)),
-        "{told}"
+        "{result}"
     );
 
-    let begun = Instant::now();
-    let (status, told) = ask(&lab, "/journal/wait", second_sync).await;
+    let started_at = Instant::now();
+    let (status, result) = post_json(&lab, "/journal/wait", second_sync).await;
     assert_eq!(
-        (status, begun.elapsed()),
+        (status, started_at.elapsed()),
         (409, Duration::from_secs(30)),
-        "{told}"
+        "{result}"
     );
 }
 
 #[tokio::test]
-async fn whoever_waits_is_told_that_the_portal_ends() {
+async fn shutdown_fails_pending_waits() {
     let running = server(|_| {}).await;
     let connect = || TcpStream::connect(address(&running.lab_url));
-    let (mut waits, mut asks) = (connect().await.unwrap(), connect().await.unwrap());
+    let (mut waiter, mut other) = (connect().await.unwrap(), connect().await.unwrap());
     let wait = post("/_lab/v1/journal/wait", br#"{"match": {}}"#);
     let verify = post("/_lab/v1/journal/verify", br#"{"match": {}}"#);
-    assert_eq!(exchange(&mut waits, &verify).await.unwrap().status, 409);
-    waits.write_all(&wait.bytes()).await.unwrap();
-    // Its answer comes after the other call was read.
-    assert_eq!(exchange(&mut asks, &verify).await.unwrap().status, 409);
-    let ((), told) = tokio::join!(running.shutdown(), read_answer(&mut waits));
-    let told = told.unwrap().json();
+    assert_eq!(exchange(&mut waiter, &verify).await.unwrap().status, 409);
+    waiter.write_all(&wait.bytes()).await.unwrap();
+    // Once this response arrives, the server has also read the wait request.
+    assert_eq!(exchange(&mut other, &verify).await.unwrap().status, 409);
+    let ((), result) = tokio::join!(running.shutdown(), read_response(&mut waiter));
+    let result = result.unwrap().json();
     assert!(
-        told["detail"].as_str().unwrap().contains("cleared"),
-        "{told}"
+        result["detail"].as_str().unwrap().contains("cleared"),
+        "{result}"
     );
 }
 
-/// What an object of HTTP Archive 1.2 must have, by where it stands.
+/// The required fields of HTTP Archive 1.2, by JSON pointer.
 const REQUIRED: &[(&str, &[&str])] = &[
     ("/log", &["version", "creator", "entries"]),
     ("/log/creator", &["name", "version"]),
@@ -201,9 +205,9 @@ const REQUIRED: &[(&str, &[&str])] = &[
 ];
 
 #[tokio::test]
-async fn an_archive_has_what_its_format_asks_for() {
-    let bench = bench(Profile::Strict);
-    let lab = lab(&bench);
+async fn har_export_has_required_fields() {
+    let harness = new_harness(Profile::Strict);
+    let lab = lab(&harness);
     let export = |query| {
         let path = format!("/journal/export{query}");
         let lab = &lab;
@@ -213,22 +217,22 @@ async fn an_archive_has_what_its_format_asks_for() {
     let empty: Value = serde_json::from_str(&export("?format=har").await).unwrap();
     assert_eq!(empty["log"]["entries"], json!([]));
 
-    // More than is read at a time.
-    let mut agent = bench.enrolled("n1").await;
+    // More entries than fit on one export page.
+    let mut agent = harness.enroll("n1").await;
     for _ in 0..120 {
-        bench.send(&agent.sync()).await;
+        harness.send(&agent.sync()).await;
     }
     let har: Value = serde_json::from_str(&export("?format=har&endpoint=sync").await).unwrap();
     assert_eq!(har["log"]["version"], "1.2");
     assert_eq!(har["log"]["entries"].as_array().unwrap().len(), 120);
-    for (place, members) in REQUIRED {
-        let found = har
-            .pointer(place)
-            .unwrap_or_else(|| panic!("no {place} in {har}"));
-        for member in *members {
+    for (pointer, fields) in REQUIRED {
+        let object = har
+            .pointer(pointer)
+            .unwrap_or_else(|| panic!("no {pointer} in {har}"));
+        for field in *fields {
             assert!(
-                found.get(member).is_some(),
-                "{place} has no {member}: {found}"
+                object.get(field).is_some(),
+                "{pointer} has no {field}: {object}"
             );
         }
     }
@@ -240,19 +244,23 @@ async fn an_archive_has_what_its_format_asks_for() {
     assert_eq!(numbers, (101..=121).map(Value::from).collect::<Vec<_>>());
 }
 
-/// Every text below a member of that name.
-fn texts<'a>(value: &'a Value, name: &str, found: &mut Vec<&'a str>) {
+/// Collects the string values of all fields called `name`, at any depth.
+fn collect_strings<'a>(value: &'a Value, name: &str, output: &mut Vec<&'a str>) {
     match value {
-        Value::Object(members) => {
-            found.extend(members.get(name).and_then(Value::as_str));
-            members.values().for_each(|value| texts(value, name, found));
+        Value::Object(fields) => {
+            output.extend(fields.get(name).and_then(Value::as_str));
+            fields
+                .values()
+                .for_each(|value| collect_strings(value, name, output));
         }
-        Value::Array(values) => values.iter().for_each(|value| texts(value, name, found)),
+        Value::Array(values) => values
+            .iter()
+            .for_each(|value| collect_strings(value, name, output)),
         _ => {}
     }
 }
 
-/// A document with these secrets of its cluster, and one of an add-on.
+/// Builds a desired-state document with the given cluster secrets and one add-on secret.
 fn desired(secrets: &Value, addon: &str) -> Value {
     json!({
         "release": "2026.11.1", "agent_version": "1.4.0", "secrets": secrets,
@@ -263,21 +271,21 @@ fn desired(secrets: &Value, addon: &str) -> Value {
 }
 
 #[tokio::test]
-async fn what_is_odd_is_served_flagged_counted_and_shown_with_its_agent() {
-    let bench = bench(Profile::Strict);
-    let lab = lab(&bench);
-    let (mut newer, mut hasty) = (bench.enrolled("n1").await, bench.enrolled("n2").await);
+async fn anomalous_requests_are_served_flagged_and_counted() {
+    let harness = new_harness(Profile::Strict);
+    let lab = lab(&harness);
+    let (mut newer, mut frequent) = (harness.enroll("n1").await, harness.enroll("n2").await);
     let mut report = newer.report();
     report["mood"] = json!("good");
     report["k3s"]["nodes"] = json!(3);
     let sync = newer.signed("POST", "/agent/v1/sync", report.to_string().into_bytes());
-    assert_eq!(bench.send(&sync).await.status(), 200);
-    // The first report of a start says nothing, and one may come early.
+    assert_eq!(harness.send(&sync).await.status(), 200);
+    // The first report after a start is excused, and one sync may be early.
     for _ in 0..4 {
-        assert_eq!(bench.send(&hasty.sync()).await.status(), 200);
+        assert_eq!(harness.send(&frequent.sync()).await.status(), 200);
     }
 
-    let shown = |path: String| {
+    let get_json = |path: String| {
         let lab = &lab;
         async move {
             let (status, _, text) = call(lab, "GET", &path, Value::Null).await;
@@ -285,23 +293,23 @@ async fn what_is_odd_is_served_flagged_counted_and_shown_with_its_agent() {
             serde_json::from_str::<Value>(&text).unwrap()
         }
     };
-    let seen = shown(format!("/agents/{}", newer.id)).await;
-    assert_eq!(seen["flags"], json!(["unknown_members"]));
-    assert_eq!(seen["unknown_members"], json!(["k3s.nodes", "mood"]));
-    let seen = shown(format!("/agents/{}", hasty.id)).await;
-    assert_eq!(seen["flags"], json!(["too_often"]));
+    let view = get_json(format!("/agents/{}", newer.id)).await;
+    assert_eq!(view["flags"], json!(["unknown_members"]));
+    assert_eq!(view["unknown_members"], json!(["k3s.nodes", "mood"]));
+    let view = get_json(format!("/agents/{}", frequent.id)).await;
+    assert_eq!(view["flags"], json!(["too_often"]));
     let flagged = json!({"unknown_members": 1, "overlapping": 0, "too_often": 1, "no_jitter": 0});
-    assert_eq!(shown("/counters".to_owned()).await["flagged"], flagged);
-    let meant = json!({"match": {"flag": "too_often", "node": "n2"}, "exactly": 1});
-    assert_eq!(ask(&lab, "/journal/verify", meant).await.0, 200);
+    assert_eq!(get_json("/counters".to_owned()).await["flagged"], flagged);
+    let filter = json!({"match": {"flag": "too_often", "node": "n2"}, "exactly": 1});
+    assert_eq!(post_json(&lab, "/journal/verify", filter).await.0, 200);
 }
 
-// The journal is what people paste into tickets, and logs are where secrets leak.
+// Users paste the journal into tickets, and agents can leak secrets through their log messages.
 #[tokio::test]
-async fn no_secret_that_the_portal_gave_is_shown_where_an_agent_leaks_it() {
-    let bench = bench(Profile::Strict);
-    let lab = lab(&bench);
-    let mut agent = bench.enrolled("n1").await;
+async fn redacts_portal_secrets_leaked_by_agent() {
+    let harness = new_harness(Profile::Strict);
+    let lab = lab(&harness);
+    let mut agent = harness.enroll("n1").await;
     let s3 = |secret_key: &str| {
         json!({"endpoint": "https://s3.example", "region": "r", "bucket": "b", "folder": "c1",
                "access_key": "canary-access", "secret_key": secret_key})
@@ -335,7 +343,7 @@ async fn no_secret_that_the_portal_gave_is_shown_where_an_agent_leaks_it() {
     let escaped = report.to_string().replace("canary/", r"can\u0061ry\/");
     for body in [report.to_string(), escaped] {
         let message = agent.signed("POST", "/agent/v1/sync", body.into_bytes());
-        assert_eq!(bench.send(&message).await.status(), 200);
+        assert_eq!(harness.send(&message).await.status(), 200);
     }
     for path in ["?bodies=true", "/export?format=jsonl", "/export?format=har"] {
         let (_, _, text) = call(&lab, "GET", &format!("/journal{path}"), Value::Null).await;
@@ -345,11 +353,11 @@ async fn no_secret_that_the_portal_gave_is_shown_where_an_agent_leaks_it() {
 }
 
 #[tokio::test]
-async fn no_secret_that_the_manager_gave_is_shown_where_a_host_leaks_it() {
-    let bench = bench(Profile::Strict);
-    let lab = lab(&bench);
-    let (_, made) = ask(&lab, "/api-keys", json!({"admin": true})).await;
-    let key = made["key"].as_str().unwrap();
+async fn redacts_manager_secrets_leaked_by_host() {
+    let harness = new_harness(Profile::Strict);
+    let lab = lab(&harness);
+    let (_, created) = post_json(&lab, "/api-keys", json!({"admin": true})).await;
+    let key = created["key"].as_str().unwrap();
     let dkim = "-----BEGIN PRIVATE KEY-----\ncanary-dkim\n-----END PRIVATE KEY-----\n";
     let mail = json!({
         "domains": [{"name": "example.com", "selector": "s1", "private_key": dkim}],
@@ -358,25 +366,25 @@ async fn no_secret_that_the_manager_gave_is_shown_where_a_host_leaks_it() {
     let (status, _, text) = call(&lab, "PUT", "/mail", mail).await;
     assert_eq!(status, 200, "{text}");
 
-    // Of the key it quotes a line.
-    let said = format!("opendkim: canary-dkim; 401 for {key}, 535 for canary-relay");
-    let report = json!({"siteId": 1, "hostname": "web", "services": {"mail": said}});
+    // The report quotes only one line of the DKIM key.
+    let message = format!("opendkim: canary-dkim; 401 for {key}, 535 for canary-relay");
+    let report = json!({"siteId": 1, "hostname": "web", "services": {"mail": message}});
     let report = report.to_string();
-    bench
+    harness
         .send(&post(protocol::checkin::PATH, report.as_bytes()))
         .await;
     for path in ["?bodies=true", "/export?format=jsonl", "/export?format=har"] {
         let (_, _, text) = call(&lab, "GET", &format!("/journal{path}"), Value::Null).await;
-        let shown = "opendkim: (redacted); 401 for (redacted), 535 for (redacted)";
-        assert!(text.contains(shown), "{path}: {text}");
+        let expected = "opendkim: (redacted); 401 for (redacted), 535 for (redacted)";
+        assert!(text.contains(expected), "{path}: {text}");
     }
 }
 
 #[tokio::test]
-async fn an_export_has_no_secret_whatever_agents_wrote() {
-    let bench = bench(Profile::Strict);
-    let lab = lab(&bench);
-    let (used, unused) = (token(&bench.portal, "n1"), token(&bench.portal, "n2"));
+async fn export_contains_no_leaked_secrets() {
+    let harness = new_harness(Profile::Strict);
+    let lab = lab(&harness);
+    let (used, unused) = (token(&harness.portal, "n1"), token(&harness.portal, "n2"));
     let secrets = json!({
         "hcloud_token": "canary-hcloud", "s3": {
             "endpoint": "https://s3.example", "region": "r", "bucket": "b", "folder": "c1", "access_key": "canary-access",
@@ -387,10 +395,10 @@ async fn an_export_has_no_secret_whatever_agents_wrote() {
     let (status, _, text) = call(&lab, "PUT", "/clusters/c1/desired", desired).await;
     assert_eq!(status, 200, "{text}");
 
-    // An agent that gives away whatever it has, in bodies, messages, paths and queries.
+    // This agent leaks all its secrets in bodies, messages, paths and queries.
     let mut agent = Agent::new("n1");
     let mut sent = vec![agent.enrollment(&used)];
-    let enrolled = bench.send(&sent[0]).await.into_body();
+    let enrolled = harness.send(&sent[0]).await.into_body();
     agent.id = enrolled["agent_id"].as_str().unwrap().to_owned();
     let mut report = agent.report();
     report["secrets"] = secrets.clone();
@@ -407,10 +415,11 @@ async fn an_export_has_no_secret_whatever_agents_wrote() {
         agent.rotation(&SigningKey::from_seed([1; 32])),
         post(&format!("/agent/v1/{}", unused.expose()), b"canary-nowhere"),
     ]);
-    let mut wrong = agent.sync();
-    wrong.path.push_str("?password=canary-query");
-    sent.push(wrong);
-    // Its token in a path and in JSON, with a letter that is written otherwise; and in a path that was not signed.
+    let mut bad_query = agent.sync();
+    bad_query.path.push_str("?password=canary-query");
+    sent.push(bad_query);
+    // Leak the token with one escaped letter in a path and in JSON, and in a path that the
+    // signature does not cover.
     let (_, rest) = unused.expose().split_at("pbxe_".len());
     let escaped = format!(r#"{{"x": "\u0070bxe_{rest}"}}"#);
     sent.push(post(&format!("/agent/v1/%70bxe_{rest}"), b"{}"));
@@ -418,17 +427,17 @@ async fn an_export_has_no_secret_whatever_agents_wrote() {
     let mut unsigned = agent.sync();
     unsigned.path = format!("/agent/v1/operations/{}/events", unused.expose());
     sent.push(unsigned);
-    let mut answers = vec![enrolled];
+    let mut responses = vec![enrolled];
     for message in &sent[1..] {
-        answers.push(bench.send(message).await.into_body());
+        responses.push(harness.send(message).await.into_body());
     }
 
     let mut canaries = vec!["canary-", used.expose(), rest];
-    for answer in &answers {
-        texts(answer, "sealed", &mut canaries);
+    for response in &responses {
+        collect_strings(response, "sealed", &mut canaries);
     }
     let rotation: Value = serde_json::from_slice(&sent[4].body).unwrap();
-    texts(&rotation, "proof", &mut canaries);
+    collect_strings(&rotation, "proof", &mut canaries);
     for message in &sent {
         let signature = message
             .headers
@@ -438,13 +447,13 @@ async fn an_export_has_no_secret_whatever_agents_wrote() {
     }
     assert!(canaries.len() > 12, "{canaries:?}");
 
-    for (format, kind) in [("jsonl", "application/jsonl"), ("har", "application/json")] {
+    for (format, content_type) in [("jsonl", "application/jsonl"), ("har", "application/json")] {
         let path = format!("/journal/export?format={format}");
-        let (status, came, text) = call(&lab, "GET", &path, Value::Null).await;
-        assert_eq!((status, came.as_str()), (200, kind));
+        let (status, actual_type, text) = call(&lab, "GET", &path, Value::Null).await;
+        assert_eq!((status, actual_type.as_str()), (200, content_type));
         assert!(
             text.contains(r#"\"sequence\":1"#),
-            "bodies are in it: {text}"
+            "the export includes bodies: {text}"
         );
         let leaked: Vec<_> = canaries
             .iter()

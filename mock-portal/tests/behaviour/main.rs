@@ -1,11 +1,11 @@
-//! What the mock portal does, seen from outside: without sockets, over sockets and TLS, and as a program.
+//! Black-box tests of the mock portal: in process, over sockets and TLS, and as a binary.
 //!
-//! One test program, so that it is linked once. What the portal decides is tested in `portal-core`; here it is what
-//! HTTP, sockets, files and signals make of it.
+//! All tests share one binary, so that it is linked only once. The portal's decisions are tested in
+//! `portal-core`; these tests cover HTTP, sockets, files and signals.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap points to the failing line of the test"
 )]
 
 mod agent_api;
@@ -14,8 +14,8 @@ mod control_api;
 mod data;
 mod faults;
 mod journal;
+mod metrics;
 mod openapi;
 mod program;
 mod sockets;
-mod watching;
 mod wire;

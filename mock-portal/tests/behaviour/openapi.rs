@@ -1,5 +1,5 @@
-//! Both APIs described: the committed copies are what is generated, and what is served. Whether the portal keeps to them
-//! is asked by `e2e/python/hostile.py`.
+//! Checks that the committed and the served OpenAPI documents match the generated ones.
+//! `e2e/python/hostile.py` checks that the portal conforms to them.
 
 use std::path::Path;
 
@@ -11,71 +11,78 @@ use tokio::net::TcpStream;
 use crate::client::*;
 
 #[test]
-fn the_committed_descriptions_are_the_generated_ones() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi");
+fn committed_openapi_documents_are_current() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi");
     for (api, generated) in [
         ("agent", openapi::agent(&Dialect::default())),
         ("lab", openapi::lab()),
     ] {
-        let path = folder.join(format!("{api}.json"));
+        let path = directory.join(format!("{api}.json"));
         let committed: Map<String, Value> =
             serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert!(
             committed == generated,
-            "{} is old: cargo run -p mock-portal -- openapi {api} > docs/openapi/{api}.json",
+            "{} is out of date: cargo run -p mock-portal -- openapi {api} > docs/openapi/{api}.json",
             path.display()
         );
     }
 }
 
 #[test]
-fn the_page_of_faults_is_the_generated_one() {
+fn committed_fault_reference_is_current() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/faults.md");
     assert!(
         std::fs::read_to_string(&path).unwrap() == scenario::reference::faults(),
-        "{} is old: cargo run -p mock-portal -- fault kinds > docs/faults.md",
+        "{} is out of date: cargo run -p mock-portal -- fault kinds > docs/faults.md",
         path.display()
     );
 }
 
-/// Every reference in a document, and whether it leads anywhere.
-fn references<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
+/// Collects all `$ref` values of a document.
+fn collect_references<'a>(value: &'a Value, refs: &mut Vec<&'a str>) {
     match value {
-        Value::Object(members) => {
-            if let Some(Value::String(to)) = members.get("$ref") {
-                found.push(to);
+        Value::Object(fields) => {
+            if let Some(Value::String(reference)) = fields.get("$ref") {
+                refs.push(reference);
             }
-            members.values().for_each(|value| references(value, found));
+            fields
+                .values()
+                .for_each(|value| collect_references(value, refs));
         }
-        Value::Array(values) => values.iter().for_each(|value| references(value, found)),
+        Value::Array(values) => values
+            .iter()
+            .for_each(|value| collect_references(value, refs)),
         _ => {}
     }
 }
 
 #[test]
-fn references_lead_somewhere_and_names_are_what_openapi_allows() {
+fn references_resolve_and_component_names_are_valid() {
     for document in [openapi::agent(&Dialect::default()), openapi::lab()] {
         let document = Value::Object(document);
-        let mut found = vec![];
-        references(&document, &mut found);
-        assert!(found.len() > 20, "{}", found.len());
-        for to in found {
-            let target = document.pointer(to.strip_prefix('#').unwrap());
-            assert!(target.is_some(), "{to} leads nowhere");
+        let mut refs = vec![];
+        collect_references(&document, &mut refs);
+        assert!(refs.len() > 20, "{}", refs.len());
+        for reference in refs {
+            let target = document.pointer(reference.strip_prefix('#').unwrap());
+            assert!(target.is_some(), "{reference} does not resolve");
         }
         for name in document["components"]["schemas"]
             .as_object()
             .unwrap()
             .keys()
         {
-            let fits = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-            assert!(name.chars().all(fits), "{name:?} is no name of a component");
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+            assert!(
+                name.chars().all(is_allowed),
+                "{name:?} is not a valid component name"
+            );
         }
     }
 }
 
 #[test]
-fn the_names_of_a_dialect_are_those_of_its_description() {
+fn document_uses_dialect_names() {
     let dialect: Dialect = serde_json::from_value(
         json!({"base_path": "/api/v9", "header_agent_id": "X-Agent", "member_code": "err"}),
     )
@@ -88,10 +95,10 @@ fn the_names_of_a_dialect_are_those_of_its_description() {
 }
 
 #[tokio::test]
-async fn a_running_portal_describes_itself() {
+async fn serves_openapi_documents() {
     use tokio::io::AsyncWriteExt as _;
     let running = server(|_| {}).await;
-    for (query, described) in [
+    for (query, expected) in [
         ("", Value::Object(openapi::lab())),
         ("?api=lab", Value::Object(openapi::lab())),
         (
@@ -103,8 +110,12 @@ async fn a_running_portal_describes_itself() {
         let request =
             format!("GET /_lab/v1/openapi.json{query} HTTP/1.1\r\nHost: localhost\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let answer = read_answer(&mut stream).await.unwrap();
-        assert_eq!((answer.status, answer.json()), (200, described), "{query}");
+        let response = read_response(&mut stream).await.unwrap();
+        assert_eq!(
+            (response.status, response.json()),
+            (200, expected),
+            "{query}"
+        );
     }
     running.shutdown().await;
 }

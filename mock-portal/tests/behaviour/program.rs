@@ -1,4 +1,4 @@
-//! The program as its user meets it: ready line, signals, exit codes, one line for each error.
+//! Tests of the binary: the ready line, signals, exit codes and one-line errors.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
@@ -26,23 +26,23 @@ fn run(arguments: &[&str]) -> Output {
     command(arguments).output().unwrap()
 }
 
-/// Code and stderr of a command that ends badly; its error is one line.
-pub(crate) fn failing(arguments: &[&str]) -> (Option<i32>, String) {
+/// Runs a command that is expected to fail, and returns its exit code and stderr.
+pub(crate) fn run_failing(arguments: &[&str]) -> (Option<i32>, String) {
     let output = run(arguments);
-    assert!(output.stdout.is_empty(), "{arguments:?} answered something");
+    assert!(output.stdout.is_empty(), "{arguments:?} wrote to stdout");
     (
         output.status.code(),
         String::from_utf8(output.stderr).unwrap(),
     )
 }
 
-/// A running `serve`; killed when a test fails.
-pub(crate) struct Serving {
+/// A running `mock-portal serve`. Dropping it kills the process.
+pub(crate) struct PortalProcess {
     child: Child,
     pub(crate) ready: Value,
 }
 
-impl Serving {
+impl PortalProcess {
     pub(crate) fn start(command: &mut Command) -> Self {
         let mut child = command.spawn().unwrap();
         let mut line = String::new();
@@ -50,51 +50,51 @@ impl Serving {
             .read_line(&mut line)
             .unwrap();
         let ready = serde_json::from_str(&line).unwrap_or_else(|_| {
-            let mut told = String::new();
+            let mut stderr = String::new();
             child
                 .stderr
                 .take()
                 .unwrap()
-                .read_to_string(&mut told)
+                .read_to_string(&mut stderr)
                 .unwrap();
-            panic!("no ready line but {line:?}: {told}")
+            panic!("no ready line but {line:?}: {stderr}")
         });
         Self { child, ready }
     }
 
     pub(crate) fn on_free_ports(arguments: &[&str]) -> Self {
-        let free = ["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"];
-        Self::start(command(&free).args(arguments))
+        let serve_args = ["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"];
+        Self::start(command(&serve_args).args(arguments))
     }
 
-    pub(crate) fn url(&self, member: &str) -> &str {
-        self.ready[member].as_str().unwrap()
+    pub(crate) fn url(&self, field: &str) -> &str {
+        self.ready[field].as_str().unwrap()
     }
 
-    pub(crate) fn end(self, signal: &str) -> (ExitStatus, String) {
+    pub(crate) fn stop(self, signal: &str) -> (ExitStatus, String) {
         let sent = Command::new("kill")
             .args([signal, &self.child.id().to_string()])
             .status()
             .unwrap();
         assert!(sent.success());
-        self.ended()
+        self.wait()
     }
 
-    /// Waits for its end.
-    pub(crate) fn ended(mut self) -> (ExitStatus, String) {
+    /// Waits for the process to exit, and returns its status and stderr.
+    pub(crate) fn wait(mut self) -> (ExitStatus, String) {
         let status = self.child.wait().unwrap();
-        let mut told = String::new();
+        let mut stderr = String::new();
         self.child
             .stderr
             .take()
             .unwrap()
-            .read_to_string(&mut told)
+            .read_to_string(&mut stderr)
             .unwrap();
-        (status, told)
+        (status, stderr)
     }
 }
 
-impl Drop for Serving {
+impl Drop for PortalProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -102,20 +102,20 @@ impl Drop for Serving {
 }
 
 #[test]
-fn a_ready_line_says_where_it_is_and_a_signal_ends_it() {
+fn prints_ready_line_and_exits_on_signal() {
     for signal in ["-TERM", "-INT"] {
-        let serving = Serving::on_free_ports(&["--seed", "7"]);
-        let port = address(serving.url("agents_url")).port();
+        let portal = PortalProcess::on_free_ports(&["--seed", "7"]);
+        let port = address(portal.url("agents_url")).port();
         assert_eq!(
-            serving.url("agents_url"),
+            portal.url("agents_url"),
             format!("http://127.0.0.1:{port}/agent/v1")
         );
         assert_eq!(
-            serving.url("manager_url"),
+            portal.url("manager_url"),
             format!("http://127.0.0.1:{port}")
         );
-        assert!(serving.url("lab_url").ends_with("/_lab/v1"));
-        let key = &serving.ready["release_keys"][0];
+        assert!(portal.url("lab_url").ends_with("/_lab/v1"));
+        let key = &portal.ready["release_keys"][0];
         assert_eq!(
             (
                 key["id"].as_str().unwrap().len(),
@@ -123,23 +123,23 @@ fn a_ready_line_says_where_it_is_and_a_signal_ends_it() {
             ),
             (16, 44)
         );
-        let members = serving.ready.as_object().unwrap().len();
-        assert_eq!(members, 4, "plain http has no CA");
-        let (status, told) = serving.end(signal);
-        assert_eq!(status.code(), Some(0), "{signal}: {told}");
+        let field_count = portal.ready.as_object().unwrap().len();
+        assert_eq!(field_count, 4, "plain http has no CA");
+        let (status, stderr) = portal.stop(signal);
+        assert_eq!(status.code(), Some(0), "{signal}: {stderr}");
     }
 }
 
 #[test]
-fn it_is_described_for_shells_and_readers() {
+fn generates_completions_and_man_pages() {
     let bash = String::from_utf8(run(&["completions", "bash"]).stdout).unwrap();
-    for word in ["serve", "keys", "token", "--lab-token", "strict"] {
-        assert!(bash.contains(word), "{word}: {bash}");
+    for fragment in ["serve", "keys", "token", "--lab-token", "strict"] {
+        assert!(bash.contains(fragment), "{fragment}: {bash}");
     }
-    let folder = tempfile::tempdir().unwrap();
-    let pages = folder.path().join("pages");
-    let told = run(&["man", pages.to_str().unwrap()]);
-    let files = String::from_utf8(told.stdout).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let pages = directory.path().join("pages");
+    let output = run(&["man", pages.to_str().unwrap()]);
+    let files = String::from_utf8(output.stdout).unwrap();
     assert_eq!(files.lines().count(), 18, "{files}");
     for file in files.lines() {
         let page = std::fs::read_to_string(file).unwrap();
@@ -159,8 +159,8 @@ fn it_is_described_for_shells_and_readers() {
 }
 
 #[test]
-fn profiles_say_what_they_refuse_and_what_their_manager_does() {
-    let told = String::from_utf8(run(&["profiles"]).stdout).unwrap();
+fn profiles_describe_http_checks_and_manager_behaviour() {
+    let stdout = String::from_utf8(run(&["profiles"]).stdout).unwrap();
     for line in [
         "requires exactly one Host (RFC 9112, 3.2)",
         "accepts the HTTP variations that `strict` rejects",
@@ -168,12 +168,12 @@ fn profiles_say_what_they_refuse_and_what_their_manager_does() {
         "byte for byte",
         "even with a valid key",
     ] {
-        assert_eq!(told.matches(line).count(), 1, "{line}: {told}");
+        assert_eq!(stdout.matches(line).count(), 1, "{line}: {stdout}");
     }
 }
 
 #[test]
-fn an_answer_that_cannot_be_written_is_a_failure() {
+fn fails_if_stdout_cannot_be_written() {
     for arguments in [
         &["--help"][..],
         &["--version"],
@@ -185,42 +185,42 @@ fn an_answer_that_cannot_be_written_is_a_failure() {
             .write(true)
             .open("/dev/full")
             .unwrap();
-        let done = command(arguments).stdout(full).output().unwrap();
-        let told = String::from_utf8(done.stderr).unwrap();
-        assert_eq!(done.status.code(), Some(1), "{arguments:?}: {told}");
-        let says = "standard output cannot be written: No space left on device";
-        assert!(told.contains(says), "{arguments:?}: {told}");
+        let output = command(arguments).stdout(full).output().unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{arguments:?}: {stderr}");
+        let expected = "standard output cannot be written: No space left on device";
+        assert!(stderr.contains(expected), "{arguments:?}: {stderr}");
     }
 }
 
 #[test]
-fn a_certificate_made_for_the_run_is_a_file_while_it_runs() {
-    let serving = Serving::on_free_ports(&["--tls", "self-signed"]);
-    assert!(serving.url("agents_url").starts_with("https://127.0.0.1:"));
-    let file = serving.url("ca_pem_file").to_owned();
+fn self_signed_ca_file_exists_only_while_running() {
+    let portal = PortalProcess::on_free_ports(&["--tls", "self-signed"]);
+    assert!(portal.url("agents_url").starts_with("https://127.0.0.1:"));
+    let file = portal.url("ca_pem_file").to_owned();
     assert!(
         std::fs::read_to_string(&file)
             .unwrap()
             .starts_with("-----BEGIN CERTIFICATE-----")
     );
-    assert_eq!(serving.end("-TERM").0.code(), Some(0));
+    assert_eq!(portal.stop("-TERM").0.code(), Some(0));
     assert!(!Path::new(&file).exists());
 }
 
 #[test]
-fn keys_are_made_once_and_served_with() {
+fn generated_keys_are_usable_and_never_overwritten() {
     let temporary = tempfile::tempdir().unwrap();
-    let folder = temporary.path().join("keys");
-    let folder = folder.to_str().unwrap();
-    let output = run(&["keys", "make", folder]);
+    let directory = temporary.path().join("keys");
+    let directory = directory.to_str().unwrap();
+    let output = run(&["keys", "make", directory]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let made: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let path = |member: &str| made[member].as_str().unwrap().to_owned();
+    let created: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let path = |field: &str| created[field].as_str().unwrap().to_owned();
 
     for (file, mode) in [
         (path("release_key_file"), 0o600),
-        (format!("{folder}/tls-key.pem"), 0o600),
-        (folder.to_owned(), 0o700),
+        (format!("{directory}/tls-key.pem"), 0o600),
+        (directory.to_owned(), 0o700),
     ] {
         use std::os::unix::fs::PermissionsExt as _;
         assert_eq!(
@@ -229,40 +229,40 @@ fn keys_are_made_once_and_served_with() {
             "{file}"
         );
     }
-    let shown: Value =
+    let key_view: Value =
         serde_json::from_slice(&run(&["keys", "show", &path("release_key_file")]).stdout).unwrap();
-    assert_eq!(shown, made["release_keys"][0]);
+    assert_eq!(key_view, created["release_keys"][0]);
     let public: Value =
         serde_json::from_slice(&std::fs::read(path("release_keys_file")).unwrap()).unwrap();
-    assert_eq!(public["release_keys"], made["release_keys"]);
+    assert_eq!(public["release_keys"], created["release_keys"]);
 
-    let serving = Serving::on_free_ports(&[
+    let portal = PortalProcess::on_free_ports(&[
         "--release-key",
         &path("release_key_file"),
         "--tls",
         &path("tls"),
     ]);
-    assert_eq!(serving.ready["release_keys"], made["release_keys"]);
+    assert_eq!(portal.ready["release_keys"], created["release_keys"]);
     assert_eq!(
-        serving.ready.get("ca_pem_file"),
+        portal.ready.get("ca_pem_file"),
         None,
-        "the authority is somebody else's"
+        "a certificate from files has no CA file"
     );
-    drop(serving);
+    drop(portal);
 
     let before = std::fs::read(path("release_key_file")).unwrap();
-    let (code, told) = failing(&["keys", "make", folder]);
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("release.key already exists"), "{told}");
+    let (code, stderr) = run_failing(&["keys", "make", directory]);
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("release.key already exists"), "{stderr}");
     assert_eq!(std::fs::read(path("release_key_file")).unwrap(), before);
 }
 
 #[test]
-fn tokens_come_from_a_running_portal_line_by_line() {
+fn token_command_prints_json_lines() {
     let mut serve = command(&["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"]);
-    let serving = Serving::start(serve.env("MOCK_PORTAL_LAB_TOKEN", "correct-horse"));
-    let lab = serving.url("lab_url");
-    let order = [
+    let portal = PortalProcess::start(serve.env("MOCK_PORTAL_LAB_TOKEN", "correct-horse"));
+    let lab = portal.url("lab_url");
+    let arguments = [
         "token",
         "--lab-url",
         lab,
@@ -275,7 +275,7 @@ fn tokens_come_from_a_running_portal_line_by_line() {
         "--servers-per-cluster",
         "2",
     ];
-    let output = command(&order)
+    let output = command(&arguments)
         .env("MOCK_PORTAL_LAB_TOKEN", "correct-horse")
         .output()
         .unwrap();
@@ -285,7 +285,7 @@ fn tokens_come_from_a_running_portal_line_by_line() {
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
-    let named: Vec<_> = lines
+    let nodes: Vec<_> = lines
         .iter()
         .map(|line| {
             (
@@ -294,119 +294,120 @@ fn tokens_come_from_a_running_portal_line_by_line() {
             )
         })
         .collect();
-    assert_eq!(named, [("c-1", "n-1"), ("c-1", "n-2"), ("c-2", "n-3")]);
+    assert_eq!(nodes, [("c-1", "n-1"), ("c-1", "n-2"), ("c-2", "n-3")]);
     assert!(
         lines
             .iter()
             .all(|line| line["token"].as_str().unwrap().starts_with("pbxe_"))
     );
 
-    let (code, told) = failing(&order);
+    let (code, stderr) = run_failing(&arguments);
     assert_eq!(code, Some(1));
     assert!(
-        told.contains("requires a token") && told.contains("Authorization: Bearer"),
-        "{told}"
+        stderr.contains("requires a token") && stderr.contains("Authorization: Bearer"),
+        "{stderr}"
     );
-    let (status, told) = serving.end("-TERM");
+    let (status, stderr) = portal.stop("-TERM");
     assert_eq!(status.code(), Some(0));
     assert!(
-        !told.contains("pbxe_") && !told.contains("correct-horse"),
-        "a secret is in the log: {told}"
+        !stderr.contains("pbxe_") && !stderr.contains("correct-horse"),
+        "a secret is in the log: {stderr}"
     );
 }
 
 #[tokio::test]
-async fn a_dialect_is_spoken() {
+async fn serves_dialect_from_file() {
     let temporary = tempfile::tempdir().unwrap();
     let file = temporary.path().join("dialect.toml");
     std::fs::write(&file, "base_path = \"/v9\"\nmember_code = \"error\"\n").unwrap();
-    let serving = Serving::on_free_ports(&["--dialect", file.to_str().unwrap()]);
-    let url = serving.url("agents_url").to_owned();
+    let portal = PortalProcess::on_free_ports(&["--dialect", file.to_str().unwrap()]);
+    let url = portal.url("agents_url").to_owned();
     assert!(url.ends_with("/v9"), "{url}");
     let mut stream = TcpStream::connect(address(&url)).await.unwrap();
-    let answer = exchange(&mut stream, &post("/v9/sync", b"{}"))
+    let response = exchange(&mut stream, &post("/v9/sync", b"{}"))
         .await
         .unwrap();
     assert_eq!(
-        (answer.status, answer.json()["error"].as_str()),
+        (response.status, response.json()["error"].as_str()),
         (401, Some("bad_signature"))
     );
-    let answer = exchange(&mut stream, &post("/agent/v1/sync", b"{}"))
+    let response = exchange(&mut stream, &post("/agent/v1/sync", b"{}"))
         .await
         .unwrap();
     assert_eq!(
-        (answer.status, answer.json()["error"].as_str()),
+        (response.status, response.json()["error"].as_str()),
         (404, Some("not_found"))
     );
 }
 
 #[tokio::test]
-async fn a_script_can_ask_what_an_agent_did() {
-    let serving = Serving::on_free_ports(&["--journal", "2"]);
-    let lab = serving.url("lab_url").to_owned();
-    let mut stream = TcpStream::connect(address(serving.url("agents_url")))
+async fn journal_command_lists_and_verifies_requests() {
+    let portal = PortalProcess::on_free_ports(&["--journal", "2"]);
+    let lab = portal.url("lab_url").to_owned();
+    let mut stream = TcpStream::connect(address(portal.url("agents_url")))
         .await
         .unwrap();
-    let asked = |more: &[&str]| {
-        let output = run(&[&["journal"], more, &["--lab-url", &lab]].concat());
+    let journal = |extra: &[&str]| {
+        let output = run(&[&["journal"], extra, &["--lab-url", &lab]].concat());
         let text = |bytes| String::from_utf8(bytes).unwrap();
         let code = output.status.code().unwrap();
         (code, text(output.stdout), text(output.stderr))
     };
-    assert_eq!(asked(&["verify", "--at-most", "0"]).0, 0);
+    assert_eq!(journal(&["verify", "--at-most", "0"]).0, 0);
     for path in ["/agent/v1/sync", "/agent/v1/rotate-key"] {
-        let answer = exchange(&mut stream, &post(path, b"{}")).await.unwrap();
-        assert_eq!(answer.status, 401);
+        let response = exchange(&mut stream, &post(path, b"{}")).await.unwrap();
+        assert_eq!(response.status, 401);
     }
 
-    let (code, lines, _) = asked(&[]);
+    let (code, lines, _) = journal(&[]);
     let lines: Vec<&str> = lines.lines().collect();
     assert_eq!((code, lines.len()), (0, 2), "{lines:?}");
     assert!(
         lines[1].contains("rotate-key  401 bad_signature  SIGN-3: expected"),
         "{lines:?}"
     );
-    let (_, json, _) = asked(&["--json", "--endpoint", "sync"]);
+    let (_, json, _) = journal(&["--json", "--endpoint", "sync"]);
     let entry: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(entry["sequence"], 1);
 
     let exactly_1 = ["verify", "--endpoint", "rotate-key", "--exactly", "1"];
-    let (code, lines, told) = asked(&exactly_1);
-    assert_eq!((code, lines.lines().count()), (0, 1), "{lines}{told}");
-    let (code, lines, told) = asked(&[&exactly_1[..], &["--code", "ok"]].concat());
-    assert_eq!(code, 1, "{told}");
+    let (code, lines, stderr) = journal(&exactly_1);
+    assert_eq!((code, lines.lines().count()), (0, 1), "{lines}{stderr}");
+    let (code, lines, stderr) = journal(&[&exactly_1[..], &["--code", "ok"]].concat());
+    assert_eq!(code, 1, "{stderr}");
     assert!(lines.contains("(its code is bad_signature)"), "{lines}");
     assert!(
-        told.contains("no request matches, and exactly 1 was expected; request 2 is the nearest"),
-        "{told}"
+        stderr.contains("no request matches, and exactly 1 was expected; request 2 is the nearest"),
+        "{stderr}"
     );
-    let (code, _, told) = asked(&["verify", "--at-least", "2", "--at-most", "1"]);
-    assert_eq!(code, 2, "{told}");
-    let (code, _, told) = asked(&[&exactly_1[..], &["--at-most", "1"]].concat());
-    assert_eq!(code, 2, "{told}");
+    let (code, _, stderr) = journal(&["verify", "--at-least", "2", "--at-most", "1"]);
+    assert_eq!(code, 2, "{stderr}");
+    let (code, _, stderr) = journal(&[&exactly_1[..], &["--at-most", "1"]].concat());
+    assert_eq!(code, 2, "{stderr}");
 
-    // The first request makes room for a third.
+    // A third request evicts the first.
     exchange(&mut stream, &post("/agent/v1/sync", b"{}")).await;
-    let (code, json, told) = asked(&["verify", "--json", "--endpoint", "sync", "--exactly", "1"]);
-    let found: Value = serde_json::from_str(&json).unwrap();
+    let (code, json, stderr) =
+        journal(&["verify", "--json", "--endpoint", "sync", "--exactly", "1"]);
+    let result: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(
-        (code, &found["forgotten"]["count"]),
+        (code, &result["forgotten"]["count"]),
         (1, &1.into()),
         "{json}"
     );
-    assert!(told.contains("larger --journal"), "{told}");
-    let (code, lines, told) = asked(&["--node", "n1"]);
+    assert!(stderr.contains("larger --journal"), "{stderr}");
+    let (code, lines, stderr) = journal(&["--node", "n1"]);
     assert_eq!((code, lines.as_str()), (0, ""));
-    assert!(told.contains("requests=1"), "one was dropped: {told}");
+    assert!(stderr.contains("requests=1"), "one was dropped: {stderr}");
 }
 
 #[tokio::test]
-async fn whoever_follows_the_journal_reads_what_comes() {
-    let serving = Serving::on_free_ports(&[]);
-    let mut follow = command(&["journal", "--follow", "--lab-url", serving.url("lab_url")]);
-    let mut following = follow.args(["--code", "refused"]).spawn().unwrap();
-    let mut lines = BufReader::new(following.stdout.take().unwrap()).lines();
-    let mut stream = TcpStream::connect(address(serving.url("agents_url")))
+async fn journal_follow_prints_new_entries() {
+    let portal = PortalProcess::on_free_ports(&[]);
+    let mut follow = command(&["journal", "--follow", "--lab-url", portal.url("lab_url")]);
+    let mut follower = follow.args(["--code", "refused"]).spawn().unwrap();
+    let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
+    let mut stream = TcpStream::connect(address(portal.url("agents_url")))
         .await
         .unwrap();
     for number in 1..=2 {
@@ -417,25 +418,25 @@ async fn whoever_follows_the_journal_reads_what_comes() {
             "{line}"
         );
     }
-    // The portal does not wait for those who wait, and they are told that it is gone.
-    let (status, told) = serving.end("-TERM");
-    assert_eq!(status.code(), Some(0), "{told}");
-    assert_eq!(following.wait().unwrap().code(), Some(1));
+    // The shutdown does not wait for followers, which exit with an error.
+    let (status, stderr) = portal.stop("-TERM");
+    assert_eq!(status.code(), Some(0), "{stderr}");
+    assert_eq!(follower.wait().unwrap().code(), Some(1));
 }
 
-fn serve<'a>(more: &[&'a str]) -> Vec<&'a str> {
+fn serve<'a>(extra: &[&'a str]) -> Vec<&'a str> {
     [
         &["serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0"],
-        more,
+        extra,
     ]
     .concat()
 }
 
 #[test]
-fn a_mistake_is_one_line_and_has_its_exit_code() {
-    let serving = Serving::on_free_ports(&[]);
+fn errors_are_one_line_with_matching_exit_code() {
+    let portal = PortalProcess::on_free_ports(&[]);
     let temporary = tempfile::tempdir().unwrap();
-    let folder = temporary.path().to_str().unwrap().to_owned();
+    let directory = temporary.path().to_str().unwrap().to_owned();
     let file = |name: &str, content: &[u8]| {
         let path = temporary.path().join(name);
         std::fs::write(&path, content).unwrap();
@@ -444,16 +445,16 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
     let dialect = file("dialect.toml", b"\nbase_pth = \"/v9\"\n");
     let not_text = file("not-text", b"\xff\xfe");
     let empty = file("empty", b"");
-    let taken = address(serving.url("agents_url")).to_string();
-    let nobody = "http://127.0.0.1:1/_lab/v1";
-    let agents = serving.url("agents_url");
+    let used_address = address(portal.url("agents_url")).to_string();
+    let closed_port = "http://127.0.0.1:1/_lab/v1";
+    let agents = portal.url("agents_url");
 
-    // Arguments, exit code, and what is said.
+    // Each row has the arguments, the exit code and fragments of the expected message.
     let rows: Vec<(Vec<&str>, i32, Vec<&str>)> = vec![
         (
-            vec!["serve", "--listen", &taken, "--lab", "127.0.0.1:0"],
+            vec!["serve", "--listen", &used_address, "--lab", "127.0.0.1:0"],
             1,
-            vec![&taken, "in use", "another port"],
+            vec![&used_address, "in use", "another port"],
         ),
         (
             vec!["serve", "--listen", "192.0.2.1:0", "--lab", "127.0.0.1:0"],
@@ -471,11 +472,11 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
             vec!["--dialect", "/nonexistent/d.toml", "No such file"],
         ),
         (
-            serve(&["--dialect", &folder]),
+            serve(&["--dialect", &directory]),
             2,
             vec!["--dialect", "directory"],
         ),
-        // What has no end is not read to it.
+        // An endless file is read only up to the size limit.
         (
             serve(&["--dialect", "/dev/zero"]),
             2,
@@ -520,14 +521,14 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
             vec![
                 "token",
                 "--lab-url",
-                nobody,
+                closed_port,
                 "--cluster",
                 "c",
                 "--node",
                 "n",
             ],
             1,
-            vec![nobody, "running"],
+            vec![closed_port, "running"],
         ),
         (
             vec![
@@ -543,19 +544,23 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
             vec!["rejected"],
         ),
     ];
-    for (arguments, code, says) in rows {
-        let (got, told) = failing(&arguments);
-        assert_eq!(got, Some(code), "{arguments:?}: {told}");
-        assert_eq!(told.trim_end().lines().count(), 1, "{arguments:?}: {told}");
-        for part in says {
+    for (arguments, code, expected) in rows {
+        let (exit_code, stderr) = run_failing(&arguments);
+        assert_eq!(exit_code, Some(code), "{arguments:?}: {stderr}");
+        assert_eq!(
+            stderr.trim_end().lines().count(),
+            1,
+            "{arguments:?}: {stderr}"
+        );
+        for fragment in expected {
             assert!(
-                told.contains(part),
-                "{arguments:?}: {part:?} is not in {told:?}"
+                stderr.contains(fragment),
+                "{arguments:?}: {fragment:?} is not in {stderr:?}"
             );
         }
     }
-    // What clap says takes more than one line.
-    for (arguments, says) in [
+    // Errors from clap span several lines.
+    for (arguments, expected) in [
         (vec!["serve", "--listen", "nowhere"], "127.0.0.1:8470"),
         (vec!["serve", "--tls", "cert.pem"], "self-signed"),
         (vec!["serve", "--profile", "kind"], "friendly"),
@@ -565,30 +570,30 @@ fn a_mistake_is_one_line_and_has_its_exit_code() {
         (vec!["token", "--cluster", "a b", "--node", "n"], "A-Z a-z"),
         (vec![], "Usage"),
     ] {
-        let (got, told) = failing(&arguments);
-        assert_eq!(got, Some(2), "{arguments:?}: {told}");
+        let (exit_code, stderr) = run_failing(&arguments);
+        assert_eq!(exit_code, Some(2), "{arguments:?}: {stderr}");
         assert!(
-            told.contains(says),
-            "{arguments:?}: {says:?} is not in {told:?}"
+            stderr.contains(expected),
+            "{arguments:?}: {expected:?} is not in {stderr:?}"
         );
     }
 }
 
 #[test]
-fn a_low_soft_limit_of_open_files_is_no_limit() {
+fn raises_soft_open_file_limit() {
     let mut shell = Command::new("sh");
     shell.args([
         "-c",
         "ulimit -S -n 64 && exec \"$0\" serve --listen 127.0.0.1:0 --lab 127.0.0.1:0",
         PROGRAM,
     ]);
-    let serving = Serving::start(
+    let portal = PortalProcess::start(
         shell
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped()),
     );
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", serving.child.id())).unwrap();
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", portal.child.id())).unwrap();
     let line = limits
         .lines()
         .find(|line| line.starts_with("Max open files"))
@@ -597,23 +602,23 @@ fn a_low_soft_limit_of_open_files_is_no_limit() {
     assert_eq!(numbers[0], numbers[1], "{line}");
 }
 
-// case L31: nor does a portal without a free descriptor ask for one in a loop.
+// case L31: a portal without free descriptors must not spin either.
 #[tokio::test]
-async fn out_of_descriptors_it_waits_and_goes_on() {
+async fn recovers_from_descriptor_exhaustion() {
     let mut shell = Command::new("sh");
     shell.args([
         "-c",
         "ulimit -n 32 && exec \"$0\" serve --listen 127.0.0.1:0 --lab 127.0.0.1:0",
         PROGRAM,
     ]);
-    let serving = Serving::start(
+    let portal = PortalProcess::start(
         shell
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped()),
     );
-    let at = address(serving.url("agents_url"));
-    let mut lab = TcpStream::connect(address(serving.url("lab_url")))
+    let agents_address = address(portal.url("agents_url"));
+    let mut lab = TcpStream::connect(address(portal.url("lab_url")))
         .await
         .unwrap();
     let message = Message {
@@ -626,14 +631,14 @@ async fn out_of_descriptors_it_waits_and_goes_on() {
         async || exchange(&mut lab, &message).await.unwrap().json()["connections"].clone();
     assert_eq!(counters().await["out_of_descriptors"], 0);
 
-    let mut held = Vec::new();
+    let mut connections = Vec::new();
     for _ in 0..60 {
-        held.push(TcpStream::connect(at).await.unwrap()); // the kernel accepts; the process cannot
+        connections.push(TcpStream::connect(agents_address).await.unwrap()); // the kernel completes the connection, but the process cannot accept it
     }
-    let begun = tokio::time::Instant::now();
+    let started_at = tokio::time::Instant::now();
     while counters().await["out_of_descriptors"] == 0 {
         assert!(
-            begun.elapsed() < Duration::from_secs(60),
+            started_at.elapsed() < Duration::from_secs(60),
             "60 connections fit into 32 descriptors"
         );
     }
@@ -643,22 +648,22 @@ async fn out_of_descriptors_it_waits_and_goes_on() {
     let tries = counters().await["out_of_descriptors"].as_u64().unwrap() - before;
     assert!(
         (1..=50).contains(&tries),
-        "it tried {tries} times in a second: asleep, or spinning"
+        "{tries} retries in one second: the accept loop is stalled or spinning"
     );
 
-    drop(held);
-    let mut stream = TcpStream::connect(at).await.unwrap();
-    let answer = tokio::time::timeout(
+    drop(connections);
+    let mut stream = TcpStream::connect(agents_address).await.unwrap();
+    let response = tokio::time::timeout(
         Duration::from_secs(60),
         exchange(&mut stream, &post("/agent/v1/sync", b"{}")),
     )
     .await;
-    assert_eq!(answer.unwrap().unwrap().status, 401);
-    let (status, told) = serving.end("-TERM");
-    assert_eq!(status.code(), Some(0), "{told}");
+    assert_eq!(response.unwrap().unwrap().status, 401);
+    let (status, stderr) = portal.stop("-TERM");
+    assert_eq!(status.code(), Some(0), "{stderr}");
     assert_eq!(
-        told.matches("no descriptor left").count(),
+        stderr.matches("no descriptor left").count(),
         1,
-        "said once: {told}"
+        "the warning is logged once: {stderr}"
     );
 }

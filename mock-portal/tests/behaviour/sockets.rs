@@ -1,4 +1,4 @@
-//! The portal on real sockets: TLS, framing, what is slow, its end and its restart under load.
+//! Tests over real sockets: TLS, framing, timeouts, shutdown and restarts under load.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use mock_portal::agent_api::Profile;
 use mock_portal::tls::{self, Certificate};
-use mock_portal::wire::Patience;
-use mock_portal::{Config, Running, Server, StartError};
+use mock_portal::wire::ConnectionTimeouts;
+use mock_portal::{Config, RunningServer, Server, StartError};
 use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
 use record::Outcome;
@@ -22,16 +22,16 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::client::{Agent, Message, SYNC, address, exchange, post, read_answer, server};
+use super::client::{Agent, Message, SYNC, address, exchange, post, read_response, server};
 
-/// Nothing here takes so long; a test that hangs fails instead.
-const LONG: Duration = Duration::from_secs(60);
+/// A generous timeout that turns a hang into a failure.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn with_tls(config: &mut Config) {
     config.certificate = Some(Certificate::self_signed(None).unwrap());
 }
 
-fn connector(running: &Running) -> TlsConnector {
+fn connector(running: &RunningServer) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     let ca = running.ca_pem.as_ref().unwrap();
     roots
@@ -55,36 +55,36 @@ async fn connect(
         .await
 }
 
-/// Enrolls an agent over a connection of its own.
-async fn enrolled(running: &Running, connector: &TlsConnector, node: &str) -> Agent {
+/// Enrolls an agent over a new connection.
+async fn enroll(running: &RunningServer, connector: &TlsConnector, node: &str) -> Agent {
     let mut stream = connect(connector, address(&running.agents_url))
         .await
         .unwrap();
-    Agent::enrolled(&mut stream, &running.portal, node).await
+    Agent::enroll(&mut stream, &running.portal, node).await
 }
 
-// PostgreSQL keeps no U+0000, in no type that holds text; the mock does.
+// PostgreSQL cannot store U+0000 in any text type, although the mock could.
 #[tokio::test]
-async fn a_text_with_nul_is_refused_but_by_a_friendly_portal() {
+async fn only_friendly_profile_accepts_nul_in_strings() {
     for (profile, status) in [(Profile::Strict, 400), (Profile::Friendly, 200)] {
         let running = server(|config| config.profile = profile).await;
         let mut stream = TcpStream::connect(address(&running.agents_url))
             .await
             .unwrap();
-        let mut agent = Agent::enrolled(&mut stream, &running.portal, "n1").await;
+        let mut agent = Agent::enroll(&mut stream, &running.portal, "n1").await;
         let mut report = agent.report();
         report["problems"] = json!(["disk\0full"]);
         let sync = agent.signed("POST", SYNC, report.to_string().into_bytes());
-        let answer = exchange(&mut stream, &sync).await.unwrap();
-        assert_eq!(answer.status, status, "{:?}", answer.json());
+        let response = exchange(&mut stream, &sync).await.unwrap();
+        assert_eq!(response.status, status, "{:?}", response.json());
     }
 }
 
 #[tokio::test]
-async fn agents_keep_a_tls_connection_and_resume_the_next() {
+async fn tls_connections_are_reused_and_resumed() {
     let running = server(with_tls).await;
     let connector = connector(&running);
-    let mut agent = enrolled(&running, &connector, "n1").await;
+    let mut agent = enroll(&running, &connector, "n1").await;
     let mut stream = connect(&connector, address(&running.agents_url))
         .await
         .unwrap();
@@ -108,11 +108,11 @@ async fn agents_keep_a_tls_connection_and_resume_the_next() {
     );
     assert_eq!(running.counters().answered[Endpoint::Sync][Outcome::Ok], 3);
 
-    let asked = format!(
+    let query = format!(
         "/journal?agent={}&endpoint=sync&code=ok&limit=2&bodies=true",
         agent.id
     );
-    let journal = lab_call(&running, "GET", &asked).await;
+    let journal = lab_call(&running, "GET", &query).await;
     let sequences: Vec<_> = journal["entries"]
         .as_array()
         .unwrap()
@@ -141,32 +141,34 @@ async fn agents_keep_a_tls_connection_and_resume_the_next() {
     );
     let revoked = lab_call(&running, "POST", &format!("/agents/{}/revoke", agent.id)).await;
     assert_eq!(revoked["state"], "revoked");
-    let answer = exchange(&mut stream, &agent.sync()).await.unwrap();
-    assert_eq!(answer.refusal(), (401, "revoked".to_owned()));
+    let response = exchange(&mut stream, &agent.sync()).await.unwrap();
+    assert_eq!(response.status_and_code(), (401, "revoked".to_owned()));
 
     let mut plain = TcpStream::connect(address(&running.agents_url))
         .await
         .unwrap();
     plain.write_all(&agent.sync().bytes()).await.unwrap();
-    timeout(LONG, plain.read_to_end(&mut Vec::new()))
+    timeout(TEST_TIMEOUT, plain.read_to_end(&mut Vec::new()))
         .await
         .unwrap()
         .ok();
-    let mut odd = connect(&connector, address(&running.agents_url))
+    let mut http10 = connect(&connector, address(&running.agents_url))
         .await
         .unwrap();
-    odd.write_all(b"POST /agent/v1/sync HTTP/1.0\r\n\r\n")
+    http10
+        .write_all(b"POST /agent/v1/sync HTTP/1.0\r\n\r\n")
         .await
         .unwrap();
-    assert_eq!(read_answer(&mut odd).await.unwrap().status, 400);
-    let until_then = lab_call(&running, "POST", "/reset").await;
-    let odd = json!({"endpoint": "sync", "status": 400, "code": "invalid_request", "count": 1});
-    let answers = until_then["answers"].as_array().unwrap();
-    assert!(answers.contains(&odd), "{until_then}");
-    assert_eq!(until_then["connections"]["tls_failed"], 1);
-    let since = lab_call(&running, "GET", "/counters").await;
+    assert_eq!(read_response(&mut http10).await.unwrap().status, 400);
+    let before_reset = lab_call(&running, "POST", "/reset").await;
+    let rejected =
+        json!({"endpoint": "sync", "status": 400, "code": "invalid_request", "count": 1});
+    let responses = before_reset["answers"].as_array().unwrap();
+    assert!(responses.contains(&rejected), "{before_reset}");
+    assert_eq!(before_reset["connections"]["tls_failed"], 1);
+    let after_reset = lab_call(&running, "GET", "/counters").await;
     assert_eq!(
-        (&since["answers"], &since["latencies"]),
+        (&after_reset["answers"], &after_reset["latencies"]),
         (&json!([]), &json!([]))
     );
     assert_eq!(
@@ -176,8 +178,8 @@ async fn agents_keep_a_tls_connection_and_resume_the_next() {
     running.shutdown().await;
 }
 
-/// A control call over a socket that must succeed.
-async fn lab_call(running: &Running, method: &'static str, path: &str) -> serde_json::Value {
+/// Makes a control call over a socket and asserts that it succeeds.
+async fn lab_call(running: &RunningServer, method: &'static str, path: &str) -> serde_json::Value {
     let mut stream = TcpStream::connect(address(&running.lab_url)).await.unwrap();
     let path = format!("/_lab/v1{path}");
     let message = Message {
@@ -186,31 +188,35 @@ async fn lab_call(running: &Running, method: &'static str, path: &str) -> serde_
         headers: vec![],
         body: vec![],
     };
-    let answer = timeout(LONG, exchange(&mut stream, &message))
+    let response = timeout(TEST_TIMEOUT, exchange(&mut stream, &message))
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(answer.status, 200, "{:?}", answer.json());
-    answer.json()
+    assert_eq!(response.status, 200, "{:?}", response.json());
+    response.json()
 }
 
-// rule WIRE-2, SIGN-6: a client that sends all of its large body reads its 413, and one that never stops is cut off.
+// rule WIRE-2, SIGN-6: a client that sends a whole oversized body receives the 413, and one that
+// never stops is disconnected.
 #[tokio::test]
-async fn a_large_body_is_drained_for_a_second_and_no_longer() {
+async fn oversized_body_is_drained_for_one_second() {
     let running = server(with_tls).await;
     let connector = connector(&running);
     let mut stream = connect(&connector, address(&running.agents_url))
         .await
         .unwrap();
-    let sent_whole = async {
+    let send_whole = async {
         stream
             .write_all(&post(SYNC, &vec![b' '; 4 << 20]).bytes())
             .await
             .unwrap();
-        read_answer(&mut stream).await
+        read_response(&mut stream).await
     };
-    let answer = timeout(LONG, sent_whole).await.unwrap().unwrap();
-    assert_eq!(answer.refusal(), (413, "body_too_large".to_owned()));
+    let response = timeout(TEST_TIMEOUT, send_whole).await.unwrap().unwrap();
+    assert_eq!(
+        response.status_and_code(),
+        (413, "body_too_large".to_owned())
+    );
 
     let mut stream = connect(&connector, address(&running.agents_url))
         .await
@@ -218,19 +224,19 @@ async fn a_large_body_is_drained_for_a_second_and_no_longer() {
     let head = format!("POST {SYNC} HTTP/1.1\r\nHost: h\r\nContent-Length: 1000000000\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
     assert_eq!(
-        timeout(LONG, read_answer(&mut stream))
+        timeout(TEST_TIMEOUT, read_response(&mut stream))
             .await
             .unwrap()
             .unwrap()
             .status,
         413
     );
-    let answered = Instant::now();
+    let responded_at = Instant::now();
     let cut_off = async {
         while stream.write_all(&[b' '; 512]).await.is_ok() && stream.flush().await.is_ok() {}
     };
-    timeout(LONG, cut_off).await.unwrap();
-    let drained = answered.elapsed();
+    timeout(TEST_TIMEOUT, cut_off).await.unwrap();
+    let drained = responded_at.elapsed();
     assert!(
         (Duration::from_millis(500)..Duration::from_secs(3)).contains(&drained),
         "drained for {drained:?}"
@@ -238,9 +244,9 @@ async fn a_large_body_is_drained_for_a_second_and_no_longer() {
     running.shutdown().await;
 }
 
-// rule WIRE-2: whoever asks first is told before a byte of the body is sent.
+// rule WIRE-2: a client that sends `Expect: 100-continue` is rejected before it sends the body.
 #[tokio::test]
-async fn a_client_that_asks_before_it_sends_is_told() {
+async fn expect_continue_gets_early_response() {
     let running = server(|_| {}).await;
     let head = |length: usize| {
         let mut message = post(SYNC, b"");
@@ -254,7 +260,7 @@ async fn a_client_that_asks_before_it_sends_is_told() {
         .unwrap();
     stream.write_all(head(2).as_bytes()).await.unwrap();
     assert_eq!(
-        timeout(LONG, read_answer(&mut stream))
+        timeout(TEST_TIMEOUT, read_response(&mut stream))
             .await
             .unwrap()
             .unwrap()
@@ -263,7 +269,7 @@ async fn a_client_that_asks_before_it_sends_is_told() {
     );
     stream.write_all(b"{}").await.unwrap();
     assert_eq!(
-        timeout(LONG, read_answer(&mut stream))
+        timeout(TEST_TIMEOUT, read_response(&mut stream))
             .await
             .unwrap()
             .unwrap()
@@ -273,118 +279,131 @@ async fn a_client_that_asks_before_it_sends_is_told() {
 
     stream.write_all(head(1 << 20).as_bytes()).await.unwrap();
     assert_eq!(
-        timeout(LONG, read_answer(&mut stream))
+        timeout(TEST_TIMEOUT, read_response(&mut stream))
             .await
             .unwrap()
             .unwrap()
             .status,
         413
     );
-    let rest = timeout(LONG, stream.read_to_end(&mut Vec::new()))
+    let rest = timeout(TEST_TIMEOUT, stream.read_to_end(&mut Vec::new()))
         .await
         .unwrap();
     assert!(
         matches!(rest, Ok(0)),
-        "nothing follows, no 100 either: {rest:?}"
+        "the connection closes without a 100 response: {rest:?}"
     );
 }
 
 #[tokio::test]
-async fn framing_that_two_readers_could_read_differently_is_refused() {
+async fn rejects_ambiguous_framing() {
     let strict = server(|_| {}).await;
     let friendly = server(|config| config.profile = Profile::Friendly).await;
     let chunked = "2\r\n{}\r\n0\r\n\r\n";
     let large = format!("X-Large: {}", "x".repeat(20_000));
     let many = (0..101)
-        .map(|at| format!("X-{at}: x\r\n"))
+        .map(|index| format!("X-{index}: x\r\n"))
         .collect::<String>();
     let post = |headers: &str, body: &str| {
         format!(
             "POST /agent/v1/enroll HTTP/1.1\r\nHost: h\r\nContent-Type: application/json\r\n{headers}\r\n\r\n{body}"
         )
     };
-    // What is sent; the answers of a strict and a friendly portal: 400 of the portal names a code, hyper's own none.
-    let portals = (400, "invalid_request");
-    let hypers = (400, "");
+    // Each row has a label, a request and the responses of the strict and friendly profiles. Unlike
+    // hyper's 400, the portal's has a code.
+    let portal_error = (400, "invalid_request");
+    let hyper_error = (400, "");
     let rows = [
         (
-            "a length",
+            "Content-Length",
             post("Content-Length: 2", "{}"),
-            portals,
-            portals,
+            portal_error,
+            portal_error,
         ),
         (
-            "chunks",
+            "chunked",
             post("Transfer-Encoding: chunked", chunked),
-            portals,
-            portals,
+            portal_error,
+            portal_error,
         ),
         (
             "two equal lengths",
             post("Content-Length: 2\r\nContent-Length: 2", "{}"),
-            portals,
-            portals,
+            portal_error,
+            portal_error,
         ),
         (
-            "two lengths",
+            "two different lengths",
             post("Content-Length: 2\r\nContent-Length: 3", "{}"),
-            hypers,
-            hypers,
+            hyper_error,
+            hyper_error,
         ),
         (
             "a signed length",
             post("Content-Length: +2", "{}"),
-            hypers,
-            hypers,
+            hyper_error,
+            hyper_error,
         ),
         (
             "chunks in HTTP/1.0",
             post("Transfer-Encoding: chunked", chunked).replace("1.1", "1.0"),
-            hypers,
-            hypers,
+            hyper_error,
+            hyper_error,
         ),
         (
-            "another coding",
+            "another transfer coding",
             post("Transfer-Encoding: gzip", chunked),
-            hypers,
-            hypers,
+            hyper_error,
+            hyper_error,
         ),
-        ("a folded line", post("X: a\r\n b", ""), hypers, hypers),
         (
-            "a blank before the colon",
+            "a folded line",
+            post("X: a\r\n b", ""),
+            hyper_error,
+            hyper_error,
+        ),
+        (
+            "a space before the colon",
             post("Content-Length : 2", "{}"),
-            hypers,
-            hypers,
+            hyper_error,
+            hyper_error,
         ),
         (
-            "no HTTP",
+            "not HTTP",
             "\u{16}\u{3}\u{1}\r\n\r\n".to_owned(),
-            hypers,
-            hypers,
+            hyper_error,
+            hyper_error,
         ),
         ("a large header", post(&large, ""), (431, ""), (431, "")),
         ("many headers", post(&many, ""), (431, ""), (431, "")),
     ];
-    for (what, bytes, strictly, friendly_too) in rows {
-        for (running, (status, code)) in [(&strict, strictly), (&friendly, friendly_too)] {
+    for (label, bytes, strict_expected, friendly_expected) in rows {
+        for (running, (status, code)) in
+            [(&strict, strict_expected), (&friendly, friendly_expected)]
+        {
             let mut stream = TcpStream::connect(address(&running.agents_url))
                 .await
                 .unwrap();
             stream.write_all(bytes.as_bytes()).await.unwrap();
-            let answer = timeout(LONG, read_answer(&mut stream))
+            let response = timeout(TEST_TIMEOUT, read_response(&mut stream))
                 .await
                 .unwrap()
                 .unwrap();
-            assert_eq!(answer.refusal(), (status, code.to_owned()), "{what}");
+            assert_eq!(
+                response.status_and_code(),
+                (status, code.to_owned()),
+                "{label}"
+            );
         }
     }
 
-    // Both, in either order: the strict portal says so; for a friendly one the chunks count (RFC 9112, 6.3).
+    // With both headers, in either order, the strict profile rejects the request and the friendly
+    // one uses the chunks (RFC 9112, 6.3).
     for both in [
         "Content-Length: 2\r\nTransfer-Encoding: chunked",
         "Transfer-Encoding: chunked\r\nContent-Length: 2",
     ] {
-        for (running, says) in [(&strict, "RFC 9112, 6.1"), (&friendly, "missing field")] {
+        for (running, expected) in [(&strict, "RFC 9112, 6.1"), (&friendly, "missing field")] {
             let mut stream = TcpStream::connect(address(&running.agents_url))
                 .await
                 .unwrap();
@@ -392,16 +411,16 @@ async fn framing_that_two_readers_could_read_differently_is_refused() {
                 .write_all(post(both, chunked).as_bytes())
                 .await
                 .unwrap();
-            let answer = timeout(LONG, read_answer(&mut stream))
+            let response = timeout(TEST_TIMEOUT, read_response(&mut stream))
                 .await
                 .unwrap()
                 .unwrap();
-            let detail = answer.json()["detail"].as_str().unwrap().to_owned();
+            let detail = response.json()["detail"].as_str().unwrap().to_owned();
             assert!(
-                answer.status == 400 && detail.contains(says),
+                response.status == 400 && detail.contains(expected),
                 "{both:?}: {detail}"
             );
-            timeout(LONG, stream.read_to_end(&mut Vec::new()))
+            timeout(TEST_TIMEOUT, stream.read_to_end(&mut Vec::new()))
                 .await
                 .expect("the connection ends")
                 .unwrap();
@@ -412,13 +431,13 @@ async fn framing_that_two_readers_could_read_differently_is_refused() {
 }
 
 #[tokio::test]
-async fn a_head_that_stalls_ends_the_connection_and_a_quiet_one_is_kept() {
-    let patience = Patience {
+async fn stalled_head_times_out_but_idle_connection_stays_open() {
+    let timeouts = ConnectionTimeouts {
         handshake: Duration::from_millis(100),
         head: Duration::from_millis(100),
-        idle: LONG,
+        idle: TEST_TIMEOUT,
     };
-    let running = server(|config| config.patience = patience).await;
+    let running = server(|config| config.patience = timeouts).await;
     let mut quiet = TcpStream::connect(address(&running.agents_url))
         .await
         .unwrap();
@@ -426,30 +445,30 @@ async fn a_head_that_stalls_ends_the_connection_and_a_quiet_one_is_kept() {
         .await
         .unwrap();
     slow.write_all(b"POST /agent/v1/sync HT").await.unwrap();
-    let ended = timeout(LONG, slow.read_to_end(&mut Vec::new()))
+    let result = timeout(TEST_TIMEOUT, slow.read_to_end(&mut Vec::new()))
         .await
-        .expect("the head's time is over");
+        .expect("the head timeout closes the connection");
     assert!(
-        matches!(ended, Ok(0) | Err(_)),
-        "something was answered: {ended:?}"
+        matches!(result, Ok(0) | Err(_)),
+        "unexpected response: {result:?}"
     );
-    let answer = timeout(LONG, exchange(&mut quiet, &post(SYNC, b"{}")))
+    let response = timeout(TEST_TIMEOUT, exchange(&mut quiet, &post(SYNC, b"{}")))
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(answer.status, 401, "the quiet one is still there");
+    assert_eq!(response.status, 401, "the idle connection is still open");
 
     let with_tls = server(|config| {
         with_tls(config);
-        config.patience = patience;
+        config.patience = timeouts;
     })
     .await;
     let mut silent = TcpStream::connect(address(&with_tls.agents_url))
         .await
         .unwrap();
-    timeout(LONG, silent.read_to_end(&mut Vec::new()))
+    timeout(TEST_TIMEOUT, silent.read_to_end(&mut Vec::new()))
         .await
-        .expect("the handshake's time is over")
+        .expect("the handshake timeout closes the connection")
         .ok();
     assert_eq!(
         lab_call(&with_tls, "GET", "/counters").await["connections"]["tls_failed"],
@@ -458,10 +477,10 @@ async fn a_head_that_stalls_ends_the_connection_and_a_quiet_one_is_kept() {
 }
 
 #[tokio::test]
-async fn an_end_finishes_what_is_being_answered_and_nothing_else() {
+async fn shutdown_finishes_only_in_flight_requests() {
     let running = server(|_| {}).await;
-    let at = address(&running.agents_url);
-    let mut idle = TcpStream::connect(at).await.unwrap();
+    let server_address = address(&running.agents_url);
+    let mut idle = TcpStream::connect(server_address).await.unwrap();
     assert_eq!(
         exchange(&mut idle, &post(SYNC, b"{}"))
             .await
@@ -469,27 +488,34 @@ async fn an_end_finishes_what_is_being_answered_and_nothing_else() {
             .status,
         401
     );
-    let (mut busy, rest) = half_a_request(at).await;
-    let end = tokio::spawn(running.shutdown());
-    let closed = timeout(LONG, idle.read_to_end(&mut Vec::new()))
+    let (mut busy, rest) = incomplete_request(server_address).await;
+    let shutdown = tokio::spawn(running.shutdown());
+    let closed = timeout(TEST_TIMEOUT, idle.read_to_end(&mut Vec::new()))
         .await
         .unwrap();
     assert!(
         matches!(closed, Ok(0)),
-        "an idle connection is closed in peace: {closed:?}"
+        "an idle connection is closed gracefully: {closed:?}"
     );
     busy.write_all(&rest).await.unwrap();
-    let answer = timeout(LONG, read_answer(&mut busy)).await.unwrap();
-    assert_eq!(answer.expect("what had begun is answered").status, 401);
-    timeout(LONG, end).await.unwrap().unwrap();
+    let response = timeout(TEST_TIMEOUT, read_response(&mut busy))
+        .await
+        .unwrap();
+    assert_eq!(
+        response
+            .expect("the in-flight request gets a response")
+            .status,
+        401
+    );
+    timeout(TEST_TIMEOUT, shutdown).await.unwrap().unwrap();
     assert!(
-        TcpStream::connect(at).await.is_err(),
-        "nobody listens any more"
+        TcpStream::connect(server_address).await.is_err(),
+        "the port is closed"
     );
 }
 
 #[tokio::test]
-async fn a_connection_that_waits_too_long_after_its_answer_is_closed_in_peace() {
+async fn idle_connection_is_closed_gracefully() {
     let idle = Duration::from_millis(100);
     let running = server(|config| config.patience.idle = idle).await;
     let mut stream = TcpStream::connect(address(&running.agents_url))
@@ -504,9 +530,9 @@ async fn a_connection_that_waits_too_long_after_its_answer_is_closed_in_peace() 
             401
         );
     }
-    let closed = timeout(LONG, stream.read_to_end(&mut Vec::new()))
+    let closed = timeout(TEST_TIMEOUT, stream.read_to_end(&mut Vec::new()))
         .await
-        .expect("its time is over");
+        .expect("the idle timeout closes the connection");
     assert!(matches!(closed, Ok(0)), "{closed:?}");
     assert_eq!(
         lab_call(&running, "GET", "/counters").await["connections"]["broken"],
@@ -515,13 +541,13 @@ async fn a_connection_that_waits_too_long_after_its_answer_is_closed_in_peace() 
 }
 
 #[tokio::test]
-async fn a_fleet_larger_than_any_table_of_sessions_resumes() {
+async fn large_fleet_resumes_tls_sessions() {
     let running = server(with_tls).await;
-    let at = address(&running.agents_url);
+    let server_address = address(&running.agents_url);
     let fleet: Vec<_> = (0..300).map(|_| connector(&running)).collect();
     for _ in 0..2 {
         for connector in &fleet {
-            let mut stream = connect(connector, at).await.unwrap();
+            let mut stream = connect(connector, server_address).await.unwrap();
             assert_eq!(
                 exchange(&mut stream, &post(SYNC, b"{}"))
                     .await
@@ -539,20 +565,20 @@ async fn a_fleet_larger_than_any_table_of_sessions_resumes() {
 }
 
 #[tokio::test]
-async fn a_restart_breaks_what_is_being_answered() {
+async fn restart_drops_in_flight_requests() {
     let mut running = server(|_| {}).await;
-    let at = address(&running.agents_url);
-    let (mut busy, rest) = half_a_request(at).await;
+    let server_address = address(&running.agents_url);
+    let (mut busy, rest) = incomplete_request(server_address).await;
     timeout(Duration::from_secs(3), running.restart(false))
         .await
-        .expect("a restart waits for nobody")
+        .expect("a restart does not wait for in-flight requests")
         .unwrap();
     busy.write_all(&rest).await.ok();
-    let answer = timeout(LONG, read_answer(&mut busy))
+    let response = timeout(TEST_TIMEOUT, read_response(&mut busy))
         .await
         .expect("the connection is gone");
-    assert_eq!(answer, None);
-    let mut next = TcpStream::connect(at).await.unwrap();
+    assert_eq!(response, None);
+    let mut next = TcpStream::connect(server_address).await.unwrap();
     assert_eq!(
         exchange(&mut next, &post(SYNC, b"{}"))
             .await
@@ -562,26 +588,28 @@ async fn a_restart_breaks_what_is_being_answered() {
     );
 }
 
-/// A connection on which the server has read all of a request but its end, and that end.
-async fn half_a_request(at: SocketAddr) -> (TcpStream, Vec<u8>) {
+/// Returns a connection on which the server has read all but the last byte of a request, and that
+/// byte.
+async fn incomplete_request(server_address: SocketAddr) -> (TcpStream, Vec<u8>) {
     let (mut busy, mut other) = (
-        TcpStream::connect(at).await.unwrap(),
-        TcpStream::connect(at).await.unwrap(),
+        TcpStream::connect(server_address).await.unwrap(),
+        TcpStream::connect(server_address).await.unwrap(),
     );
     let message = post(SYNC, b"{}");
     for stream in [&mut busy, &mut other] {
         assert_eq!(exchange(stream, &message).await.unwrap().status, 401);
     }
-    let mut begun = message.bytes();
-    let rest = begun.split_off(begun.len() - 1);
-    busy.write_all(&begun).await.unwrap();
-    // One thread, two connections: it reads what came first before it answers what came second.
+    let mut partial = message.bytes();
+    let rest = partial.split_off(partial.len() - 1);
+    busy.write_all(&partial).await.unwrap();
+    // The server has one thread, so it has read the partial request by the time it responds on the
+    // other connection.
     assert_eq!(exchange(&mut other, &message).await.unwrap().status, 401);
     (busy, rest)
 }
 
 #[tokio::test]
-async fn an_address_in_use_is_named_with_what_to_do() {
+async fn address_in_use_error_has_address_and_hint() {
     let running = server(|_| {}).await;
     let mut config = Config::new(portal_core::Settings::of_seed(7));
     config.agents = address(&running.agents_url);
@@ -599,15 +627,15 @@ async fn an_address_in_use_is_named_with_what_to_do() {
     );
 }
 
-/// Agents that sync for ever, each on a connection of its own that it opens again whenever it breaks.
+/// Agents that sync in a loop, each on its own connection, reconnecting after errors.
 struct Load {
     stop: Arc<AtomicBool>,
-    tally: Arc<Tally>,
+    counters: Arc<LoadCounters>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
 #[derive(Default)]
-struct Tally {
+struct LoadCounters {
     ok: AtomicU64,
     unknown: AtomicU64,
     other: AtomicU64,
@@ -615,71 +643,83 @@ struct Tally {
 }
 
 impl Load {
-    fn start(connector: &TlsConnector, at: SocketAddr, agents: Vec<Agent>) -> Self {
-        let (stop, tally) = (Arc::new(AtomicBool::new(false)), Arc::new(Tally::default()));
+    fn start(connector: &TlsConnector, server_address: SocketAddr, agents: Vec<Agent>) -> Self {
+        let (stop, counters) = (
+            Arc::new(AtomicBool::new(false)),
+            Arc::new(LoadCounters::default()),
+        );
         let tasks = agents
             .into_iter()
             .map(|agent| {
-                tokio::spawn(sync_for_ever(
+                tokio::spawn(sync_loop(
                     agent,
                     connector.clone(),
-                    at,
+                    server_address,
                     Arc::clone(&stop),
-                    Arc::clone(&tally),
+                    Arc::clone(&counters),
                 ))
             })
             .collect();
-        Self { stop, tally, tasks }
+        Self {
+            stop,
+            counters,
+            tasks,
+        }
     }
 
-    /// Waits until the agents together have seen so much of something.
-    async fn until(&self, of: impl Fn(&Tally) -> &AtomicU64, more: u64) {
-        let due = of(&self.tally).load(Relaxed) + more;
-        let seen = async {
-            while of(&self.tally).load(Relaxed) < due {
+    /// Waits until the selected counter has increased by `increase`.
+    async fn wait_for(&self, select: impl Fn(&LoadCounters) -> &AtomicU64, increase: u64) {
+        let target = select(&self.counters).load(Relaxed) + increase;
+        let reached = async {
+            while select(&self.counters).load(Relaxed) < target {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(LONG, seen).await.expect("the load goes on");
+        timeout(TEST_TIMEOUT, reached)
+            .await
+            .expect("the load makes progress");
     }
 
-    async fn end(self) -> Arc<Tally> {
+    async fn finish(self) -> Arc<LoadCounters> {
         self.stop.store(true, Relaxed);
         for task in self.tasks {
-            timeout(LONG, task).await.expect("an agent hangs").unwrap();
+            timeout(TEST_TIMEOUT, task)
+                .await
+                .expect("an agent hangs")
+                .unwrap();
         }
-        self.tally
+        self.counters
     }
 }
 
-async fn sync_for_ever(
+async fn sync_loop(
     mut agent: Agent,
     connector: TlsConnector,
-    at: SocketAddr,
+    server_address: SocketAddr,
     stop: Arc<AtomicBool>,
-    tally: Arc<Tally>,
+    counters: Arc<LoadCounters>,
 ) {
-    let mut kept = None;
+    let mut connection = None;
     while !stop.load(Relaxed) {
-        let mut stream = match kept.take() {
+        let mut stream = match connection.take() {
             Some(stream) => stream,
-            None => match connect(&connector, at).await {
+            None => match connect(&connector, server_address).await {
                 Ok(stream) => stream,
                 Err(_) => {
-                    tally.broken.fetch_add(1, Relaxed);
+                    counters.broken.fetch_add(1, Relaxed);
                     tokio::task::yield_now().await;
                     continue;
                 }
             },
         };
         let counter = match exchange(&mut stream, &agent.sync()).await {
-            None => &tally.broken,
-            Some(answer) => {
-                kept = Some(stream);
-                match answer.refusal() {
-                    (200, _) => &tally.ok,
-                    (401, code) if code == "unknown_agent" => &tally.unknown,
-                    _ => &tally.other,
+            None => &counters.broken,
+            Some(response) => {
+                connection = Some(stream);
+                match response.status_and_code() {
+                    (200, _) => &counters.ok,
+                    (401, code) if code == "unknown_agent" => &counters.unknown,
+                    _ => &counters.other,
                 }
             }
         };
@@ -687,33 +727,33 @@ async fn sync_for_ever(
     }
 }
 
-async fn fleet(running: &Running, connector: &TlsConnector) -> Vec<Agent> {
+async fn fleet(running: &RunningServer, connector: &TlsConnector) -> Vec<Agent> {
     let mut agents = Vec::new();
-    for at in 0..20 {
-        agents.push(enrolled(running, connector, &format!("n{at}")).await);
+    for index in 0..20 {
+        agents.push(enroll(running, connector, &format!("n{index}")).await);
     }
     agents
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reset_under_load_loses_no_count() {
+async fn reset_under_load_loses_no_counts() {
     let running = server(with_tls).await;
     let connector = connector(&running);
     let agents = fleet(&running, &connector).await;
     let load = Load::start(&connector, address(&running.agents_url), agents);
-    load.until(|tally| &tally.ok, 100).await;
+    load.wait_for(|counters| &counters.ok, 100).await;
     let before = lab_call(&running, "POST", "/reset").await;
-    load.until(|tally| &tally.unknown, 100).await;
-    let tally = load.end().await;
-    let (ok, unknown) = (tally.ok.load(Relaxed), tally.unknown.load(Relaxed));
+    load.wait_for(|counters| &counters.unknown, 100).await;
+    let counters = load.finish().await;
+    let (ok, unknown) = (counters.ok.load(Relaxed), counters.unknown.load(Relaxed));
     assert_eq!(
-        (tally.other.load(Relaxed), tally.broken.load(Relaxed)),
+        (counters.other.load(Relaxed), counters.broken.load(Relaxed)),
         (0, 0),
-        "a reset breaks nothing"
+        "a reset causes no other errors"
     );
 
-    let count = |of: &serde_json::Value, code: serde_json::Value| -> u64 {
-        let lines = of["answers"].as_array().unwrap().iter();
+    let count = |view: &serde_json::Value, code: serde_json::Value| -> u64 {
+        let lines = view["answers"].as_array().unwrap().iter();
         lines
             .filter(|line| line["endpoint"] == "sync" && line["code"] == code)
             .map(|line| line["count"].as_u64().unwrap())
@@ -726,9 +766,9 @@ async fn a_reset_under_load_loses_no_count() {
         unknown
     );
 
-    let again = enrolled(&running, &connector, "n0").await;
+    let reenrolled = enroll(&running, &connector, "n0").await;
     assert_eq!(
-        again.key.public(),
+        reenrolled.key.public(),
         Agent::new("n0").key.public(),
         "the same keys enroll with a new token"
     );
@@ -736,61 +776,62 @@ async fn a_reset_under_load_loses_no_count() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_without_data_under_load_ends_in_unknown_agents_not_in_a_hang() {
+async fn restart_without_data_under_load_yields_unknown_agent() {
     let mut running = server(with_tls).await;
     let connector = connector(&running);
     let (url, release_keys) = (running.agents_url.clone(), running.release_keys.clone());
     let agents = fleet(&running, &connector).await;
     let load = Load::start(&connector, address(&url), agents);
     for round in 1..=3 {
-        load.until(
-            |tally| {
+        load.wait_for(
+            |counters| {
                 if round == 1 {
-                    &tally.ok
+                    &counters.ok
                 } else {
-                    &tally.unknown
+                    &counters.unknown
                 }
             },
             100,
         )
         .await;
-        timeout(LONG, running.restart(false))
+        timeout(TEST_TIMEOUT, running.restart(false))
             .await
             .expect("a restart hangs")
             .unwrap();
-        load.until(|tally| &tally.unknown, 100).await;
+        load.wait_for(|counters| &counters.unknown, 100).await;
     }
-    let tally = load.end().await;
+    let counters = load.finish().await;
     assert_eq!(
-        tally.other.load(Relaxed),
+        counters.other.load(Relaxed),
         0,
-        "a restarted portal says unknown_agent and nothing else"
+        "a restarted portal responds only with unknown_agent"
     );
     assert!(
-        tally.broken.load(Relaxed) >= 20,
+        counters.broken.load(Relaxed) >= 20,
         "every connection broke at least once"
     );
 
-    // What agents read was counted; what broke may have been counted and not read.
+    // Every response that an agent read was counted. A response on a broken connection may have
+    // been counted but not read.
     let answered = &running.counters().answered[Endpoint::Sync];
     let unknown = answered[Outcome::Problem(ProblemCode::UnknownAgent)];
-    let read = (tally.ok.load(Relaxed), tally.unknown.load(Relaxed));
+    let read = (counters.ok.load(Relaxed), counters.unknown.load(Relaxed));
     assert!(
         answered[Outcome::Ok] >= read.0 && unknown >= read.1,
         "{answered:?} {read:?}"
     );
     let lost = answered[Outcome::Ok] + unknown - read.0 - read.1;
     assert!(
-        lost <= tally.broken.load(Relaxed),
-        "{lost} answers were lost in {:?} breaks",
-        tally.broken
+        lost <= counters.broken.load(Relaxed),
+        "{lost} responses were lost on {:?} broken connections",
+        counters.broken
     );
 
     assert_eq!(
         (&running.agents_url, &running.release_keys),
         (&url, &release_keys)
     );
-    let mut agent = enrolled(&running, &connector, "n0").await;
+    let mut agent = enroll(&running, &connector, "n0").await;
     let mut stream = connect(&connector, address(&url)).await.unwrap();
     assert_eq!(
         exchange(&mut stream, &agent.sync()).await.unwrap().status,

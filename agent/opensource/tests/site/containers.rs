@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use axum::Router;
 use axum::extract::Request;
-use mock_portal::{Config, Running, Server};
+use mock_portal::{Config, RunningServer, Server};
 use portal_core::Settings;
 use portal_core::manager::KeyInput;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ pub(crate) const AGENT: &str = "opensource-agent.service";
 pub(crate) struct Host {
     pub(crate) container: Container,
     pub(crate) runtime: Runtime,
-    pub(crate) portal: Running,
+    pub(crate) portal: RunningServer,
     /// Where the site's containers are.
     pub(crate) backend: SocketAddr,
 }

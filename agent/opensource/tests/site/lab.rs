@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use mock_portal::{Config, Running, Server};
+use mock_portal::{Config, RunningServer, Server};
 use portal_core::Settings;
 use protocol::checkin::SiteId;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ grep -q dhcp-range "$3"
 
 pub(crate) struct Lab {
     pub runtime: Runtime,
-    pub portal: Running,
+    pub portal: RunningServer,
     root: tempfile::TempDir,
 }
 

@@ -17,7 +17,7 @@ use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use mock_portal::tls::Certificate;
-use mock_portal::{Config, Running, Server};
+use mock_portal::{Config, RunningServer, Server};
 use protocol::dialect::Dialect;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// A node and what is around it.
 pub(crate) struct Lab {
     pub runtime: Runtime,
-    pub portal: Running,
+    pub portal: RunningServer,
     pub kubernetes: Kubernetes,
     root: tempfile::TempDir,
     #[cfg(feature = "lab")]

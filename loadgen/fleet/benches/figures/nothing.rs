@@ -19,9 +19,9 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use mock_portal::serve::{ConnectionFaults, Connections, Face, Phase, listen, serve};
+use mock_portal::serve::{ConnectionFaults, Connections, ListenerConfig, Phase, listen, serve};
 use mock_portal::tls::Certificate;
-use mock_portal::wire::Patience;
+use mock_portal::wire::ConnectionTimeouts;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
@@ -120,9 +120,9 @@ pub(crate) fn serve_nothing(folder: &Path) -> Result<()> {
     let connections = Arc::new(Connections::default());
     let requests = Arc::new(AtomicU64::new(0));
     let (_serving, phase) = watch::channel(Phase::Serving);
-    let face = Face {
+    let face = ListenerConfig {
         tls: Some(certificate.server_config()?),
-        patience: Patience::default(),
+        patience: ConnectionTimeouts::default(),
         connections: Arc::clone(&connections),
         faults: ConnectionFaults::default(),
     };
@@ -144,7 +144,7 @@ pub(crate) fn serve_nothing(folder: &Path) -> Result<()> {
 
 /// Serves the route, and tells at which port.
 async fn answering(
-    face: Face,
+    face: ListenerConfig,
     answer: Bytes,
     phase: watch::Receiver<Phase>,
     requests: Arc<AtomicU64>,

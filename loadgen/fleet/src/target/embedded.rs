@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 #[cfg(feature = "portal")]
-use self::server::{Running, serve};
+use self::server::{RunningServer, serve};
 #[cfg(not(feature = "portal"))]
 use self::without::{Running, serve};
 pub use super::control::{
@@ -44,7 +44,7 @@ use crate::worker::{Ask, InternalCommand, Worker, orders, unknown_command};
 /// A running portal, with what it counted in earlier lives.
 pub struct Embedded {
     runtime: Option<Runtime>,
-    running: Arc<tokio::sync::Mutex<Running>>,
+    running: Arc<tokio::sync::Mutex<RunningServer>>,
     earlier: PortalCounters,
 }
 

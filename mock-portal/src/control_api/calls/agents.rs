@@ -5,73 +5,90 @@ use protocol::id::ServerId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::control_api::reading::{self, Inside, Members};
-use crate::control_api::{Asked, ControlApi, Done, Refusal, changed, done};
-use crate::journal::Oddities;
+use crate::control_api::parse::{self, Fields, Shape};
+use crate::control_api::{
+    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+};
+use crate::journal::AgentAnomalies;
 
-const TOKENS: Members = Members(&[
-    ("cluster_id", Inside::Free),
-    ("node_name", Inside::Free),
-    ("server_id", Inside::Free),
-    ("boot_image_sha256", Inside::Free),
-    ("expires_in_seconds", Inside::Free),
-    ("count", Inside::Free),
-    ("first", Inside::Free),
-    ("servers_per_cluster", Inside::Free),
+const TOKENS: Fields = Fields(&[
+    ("cluster_id", Shape::Any),
+    ("node_name", Shape::Any),
+    ("server_id", Shape::Any),
+    ("boot_image_sha256", Shape::Any),
+    ("expires_in_seconds", Shape::Any),
+    ("count", Shape::Any),
+    ("first", Shape::Any),
+    ("servers_per_cluster", Shape::Any),
 ]);
 
-pub(super) fn make_tokens(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: TokensInput = reading::body(&asked.body, &TOKENS)?;
-    let (made, changes) = api.control().make_tokens(&input)?;
-    tracing::info!(tokens = made.tokens.len(), cluster = %input.cluster_id, "tokens created");
-    changed(&made, changes)
+pub(super) fn create_tokens(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let input: TokensInput = parse::body(&request.body, &TOKENS)?;
+    let (created, changes) = api.control().make_tokens(&input)?;
+    tracing::info!(tokens = created.tokens.len(), cluster = %input.cluster_id, "tokens created");
+    json_with_changes(&created, changes)
 }
 
-pub(super) fn agents(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
+pub(super) fn agents(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
     let query = AgentsQuery {
-        state: asked.query.word::<AgentsState>("state")?,
-        cluster: asked.query.get("cluster")?,
-        limit: asked.query.get("limit")?,
-        cursor: asked.query.get("cursor")?,
+        state: request.query.get_enum::<AgentsState>("state")?,
+        cluster: request.query.get("cluster")?,
+        limit: request.query.get("limit")?,
+        cursor: request.query.get("cursor")?,
     };
-    done(&api.control().agents(&query)?)
+    json_response(&api.control().agents(&query)?)
 }
 
-/// What `GET /agents/{id}` shows.
+/// The response of `GET /agents/{id}`.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct AgentView {
-    /// What the portal knows of it.
+    /// The portal's record of the agent.
     #[serde(flatten)]
     detail: AgentDetail,
-    /// What the journal does.
+    /// Anomalies found in the journal.
     #[serde(flatten)]
-    oddities: Oddities,
+    oddities: AgentAnomalies,
 }
 
-pub(super) fn agent(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let id = asked.id()?;
-    done(&AgentView {
+pub(super) fn agent(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let id = request.id()?;
+    json_response(&AgentView {
         detail: api.control().agent(&id)?,
-        oddities: api.journal.oddities(&id),
+        oddities: api.journal.anomalies(&id),
     })
 }
 
-pub(super) fn revoke(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let (agent, changes) = api.control().revoke(&asked.id()?)?;
+pub(super) fn revoke(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let (agent, changes) = api.control().revoke(&request.id()?)?;
     tracing::info!(agent = %agent.id, node = %agent.node_name, "agent revoked");
-    changed(&agent, changes)
+    json_with_changes(&agent, changes)
 }
 
-const HETZNER_SERVER: Members = Members(&[
-    ("label", Inside::Free),
-    ("name", Inside::Free),
-    ("reachable", Inside::Free),
+const HETZNER_SERVER: Fields = Fields(&[
+    ("label", Shape::Any),
+    ("name", Shape::Any),
+    ("reachable", Shape::Any),
 ]);
 
-pub(super) fn put_hetzner_server(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let server_id = ServerId(asked.id()?);
-    let input: HetznerServer = reading::body(&asked.body, &HETZNER_SERVER)?;
+pub(super) fn put_hetzner_server(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let server_id = ServerId(request.id()?);
+    let input: HetznerServer = parse::body(&request.body, &HETZNER_SERVER)?;
     let (server, changes) = api.control().put_hetzner_server(server_id, input)?;
     tracing::info!(server = %server_id, reachable = server.reachable, "Hetzner server set");
-    changed(&server, changes)
+    json_with_changes(&server, changes)
 }

@@ -2,81 +2,91 @@
 
 use portal_core::control::{DesiredInput, OperationInput};
 
-use crate::control_api::reading::{self, Inside, Members};
-use crate::control_api::{Asked, ControlApi, Done, Refusal, changed, done};
+use crate::control_api::parse::{self, Fields, Shape};
+use crate::control_api::{
+    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+};
 
-const DESIRED: Members = Members(&[
-    ("release", Inside::Free),
-    ("agent_version", Inside::Free),
-    ("host", Inside::Object(&HOST)),
-    ("maintenance_window", Inside::Object(&WINDOW)),
-    ("secrets", Inside::Object(&SECRETS)),
-    ("addons", Inside::Each(&ADDON)),
+const DESIRED: Fields = Fields(&[
+    ("release", Shape::Any),
+    ("agent_version", Shape::Any),
+    ("host", Shape::Object(&HOST)),
+    ("maintenance_window", Shape::Object(&WINDOW)),
+    ("secrets", Shape::Object(&SECRETS)),
+    ("addons", Shape::ArrayOf(&ADDON)),
 ]);
-const HOST: Members = Members(&[
-    ("snapshot_schedule", Inside::Free),
-    ("snapshot_retention", Inside::Free),
-    ("ingress_mode", Inside::Free),
+const HOST: Fields = Fields(&[
+    ("snapshot_schedule", Shape::Any),
+    ("snapshot_retention", Shape::Any),
+    ("ingress_mode", Shape::Any),
 ]);
-const WINDOW: Members = Members(&[
-    ("days", Inside::Free),
-    ("start", Inside::Free),
-    ("duration_minutes", Inside::Free),
-    ("time_zone", Inside::Free),
+const WINDOW: Fields = Fields(&[
+    ("days", Shape::Any),
+    ("start", Shape::Any),
+    ("duration_minutes", Shape::Any),
+    ("time_zone", Shape::Any),
 ]);
-const SECRETS: Members = Members(&[
-    ("hcloud_token", Inside::Free),
-    ("hcloud_network", Inside::Free),
-    ("s3", Inside::Object(&S3)),
+const SECRETS: Fields = Fields(&[
+    ("hcloud_token", Shape::Any),
+    ("hcloud_network", Shape::Any),
+    ("s3", Shape::Object(&S3)),
 ]);
-const S3: Members = Members(&[
-    ("endpoint", Inside::Free),
-    ("region", Inside::Free),
-    ("bucket", Inside::Free),
-    ("folder", Inside::Free),
-    ("access_key", Inside::Free),
-    ("secret_key", Inside::Free),
+const S3: Fields = Fields(&[
+    ("endpoint", Shape::Any),
+    ("region", Shape::Any),
+    ("bucket", Shape::Any),
+    ("folder", Shape::Any),
+    ("access_key", Shape::Any),
+    ("secret_key", Shape::Any),
 ]);
-const ADDON: Members = Members(&[
-    ("name", Inside::Free),
-    ("enabled", Inside::Free),
-    ("options", Inside::Free),
-    ("secret_options", Inside::Free),
+const ADDON: Fields = Fields(&[
+    ("name", Shape::Any),
+    ("enabled", Shape::Any),
+    ("options", Shape::Any),
+    ("secret_options", Shape::Any),
 ]);
 
-pub(super) fn set_desired(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let cluster = asked.id()?;
-    let input: DesiredInput = reading::body(&asked.body, &DESIRED)?;
-    let (set, changes) = api.control().set_desired(&cluster, input)?;
-    tracing::info!(%cluster, generation = %set.generation, "document set");
-    changed(&set, changes)
+pub(super) fn set_desired(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let cluster = request.id()?;
+    let input: DesiredInput = parse::body(&request.body, &DESIRED)?;
+    let (result, changes) = api.control().set_desired(&cluster, input)?;
+    tracing::info!(%cluster, generation = %result.generation, "document set");
+    json_with_changes(&result, changes)
 }
 
-pub(super) fn desired(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    done(&api.control().desired(&asked.id()?)?)
+pub(super) fn desired(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    json_response(&api.control().desired(&request.id()?)?)
 }
 
-const OPERATION: Members = Members(&[
-    ("kind", Inside::Free),
-    ("target", Inside::Free),
-    ("params", Inside::Free),
-    ("consent", Inside::Object(&CONSENT)),
+const OPERATION: Fields = Fields(&[
+    ("kind", Shape::Any),
+    ("target", Shape::Any),
+    ("params", Shape::Any),
+    ("consent", Shape::Object(&CONSENT)),
 ]);
-const CONSENT: Members = Members(&[
-    ("by", Inside::Free),
-    ("at", Inside::Free),
-    ("text", Inside::Free),
-]);
+const CONSENT: Fields = Fields(&[("by", Shape::Any), ("at", Shape::Any), ("text", Shape::Any)]);
 
-pub(super) fn post_operation(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let cluster = asked.id()?;
-    let input: OperationInput = reading::body(&asked.body, &OPERATION)?;
+pub(super) fn post_operation(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let cluster = request.id()?;
+    let input: OperationInput = parse::body(&request.body, &OPERATION)?;
     let kind = input.kind.clone();
-    let (posted, changes) = api.control().post_operation(&cluster, input)?;
-    tracing::info!(%cluster, operation = %posted.id, %kind, "operation queued");
-    changed(&posted, changes)
+    let (queued, changes) = api.control().post_operation(&cluster, input)?;
+    tracing::info!(%cluster, operation = %queued.id, %kind, "operation queued");
+    json_with_changes(&queued, changes)
 }
 
-pub(super) fn operation(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    done(&api.control().operation(&asked.id()?)?)
+pub(super) fn operation(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    json_response(&api.control().operation(&request.id()?)?)
 }

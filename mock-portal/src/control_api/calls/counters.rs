@@ -8,29 +8,31 @@ use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::control_api::{Asked, ControlApi, Done, Refusal, changed, done};
-use crate::journal::Fill;
+use crate::control_api::{
+    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+};
+use crate::journal::JournalUsage;
 use crate::latency::LatencyLine;
 
 /// The response of `GET /counters` and `POST /reset`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct CountersView {
-    /// What became of each request, at the portal and at the Manager beside it.
+    /// Request outcomes at the portal and the Manager.
     #[serde(flatten)]
     pub counters: Counters,
     /// The portal's processing times.
     pub latencies: Vec<LatencyLine>,
     /// The journal's fill level.
-    pub journal: Fill,
+    pub journal: JournalUsage,
     /// Accepted requests with anomalies, by flag.
     pub flagged: BTreeMap<&'static str, u64>,
-    /// The agents' connections, from the start of the server.
+    /// Agent connections since the server started.
     pub connections: ConnectionsView,
 }
 
 /// Connection counters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-#[expect(missing_docs, reason = "each is the field of that name there")]
+#[expect(missing_docs, reason = "the fields are documented in `Connections`")]
 pub struct ConnectionsView {
     pub accepted: u64,
     pub open: u64,
@@ -42,8 +44,8 @@ pub struct ConnectionsView {
 }
 
 impl CountersView {
-    /// What stands beside the portal's own counters now.
-    fn of(api: &ControlApi, mut counters: Counters) -> Self {
+    /// Combines the portal's counters with the server's current statistics.
+    fn new(api: &ControlApi, mut counters: Counters) -> Self {
         let check_ins = api.check_ins.by_status().into_iter();
         counters
             .answers
@@ -57,7 +59,7 @@ impl CountersView {
         Self {
             counters,
             latencies: api.latencies.lines(),
-            journal: api.journal.fill(),
+            journal: api.journal.usage(),
             flagged: api.journal.flagged(),
             connections: ConnectionsView {
                 accepted: connections.accepted.load(Relaxed),
@@ -72,17 +74,20 @@ impl CountersView {
     }
 }
 
-pub(super) fn counters(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    done(&CountersView::of(api, api.control().counters()))
+pub(super) fn counters(
+    api: &ControlApi,
+    _: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    json_response(&CountersView::new(api, api.control().counters()))
 }
 
-pub(super) fn reset(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
+pub(super) fn reset(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
     let (counters, changes) = api.control().reset();
     api.manager.reset();
-    let view = CountersView::of(api, counters);
+    let view = CountersView::new(api, counters);
     api.journal.clear();
     api.latencies.clear();
     api.check_ins.clear();
     tracing::info!("reset");
-    changed(&view, changes)
+    json_with_changes(&view, changes)
 }

@@ -8,32 +8,38 @@ use portal_core::Changes;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::control_api::reading::{self, Inside, Members};
-use crate::control_api::{Answer, Asked, ControlApi, Done, Refusal, answered, done, later};
+use crate::control_api::parse::{self, Fields, Shape};
+use crate::control_api::{
+    CallOutput, CallResponse, ControlApi, ControlApiError, ControlRequest, json_deferred,
+    json_response, response_with_type,
+};
 use crate::journal::export::{self, Format};
-use crate::journal::verify::Expected;
+use crate::journal::verify::ExpectedCount;
 use crate::journal::{Filter, Match};
 
-/// Entries of the journal in an answer, where nobody says how many.
+/// The default number of entries per page.
 pub(super) const JOURNAL_LIMIT: usize = 100;
-/// Entries of the journal in an answer at most.
+/// The maximum number of entries per page.
 pub(super) const JOURNAL_LIMIT_MAX: usize = 1000;
 
-pub(super) fn journal(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let limit = asked.query.get("limit")?.unwrap_or(JOURNAL_LIMIT);
+pub(super) fn journal(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let limit = request.query.get("limit")?.unwrap_or(JOURNAL_LIMIT);
     if !(1..=JOURNAL_LIMIT_MAX).contains(&limit) {
-        return Err(Refusal::invalid(
+        return Err(ControlApiError::invalid(
             format!("limit={limit} is invalid: it must be 1 to {JOURNAL_LIMIT_MAX}"),
             "ask for the next page with since=next",
         ));
     }
     let filter = Filter {
-        matching: Match::read(&asked.query)?,
-        since: asked.query.get("since")?,
+        matching: Match::read(&request.query)?,
+        since: request.query.get("since")?,
         limit,
-        bodies: asked.query.get("bodies")?.unwrap_or(false),
+        bodies: request.query.get("bodies")?.unwrap_or(false),
     };
-    done(&api.journal.page(&filter))
+    json_response(&api.journal.page(&filter))
 }
 
 /// `POST /journal/verify`.
@@ -51,36 +57,39 @@ pub(super) struct VerifyInput {
     at_most: Option<u64>,
 }
 
-const VERIFY: Members = Members(&[
-    ("match", Inside::Object(&Match::MEMBERS)),
-    ("exactly", Inside::Free),
-    ("at_least", Inside::Free),
-    ("at_most", Inside::Free),
+const VERIFY: Fields = Fields(&[
+    ("match", Shape::Object(&Match::MEMBERS)),
+    ("exactly", Shape::Any),
+    ("at_least", Shape::Any),
+    ("at_most", Shape::Any),
 ]);
 
-pub(super) fn verify(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: VerifyInput = reading::body(&asked.body, &VERIFY)?;
+pub(super) fn verify(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let input: VerifyInput = parse::body(&request.body, &VERIFY)?;
     let (at_least, at_most) = match (input.exactly, input.at_least, input.at_most) {
         (None, None, None) => (1, None),
         (Some(exactly), None, None) => (exactly, Some(exactly)),
-        (None, least, most) if most.is_none_or(|most| least.unwrap_or(0) <= most) => {
-            (least.unwrap_or(0), most)
+        (None, min, max) if max.is_none_or(|max| min.unwrap_or(0) <= max) => {
+            (min.unwrap_or(0), max)
         }
         (None, ..) => {
-            return Err(Refusal::invalid(
+            return Err(ControlApiError::invalid(
                 "at_least is greater than at_most",
                 "change one of them, or leave it out",
             ));
         }
         (Some(_), ..) => {
-            return Err(Refusal::invalid(
+            return Err(ControlApiError::invalid(
                 "exactly cannot be combined with at_least or at_most",
                 "use either exactly or the other two",
             ));
         }
     };
-    let expected = Expected { at_least, at_most };
-    done(&expected.judge(api.journal.find(&input.matching, 0))?)
+    let expected = ExpectedCount { at_least, at_most };
+    json_response(&expected.evaluate(api.journal.find(&input.matching, 0))?)
 }
 
 /// `POST /journal/wait`.
@@ -99,42 +108,48 @@ pub(super) struct WaitInput {
     timeout_seconds: Option<u64>,
 }
 
-const WAIT: Members = Members(&[
-    ("match", Inside::Object(&Match::MEMBERS)),
-    ("count", Inside::Free),
-    ("since", Inside::Free),
-    ("timeout_seconds", Inside::Free),
+const WAIT: Fields = Fields(&[
+    ("match", Shape::Object(&Match::MEMBERS)),
+    ("count", Shape::Any),
+    ("since", Shape::Any),
+    ("timeout_seconds", Shape::Any),
 ]);
 
-/// How long a call waits for a request, where nobody says it.
+/// The default timeout of a wait.
 const WAIT_SECONDS: u64 = 30;
-/// How long a call waits for a request at most.
+/// The maximum timeout of a wait.
 const WAIT_SECONDS_MAX: u64 = 300;
 
-pub(super) fn wait(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: WaitInput = reading::body(&asked.body, &WAIT)?;
+pub(super) fn wait(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let input: WaitInput = parse::body(&request.body, &WAIT)?;
     let seconds = input.timeout_seconds.unwrap_or(WAIT_SECONDS);
     if seconds > WAIT_SECONDS_MAX {
-        return Err(Refusal::invalid(
+        return Err(ControlApiError::invalid(
             format!("timeout_seconds: {seconds} is invalid; it must be 0 to {WAIT_SECONDS_MAX}"),
             "after a timeout, wait again with the same since",
         ));
     }
     let count = input.count.unwrap_or(NonZeroU64::MIN);
-    // From this moment on, not from when the answer's turn comes.
-    let waiting = api.journal.wait(input.matching, count, input.since);
-    let patience = Duration::from_secs(seconds);
-    later(async move { waiting.within(patience).await.map_err(Refusal::from) })
+    // Register the waiter now, not when the response future is first polled.
+    let pending = api.journal.wait(input.matching, count, input.since);
+    let timeout = Duration::from_secs(seconds);
+    json_deferred(async move { pending.within(timeout).await.map_err(ControlApiError::from) })
 }
 
-pub(super) fn export_journal(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let format: Format = asked.query.word("format")?.unwrap_or_default();
-    let matching = Match::read(&asked.query)?;
-    let since = asked.query.get("since")?.unwrap_or(0);
+pub(super) fn export_journal(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let format: Format = request.query.get_enum("format")?.unwrap_or_default();
+    let matching = Match::read(&request.query)?;
+    let since = request.query.get("since")?.unwrap_or(0);
     let file = export::file(Arc::clone(&api.journal), matching, since, format);
     let body = axum::body::Body::new(file);
-    Ok(Done {
-        answer: Answer::Now(answered(format.content_type(), body)),
+    Ok(CallOutput {
+        response: CallResponse::Ready(response_with_type(format.content_type(), body)),
         changes: Changes::default(),
     })
 }

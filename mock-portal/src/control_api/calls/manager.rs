@@ -8,136 +8,151 @@ use portal_core::manager::site::SiteInput;
 use protocol::checkin::SiteId;
 use schemars::{Schema, SchemaGenerator, json_schema};
 
-use crate::control_api::reading::{self, Inside, Members};
-use crate::control_api::{Asked, ControlApi, Done, Refusal, done};
+use crate::control_api::parse::{self, Fields, Shape};
+use crate::control_api::{CallOutput, ControlApi, ControlApiError, ControlRequest, json_response};
 
 pub(super) fn site_id(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "integer", "minimum": 1})
 }
 
-const SITE: Members = Members(&[
-    ("name", Inside::Free),
-    ("internal_domain", Inside::Free),
-    ("dhcp_range", Inside::Free),
-    ("subnet_mask", Inside::Free),
-    ("gateway", Inside::Free),
-    ("dns_forwarders", Inside::Free),
+const SITE: Fields = Fields(&[
+    ("name", Shape::Any),
+    ("internal_domain", Shape::Any),
+    ("dhcp_range", Shape::Any),
+    ("subnet_mask", Shape::Any),
+    ("gateway", Shape::Any),
+    ("dns_forwarders", Shape::Any),
     (
         "domains",
-        Inside::Each(&Members(&[
-            ("name", Inside::Free),
-            ("auth_server", Inside::Free),
+        Shape::ArrayOf(&Fields(&[
+            ("name", Shape::Any),
+            ("auth_server", Shape::Any),
         ])),
     ),
     (
         "nodes",
-        Inside::Each(&Members(&[
-            ("name", Inside::Free),
-            ("ipv4_address", Inside::Free),
-            ("containers", Inside::Each(&CONTAINER)),
+        Shape::ArrayOf(&Fields(&[
+            ("name", Shape::Any),
+            ("ipv4_address", Shape::Any),
+            ("containers", Shape::ArrayOf(&CONTAINER)),
         ])),
     ),
-    ("older", Inside::Free),
+    ("older", Shape::Any),
 ]);
 
-const CONTAINER: Members = Members(&[
-    ("hostname", Inside::Free),
-    ("ipv4_address", Inside::Free),
-    ("mac_address", Inside::Free),
+const CONTAINER: Fields = Fields(&[
+    ("hostname", Shape::Any),
+    ("ipv4_address", Shape::Any),
+    ("mac_address", Shape::Any),
     (
         "services",
-        Inside::Each(&Members(&[
-            ("type", Inside::Free),
-            ("port", Inside::Free),
-            ("external_port", Inside::Free),
-            ("host", Inside::Free),
-            ("domain", Inside::Free),
-            ("https", Inside::Free),
-            ("auth_required", Inside::Free),
+        Shape::ArrayOf(&Fields(&[
+            ("type", Shape::Any),
+            ("port", Shape::Any),
+            ("external_port", Shape::Any),
+            ("host", Shape::Any),
+            ("domain", Shape::Any),
+            ("https", Shape::Any),
+            ("auth_required", Shape::Any),
         ])),
     ),
     (
         "volumes",
-        Inside::Each(&Members(&[
-            ("id", Inside::Free),
-            ("host_path", Inside::Free),
-            ("read_only", Inside::Free),
+        Shape::ArrayOf(&Fields(&[
+            ("id", Shape::Any),
+            ("host_path", Shape::Any),
+            ("read_only", Shape::Any),
         ])),
     ),
 ]);
 
-pub(super) fn put_site(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let id = SiteId(asked.id::<NonZeroU64>()?.get());
-    let input: SiteInput = reading::body(&asked.body, &SITE)?;
-    let put = api.manager.put_site(id, input);
-    let view = put.map_err(|mistake| {
-        Refusal::invalid(
-            mistake.to_string(),
+pub(super) fn put_site(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let id = SiteId(request.id::<NonZeroU64>()?.get());
+    let input: SiteInput = parse::body(&request.body, &SITE)?;
+    let result = api.manager.put_site(id, input);
+    let view = result.map_err(|error| {
+        ControlApiError::invalid(
+            error.to_string(),
             "nothing was changed; correct the description",
         )
     })?;
     tracing::info!(site = %id, tag = view.tag, "site set");
-    done(&view)
+    json_response(&view)
 }
 
-pub(super) fn site(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let id = SiteId(asked.id::<NonZeroU64>()?.get());
+pub(super) fn site(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let id = SiteId(request.id::<NonZeroU64>()?.get());
     let view = api.manager.site(id).ok_or_else(|| {
-        Refusal::not_found(format!("there is no site {id}"), "create it with PUT")
+        ControlApiError::not_found(format!("there is no site {id}"), "create it with PUT")
     })?;
-    done(&view)
+    json_response(&view)
 }
 
-const MAIL: Members = Members(&[
-    ("hostname", Inside::Free),
+const MAIL: Fields = Fields(&[
+    ("hostname", Shape::Any),
     (
         "domains",
-        Inside::Each(&Members(&[
-            ("name", Inside::Free),
-            ("selector", Inside::Free),
-            ("private_key", Inside::Free),
+        Shape::ArrayOf(&Fields(&[
+            ("name", Shape::Any),
+            ("selector", Shape::Any),
+            ("private_key", Shape::Any),
         ])),
     ),
-    ("accounts", Inside::Free),
+    ("accounts", Shape::Any),
     (
         "database",
-        Inside::Object(&Members(&[
-            ("host", Inside::Free),
-            ("port", Inside::Free),
-            ("name", Inside::Free),
+        Shape::Object(&Fields(&[
+            ("host", Shape::Any),
+            ("port", Shape::Any),
+            ("name", Shape::Any),
         ])),
     ),
     (
         "relay",
-        Inside::Object(&Members(&[
-            ("host", Inside::Free),
-            ("username", Inside::Free),
-            ("password", Inside::Free),
+        Shape::Object(&Fields(&[
+            ("host", Shape::Any),
+            ("username", Shape::Any),
+            ("password", Shape::Any),
         ])),
     ),
 ]);
 
-pub(super) fn put_mail(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: MailInput = reading::body(&asked.body, &MAIL)?;
+pub(super) fn put_mail(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let input: MailInput = parse::body(&request.body, &MAIL)?;
     let view = api.manager.put_mail(input);
     let domains = view.mail.as_ref().map(|mail| mail.domains.len());
     tracing::info!(domains, "mail set");
-    done(&view)
+    json_response(&view)
 }
 
-pub(super) fn mail(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
-    done(&api.manager.mail())
+pub(super) fn mail(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+    json_response(&api.manager.mail())
 }
 
-pub(super) fn release_mail(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
+pub(super) fn release_mail(
+    api: &ControlApi,
+    _: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
     let view = api.manager.release_mail();
     tracing::info!("mail host released");
-    done(&view)
+    json_response(&view)
 }
 
-pub(super) fn make_api_key(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let input: KeyInput = reading::body(&asked.body, &Members(&[("admin", Inside::Free)]))?;
-    let made = api.manager.make_key(input);
-    tracing::info!(key = made.id, admin = input.admin, "API key created");
-    done(&made)
+pub(super) fn create_api_key(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let input: KeyInput = parse::body(&request.body, &Fields(&[("admin", Shape::Any)]))?;
+    let created = api.manager.make_key(input);
+    tracing::info!(key = created.id, admin = input.admin, "API key created");
+    json_response(&created)
 }

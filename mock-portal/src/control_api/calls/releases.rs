@@ -4,15 +4,20 @@ use portal_core::control::{ReleaseKeyView, ReleaseView};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::control_api::{Asked, ControlApi, Done, Refusal, changed, done};
+use crate::control_api::{
+    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+};
 
-pub(super) fn publish_release(api: &ControlApi, asked: &Asked) -> Result<Done, Refusal> {
-    let (published, changes) = api.control().publish_release(&asked.body)?;
+pub(super) fn publish_release(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let (published, changes) = api.control().publish_release(&request.body)?;
     tracing::info!(release = %published.version, "release published");
-    changed(&published, changes)
+    json_with_changes(&published, changes)
 }
 
-/// What `GET /releases` shows.
+/// The response of `GET /releases`.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ReleasesView {
     /// The releases.
@@ -21,9 +26,12 @@ pub(super) struct ReleasesView {
     release_keys: Vec<ReleaseKeyView>,
 }
 
-pub(super) fn releases(api: &ControlApi, _: &Asked) -> Result<Done, Refusal> {
+pub(super) fn releases(
+    api: &ControlApi,
+    _: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
     let control = api.control();
-    done(&ReleasesView {
+    json_response(&ReleasesView {
         releases: control.releases(),
         release_keys: control.release_keys(),
     })

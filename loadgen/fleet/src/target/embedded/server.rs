@@ -1,6 +1,6 @@
 //! The mock portal as a server.
 
-pub(super) use mock_portal::Running;
+pub(super) use mock_portal::RunningServer;
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, Server};
 use portal_core::manager::KeyInput;
@@ -8,7 +8,9 @@ use portal_core::manager::KeyInput;
 use super::{PortalReady, PortalRefused, PortalSetup};
 
 /// Starts one on loopback, on a free port.
-pub(super) async fn serve(setup: PortalSetup) -> Result<(Running, PortalReady), PortalRefused> {
+pub(super) async fn serve(
+    setup: PortalSetup,
+) -> Result<(RunningServer, PortalReady), PortalRefused> {
     let config = Config {
         certificate: Some(Certificate::self_signed(None).map_err(PortalRefused::of)?),
         profile: setup.profile,

@@ -1,5 +1,5 @@
-//! What scrapers and starters read: `/metrics` and `/healthz`. A parser of somebody else's reads the same text in
-//! `e2e/python/client.py`.
+//! Tests of `/metrics` and `/healthz`. `e2e/python/client.py` also parses the metrics with a
+//! third-party parser.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +12,17 @@ use tokio::net::TcpStream;
 
 use crate::client::*;
 
-/// A series, as it is written, and its value.
+/// Values by series name, including the labels.
 type Series = BTreeMap<String, f64>;
 
-async fn get(url: &str, path: &str, headers: &str) -> (Answer, String) {
+async fn get(url: &str, path: &str, headers: &str) -> (TestResponse, String) {
     use tokio::io::AsyncWriteExt as _;
     let mut stream = TcpStream::connect(address(url)).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let answer = read_answer(&mut stream).await.unwrap();
-    let text = String::from_utf8(answer.body.clone()).unwrap();
-    (answer, text)
+    let response = read_response(&mut stream).await.unwrap();
+    let text = String::from_utf8(response.body.clone()).unwrap();
+    (response, text)
 }
 
 fn series(text: &str) -> Series {
@@ -36,38 +36,39 @@ fn series(text: &str) -> Series {
 }
 
 #[tokio::test]
-async fn the_metrics_say_what_happened_in_the_words_of_the_catalogue() {
+async fn metrics_match_activity_and_catalogue() {
     let running = server(|_| {}).await;
     let mut stream = TcpStream::connect(address(&running.agents_url))
         .await
         .unwrap();
     let mut agent = Agent::new("n1");
     let token = token(&running.portal, "n1");
-    // A server that cannot be asked about, then an agent, then a sync and its replay, and a path that is none.
-    let put = |reachable| {
+    // Enroll with an unreachable server, enroll successfully, sync, replay the sync and request an
+    // unknown path.
+    let set_reachable = |reachable| {
         let server: HetznerServer =
             serde_json::from_value(json!({"reachable": reachable})).unwrap();
         let control = running.control();
         control.put_hetzner_server(ServerId(42), server).unwrap();
     };
-    put(false);
-    let answer = exchange(&mut stream, &agent.enrollment(&token))
+    set_reachable(false);
+    let response = exchange(&mut stream, &agent.enrollment(&token))
         .await
         .unwrap();
-    assert_eq!(answer.refusal(), (503, "internal".to_owned()));
-    put(true);
-    let answer = exchange(&mut stream, &agent.enrollment(&token))
+    assert_eq!(response.status_and_code(), (503, "internal".to_owned()));
+    set_reachable(true);
+    let response = exchange(&mut stream, &agent.enrollment(&token))
         .await
         .unwrap();
-    agent.id = answer.json()["agent_id"].as_str().unwrap().to_owned();
+    agent.id = response.json()["agent_id"].as_str().unwrap().to_owned();
     let sync = agent.sync();
     for (message, status) in [
         (sync.clone(), 200),
         (sync, 400),
         (post("/agent/v1/nowhere", b"{}"), 404),
     ] {
-        let answer = exchange(&mut stream, &message).await.unwrap();
-        assert_eq!(answer.status, status);
+        let response = exchange(&mut stream, &message).await.unwrap();
+        assert_eq!(response.status, status);
     }
     for kind in ["snapshot.save", "made.up", "made.up.too"] {
         let input = json!({"kind": kind, "params": {"name": "x"}}).to_string();
@@ -76,13 +77,13 @@ async fn the_metrics_say_what_happened_in_the_words_of_the_catalogue() {
         running.control().post_operation(&cluster, input).unwrap();
     }
 
-    let (answer, text) = get(&running.lab_url, METRICS_PATH, "Host: localhost\r\n").await;
-    assert_eq!(answer.status, 200, "{text}");
+    let (response, text) = get(&running.lab_url, METRICS_PATH, "Host: localhost\r\n").await;
+    assert_eq!(response.status, 200, "{text}");
     assert_eq!(
-        answer.headers["content-type"],
+        response.headers["content-type"],
         "text/plain; version=0.0.4; charset=utf-8"
     );
-    let found = series(&text);
+    let values = series(&text);
     for (name, value) in [
         (r#"mock_portal_requests_total{endpoint="enroll"}"#, 2.0),
         (r#"mock_portal_requests_total{endpoint="sync"}"#, 2.0),
@@ -122,23 +123,23 @@ async fn the_metrics_say_what_happened_in_the_words_of_the_catalogue() {
         ),
         ("mock_portal_events_repeated_total", 0.0),
     ] {
-        assert_eq!(found.get(name), Some(&value), "{name} in\n{text}");
+        assert_eq!(values.get(name), Some(&value), "{name} in\n{text}");
     }
-    // Every metric of the portal in the catalogue is there, with its help, and no other.
-    let named: BTreeSet<&str> = text
+    // The output has exactly the portal's metrics from the catalogue, each with help text.
+    let exposed: BTreeSet<&str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next())
         .collect();
     let catalogue = Metric::ALL.iter().map(|metric| metric.name());
-    let ours: BTreeSet<&str> = catalogue
+    let expected: BTreeSet<&str> = catalogue
         .filter(|name| name.starts_with("mock_portal_"))
         .collect();
-    assert_eq!(named, ours);
+    assert_eq!(exposed, expected);
     running.shutdown().await;
 }
 
 #[tokio::test]
-async fn health_is_for_everybody_and_metrics_are_for_those_who_may_call() {
+async fn metrics_require_token_but_health_does_not() {
     let token = "correct-horse".parse().unwrap();
     let running = server(|config| config.lab_token = Some(token)).await;
     let rows: &[(&str, &str, u16)] = &[
@@ -151,8 +152,8 @@ async fn health_is_for_everybody_and_metrics_are_for_those_who_may_call() {
         ),
     ];
     for (path, headers, status) in rows {
-        let (answer, text) = get(&running.lab_url, path, headers).await;
-        assert_eq!(answer.status, *status, "{path} {headers:?}: {text}");
+        let (response, text) = get(&running.lab_url, path, headers).await;
+        assert_eq!(response.status, *status, "{path} {headers:?}: {text}");
     }
     let (_, text) = get(&running.lab_url, HEALTH_PATH, "Host: x\r\n").await;
     assert_eq!(text, "{\"status\":\"ok\"}\n");

@@ -1,4 +1,4 @@
-//! How the control API refuses: what was wrong, why, and what to do.
+//! Error responses of the control API. Each has a code, a description and a hint for the fix.
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
@@ -6,7 +6,7 @@ use protocol::problem::Problem;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 
-use crate::journal::verify::{Found, NotSo};
+use crate::journal::verify::{MatchResult, VerificationError};
 
 /// The `code` of a control API error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
@@ -46,21 +46,19 @@ impl Code {
     }
 }
 
-/// A refused control call. It changed nothing.
+/// The error of a rejected control call. The call changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
-    /// The kind.
+pub struct ControlApiError {
     pub code: Code,
-    /// What was wrong and why.
+    /// Describes the problem.
     pub detail: String,
-    /// What to do.
+    /// Suggests a fix.
     pub hint: String,
-    /// Where it was asked whether requests had come: those that had.
-    pub found: Option<Box<Found>>,
+    /// The matching requests, if a journal verification or wait failed.
+    pub found: Option<Box<MatchResult>>,
 }
 
-impl Refusal {
-    /// A refusal with its reason and the way out.
+impl ControlApiError {
     pub fn new(code: Code, detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             code,
@@ -75,17 +73,17 @@ impl Refusal {
         Self::new(Code::InvalidRequest, detail, hint)
     }
 
-    /// What the path names is not there.
+    /// The resource in the path does not exist.
     pub fn not_found(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(Code::NotFound, detail, hint)
     }
 }
 
-impl From<NotSo> for Refusal {
-    fn from(why: NotSo) -> Self {
+impl From<VerificationError> for ControlApiError {
+    fn from(error: VerificationError) -> Self {
         Self {
-            found: Some(why.found),
-            ..Self::new(Code::Conflict, why.detail, why.hint)
+            found: Some(error.found),
+            ..Self::new(Code::Conflict, error.detail, error.hint)
         }
     }
 }
@@ -93,28 +91,28 @@ impl From<NotSo> for Refusal {
 /// An error response (RFC 9457). Nothing was changed.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Refusal")]
-struct Body<'a> {
+struct ErrorBody<'a> {
     r#type: &'static str,
     title: &'a str,
     status: u16,
     code: Code,
-    /// What was wrong and why.
+    /// A description of the problem.
     detail: &'a str,
-    /// What to do.
+    /// A suggested fix.
     hint: &'a str,
     #[serde(flatten)]
-    found: Option<&'a Found>,
+    found: Option<&'a MatchResult>,
 }
 
-/// The JSON Schema of a refusal's body.
+/// Returns the JSON Schema of an error response body.
 pub(crate) fn schema(generator: &mut SchemaGenerator) -> Schema {
-    generator.subschema_for::<Body<'static>>()
+    generator.subschema_for::<ErrorBody<'static>>()
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ControlApiError {
     fn into_response(self) -> Response {
         let status = self.code.status();
-        let body = Body {
+        let body = ErrorBody {
             r#type: "about:blank",
             title: status.canonical_reason().unwrap_or_default(),
             status: status.as_u16(),
@@ -123,7 +121,7 @@ impl IntoResponse for Refusal {
             hint: &self.hint,
             found: self.found.as_deref(),
         };
-        let mut response = (status, super::line(&body)).into_response();
+        let mut response = (status, super::json_line(&body)).into_response();
         let headers = response.headers_mut();
         headers.insert(
             header::CONTENT_TYPE,
@@ -136,19 +134,19 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// `; did you mean …?` for the known word that is nearest to `word`, if one is near.
+/// Returns the known name that is most similar to `input`, if any is close enough to suggest.
 pub(super) fn suggestion<'a>(
-    word: &str,
+    input: &str,
     known: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
     let distance = |name: &str| {
-        strsim::damerau_levenshtein(&word.to_ascii_lowercase(), &name.to_ascii_lowercase())
+        strsim::damerau_levenshtein(&input.to_ascii_lowercase(), &name.to_ascii_lowercase())
     };
-    let near = |name: &str| 1 + name.len() / 4;
+    let max_distance = |name: &str| 1 + name.len() / 4;
     known
         .into_iter()
         .map(|name| (distance(name), name))
-        .filter(|(distance, name)| *distance <= near(name))
+        .filter(|(distance, name)| *distance <= max_distance(name))
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, name)| name)
 }
@@ -158,9 +156,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_near_word_is_suggested_and_a_far_one_is_not() {
+    fn suggests_only_similar_names() {
         let known = ["cluster_id", "node_name", "count", "limit"];
-        for (word, suggested) in [
+        for (input, suggested) in [
             ("clusterid", Some("cluster_id")),
             ("node-name", Some("node_name")),
             ("Count", Some("count")),
@@ -168,7 +166,7 @@ mod tests {
             ("colour", None),
             ("", None),
         ] {
-            assert_eq!(suggestion(word, known), suggested, "{word}");
+            assert_eq!(suggestion(input, known), suggested, "{input}");
         }
     }
 }
