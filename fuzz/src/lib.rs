@@ -11,7 +11,7 @@ use agent_drive::files::Root;
 use agent_node::checkin;
 use agent_node::config::{Config, without_token};
 use agent_node::records::Records;
-use agent_node::state::StateFolder;
+use agent_node::state::StateDir;
 // Linked wherever our crates are built so that it sees where an input comes.
 #[cfg(feature = "libfuzzer")]
 use libfuzzer_sys as _;
@@ -121,7 +121,7 @@ fn config(text: &[u8]) {
 fn start_with(name: &str, text: &[u8]) {
     let place = tempfile::tempdir().expect("a place for files");
     let root = Root::new(resolve_directory.path());
-    let folder = StateFolder::open(&root).expect("an empty one can be had");
+    let folder = StateDir::open(&root).expect("an empty one can be had");
     match serde_json::from_slice::<&RawValue>(text) {
         Ok(record) => {
             let (mut file, _) = folder.record(name).expect("there is none yet");
@@ -184,7 +184,7 @@ fn snapshot(body: &[u8]) {
 /// `state.json` and `snapshot.json` of a site's host, as a disk may leave them.
 fn site_state(text: &[u8]) {
     let place = tempfile::tempdir().expect("a place for files");
-    let folder = StateFolder::of(
+    let folder = StateDir::of(
         "opensource-agent",
         resolve_directory.path().to_owned(),
         0o711,

@@ -1,12 +1,12 @@
-//! The host of a site under `opensource-agent`.
+//! Runs `opensource-agent` on a site's host.
 //!
-//! - [`settings`]: what its environment says.
-//! - [`records`]: what a run leaves for the next one.
-//! - [`preview`]: what a run would change.
-//! - [`host`]: does the engine's tasks: files, programs, units.
-//! - `volumes`: makes directories below a mount, and nowhere else.
-//! - `mailboxes`: finds the mailboxes, and removes those of deleted accounts.
-//! - `owners`: whose files are, by name.
+//! - [`settings`]: reads the environment variables.
+//! - [`records`]: persists state between runs.
+//! - [`preview`]: computes the changes that a run would make.
+//! - [`host`]: performs the engine's tasks on files, programs and units.
+//! - `volumes`: creates directories strictly below a mount point.
+//! - `mailboxes`: lists the mailboxes and removes those of deleted accounts.
+//! - `owners`: maps user and group names to IDs.
 
 pub mod host;
 mod mailboxes;

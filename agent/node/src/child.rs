@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 /// Longer lines are cut. The longest expected one is the configure line of `nginx -V`.
 const LINE_BYTES_MAX: usize = 4 * 1024;
-/// The usual limit of lines.
+/// The default line limit.
 pub(crate) const LINES_MAX: usize = 200;
 
 /// Like [`Command::output`], but keeps only `lines_max` lines of each stream, from its start and its end.
@@ -34,24 +34,24 @@ pub(crate) async fn output(command: &mut Command, lines_max: usize) -> io::Resul
 
 /// Reads a child's log file within the same limits.
 pub(crate) fn read_log(path: &Path) -> io::Result<String> {
-    let mut excerpt = Excerpt::new(LINES_MAX);
-    io::copy(&mut File::open(path)?, &mut excerpt)?;
-    Ok(String::from_utf8_lossy(&excerpt.finish()).into_owned())
+    let mut captured = BoundedOutput::new(LINES_MAX);
+    io::copy(&mut File::open(path)?, &mut captured)?;
+    Ok(String::from_utf8_lossy(&captured.finish()).into_owned())
 }
 
 async fn capture(stream: Option<impl AsyncRead + Unpin>, lines_max: usize) -> io::Result<Vec<u8>> {
     let mut stream = stream.expect("the stream is piped");
-    let (mut excerpt, mut buffer) = (Excerpt::new(lines_max), vec![0; 64 * 1024]);
+    let (mut captured, mut buffer) = (BoundedOutput::new(lines_max), vec![0; 64 * 1024]);
     loop {
         match stream.read(&mut buffer).await? {
-            0 => return Ok(excerpt.finish()),
-            count => excerpt.write_all(&buffer[..count])?,
+            0 => return Ok(captured.finish()),
+            count => captured.write_all(&buffer[..count])?,
         }
     }
 }
 
 #[derive(Default)]
-struct Excerpt {
+struct BoundedOutput {
     half: usize,
     head: Vec<Vec<u8>>,
     omitted: u64,
@@ -59,7 +59,7 @@ struct Excerpt {
     line: Vec<u8>,
 }
 
-impl Excerpt {
+impl BoundedOutput {
     fn new(lines_max: usize) -> Self {
         Self {
             half: lines_max / 2,
@@ -90,7 +90,7 @@ impl Excerpt {
     }
 }
 
-impl Write for Excerpt {
+impl Write for BoundedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let end = memchr::memchr(b'\n', bytes);
         let length = end.unwrap_or(bytes.len());
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn long_lines_and_floods_are_cut() {
+    async fn truncates_long_lines_and_long_output() {
         let script = "head -c 1000000 /dev/zero >&2; seq 1000; printf end; exit 3";
         let output = output(Command::new("sh").args(["-c", script]), 4)
             .await

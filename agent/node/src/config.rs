@@ -1,8 +1,8 @@
-//! `/etc/pbx-agent/config.yaml` (FILE-1, FILE-15): written by cloud-init, read at each start, and changed once, when the
-//! enrollment token has been used (ENR-5).
+//! Parses `/etc/pbx-agent/config.yaml` (FILE-1, FILE-15). cloud-init writes the file and the agent
+//! reads it at each start. The agent edits it once, to remove the used enrollment token (ENR-5).
 //!
-//! The file holds a secret, so nothing that is said of it repeats what stands in it: a mistake is told by its line and its
-//! key. What serde and YAML libraries say would quote the value that they did not like.
+//! The file contains a secret, so errors give only a line number or a key. The messages of serde
+//! and the YAML parser are discarded, because they quote the offending value.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -12,69 +12,58 @@ use protocol::dialect::Dialect;
 use protocol::id::{ClusterId, EnrollmentToken, NodeName};
 use serde_json::{Map, Value};
 
-/// Where it lies.
 pub const PATH: &str = "/etc/pbx-agent/config.yaml";
 
-/// More than this is no configuration, in bytes.
 const BYTES_MAX: usize = 64 * 1024;
 
 const BOM: char = '\u{feff}';
 
 const TOKEN: &str = "enrollment_token";
 
-/// The configuration of an agent.
+/// The configuration of `pbx-agent`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The portal that it calls.
     pub portal: BaseUrl,
-    /// What the engine needs of it.
+    /// The settings that the engine needs.
     pub agent: agent_core::pbx::facts::Config,
-    /// A file with further certificates that the portal's may be signed by, for a private one.
+    /// A file with additional CA certificates, for a private portal.
     pub ca_file: Option<PathBuf>,
-    /// A proxy for calls to the portal. The environment's is never used.
+    /// A proxy for requests to the portal. Proxy environment variables are ignored.
     pub proxy: Option<String>,
-    /// Another address of the provider's metadata service.
+    /// Overrides the URL of the provider's metadata service.
     pub metadata_url: Option<String>,
 }
 
-/// Why a configuration is not taken. Never repeats what stands in the file.
+/// An invalid configuration. The message never quotes a value from the file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigRefused {
-    /// Longer than any configuration.
+pub enum ConfigError {
     #[error(
         "the file is larger than {BYTES_MAX} bytes; check that it is the agent's configuration"
     )]
     TooLong,
-    /// No YAML, or a member twice.
+    /// Invalid YAML or a duplicate key.
     #[error("{0}invalid YAML; write `key: value` lines, each key once")]
-    Syntax(Place),
-    /// Something else than `key: value` lines.
-    #[error("expected `key: value` lines; {} are required", listed(&["portal", "cluster_id", "node_name"]))]
+    Syntax(LineNumber),
+    /// The document is not a mapping.
+    #[error("expected `key: value` lines; {} are required", quoted_list(&["portal", "cluster_id", "node_name"]))]
     Shape,
-    /// A key that means nothing.
-    #[error("unknown key `{key}`: the keys are {}", listed(KEYS))]
-    UnknownKey {
-        /// The key.
-        key: String,
-    },
-    /// A key that must be there.
+    #[error("unknown key `{key}`: the keys are {}", quoted_list(KEYS))]
+    UnknownKey { key: String },
     #[error("`{0}` is missing")]
     Missing(&'static str),
-    /// A value that a key cannot have.
     #[error("invalid `{key}`: {why}")]
     Value {
-        /// The key.
         key: &'static str,
-        /// What it must be.
+        /// The requirement that the value violates.
         why: &'static str,
     },
 }
 
-/// A line of the file, from 1, where it is known.
+/// A 1-based line number, if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place(Option<u64>);
+pub struct LineNumber(Option<u64>);
 
-impl fmt::Display for Place {
+impl fmt::Display for LineNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(line) => write!(f, "line {line}: "),
@@ -93,8 +82,8 @@ const KEYS: &[&str] = &[
     "metadata_url",
 ];
 
-/// Its value is never told: somebody may have written a password into it.
-fn proxy(text: String) -> Result<String, ConfigRefused> {
+/// The error omits the value, which may contain a password.
+fn proxy(text: String) -> Result<String, ConfigError> {
     let url = reqwest::Url::parse(&text).ok();
     let is_plain = |url: &reqwest::Url| {
         url.scheme() == "http"
@@ -104,61 +93,55 @@ fn proxy(text: String) -> Result<String, ConfigRefused> {
     };
     match url.is_some_and(|url| is_plain(&url)) {
         true => Ok(text),
-        false => Err(ConfigRefused::Value {
+        false => Err(ConfigError::Value {
             key: "proxy",
             why: "it must be http://HOST:PORT, without a name and a password",
         }),
     }
 }
 
-fn metadata_url(text: String) -> Result<String, ConfigRefused> {
+fn metadata_url(text: String) -> Result<String, ConfigError> {
     let url = reqwest::Url::parse(&text).ok();
-    let is_right = |url: &reqwest::Url| matches!(url.scheme(), "http" | "https") && url.has_host();
-    match url.is_some_and(|url| is_right(&url)) {
+    let is_valid = |url: &reqwest::Url| matches!(url.scheme(), "http" | "https") && url.has_host();
+    match url.is_some_and(|url| is_valid(&url)) {
         true => Ok(text),
-        false => Err(ConfigRefused::Value {
+        false => Err(ConfigError::Value {
             key: "metadata_url",
             why: "it must be the full URL that returns the server ID, such as http://169.254.169.254/…",
         }),
     }
 }
 
-fn listed(keys: &[&str]) -> String {
+fn quoted_list(keys: &[&str]) -> String {
     let keys: Vec<String> = keys.iter().map(|key| format!("`{key}`")).collect();
     keys.join(", ")
 }
 
 impl Config {
-    /// Reads the file's text.
-    ///
-    /// # Errors
-    /// The first thing that is wrong with it.
-    pub fn parse(text: &str) -> Result<Self, ConfigRefused> {
+    /// Parses the file's content, stopping at the first error.
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
         Self::parse_for(text, &Dialect::default())
     }
 
     /// Like [`Config::parse`], for a portal whose URL may end in the base path of `dialect`.
-    ///
-    /// # Errors
-    /// The first thing that is wrong with it.
-    pub fn parse_for(text: &str, dialect: &Dialect) -> Result<Self, ConfigRefused> {
-        let mut members = members(text)?;
-        let unknown = members.keys().find(|key| !KEYS.contains(&key.as_str()));
+    pub fn parse_for(text: &str, dialect: &Dialect) -> Result<Self, ConfigError> {
+        let mut fields = parse_fields(text)?;
+        let unknown = fields.keys().find(|key| !KEYS.contains(&key.as_str()));
         if let Some(key) = unknown {
             let key = key.chars().take(40).collect();
-            return Err(ConfigRefused::UnknownKey { key });
+            return Err(ConfigError::UnknownKey { key });
         }
-        let mut word = |key: &'static str| match members.remove(key) {
+        let mut take_string = |key: &'static str| match fields.remove(key) {
             None | Some(Value::Null) => Ok(None),
-            Some(Value::String(word)) => Ok(Some(word)),
-            Some(_) => Err(ConfigRefused::Value {
+            Some(Value::String(value)) => Ok(Some(value)),
+            Some(_) => Err(ConfigError::Value {
                 key,
                 why: "it must be a string; put the value in quotes",
             }),
         };
-        let portal = word("portal")?.ok_or(ConfigRefused::Missing("portal"))?;
+        let portal = take_string("portal")?.ok_or(ConfigError::Missing("portal"))?;
         let portal =
-            BaseUrl::parse(&portal, dialect).map_err(|_| ConfigRefused::Value {
+            BaseUrl::parse(&portal, dialect).map_err(|_| ConfigError::Value {
                 key: "portal",
                 why: match portal {
                     _ if portal.contains('@') => "it must have no user name and no password",
@@ -168,20 +151,20 @@ impl Config {
                     }
                 },
             })?;
-        let cluster_id = required("cluster_id", word("cluster_id")?, |text| {
+        let cluster_id = required("cluster_id", take_string("cluster_id")?, |text| {
             text.parse::<ClusterId>().ok()
         })?;
-        let node_name = required("node_name", word("node_name")?, |text| {
+        let node_name = required("node_name", take_string("node_name")?, |text| {
             text.parse::<NodeName>().ok()
         })?;
-        let token = word(TOKEN)?.map(|text| {
+        let token = take_string(TOKEN)?.map(|text| {
             required(TOKEN, Some(text), |text| {
                 text.parse::<EnrollmentToken>().ok()
             })
         });
         let token = token.transpose()?;
         if token.is_some() {
-            // Told before it is spent, and not when it cannot be deleted (ENR-5).
+            // Check that the token can be removed now, before it is used up (ENR-5).
             without_token(text)?;
         }
         Ok(Self {
@@ -191,20 +174,20 @@ impl Config {
                 node_name,
                 token,
             },
-            ca_file: word("ca_file")?.map(PathBuf::from),
-            proxy: word("proxy")?.map(proxy).transpose()?,
-            metadata_url: word("metadata_url")?.map(metadata_url).transpose()?,
+            ca_file: take_string("ca_file")?.map(PathBuf::from),
+            proxy: take_string("proxy")?.map(proxy).transpose()?,
+            metadata_url: take_string("metadata_url")?.map(metadata_url).transpose()?,
         })
     }
 }
 
 fn required<T>(
     key: &'static str,
-    word: Option<String>,
+    value: Option<String>,
     read: impl FnOnce(&str) -> Option<T>,
-) -> Result<T, ConfigRefused> {
-    let word = word.ok_or(ConfigRefused::Missing(key))?;
-    read(&word).ok_or(ConfigRefused::Value {
+) -> Result<T, ConfigError> {
+    let value = value.ok_or(ConfigError::Missing(key))?;
+    read(&value).ok_or(ConfigError::Value {
         key,
         why: match key {
             "cluster_id" => "it must be a cluster's ID, as the portal shows it",
@@ -214,9 +197,9 @@ fn required<T>(
     })
 }
 
-fn members(text: &str) -> Result<Map<String, Value>, ConfigRefused> {
+fn parse_fields(text: &str) -> Result<Map<String, Value>, ConfigError> {
     if text.len() > BYTES_MAX {
-        return Err(ConfigRefused::TooLong);
+        return Err(ConfigError::TooLong);
     }
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
@@ -231,9 +214,9 @@ fn members(text: &str) -> Result<Map<String, Value>, ConfigRefused> {
         with_snippet: false,
     };
     match serde_saphyr::from_str_with_options(text.trim_start_matches(BOM), options) {
-        Ok(Value::Object(members)) => Ok(members),
-        Ok(_) => Err(ConfigRefused::Shape),
-        Err(error) => Err(ConfigRefused::Syntax(Place(
+        Ok(Value::Object(fields)) => Ok(fields),
+        Ok(_) => Err(ConfigError::Shape),
+        Err(error) => Err(ConfigError::Syntax(LineNumber(
             error
                 .location()
                 .map(|at| at.line())
@@ -242,13 +225,15 @@ fn members(text: &str) -> Result<Map<String, Value>, ConfigRefused> {
     }
 }
 
-/// The same text without the enrollment token (ENR-5). Comments, other keys and their order stay.
+/// Returns `text` without the enrollment token (ENR-5), preserving comments, the other keys and
+/// their order.
 ///
 /// # Errors
-/// When the text is no configuration, or the token stands there in a way that cannot be removed.
-pub fn without_token(text: &str) -> Result<String, ConfigRefused> {
-    let mut due = members(text)?;
-    let Some(token) = due.remove(TOKEN) else {
+/// Fails if the text is not a valid mapping, or if the token is written in a form that cannot be
+/// removed.
+pub fn without_token(text: &str) -> Result<String, ConfigError> {
+    let mut expected = parse_fields(text)?;
+    let Some(token) = expected.remove(TOKEN) else {
         return Ok(text.to_owned());
     };
     // An edit is used only if the result parses to the same settings without the token.
@@ -258,8 +243,8 @@ pub fn without_token(text: &str) -> Result<String, ConfigRefused> {
     let entries = without_token_entry(text, token.as_str().unwrap_or_default()).filter(|_| is_flow);
     let mut edits = entries.chain([without_token_lines(text)]);
     edits
-        .find(|edit| members(edit).map_or(due.is_empty(), |left| left == due))
-        .ok_or(ConfigRefused::Value {
+        .find(|edit| parse_fields(edit).map_or(expected.is_empty(), |remaining| remaining == expected))
+        .ok_or(ConfigError::Value {
             key: TOKEN,
             why: "it must be on its own line, as `enrollment_token: …`, so that it can be removed after use",
         })
@@ -320,7 +305,7 @@ ca_file: /etc/ssl/lab.pem
 ";
 
     #[test]
-    fn file_15_the_configuration_says_where_and_who() {
+    fn file_15_parses_portal_and_node_identity() {
         let config = Config::parse(TEXT).unwrap();
         let dialect = Dialect::default();
         assert_eq!(
@@ -334,9 +319,9 @@ ca_file: /etc/ssl/lab.pem
         assert_eq!((config.proxy, config.metadata_url), (None, None));
     }
 
-    // rule FILE-1: an unknown key is named, and nothing that stands in the file is repeated.
+    // rule FILE-1: an unknown key is named, but no value from the file is quoted.
     #[test]
-    fn file_1_a_mistake_is_told_without_what_stands_there() {
+    fn file_1_errors_do_not_quote_values() {
         let rows = [
             (
                 TEXT.replace("node_name", "nodename"),
@@ -382,33 +367,33 @@ ca_file: /etc/ssl/lab.pem
             ("canary-token\n".repeat(10_000), "larger than 65536 bytes"),
             (String::new(), "expected `key: value` lines"),
         ];
-        for (text, told) in rows {
-            let refused = Config::parse(&text).unwrap_err().to_string();
-            assert!(refused.contains(told), "{refused}");
-            assert!(!refused.contains("canary"), "{refused}");
+        for (text, expected) in rows {
+            let message = Config::parse(&text).unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
+            assert!(!message.contains("canary"), "{message}");
         }
     }
 
     #[test]
-    fn a_proxy_is_an_address_without_a_password_and_is_never_told() {
-        let with = |proxy: &str| {
+    fn rejects_proxy_with_password_without_quoting_it() {
+        let parse_with_proxy = |proxy: &str| {
             Config::parse(&format!(
                 "portal: https://a.example\ncluster_id: c\nnode_name: n\nproxy: '{proxy}'\n"
             ))
         };
-        assert!(with("http://proxy.example:3128").is_ok());
-        for wrong in ["u:canary@@:::", "http://u:canary@proxy.example", "canary"] {
-            let told = with(wrong).unwrap_err().to_string();
+        assert!(parse_with_proxy("http://proxy.example:3128").is_ok());
+        for invalid in ["u:canary@@:::", "http://u:canary@proxy.example", "canary"] {
+            let message = parse_with_proxy(invalid).unwrap_err().to_string();
             assert!(
-                told.contains("`proxy`") && !told.contains("canary"),
-                "{told}"
+                message.contains("`proxy`") && !message.contains("canary"),
+                "{message}"
             );
         }
     }
 
-    // rule ENR-5: the token goes, and everything else stays as somebody has written it.
+    // rule ENR-5: only the token is removed, and the rest of the file is unchanged.
     #[test]
-    fn enr_5_the_token_is_taken_out_and_comments_stay() {
+    fn enr_5_token_removal_preserves_comments() {
         let without = TEXT.replace("enrollment_token: canary-token\n", "");
         let folded = TEXT.replace("canary-token", ">-\n  canary\n\n  token");
         let quoted = TEXT.replace("enrollment_token", "\"enrollment_token\"");
@@ -421,7 +406,7 @@ ca_file: /etc/ssl/lab.pem
     }
 
     #[test]
-    fn the_token_is_removed_from_indented_json_and_bom_files() {
+    fn removes_token_from_indented_json_and_bom_files() {
         for (text, expected) in [
             (
                 "  portal: P\n  enrollment_token: T\n  # note\n  cluster_id: c\n  node_name: n\n",

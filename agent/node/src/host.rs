@@ -1,26 +1,30 @@
-//! The node itself: does the engine's tasks, and says how things are. What a task means stands at its type, [`Task`].
+//! Performs the engine's tasks on a real node and observes the node's state. [`Task`] documents
+//! each task.
 //!
-//! Nothing is decided here, and nothing tried twice. Each task may be done again after a crash at any point of it, so each of
-//! its effects is looked for before it is had.
+//! This module makes no decisions and never retries. A task can be repeated after a crash at any
+//! point, so it checks whether each effect has already happened.
 //!
-//! - [`systemd`]: units, over D-Bus.
-//! - [`programs`]: the agent's own programs, and the timer that puts the one before back.
+//! - [`systemd`]: controls units over D-Bus.
+//! - [`binaries`]: the agent's binaries and the rollback timer.
 //! - `k3s`: the files that k3s reads.
 //! - `service`: configuring and restarting k3s; `join`: settings that a joining server must share.
-//! - `backups`: the Secret that configures k3s's uploads; `monitor`: snapshots, disk space and certificates.
+//! - `backups`: the Secret that configures k3s's uploads; `monitor`: snapshots, disk space and
+//!   certificates.
 //! - `drain`: the tasks of `node.drain`.
-//! - `retention`: which old snapshots and datastores are deleted.
-//! - `operations`: what changes a whole cluster or what a node boots, out of the next three and the API.
-//! - `datastore`: the cluster's state on the node, its snapshots, restores of it.
-//! - `bucket`: where snapshots are kept besides.
-//! - [`slots`]: the images that can be booted, and the way back; `efi`: the firmware's variables.
-//! - `cluster`: the Kubernetes API of the node's own k3s.
-//! - `boot`: what was booted.
-//! - `diagnose`: what is collected when a fault is looked for.
-//! - [`download`]: what is fetched that is not the portal's.
+//! - `retention`: pruning of old snapshots and datastores.
+//! - `operations`: snapshots, restores, rejoins and upgrades, built on the next three modules and
+//!   the Kubernetes API.
+//! - `datastore`: the node's etcd data, its snapshots and restores.
+//! - `bucket`: the S3 bucket that stores snapshots.
+//! - [`slots`]: bootable images and their rollback; `efi`: firmware variables.
+//! - `cluster`: the Kubernetes API of the node's k3s.
+//! - `boot`: identifies the booted image.
+//! - `diagnose`: collects diagnostics.
+//! - [`download`]: downloads from servers other than the portal.
 //! - `log`: the logs of operations.
 
 mod backups;
+pub mod binaries;
 mod boot;
 mod bucket;
 mod cluster;
@@ -34,7 +38,6 @@ mod k3s;
 mod log;
 mod monitor;
 mod operations;
-pub mod programs;
 mod retention;
 mod service;
 pub mod slots;
@@ -75,100 +78,101 @@ use rand::{SeedableRng as _, TryRng as _};
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
+use self::binaries::AgentBinaries;
 use self::cluster::Cluster;
-use self::datastore::{Datastore, Tell};
-use self::download::{DownloadRefused, Downloads, causes};
+use self::datastore::{Datastore, LogSink};
+use self::download::{DownloadError, Downloads, error_chain};
 use self::k3s::K3sFiles;
 use self::log::OperationLog;
-use self::programs::Programs;
 use self::slots::Slots;
-use self::systemd::{UnitRefused, Units};
+use self::systemd::{UnitError, Units};
 use crate::config::{self, Config};
 use crate::records::Records;
 use crate::server_id::Binding;
-use crate::state::{Found, StateFolder};
+use crate::state::{LoadedRecord, StateDir};
 
 const BOOTSTRAP: &str = "bootstrap.json";
 
-/// Where the provider says the server's number (ENR-2).
+/// The provider's metadata endpoint for the server ID (ENR-2).
 const METADATA: &str = "http://169.254.169.254/hetzner/v1/metadata/instance-id";
 
-/// k3s goes through its manifests every 15 s; after so long it has since the last `.skip`, in seconds.
-const MANIFESTS_PASS_SECONDS: u64 = 17;
-const RESTART_WAITS: &str = "the k3s restart is waiting";
+/// k3s rescans its manifests every 15 s, so after this long it has seen the last `.skip` file.
+const MANIFEST_SCAN_SECONDS: u64 = 17;
+const RESTART_DEFERRED: &str = "the k3s restart is waiting";
 
-/// A node under an agent. A copy is another handle to the same.
+/// The node that an agent manages. Clones share the same state.
 #[derive(Clone)]
-pub struct Node<'a>(Arc<Parts<'a>>);
+pub struct Node<'a>(Arc<NodeInner<'a>>);
 
-struct Parts<'a> {
+struct NodeInner<'a> {
     root: Root,
-    folder: &'a StateFolder,
+    state_dir: &'a StateDir,
     records: Mutex<Records<'a>>,
     cluster_id: ClusterId,
     name: NodeName,
     metadata_url: String,
     boot: BootReport,
     agent_version: AgentVersion,
-    /// What was wrong from the start on.
+    /// Problems found at startup.
     problems: Vec<String>,
-    /// Problems that come and go, with their causes.
+    /// Transient problems, with their causes.
     current_problems: Mutex<BTreeMap<&'static str, String>>,
     units: Units,
     downloads: Downloads,
-    programs: Programs,
+    binaries: AgentBinaries,
     k3s: K3sFiles,
     datastore: Datastore,
     slots: Slots,
     cluster: Cluster,
-    /// k3s has gone through its manifests since the last `.skip`.
-    manifests_passed: AtomicBool,
+    /// Whether k3s has rescanned its manifests since the last `.skip` file was written.
+    manifests_rescanned: AtomicBool,
     private_ca: Option<backups::PrivateCa>,
     monitor: monitor::Monitor,
 }
 
-/// Why a node cannot be taken over.
+/// An error from [`Node::open`].
 #[derive(Debug, thiserror::Error)]
-pub enum NotReady {
-    /// systemd does not answer.
+pub enum NodeOpenError {
+    /// systemd is unreachable.
     #[error(transparent)]
-    Units(#[from] UnitRefused),
-    /// Nothing can be fetched.
+    Units(#[from] UnitError),
+    /// The HTTP client cannot be created.
     #[error(transparent)]
-    Downloads(#[from] DownloadRefused),
+    Downloads(#[from] DownloadError),
 }
 
-/// A task that was not done, in words.
-struct Undone(String);
+/// The error message of a failed task.
+struct TaskError(String);
 
-impl<E: std::error::Error> From<E> for Undone {
+impl<E: std::error::Error> From<E> for TaskError {
     fn from(error: E) -> Self {
-        Self(causes(&error))
+        Self(error_chain(&error))
     }
 }
 
-fn undone(why: &str) -> Undone {
-    Undone(why.to_owned())
+fn task_error(reason: &str) -> TaskError {
+    TaskError(reason.to_owned())
 }
 
 impl<'a> Node<'a> {
-    /// Takes a node over, for the agent of this version. `problems` are those that its records had.
+    /// Connects to the node's systemd and identifies the booted image. `problems` are those found
+    /// while loading `records`.
     ///
     /// # Errors
-    /// When systemd does not answer, or nothing can be fetched.
+    /// Fails if systemd is unreachable.
     pub async fn open(
         root: &Root,
-        folder: &'a StateFolder,
+        state_dir: &'a StateDir,
         records: Records<'a>,
         problems: Vec<String>,
         config: &Config,
         agent_version: AgentVersion,
         downloads: Downloads,
-    ) -> Result<Self, NotReady> {
-        let (boot, unknown) = boot::report(root);
-        Ok(Self(Arc::new(Parts {
+    ) -> Result<Self, NodeOpenError> {
+        let (boot, boot_problem) = boot::report(root);
+        Ok(Self(Arc::new(NodeInner {
             root: root.clone(),
-            folder,
+            state_dir,
             records: Mutex::new(records),
             cluster_id: config.agent.cluster_id.clone(),
             name: config.agent.node_name.clone(),
@@ -176,15 +180,15 @@ impl<'a> Node<'a> {
             slots: Slots::of(root, boot.entry.clone()),
             boot,
             agent_version,
-            problems: problems.into_iter().chain(unknown).collect(),
+            problems: problems.into_iter().chain(boot_problem).collect(),
             current_problems: Mutex::default(),
             units: Units::of(root).await?,
             downloads,
-            programs: Programs::of(root),
+            binaries: AgentBinaries::of(root),
             k3s: K3sFiles::of(root),
             datastore: Datastore::of(root),
             cluster: Cluster::of(root),
-            manifests_passed: AtomicBool::new(false),
+            manifests_rescanned: AtomicBool::new(false),
             private_ca: backups::PrivateCa::of(root, config),
             monitor: monitor::Monitor::default(),
         })))
@@ -198,9 +202,12 @@ impl<'a> Node<'a> {
     /// Reads the provider's server ID and compares it with the stored one.
     ///
     /// # Errors
-    /// When the metadata service gives no ID.
+    /// Fails if the metadata service returns no ID.
     pub async fn verify_server(&self) -> Result<Binding, String> {
-        let id = self.read_server_id().await.map_err(|Undone(cause)| cause);
+        let id = self
+            .read_server_id()
+            .await
+            .map_err(|TaskError(cause)| cause);
         self.set_problem("cannot verify the server ID", id.clone().err());
         let (last_seen, stored) = (id?, Binding::read(&self.0.root));
         let binding = Binding {
@@ -208,18 +215,18 @@ impl<'a> Node<'a> {
             last_seen,
         };
         if stored != Some(binding)
-            && let Err(error) = binding.write(self.0.folder)
+            && let Err(error) = binding.write(self.0.state_dir)
         {
             tracing::warn!("cannot store the server ID: {error}");
         }
         Ok(binding)
     }
 
-    async fn read_server_id(&self) -> Result<ServerId, Undone> {
+    async fn read_server_id(&self) -> Result<ServerId, TaskError> {
         let url = &self.0.metadata_url;
-        let text = self.0.downloads.word(url).await?;
+        let text = self.0.downloads.fetch_metadata(url).await?;
         text.parse().map(ServerId).map_err(|_| {
-            Undone(protocol::text::printable(&format!(
+            TaskError(protocol::text::printable(&format!(
                 "{url} returned {text:.40}; expected a numeric server ID"
             )))
         })
@@ -240,16 +247,20 @@ impl<'a> Node<'a> {
         };
     }
 
-    /// The run of k3s that is under way.
-    async fn k3s_run(&self) -> Result<Option<String>, UnitRefused> {
-        self.0.units.run_of(k3s::UNIT).await
+    /// The invocation ID of the running k3s.
+    async fn k3s_invocation(&self) -> Result<Option<String>, UnitError> {
+        self.0.units.invocation_id(k3s::UNIT).await
     }
 
-    async fn done(&self, task: &Recorded<Task>, tell: Tell<'_>) -> Result<TaskOutput, Undone> {
-        let Parts {
-            folder,
+    async fn run_task(
+        &self,
+        task: &Recorded<Task>,
+        log_line: LogSink<'_>,
+    ) -> Result<TaskOutput, TaskError> {
+        let NodeInner {
+            state_dir,
             units,
-            programs,
+            binaries,
             k3s,
             slots,
             cluster,
@@ -257,17 +268,23 @@ impl<'a> Node<'a> {
         } = &*self.0;
         match &**task {
             Task::MakeKeys(slot) => return self.make_keys(*slot),
-            Task::PromoteKeys { new, taken } => {
-                // One that is gone needs no keys.
-                let answer = self.bootstrap().ok();
-                let answer = answer.iter().flat_map(EnrollResponse::sealed_values);
-                let kept: Vec<&Sealed> = answer.map(|(_, sealed)| sealed).chain(taken).collect();
+            Task::PromoteKeys {
+                new,
+                taken: document_values,
+            } => {
+                // If `bootstrap.json` is gone, no keys need to be retained for it.
+                let response = self.bootstrap().ok();
+                let response = response.iter().flat_map(EnrollResponse::sealed_values);
+                let still_needed: Vec<&Sealed> = response
+                    .map(|(_, sealed)| sealed)
+                    .chain(document_values)
+                    .collect();
                 let mut records = self.records();
                 if !records.holds(new) {
                     let key = new.signing.key_id();
-                    return Err(Undone(format!("there is no key {key} on this node")));
+                    return Err(TaskError(format!("there is no key {key} on this node")));
                 }
-                records.forget_keys_before(new, &kept)?;
+                records.forget_keys_before(new, &still_needed)?;
                 crash_point!("keys.promoted");
             }
             Task::ReadServerId => {
@@ -276,30 +293,30 @@ impl<'a> Node<'a> {
                     enrolled: id,
                     last_seen: id,
                 }
-                .write(folder)?;
+                .write(state_dir)?;
                 return Ok(TaskOutput::ServerId(id));
             }
-            Task::StoreBootstrap(answer) => {
-                let (mut file, _) = folder.record(BOOTSTRAP)?;
-                file.write(&serde_json::value::to_raw_value(&**answer)?)?;
+            Task::StoreBootstrap(response) => {
+                let (mut file, _) = state_dir.record(BOOTSTRAP)?;
+                file.write(&serde_json::value::to_raw_value(&**response)?)?;
                 crash_point!("enroll.answer.kept");
             }
             Task::DropToken => {
                 let path = self.0.root.path(config::PATH);
-                // Behind a link the token would stay where the link leads.
+                // Resolve symlinks, or the token would remain in the link's target.
                 let path = fs::canonicalize(&path).unwrap_or(path);
-                let text = fs::read_to_string(&path).map_err(|error| in_file(&path, &error))?;
-                let without = config::without_token(&text)?;
-                if without != text {
-                    replace(&path, 0o600, without.as_bytes(), Durability::PowerLoss)
-                        .map_err(|error| in_file(&path, &error))?;
+                let text = fs::read_to_string(&path).map_err(|error| file_error(&path, &error))?;
+                let stripped = config::without_token(&text)?;
+                if stripped != text {
+                    replace(&path, 0o600, stripped.as_bytes(), Durability::PowerLoss)
+                        .map_err(|error| file_error(&path, &error))?;
                 }
                 crash_point!("enroll.token.dropped");
             }
             Task::WriteK3sConfig => self.configure_k3s().await?,
             Task::StartK3s => {
-                if !k3s.are_written() {
-                    return Err(undone("k3s is not configured yet"));
+                if !k3s.is_configured() {
+                    return Err(task_error("k3s is not configured yet"));
                 }
                 units.enable(k3s::UNIT).await?;
                 crash_point!("k3s.enabled");
@@ -308,15 +325,15 @@ impl<'a> Node<'a> {
             }
             Task::RestartK3s => return self.restart_k3s().await,
             Task::WaitApi => {
-                self.wait_for_api(tell).await;
-                k3s.end_join(self.k3s_run().await?.as_deref())?;
+                self.wait_for_api(log_line).await;
+                k3s.end_join(self.k3s_invocation().await?.as_deref())?;
             }
             Task::WriteSecrets(Secrets::Bootstrap) => {
                 self.write_secrets(&self.bootstrap()?.secrets, true).await?;
             }
             Task::WriteSecrets(Secrets::Document(secrets)) => {
                 self.write_secrets(secrets, false).await?;
-                // Failed upkeep is reported, but must not hold up the add-ons.
+                // A maintenance failure is reported, but must not block the add-ons.
                 let failure = cluster.reconcile_editors().await.err();
                 self.set_problem(
                     "cannot update the edit role",
@@ -325,34 +342,34 @@ impl<'a> Node<'a> {
                 let failure = cluster.supervise_helm_jobs().await.err();
                 self.set_problem("cannot retry Helm jobs", failure.map(|it| it.summary()));
             }
-            Task::WriteDropIns(wanted) => {
-                k3s.write_drop_ins(wanted, self.k3s_run().await?.as_deref())?;
-                let restart_pending = k3s.are_unread_by(self.k3s_run().await?.as_deref());
+            Task::WriteDropIns(drop_ins) => {
+                k3s.write_drop_ins(drop_ins, self.k3s_invocation().await?.as_deref())?;
+                let restart_pending = k3s.needs_restart(self.k3s_invocation().await?.as_deref());
                 return Ok(TaskOutput::DropIns { restart_pending });
             }
             Task::LetGoOfManifests(addons) => {
-                let passed = &self.0.manifests_passed;
-                if k3s.let_go(addons)? {
-                    passed.store(false, Ordering::Relaxed);
+                let rescanned = &self.0.manifests_rescanned;
+                if k3s.skip_manifests(addons)? {
+                    rescanned.store(false, Ordering::Relaxed);
                 }
-                // Beneath another root no k3s runs that could go through them.
-                let is_read = !addons.is_empty() && self.0.root.is_system_root();
-                if is_read && !passed.load(Ordering::Relaxed) {
-                    wait(Duration::from_secs(MANIFESTS_PASS_SECONDS)).await;
-                    passed.store(true, Ordering::Relaxed);
+                // Under an alternative root, there is no k3s to wait for.
+                let needs_rescan = !addons.is_empty() && self.0.root.is_system_root();
+                if needs_rescan && !rescanned.load(Ordering::Relaxed) {
+                    wait(Duration::from_secs(MANIFEST_SCAN_SECONDS)).await;
+                    rescanned.store(true, Ordering::Relaxed);
                 }
             }
-            Task::FetchProgram(program) => programs.fetch(program, &self.0.downloads).await?,
-            Task::CheckProgram(version) => programs.check(version).await?,
-            Task::KeepProgram => programs.keep()?,
+            Task::FetchProgram(binary) => binaries.fetch(binary, &self.0.downloads).await?,
+            Task::CheckProgram(version) => binaries.check(version).await?,
+            Task::KeepProgram => binaries.save_previous()?,
             Task::ArmRollback { version, after_ms } => {
-                programs.arm(version, *after_ms, folder, units).await?;
+                binaries.arm(version, *after_ms, state_dir, units).await?;
             }
-            Task::SwapPrograms(sha256) => programs.swap(*sha256)?,
-            Task::CommitProgram => programs.commit(folder, units).await?,
-            Task::LookAtAddons(look) => {
-                let seen = cluster.look_at_addons(look).await?;
-                return Ok(TaskOutput::AddonsSeen(Box::new(seen)));
+            Task::SwapPrograms(sha256) => binaries.swap(*sha256)?,
+            Task::CommitProgram => binaries.commit(state_dir, units).await?,
+            Task::LookAtAddons(query) => {
+                let addons = cluster.inspect_addons(query).await?;
+                return Ok(TaskOutput::AddonsSeen(Box::new(addons)));
             }
             Task::ApplyAddon { objects, .. } => {
                 let open = |sealed: &Sealed| self.records().open_sealed(sealed);
@@ -366,8 +383,8 @@ impl<'a> Node<'a> {
                 ));
             }
             Task::DeleteAddon { objects, .. } => {
-                for doomed in objects {
-                    cluster.delete_object(doomed).await?;
+                for object in objects {
+                    cluster.delete_object(object).await?;
                 }
             }
             Task::EnsureAccount(account) => cluster.ensure_account(account).await?,
@@ -376,17 +393,17 @@ impl<'a> Node<'a> {
                 lifetime_seconds,
                 seal_to,
             } => {
-                let token = cluster.token_of(account, *lifetime_seconds).await?;
+                let token = cluster.request_token(account, *lifetime_seconds).await?;
                 return Ok(TaskOutput::TokenIssued {
-                    token: seal(seal_to, token.text.expose(), &mut chance()?),
+                    token: seal(seal_to, token.text.expose(), &mut secure_rng()?),
                     lifetime_seconds: token.lifetime_seconds,
                 });
             }
             Task::SealKubeconfig { token, recipient } => {
                 let token = self.records().open_sealed(token);
-                let token = token.ok_or_else(|| undone("the token cannot be decrypted"))?;
-                let kubeconfig = cluster.kubeconfig_of(&token, &self.0.name).await?;
-                let sealed = seal(recipient, kubeconfig.expose(), &mut chance()?);
+                let token = token.ok_or_else(|| task_error("the token cannot be decrypted"))?;
+                let kubeconfig = cluster.build_kubeconfig(&token, &self.0.name).await?;
+                let sealed = seal(recipient, kubeconfig.expose(), &mut secure_rng()?);
                 return Ok(TaskOutput::KubeconfigSealed(sealed));
             }
             Task::ListAccounts => {
@@ -402,42 +419,43 @@ impl<'a> Node<'a> {
             }
             Task::Cordon(node) => return self.cordon(task, node).await,
             Task::Evict(node) => {
-                let left = self
-                    .drain(task, node, DrainOptions::default(), tell)
+                let remaining = self
+                    .drain(task, node, DrainOptions::default(), log_line)
                     .await?;
                 return Ok(TaskOutput::Evicted {
-                    left: left.into_keys().collect(),
+                    left: remaining.into_keys().collect(),
                 });
             }
             Task::Drain(node, options) if options.uncordon => {
                 return self.preview_drain(node, *options).await;
             }
             Task::Drain(node, options) => {
-                let left = drain::with_reasons(&self.drain(task, node, *options, tell).await?);
-                left.iter().for_each(|pod| tell(pod));
-                return Ok(TaskOutput::Evicted { left });
+                let remaining =
+                    drain::with_reasons(&self.drain(task, node, *options, log_line).await?);
+                remaining.iter().for_each(|pod| log_line(pod));
+                return Ok(TaskOutput::Evicted { left: remaining });
             }
             Task::Uncordon(node) => cluster.uncordon(node).await?,
             Task::ConfirmGone { node, silent_ms } => {
                 let uid = cluster
-                    .silent(node, Duration::from_millis(*silent_ms))
+                    .confirm_silent(node, Duration::from_millis(*silent_ms))
                     .await?;
                 return Ok(TaskOutput::Gone { uid });
             }
-            Task::DeleteNode { node, uid } => cluster.forget(node, uid).await?,
+            Task::DeleteNode { node, uid } => cluster.delete_node(node, uid).await?,
             Task::ForgetStaleNodes { grace_ms } => {
                 let grace = Duration::from_millis(*grace_ms);
-                let forgotten = cluster.forget_silent(&self.0.name, grace).await?;
-                return Ok(TaskOutput::NodesForgotten(forgotten));
+                let deleted = cluster.delete_silent_nodes(&self.0.name, grace).await?;
+                return Ok(TaskOutput::NodesForgotten(deleted));
             }
-            Task::StopK3s(what_for) => self.stop_k3s(what_for, tell).await?,
-            Task::SaveSnapshot { name } => return self.save_snapshot(name, tell).await,
+            Task::StopK3s(purpose) => self.stop_k3s(purpose, log_line).await?,
+            Task::SaveSnapshot { name } => return self.save_snapshot(name, log_line).await,
             Task::ConfirmSnapshot { name, s3 } => return self.confirm_snapshot(name, s3).await,
             Task::ResetRestore { snapshot, source } => {
-                self.reset(task, snapshot, source, tell).await?;
+                self.reset(task, snapshot, source, log_line).await?;
             }
             Task::ListBucket(access) => return self.list_bucket(access).await,
-            Task::ClearDatastore(params) => self.clear_datastore(task, params, tell).await?,
+            Task::ClearDatastore(params) => self.clear_datastore(task, params, log_line).await?,
             Task::InspectNode => return self.inspect().await,
             Task::FetchImage(image) => slots.fetch(image, &self.0.downloads).await?,
             Task::StageSlot { image, keep } => self.stage(image, keep).await?,
@@ -447,19 +465,19 @@ impl<'a> Node<'a> {
             } => return self.reboot(task, entry, *return_after_ms).await,
             Task::CheckHealth => return self.health().await,
             Task::Commit { entry } => {
-                return Ok(TaskOutput::Booted(slots.keep(entry, units).await?));
+                return Ok(TaskOutput::Booted(slots.commit(entry, units).await?));
             }
         }
         Ok(TaskOutput::Plain)
     }
 
-    fn make_keys(&self, slot: KeySlot) -> Result<TaskOutput, Undone> {
+    fn make_keys(&self, slot: KeySlot) -> Result<TaskOutput, TaskError> {
         let mut records = self.records();
         match slot {
             KeySlot::First => {
                 let handle = match records.first_keys() {
                     Some(handle) => handle,
-                    None => records.add_keys(drawn()?, drawn()?)?,
+                    None => records.add_keys(random_bytes()?, random_bytes()?)?,
                 };
                 crash_point!("keys.made");
                 Ok(TaskOutput::Keys {
@@ -468,13 +486,13 @@ impl<'a> Node<'a> {
                 })
             }
             KeySlot::Next { old } => {
-                let Some(kept) = records.keys_of(&old) else {
+                let Some(current) = records.keys_of(&old) else {
                     let key = old.key_id();
-                    return Err(Undone(format!("there is no key {key} on this node")));
+                    return Err(TaskError(format!("there is no key {key} on this node")));
                 };
-                // Others that wait there are of a rotation that came to nothing.
-                records.forget_keys_after(&kept)?;
-                let handle = records.add_keys(drawn()?, drawn()?)?;
+                // Any newer keys are left over from an abandoned rotation.
+                records.forget_keys_after(&current)?;
+                let handle = records.add_keys(random_bytes()?, random_bytes()?)?;
                 crash_point!("keys.made");
                 let proof = records.sign(&handle, &rotation_proof_bytes(&old, &handle.signing));
                 Ok(TaskOutput::Keys { handle, proof })
@@ -482,18 +500,26 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The answer to the enrollment, as it was kept.
-    fn bootstrap(&self) -> Result<EnrollResponse, Undone> {
-        match self.0.folder.record(BOOTSTRAP)?.1 {
-            Found::Whole(record) | Found::Previous { record, .. } => read(&record),
-            Found::Nothing => Err(undone("there is no bootstrap.json")),
-            Found::Lost { lost, .. } => Err(Undone(format!("bootstrap.json: {lost}"))),
+    /// The stored enrollment response.
+    fn bootstrap(&self) -> Result<EnrollResponse, TaskError> {
+        match self.0.state_dir.record(BOOTSTRAP)?.1 {
+            LoadedRecord::Whole(record) | LoadedRecord::Previous { record, .. } => {
+                parse_bootstrap(&record)
+            }
+            LoadedRecord::Nothing => Err(task_error("there is no bootstrap.json")),
+            LoadedRecord::Lost { lost: reason, .. } => {
+                Err(TaskError(format!("bootstrap.json: {reason}")))
+            }
         }
     }
 
-    async fn write_secrets(&self, of: &BootstrapSecrets, is_enrolling: bool) -> Result<(), Undone> {
-        let settings = self.upload_settings(&of.s3, is_enrolling).await?;
-        for mut secret in secrets(&self.0.cluster_id, of) {
+    async fn write_secrets(
+        &self,
+        source: &BootstrapSecrets,
+        is_enrolling: bool,
+    ) -> Result<(), TaskError> {
+        let settings = self.upload_settings(&source.s3, is_enrolling).await?;
+        for mut secret in secrets(&self.0.cluster_id, source) {
             if secret.name == backups::SECRET {
                 secret.keys.extend(
                     settings
@@ -509,32 +535,30 @@ impl<'a> Node<'a> {
     }
 }
 
-fn read(record: &RawValue) -> Result<EnrollResponse, Undone> {
-    serde_json::from_str(record.get()).map_err(|why| Undone(format!("bootstrap.json: {why}")))
+fn parse_bootstrap(record: &RawValue) -> Result<EnrollResponse, TaskError> {
+    serde_json::from_str(record.get())
+        .map_err(|reason| TaskError(format!("bootstrap.json: {reason}")))
 }
 
-fn in_file(path: &Path, error: &io::Error) -> Undone {
-    Undone(format!("{}: {error}", path.display()))
+fn file_error(path: &Path, error: &io::Error) -> TaskError {
+    TaskError(format!("{}: {error}", path.display()))
 }
 
-/// Bytes that nobody can guess.
-///
-/// # Errors
-/// When the system has none.
-pub fn drawn<const N: usize>() -> Result<[u8; N], SysError> {
+/// Random bytes from the operating system's secure generator.
+pub fn random_bytes<const N: usize>() -> Result<[u8; N], SysError> {
     let mut bytes = [0; N];
     SysRng.try_fill_bytes(&mut bytes)?;
     Ok(bytes)
 }
 
-/// For sealing: unguessable, and never at its end.
-fn chance() -> Result<StdRng, SysError> {
-    Ok(StdRng::from_seed(drawn()?))
+/// A cryptographically secure generator for sealing. Once seeded, it cannot fail.
+fn secure_rng() -> Result<StdRng, SysError> {
+    Ok(StdRng::from_seed(random_bytes()?))
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "what is waited for tells nobody: k3s's own pace, and an API that comes up"
+    reason = "neither k3s's manifest scan nor API startup sends a notification"
 )]
 async fn wait(duration: Duration) {
     tokio::time::sleep(duration).await;
@@ -557,25 +581,25 @@ fn file_contains(file: &Path, text: &str) -> io::Result<bool> {
     Ok(false)
 }
 
-/// The hash of a file of any size.
-fn hash_of(file: &Path) -> io::Result<Sha256Hex> {
-    let mut open = File::open(file)?;
-    let (mut hash, mut piece) = (Sha256::new(), vec![0; 64 * 1024]);
+/// Hashes a file in bounded memory.
+fn hash_file(file: &Path) -> io::Result<Sha256Hex> {
+    let mut reader = File::open(file)?;
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; 64 * 1024]);
     loop {
-        match open.read(&mut piece)? {
+        match reader.read(&mut buffer)? {
             0 => return Ok(Sha256Hex::from_bytes(hash.finalize().into())),
-            read => hash.update(&piece[..read]),
+            count => hash.update(&buffer[..count]),
         }
     }
 }
 
 impl port::Host<Agent> for Node<'_> {
     async fn observe(&self) -> Observation {
-        let Parts {
+        let NodeInner {
             units,
             k3s,
             cluster,
-            folder,
+            state_dir,
             ..
         } = &*self.0;
         let mut problems = self.0.problems.clone();
@@ -583,24 +607,25 @@ impl port::Host<Agent> for Node<'_> {
             problems.push(format!("cannot clean up after an upgrade: {error}"));
         }
         let unit = units.state(k3s::UNIT).await;
-        let run = self.k3s_run().await.unwrap_or_default();
-        let unit = unit.unwrap_or_else(|refused| {
-            problems.push(refused.to_string());
+        let invocation = self.k3s_invocation().await.unwrap_or_default();
+        let unit = unit.unwrap_or_else(|error| {
+            problems.push(error.to_string());
             UnitState::Inactive
         });
-        let restart_pending = k3s.are_unread_by(run.as_deref());
+        let restart_pending = k3s.needs_restart(invocation.as_deref());
         let version = cluster.version().await;
         match (unit, &version) {
             (UnitState::Active, Err(error)) => problems.push(error.summary()),
-            // Read again: the drop-ins may have changed, and the turn been taken, during the request.
-            (UnitState::Active, Ok(_)) if !k3s.are_unread_by(run.as_deref()) => {
+            // Check again: during the request, the drop-ins may have changed and the restart Lease
+            // may have been taken.
+            (UnitState::Active, Ok(_)) if !k3s.needs_restart(invocation.as_deref()) => {
                 cluster.end_restart_turn(&self.0.name).await;
             }
             _ => {}
         }
         let version = version.ok();
         if !restart_pending {
-            self.set_problem(RESTART_WAITS, None);
+            self.set_problem(RESTART_DEFERRED, None);
         }
         self.monitor(restart_pending).await;
         if version.is_some() {
@@ -611,8 +636,8 @@ impl port::Host<Agent> for Node<'_> {
                 .iter()
                 .map(|(problem, cause)| format!("{problem}: {cause}")),
         );
-        if !folder.keep_reserve() {
-            let path = folder.path().display();
+        if !state_dir.reserve_space() {
+            let path = state_dir.path().display();
             problems.push(format!(
                 "{path}: no space to save the state; free some disk space"
             ));
@@ -628,16 +653,16 @@ impl port::Host<Agent> for Node<'_> {
                 version,
             },
             // k3s may have been restarted during the requests.
-            restart_pending: k3s.are_unread_by(run.as_deref())
-                && self.k3s_run().await.unwrap_or_default() == run,
+            restart_pending: k3s.needs_restart(invocation.as_deref())
+                && self.k3s_invocation().await.unwrap_or_default() == invocation,
             problems,
         }
     }
 
     async fn open(&self, values: Vec<(FieldPath, Sealed)>) -> Result<(), Unopenable> {
         let records = self.records();
-        let opens = |(_, sealed): &(FieldPath, Sealed)| records.opens(sealed);
-        match values.into_iter().find(|value| !opens(value)) {
+        let can_decrypt = |(_, sealed): &(FieldPath, Sealed)| records.can_decrypt(sealed);
+        match values.into_iter().find(|value| !can_decrypt(value)) {
             Some((field, _)) => Err(Unopenable { field }),
             None => Ok(()),
         }
@@ -648,21 +673,21 @@ impl port::Host<Agent> for Node<'_> {
         task: &Recorded<Task>,
         lines: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<TaskOutput, TaskFailure> {
-        let mut log = OperationLog::of(self.0.folder.path(), task.record(), lines);
-        log.tell("begins");
-        // What k3s says may hold a token.
-        let mut tell = |line: &str| log.tell(&without_secret(LogLine::new(line)));
-        let done = self.done(task, &mut tell).await;
+        let mut log = OperationLog::of(self.0.state_dir.path(), task.record(), lines);
+        log.write("begins");
+        // k3s's output may contain a token.
+        let mut log_line = |line: &str| log.write(&without_secret(LogLine::new(line)));
+        let result = self.run_task(task, &mut log_line).await;
         // D-Bus, k3s and the network may stop before the agent does. The task then resumes after the reboot.
-        if done.is_err() && systemd::is_shutting_down(&self.0.root).await {
-            log.tell("interrupted by a shutdown");
+        if result.is_err() && systemd::is_shutting_down(&self.0.root).await {
+            log.write("interrupted by a shutdown");
             return std::future::pending().await;
         }
-        log.tell(match &done {
+        log.write(match &result {
             Ok(_) => "done",
-            Err(Undone(why)) => why,
+            Err(TaskError(reason)) => reason,
         });
-        done.map_err(|Undone(message)| TaskFailure {
+        result.map_err(|TaskError(message)| TaskFailure {
             message,
             log_tail: log.tail(),
         })
@@ -673,9 +698,9 @@ impl port::Host<Agent> for Node<'_> {
     }
 
     async fn lease(&self, call: LeaseCall) -> Result<LeaseReply, LeaseFailure> {
-        let answered = self.0.cluster.lease(&self.0.name, &call).await;
-        answered.map_err(|refused| LeaseFailure {
-            why: refused.to_string().into(),
+        let reply = self.0.cluster.lease(&self.0.name, &call).await;
+        reply.map_err(|error| LeaseFailure {
+            why: error.to_string().into(),
         })
     }
 }
@@ -685,8 +710,8 @@ impl port::Store<Agent> for Node<'_> {
         crash_point!("store.begins");
         let stored = self.records().store(&durable);
         crash_point!("store.done");
-        stored.map_err(|unusable| StoreFailure {
-            message: unusable.to_string(),
+        stored.map_err(|error| StoreFailure {
+            message: error.to_string(),
         })
     }
 }

@@ -1,8 +1,9 @@
-//! What an agent knows after a start: who it is, with its private keys and the enrollment that makes it so, in `identity.json`
-//! (FILE-5), and all the rest in `state.json` (FILE-6).
+//! Persists the agent's state: its identity, private keys and enrollment in `identity.json`
+//! (FILE-5), and the rest in `state.json` (FILE-6).
 //!
-//! The engine has one durable record; here it is in two files, since the one outlives the other: what is in `state.json` the
-//! portal can give again, and a lost identity ends an agent (FILE-13).
+//! The engine has a single durable record. It is split so that the identity survives the loss of
+//! `state.json`. The portal can resend that state, but an agent cannot recover from a lost identity
+//! (FILE-13).
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,47 +19,46 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 use zeroize::Zeroizing;
 
-use crate::state::{self, Found, RecordFile, StateFolder, Unusable, parsed};
+use crate::state::{self, LoadedRecord, RecordFile, StateDir, StateError, parse_record};
 
 const IDENTITY: &str = "identity.json";
 const STATE: &str = "state.json";
 
-/// Both files, open.
+/// The open state files.
 #[derive(Debug)]
 pub struct Records<'a> {
     identity: RecordFile<'a>,
     state: RecordFile<'a>,
-    who: Who,
+    identity_record: IdentityRecord,
 }
 
-/// What an agent starts with.
+/// The state that an agent starts with.
 #[derive(Debug)]
-pub struct Remembered {
-    /// The engine's record.
+pub struct RecoveredState {
     pub durable: Durable,
-    /// What was lost, in words, with the file that is kept as evidence (FILE-13).
+    /// A message for each lost record, naming the file that is preserved as evidence (FILE-13).
     pub problems: Vec<String>,
 }
 
-/// Why an agent cannot start with what is there.
+/// An error that prevents loading the stored state.
 #[derive(Debug, thiserror::Error)]
-pub enum NotRemembered {
-    /// The directory or a file in it.
+pub enum RecoveryError {
     #[error(transparent)]
-    Unusable(#[from] Unusable),
-    /// A newer program has written the record.
+    Unusable(#[from] StateError),
+    /// A newer agent version wrote the record.
     #[error("{STATE}: {0}")]
     Newer(LoadStateError),
 }
 
-/// What is in `identity.json`.
+/// The content of `identity.json`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Who {
+struct IdentityRecord {
     identity: Option<Identity>,
-    /// Until it is through.
+    /// Present until the enrollment is complete.
     #[serde(default)]
     enrollment: Option<Box<Enrollment>>,
-    /// In the order in which they were made: those in use, two during a rotation (OP-9), and before them retired ones.
+    /// Oldest first: retired keys, then the active ones, of which there are two during a rotation
+    /// (OP-9).
     keys: Vec<Keys>,
 }
 
@@ -67,7 +67,8 @@ struct Who {
 struct Keys {
     signing: Seed,
     sealing: Seed,
-    /// The portal knows later ones. These open what the node keeps, and nothing that comes (SEAL-3).
+    /// Set once the portal has newer keys. Retired keys decrypt stored values, but never incoming
+    /// ones (SEAL-3).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_retired: bool,
 }
@@ -111,243 +112,276 @@ impl Keys {
     }
 }
 
-impl Who {
+impl IdentityRecord {
     fn holds(&self, handle: &KeyHandle) -> bool {
         self.keys.iter().any(|keys| keys.handle() == *handle)
     }
 }
 
 impl<'a> Records<'a> {
-    /// Opens both files of a state directory, and tells what an agent starts with.
+    /// Opens both state files and recovers the agent's state.
     ///
     /// # Errors
-    /// When a file cannot be read at all, or a newer program has written it.
-    pub fn open(folder: &'a StateFolder) -> Result<(Self, Remembered), NotRemembered> {
-        let (identity, who) = folder.record_of(IDENTITY, parsed)?;
-        let (state, found) = folder.record_of(STATE, durable)?;
-        let is_before = matches!(who, Found::Previous { .. });
-        let (who, remembered) = remember(who, found)?;
+    /// Fails on an I/O error, or if a newer agent version wrote a file.
+    pub fn open(state_dir: &'a StateDir) -> Result<(Self, RecoveredState), RecoveryError> {
+        let (identity, identity_record) = state_dir.parsed_record(IDENTITY, parse_record)?;
+        let (state, loaded_state) = state_dir.parsed_record(STATE, parse_state)?;
+        let is_backup = matches!(identity_record, LoadedRecord::Previous { .. });
+        let (identity_record, recovered) = recover(identity_record, loaded_state)?;
         let mut records = Self {
             identity,
             state,
-            who,
+            identity_record,
         };
-        if is_before {
-            // One copy is none. A disk that does not take it is told with the next record.
-            let _ = records.replace_who(records.who.clone());
+        if is_backup {
+            // Only the backup is left, so write a second copy. If that fails, the next store
+            // reports the disk error.
+            let _ = records.store_identity(records.identity_record.clone());
         }
-        Ok((records, remembered))
+        Ok((records, recovered))
     }
 
-    /// Keeps the engine's record. Who the agent is comes first: a state without it is a lost identity.
+    /// Stores the engine's state. The identity is written first, because state without it counts as
+    /// a lost identity.
     ///
     /// # Errors
-    /// As the file system has it; the record before is there then.
-    pub fn store(&mut self, durable: &Durable) -> Result<(), Unusable> {
-        let known = (&self.who.identity, &self.who.enrollment);
-        if (&durable.identity, &durable.enrollment) != known {
-            self.replace_who(Who {
+    /// Fails on an I/O error, leaving the previous state in place.
+    pub fn store(&mut self, durable: &Durable) -> Result<(), StateError> {
+        let stored = (
+            &self.identity_record.identity,
+            &self.identity_record.enrollment,
+        );
+        if (&durable.identity, &durable.enrollment) != stored {
+            self.store_identity(IdentityRecord {
                 identity: durable.identity.clone(),
                 enrollment: durable.enrollment.clone(),
-                keys: self.who.keys.clone(),
+                keys: self.identity_record.keys.clone(),
             })?;
         }
-        let text = String::from_utf8(durable.to_json()).expect("JSON is text");
-        let record = RawValue::from_string(text).expect("it was written as JSON");
+        let text = String::from_utf8(durable.to_json()).expect("JSON is UTF-8");
+        let record = RawValue::from_string(text).expect("serde_json produces valid JSON");
         self.state.write(&record)
     }
 
-    /// Keeps new key pairs of these random bytes, before anybody hears of them (ENR-1, R5).
-    ///
-    /// # Errors
-    /// As the file system has it; then there are none.
+    /// Derives key pairs from random seeds and stores them before they are used (ENR-1, R5). On
+    /// error, no keys are added.
     pub fn add_keys(
         &mut self,
         signing: [u8; 32],
         sealing: [u8; 32],
-    ) -> Result<KeyHandle, Unusable> {
+    ) -> Result<KeyHandle, StateError> {
         let keys = Keys {
             signing: Seed(Zeroizing::new(signing)),
             sealing: Seed(Zeroizing::new(sealing)),
             is_retired: false,
         };
         let handle = keys.handle();
-        let mut who = self.who.clone();
-        who.keys.push(keys);
-        self.replace_who(who)?;
+        let mut identity_record = self.identity_record.clone();
+        identity_record.keys.push(keys);
+        self.store_identity(identity_record)?;
         Ok(handle)
     }
 
-    /// Forgets the keys that were made after these.
-    ///
-    /// # Errors
-    /// As the file system has it; then none is forgotten.
-    pub fn forget_keys_after(&mut self, last: &KeyHandle) -> Result<(), Unusable> {
-        let mut who = self.who.clone();
-        if let Some(at) = who.keys.iter().position(|keys| keys.handle() == *last) {
-            who.keys.truncate(at + 1);
+    /// Deletes the keys that are newer than `last`. On error, no keys are deleted.
+    pub fn forget_keys_after(&mut self, last: &KeyHandle) -> Result<(), StateError> {
+        let mut identity_record = self.identity_record.clone();
+        if let Some(at) = identity_record
+            .keys
+            .iter()
+            .position(|keys| keys.handle() == *last)
+        {
+            identity_record.keys.truncate(at + 1);
         }
-        self.replace_who(who)
+        self.store_identity(identity_record)
     }
 
-    /// Forgets the keys that were made before these, but for those that some of this is sealed to.
-    ///
-    /// # Errors
-    /// As the file system has it; then none is forgotten.
+    /// Deletes all keys other than `handle`, except that keys needed to decrypt `still_needed` are
+    /// only retired. On error, no keys are deleted.
     pub fn forget_keys_before(
         &mut self,
         handle: &KeyHandle,
-        kept: &[&Sealed],
-    ) -> Result<(), Unusable> {
-        let mut who = self.who.clone();
-        who.keys.retain(|keys| {
-            let opens = |sealed: &&Sealed| keys.sealing().open(sealed).is_ok();
-            keys.handle() == *handle || kept.iter().any(opens)
+        still_needed: &[&Sealed],
+    ) -> Result<(), StateError> {
+        let mut identity_record = self.identity_record.clone();
+        identity_record.keys.retain(|keys| {
+            let can_decrypt = |sealed: &&Sealed| keys.sealing().open(sealed).is_ok();
+            keys.handle() == *handle || still_needed.iter().any(can_decrypt)
         });
-        for keys in &mut who.keys {
+        for keys in &mut identity_record.keys {
             keys.is_retired = keys.handle() != *handle;
         }
-        self.replace_who(who)
+        self.store_identity(identity_record)
     }
 
-    /// The first keys that were made, if there are any (ENR-11).
+    /// The oldest keys, if there are any (ENR-11).
     pub fn first_keys(&self) -> Option<KeyHandle> {
-        self.who.keys.first().map(Keys::handle)
+        self.identity_record.keys.first().map(Keys::handle)
     }
 
     /// The keys that a signing key belongs to.
     pub fn keys_of(&self, signing: &SigningPublicKey) -> Option<KeyHandle> {
-        let mut handles = self.who.keys.iter().map(Keys::handle);
+        let mut handles = self.identity_record.keys.iter().map(Keys::handle);
         handles.find(|handle| handle.signing == *signing)
     }
 
-    /// Whether the private halves of a handle are here.
+    /// Whether this node has the private keys for `handle`.
     pub fn holds(&self, handle: &KeyHandle) -> bool {
-        self.who.holds(handle)
+        self.identity_record.holds(handle)
     }
 
-    /// Signs with a key that is here.
+    /// Signs with the key for `handle`, if this node has it.
     pub fn sign(&self, handle: &KeyHandle, bytes: &[u8]) -> Option<Signature> {
-        let keys = self.who.keys.iter().find(|keys| keys.handle() == *handle)?;
+        let keys = self
+            .identity_record
+            .keys
+            .iter()
+            .find(|keys| keys.handle() == *handle)?;
         Some(keys.signing().sign(bytes))
     }
 
-    /// Whether something that comes opens: with the keys that the portal knows, or during a rotation those before (SEAL-3).
-    pub fn opens(&self, sealed: &Sealed) -> bool {
-        let mut keys = self.who.keys.iter().filter(|keys| !keys.is_retired);
+    /// Whether an incoming value can be decrypted with the current keys or, during a rotation, the
+    /// previous ones (SEAL-3).
+    pub fn can_decrypt(&self, sealed: &Sealed) -> bool {
+        let mut keys = self
+            .identity_record
+            .keys
+            .iter()
+            .filter(|keys| !keys.is_retired);
         keys.any(|keys| keys.sealing().open(sealed).is_ok())
     }
 
-    /// Opens what was sealed to any key that is here.
+    /// Decrypts a value with any stored key, including retired ones.
     pub fn open_sealed(&self, sealed: &Sealed) -> Option<Secret> {
-        let mut keys = self.who.keys.iter();
+        let mut keys = self.identity_record.keys.iter();
         keys.find_map(|keys| keys.sealing().open(sealed).ok())
     }
 
-    fn replace_who(&mut self, who: Who) -> Result<(), Unusable> {
-        let text = serde_json::to_string(&who).expect("keys and an identity are JSON");
-        let record = RawValue::from_string(text).expect("it was written as JSON");
+    fn store_identity(&mut self, identity_record: IdentityRecord) -> Result<(), StateError> {
+        let text =
+            serde_json::to_string(&identity_record).expect("keys and identity serialize to JSON");
+        let record = RawValue::from_string(text).expect("serde_json produces valid JSON");
         self.identity.write(&record)?;
-        self.who = who;
+        self.identity_record = identity_record;
         Ok(())
     }
 }
 
-/// What an agent would start with, for whoever only looks.
-///
-/// # Errors
-/// As [`Records::open`].
-pub(crate) fn peek(root: &Root) -> Result<Remembered, NotRemembered> {
-    let who = state::look(root, IDENTITY, parsed)?;
-    let found = state::look(root, STATE, durable)?;
-    remember(who, found).map(|(_, remembered)| remembered)
+/// Like [`Records::open`], but takes no lock and changes no files.
+pub(crate) fn peek(root: &Root) -> Result<RecoveredState, RecoveryError> {
+    let identity_record = state::load_read_only(root, IDENTITY, parse_record)?;
+    let loaded_state = state::load_read_only(root, STATE, parse_state)?;
+    recover(identity_record, loaded_state).map(|(_, recovered)| recovered)
 }
 
-/// What a newer program has written is none of this one's business, and no broken record.
-type Kept = Result<Durable, LoadStateError>;
+/// A record from a newer agent version parses as `Ok(Err(_))`, so that it is not treated as
+/// corrupt.
+type ParsedState = Result<Durable, LoadStateError>;
 
-fn durable(record: &RawValue) -> serde_json::Result<Kept> {
+fn parse_state(record: &RawValue) -> serde_json::Result<ParsedState> {
     match Durable::read(record.get().as_bytes()) {
-        Err(LoadStateError::Unreadable(why)) => Err(why),
-        read => Ok(read),
+        Err(LoadStateError::Unreadable(error)) => Err(error),
+        result => Ok(result),
     }
 }
 
-/// Who an agent is and what it starts with, by what is in its files.
-fn remember(who: Found<Who>, state: Found<Kept>) -> Result<(Who, Remembered), NotRemembered> {
+/// Recovers the identity and the initial state from the two files.
+fn recover(
+    identity_record: LoadedRecord<IdentityRecord>,
+    state: LoadedRecord<ParsedState>,
+) -> Result<(IdentityRecord, RecoveredState), RecoveryError> {
     let mut problems = Vec::new();
-    told(&mut problems, IDENTITY, &who);
-    let who = match who {
-        Found::Nothing => Some(Who::default()),
-        // The keys of the record before were in force until the last rotation, and the portal still knows them or says so.
-        Found::Whole(who) | Found::Previous { record: who, .. } => Some(who),
-        Found::Lost { .. } => None,
+    report_loss(&mut problems, IDENTITY, &identity_record);
+    let identity_record = match identity_record {
+        LoadedRecord::Nothing => Some(IdentityRecord::default()),
+        // The backup's keys were active until the last rotation. The portal either still accepts
+        // them or returns an error.
+        LoadedRecord::Whole(identity_record)
+        | LoadedRecord::Previous {
+            record: identity_record,
+            ..
+        } => Some(identity_record),
+        LoadedRecord::Lost { .. } => None,
     };
-    told(&mut problems, STATE, &state);
-    let was_known = who.as_ref().is_none_or(|who| who.identity.is_some());
-    let who = who.unwrap_or_default();
-    let after_loss = || Durable::after_loss(who.identity.clone(), who.enrollment.clone());
+    report_loss(&mut problems, STATE, &state);
+    let had_identity = identity_record
+        .as_ref()
+        .is_none_or(|identity_record| identity_record.identity.is_some());
+    let identity_record = identity_record.unwrap_or_default();
+    let after_loss = || {
+        Durable::after_loss(
+            identity_record.identity.clone(),
+            identity_record.enrollment.clone(),
+        )
+    };
     let mut durable = match state {
-        Found::Nothing if was_known => {
+        LoadedRecord::Nothing if had_identity => {
             problems.push(format!(
                 "{STATE}: the file is missing, and any work in progress is lost"
             ));
             after_loss()
         }
-        Found::Nothing => Durable {
-            enrollment: who.enrollment.clone(),
+        LoadedRecord::Nothing => Durable {
+            enrollment: identity_record.enrollment.clone(),
             ..Durable::default()
         },
-        Found::Whole(durable) => durable.map_err(NotRemembered::Newer)?,
-        Found::Previous {
-            record: Ok(before), ..
-        } => what_only_grows(before, after_loss()),
-        Found::Previous { .. } | Found::Lost { .. } => after_loss(),
+        LoadedRecord::Whole(durable) => durable.map_err(RecoveryError::Newer)?,
+        LoadedRecord::Previous {
+            record: Ok(backup), ..
+        } => monotonic_state(backup, after_loss()),
+        LoadedRecord::Previous { .. } | LoadedRecord::Lost { .. } => after_loss(),
     };
-    let are_gone = |keys: &KeyPairs| !who.holds(&keys.handle);
-    if let Some(known) = &durable.identity {
-        // Who cannot sign is nobody, whatever the record says.
-        if are_gone(&known.active) {
-            let agent = &known.agent_id;
+    let are_missing = |keys: &KeyPairs| !identity_record.holds(&keys.handle);
+    if let Some(identity) = &durable.identity {
+        // Without its signing key, the agent has lost its identity regardless of the record.
+        if are_missing(&identity.active) {
+            let agent = &identity.agent_id;
             problems.push(format!(
                 "{IDENTITY}: the private keys of {agent} are missing"
             ));
             durable = Durable::after_loss(None, None);
         }
     } else if let Some(enrollment) = &mut durable.enrollment
-        && enrollment.keys.as_ref().is_some_and(are_gone)
+        && enrollment.keys.as_ref().is_some_and(are_missing)
     {
-        // The token may be good for others still; if it is spent, the portal says so.
+        // The token may still be valid for new keys. If it is used up, the portal rejects it.
         enrollment.step = EnrollStep::MakeKeys;
     }
-    Ok((who, Remembered { durable, problems }))
+    Ok((identity_record, RecoveredState { durable, problems }))
 }
 
-/// Of the record before a lost one counts what is never taken back: which operations have ended, which releases are too old or
-/// left alone, whose access stays revoked. What was under way by then may be over.
-fn what_only_grows(before: Durable, after_loss: Durable) -> Durable {
+/// Takes only monotonic state from the backup: finished operations, outdated or banned releases,
+/// and revocations. Work that was in progress may have finished since.
+fn monotonic_state(backup: Durable, after_loss: Durable) -> Durable {
     Durable {
-        floor: before.floor,
-        bans: before.bans,
-        finished: Arc::clone(&before.finished),
-        undeliverable: before.undeliverable,
-        days: before.days,
-        revocations: before.revocations,
-        addons: before.addons,
+        floor: backup.floor,
+        bans: backup.bans,
+        finished: Arc::clone(&backup.finished),
+        undeliverable: backup.undeliverable,
+        days: backup.days,
+        revocations: backup.revocations,
+        addons: backup.addons,
         ..after_loss
     }
 }
 
-fn told<T>(problems: &mut Vec<String>, name: &str, found: &Found<T>) {
-    let (lost, kept) = match found {
-        Found::Nothing | Found::Whole(_) => return,
-        Found::Previous { lost, kept, .. } | Found::Lost { lost, kept } => (lost, kept),
+fn report_loss<T>(problems: &mut Vec<String>, name: &str, loaded: &LoadedRecord<T>) {
+    let (reason, evidence_path) = match loaded {
+        LoadedRecord::Nothing | LoadedRecord::Whole(_) => return,
+        LoadedRecord::Previous {
+            lost: reason,
+            kept: evidence_path,
+            ..
+        }
+        | LoadedRecord::Lost {
+            lost: reason,
+            kept: evidence_path,
+        } => (reason, evidence_path),
     };
-    let evidence = match kept {
+    let evidence = match evidence_path {
         Some(file) => format!("; it is kept as {}", file.display()),
         None => String::new(),
     };
-    problems.push(format!("{name}: {lost}{evidence}"));
+    problems.push(format!("{name}: {reason}{evidence}"));
 }
 
 #[cfg(test)]
@@ -363,16 +397,16 @@ mod tests {
     struct Node(tempfile::TempDir);
 
     impl Node {
-        fn folder(&self) -> StateFolder {
-            StateFolder::open(&Root::new(self.0.path())).unwrap()
+        fn state_dir(&self) -> StateDir {
+            StateDir::open(&Root::new(self.0.path())).unwrap()
         }
 
         fn path(&self, name: &str) -> PathBuf {
             self.0.path().join("var/lib/pbx-agent").join(name)
         }
 
-        fn starts(&self) -> Remembered {
-            Records::open(&self.folder()).unwrap().1
+        fn restart(&self) -> RecoveredState {
+            Records::open(&self.state_dir()).unwrap().1
         }
     }
 
@@ -387,11 +421,11 @@ mod tests {
         }
     }
 
-    /// A node whose agent is enrolled and has written its record twice, with floor 1 and then 2.
+    /// A node whose agent is enrolled and has stored its state twice, with `floor` 1 and then 2.
     fn enrolled() -> Node {
         let node = Node(tempfile::tempdir().unwrap());
-        let folder = node.folder();
-        let (mut records, first) = Records::open(&folder).unwrap();
+        let state_dir = node.state_dir();
+        let (mut records, first) = Records::open(&state_dir).unwrap();
         assert!(first.durable.identity.is_none() && !first.durable.is_after_loss);
         let handle = records.add_keys([1; 32], [2; 32]).unwrap();
         for floor in [1, 2] {
@@ -403,69 +437,70 @@ mod tests {
             records.store(&durable).unwrap();
         }
         drop(records);
-        drop(folder);
+        drop(state_dir);
         node
     }
 
     #[test]
-    fn file_5_keys_outlive_a_start_and_are_shown_nowhere() {
+    fn file_5_keys_survive_restart_and_are_redacted() {
         let node = enrolled();
-        let folder = node.folder();
-        let (records, remembered) = Records::open(&folder).unwrap();
-        let handle = remembered.durable.identity.unwrap().active.handle;
-        assert_eq!(remembered.problems, [""; 0]);
-        let signed = SigningKey::from_seed([1; 32]).sign(b"x");
-        assert_eq!(records.sign(&handle, b"x"), Some(signed));
+        let state_dir = node.state_dir();
+        let (records, recovered) = Records::open(&state_dir).unwrap();
+        let handle = recovered.durable.identity.unwrap().active.handle;
+        assert_eq!(recovered.problems, [""; 0]);
+        let signature = SigningKey::from_seed([1; 32]).sign(b"x");
+        assert_eq!(records.sign(&handle, b"x"), Some(signature));
         assert!(!format!("{records:?}").contains("1, 1, 1"));
     }
 
     #[test]
-    fn file_6_what_an_agent_was_at_is_in_its_state_file() {
+    fn file_6_progress_is_stored_in_state_file() {
         let node = enrolled();
         let file: serde_json::Value =
             serde_json::from_slice(&fs::read(node.path(STATE)).unwrap()).unwrap();
         assert_eq!(file["record"]["floor"], 2);
-        assert_eq!(node.starts().durable.floor, 2);
+        assert_eq!(node.restart().durable.floor, 2);
     }
 
-    // rule FILE-13: a lost state comes from the portal again, and what is never taken back from the record before.
+    // rule FILE-13: the portal resends lost state, and monotonic state is recovered from the
+    // backup.
     #[test]
-    fn file_13_a_lost_state_keeps_who_the_agent_is() {
+    fn file_13_lost_state_preserves_identity() {
         let node = enrolled();
         fs::write(node.path(STATE), "{}").unwrap();
-        let Remembered { durable, problems } = node.starts();
+        let RecoveredState { durable, problems } = node.restart();
         assert!(durable.identity.is_some() && durable.is_after_loss);
         assert_eq!((durable.floor, &durable.idle), (1, &None));
         let evidence = node.path("state.json.corrupt-1");
-        let told = format!(
+        let expected = format!(
             "state.json: it is not a state file; it is kept as {}",
             evidence.display()
         );
-        assert_eq!(problems, [told]);
+        assert_eq!(problems, [expected]);
 
         let node = enrolled();
         for name in [STATE, "state.json.1"] {
             fs::remove_file(node.path(name)).unwrap();
         }
-        let durable = node.starts().durable;
+        let durable = node.restart().durable;
         assert!(durable.identity.is_some() && durable.is_after_loss);
     }
 
-    /// A node whose agent is being enrolled, before or after the portal's answer.
+    /// A node whose agent is enrolling, before or after the portal's response.
     fn enrolling(step: EnrollStep) -> Node {
         let node = Node(tempfile::tempdir().unwrap());
-        let folder = node.folder();
-        let (mut records, _) = Records::open(&folder).unwrap();
-        let known = identity(records.add_keys([1; 32], [2; 32]).unwrap());
+        let state_dir = node.state_dir();
+        let (mut records, _) = Records::open(&state_dir).unwrap();
+        let new_identity = identity(records.add_keys([1; 32], [2; 32]).unwrap());
         let enrollment = Enrollment {
             step,
             attempt: 1,
-            keys: Some(known.active),
+            keys: Some(new_identity.active),
             server_id: None,
             refusals: 2,
         };
         let durable = Durable {
-            identity: (step > EnrollStep::StoreAnswer).then_some(known),
+            identity: (step > EnrollStep::StoreAnswer).then_some(new_identity),
             enrollment: Some(Box::new(enrollment)),
             ..Durable::default()
         };
@@ -473,31 +508,32 @@ mod tests {
             records.store(&durable).unwrap();
         }
         drop(records);
-        drop(folder);
+        drop(state_dir);
         node
     }
 
-    // rules FILE-13, ENR-11: the portal does not give an enrollment again that it has answered.
+    // rules FILE-13, ENR-11: the portal does not repeat an enrollment response.
     #[test]
-    fn file_13_a_lost_state_keeps_how_far_the_enrollment_has_come() {
+    fn file_13_lost_state_preserves_enrollment_progress() {
         for step in [EnrollStep::Ask, EnrollStep::DropToken, EnrollStep::WaitApi] {
             let node = enrolling(step);
-            let before = node.starts().durable;
+            let before = node.restart().durable;
             fs::write(node.path(STATE), "x").unwrap();
             fs::remove_file(node.path("state.json.1")).unwrap();
-            let Remembered { durable, problems } = node.starts();
+            let RecoveredState { durable, problems } = node.restart();
             assert_eq!(durable, before, "{step}");
             assert_eq!(problems.len(), 1, "{problems:?}");
         }
     }
 
-    // rule FILE-13: keys that no portal has taken are made anew; the token is good for them.
+    // rule FILE-13: keys that the portal has not accepted are generated again, because the token is
+    // still valid.
     #[test]
-    fn file_13_lost_keys_that_no_portal_knows_are_made_anew() {
+    fn file_13_regenerates_lost_keys_before_enrollment() {
         let node = enrolling(EnrollStep::Ask);
         fs::write(node.path(IDENTITY), "x").unwrap();
         fs::remove_file(node.path("identity.json.1")).unwrap();
-        let durable = node.starts().durable;
+        let durable = node.restart().durable;
         let enrollment = durable.enrollment.unwrap();
         assert_eq!(
             (durable.idle, enrollment.step, enrollment.refusals),
@@ -505,35 +541,39 @@ mod tests {
         );
     }
 
-    // rule FILE-13: a newer agent was here, and was put back (UPD-2).
+    // rule FILE-13: a newer agent wrote the file and was then rolled back (UPD-2).
     #[test]
-    fn file_13_a_whole_record_that_says_nothing_to_this_program_is_kept_as_evidence() {
+    fn file_13_unparsable_record_is_preserved_as_evidence() {
         for name in [IDENTITY, STATE] {
             let node = enrolled();
-            let folder = node.folder();
-            let (mut file, _) = folder.record(name).unwrap();
+            let state_dir = node.state_dir();
+            let (mut file, _) = state_dir.record(name).unwrap();
             let newer = r#"{"schema":1,"identity":{"by":"a newer agent"},"keys":[]}"#;
             let newer = RawValue::from_string(newer.to_owned()).unwrap();
             file.write(&newer).unwrap();
-            drop(folder);
-            let Remembered { durable, problems } = node.starts();
+            drop(state_dir);
+            let RecoveredState { durable, problems } = node.restart();
             assert!(durable.identity.is_some() && durable.idle.is_none());
             assert!(problems[0].contains("cannot read it"), "{problems:?}");
-            let kept = node.path(&format!("{name}.corrupt-1"));
-            assert!(fs::read_to_string(kept).unwrap().contains("a newer agent"));
+            let evidence = node.path(&format!("{name}.corrupt-1"));
+            assert!(
+                fs::read_to_string(evidence)
+                    .unwrap()
+                    .contains("a newer agent")
+            );
         }
     }
 
-    // rule FILE-13: without its keys an agent is nobody, and idles.
+    // rule FILE-13: an agent without its keys has no identity and goes idle.
     #[test]
-    fn file_13_a_lost_identity_idles() {
+    fn file_13_lost_identity_makes_agent_idle() {
         let node = enrolled();
         for name in [IDENTITY, "identity.json.1"] {
             fs::write(node.path(name), "").unwrap();
         }
-        // Whoever looks is told the same as the agent that starts, before and after it has set the file aside.
-        let looked = || peek(&Root::new(node.0.path())).unwrap();
-        for Remembered { durable, problems } in [looked(), node.starts(), looked()] {
+        // `peek` returns the same as a starting agent, both before and after the file is set aside.
+        let peeked = || peek(&Root::new(node.0.path())).unwrap();
+        for RecoveredState { durable, problems } in [peeked(), node.restart(), peeked()] {
             assert_eq!(durable.idle, Some(IdleReason::IdentityLost));
             assert_eq!(problems.len(), 2, "{problems:?}");
         }

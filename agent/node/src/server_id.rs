@@ -7,7 +7,7 @@ use agent_drive::files::Root;
 use protocol::id::ServerId;
 use serde::{Deserialize, Serialize};
 
-use crate::state::{self, StateFolder, Unusable};
+use crate::state::{self, StateDir, StateError};
 
 const FILE: &str = "server.json";
 
@@ -25,11 +25,11 @@ impl Binding {
         serde_json::from_str(state::peek(root, FILE)?.get()).ok()
     }
 
-    pub(crate) fn write(self, folder: &StateFolder) -> Result<(), Unusable> {
-        folder
+    pub(crate) fn write(self, state_dir: &StateDir) -> Result<(), StateError> {
+        state_dir
             .record(FILE)?
             .0
-            .write(&serde_json::value::to_raw_value(&self).expect("numbers are JSON"))
+            .write(&serde_json::value::to_raw_value(&self).expect("server IDs serialize to JSON"))
     }
 
     /// Why the agent must not run on this server, if it is a clone.

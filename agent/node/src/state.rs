@@ -1,8 +1,10 @@
-//! An agent's state directory, `/var/lib/pbx-agent` (FILE-3) or `/var/lib/opensource-agent` (CHK-4), and its record files.
+//! An agent's state directory, `/var/lib/pbx-agent` (FILE-3) or `/var/lib/opensource-agent`
+//! (CHK-4), and its record files.
 //!
-//! A record file holds one JSON value with a checksum, and beside it lies the generation before (`NAME.1`). So it is the old or
-//! the new record after a loss of power (FILE-12), the one before where a disk has changed bytes, and evidence, never
-//! overwritten, where nothing can be read (FILE-13). One agent at a time holds the directory.
+//! A record file holds one JSON value with a checksum, and `NAME.1` holds its previous generation.
+//! A power loss leaves either the old or the new record (FILE-12). If a file is corrupt, the
+//! previous generation is used and the file is preserved as evidence instead of being overwritten
+//! (FILE-13). Only one agent at a time can lock the directory.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -17,221 +19,208 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// Where it is.
+/// The state directory of `pbx-agent`.
 pub const PATH: &str = "/var/lib/pbx-agent";
 
-/// Bytes that are kept free for the last record on a full disk.
+/// Space that is reserved so that one more record can be written on a full disk.
 const RESERVE_BYTES: u64 = 1024 * 1024;
 const RESERVE: &str = "reserve";
-/// So many unreadable files of one name are kept.
+/// How many corrupt copies of each file are preserved.
 const EVIDENCE_MAX: u32 = 3;
-/// More than this is no record, in bytes.
 const RECORD_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The form of what stands around a record.
+/// The version of the envelope around a record.
 const SCHEMA: u32 = 1;
 
-/// The state directory, held by this agent until it is dropped.
+/// The state directory, locked until this value is dropped.
 #[derive(Debug)]
-pub struct StateFolder {
+pub struct StateDir {
     path: PathBuf,
-    /// Open for the lock that it has.
-    _held: File,
+    /// Holds the `flock`.
+    _lock: File,
 }
 
-/// Why the state directory cannot be used.
+/// An error accessing the state directory or a file in it.
 #[derive(Debug, thiserror::Error)]
-pub enum Unusable {
-    /// Another agent has it.
+pub enum StateError {
+    /// Another agent holds the lock.
     #[error("{}: another {program} runs on this node; wait for it to exit, or stop it", .path.display())]
     AnotherRuns {
-        /// The directory.
         path: PathBuf,
-        /// What has it.
         program: &'static str,
     },
-    /// It is another user's.
+    /// Permission was denied.
     #[error("{}: permission denied for {program}; run it as root", .path.display())]
     NotAllowed {
-        /// The directory.
         path: PathBuf,
-        /// Who wants it.
         program: &'static str,
     },
-    /// The file system refuses.
     #[error("{}: {what} failed: {error}", .path.display())]
     Io {
-        /// The directory or file.
         path: PathBuf,
-        /// What was tried.
+        /// The action that failed.
         what: &'static str,
-        /// What the system says.
         error: io::Error,
     },
 }
 
-impl StateFolder {
-    /// Makes it, if it is not there, and holds it.
+impl StateDir {
+    /// Creates the state directory of `pbx-agent` if necessary, and locks it.
     ///
     /// # Errors
-    /// When another agent holds it, or the file system refuses.
-    pub fn open(root: &Root) -> Result<Self, Unusable> {
+    /// Fails if another agent holds the lock, or on an I/O error.
+    pub fn open(root: &Root) -> Result<Self, StateError> {
         Self::of("pbx-agent", root.path(PATH), 0o700)
     }
 
-    /// The same for another program, at another place, with other permission bits.
-    ///
-    /// # Errors
-    /// When another one of it holds the directory, or the file system refuses.
-    pub fn of(program: &'static str, path: PathBuf, mode: u32) -> Result<Self, Unusable> {
-        let failed = |what| {
+    /// Like [`StateDir::open`], for another program, path and mode.
+    pub fn of(program: &'static str, path: PathBuf, mode: u32) -> Result<Self, StateError> {
+        let io_error = |action| {
             let path = path.clone();
             move |error: io::Error| match error.kind() {
-                ErrorKind::PermissionDenied => Unusable::NotAllowed { path, program },
-                _ => Unusable::Io { path, what, error },
+                ErrorKind::PermissionDenied => StateError::NotAllowed { path, program },
+                _ => StateError::Io {
+                    path,
+                    what: action,
+                    error,
+                },
             }
         };
-        let mut folders = fs::DirBuilder::new();
-        folders.recursive(true).mode(mode);
-        folders.create(&path).map_err(failed("creating it"))?;
-        // One that was there before may have been opened to others. On a disk that cannot be written it stays as it is.
-        let is_closed = fs::metadata(&path).is_ok_and(|it| it.mode() & 0o777 == mode);
-        if !is_closed {
+        let mut builder = fs::DirBuilder::new();
+        builder.recursive(true).mode(mode);
+        builder.create(&path).map_err(io_error("creating it"))?;
+        // An existing directory may be too permissive. Skip the call if the mode is right, so that
+        // a read-only disk works.
+        let has_mode = fs::metadata(&path).is_ok_and(|it| it.mode() & 0o777 == mode);
+        if !has_mode {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode))
-                .map_err(failed("restricting its permissions"))?;
+                .map_err(io_error("restricting its permissions"))?;
         }
-        let held = File::open(&path).map_err(failed("opening it"))?;
-        match flock(&held, FlockOperation::NonBlockingLockExclusive) {
+        let lock = File::open(&path).map_err(io_error("opening it"))?;
+        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                return Err(Unusable::AnotherRuns { path, program });
+                return Err(StateError::AnotherRuns { path, program });
             }
-            Err(error) => return Err(failed("locking it")(error.into())),
+            Err(error) => return Err(io_error("locking it")(error.into())),
         }
-        let folder = Self { path, _held: held };
-        // Where there is none, the first look at the node says so.
-        let _ = folder.keep_reserve();
-        Ok(folder)
+        let state_dir = Self { path, _lock: lock };
+        // If there is no space, the first observation of the node reports it.
+        let _ = state_dir.reserve_space();
+        Ok(state_dir)
     }
 
-    /// Whether an agent of this node holds it; none where the system does not tell. Asked without holding it, since one that
-    /// starts meanwhile would find it taken.
-    pub fn is_held(root: &Root) -> Option<bool> {
-        let Ok(folder) = fs::metadata(root.path(PATH)) else {
+    /// Whether an agent holds the lock, or `None` if `/proc/locks` is unavailable. This does not
+    /// try to take the lock, which could make a starting agent fail.
+    pub fn is_locked(root: &Root) -> Option<bool> {
+        let Ok(state_dir) = fs::metadata(root.path(PATH)) else {
             return Some(false);
         };
         let locks = fs::read_to_string("/proc/locks").ok()?;
-        // proc_locks(5): `1: FLOCK  ADVISORY  WRITE 10445 fe:00:10503719 0 EOF`, the inode behind the last colon.
-        let inode = format!(":{} ", folder.ino());
+        // proc_locks(5): `1: FLOCK  ADVISORY  WRITE 10445 fe:00:10503719 0 EOF`. The inode follows
+        // the last colon.
+        let inode = format!(":{} ", state_dir.ino());
         let mut locks = locks.lines();
         Some(locks.any(|lock| lock.contains(" FLOCK ") && lock.contains(&inode)))
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Keeps some room for the last record on a full disk; whether there was any to keep.
-    pub fn keep_reserve(&self) -> bool {
+    /// Reserves space for one more record on a full disk. Returns whether the space is reserved.
+    pub fn reserve_space(&self) -> bool {
         let file = self.path.join(RESERVE);
         if fs::metadata(&file).is_ok_and(|it| it.len() == RESERVE_BYTES) {
             return true;
         }
-        let made = File::create(&file).and_then(|open| {
-            fallocate(&open, FallocateFlags::empty(), 0, RESERVE_BYTES).map_err(io::Error::from)
+        let allocated = File::create(&file).and_then(|handle| {
+            fallocate(&handle, FallocateFlags::empty(), 0, RESERVE_BYTES).map_err(io::Error::from)
         });
-        if made.is_err() {
+        if allocated.is_err() {
             let _ = fs::remove_file(&file);
         }
-        made.is_ok()
+        allocated.is_ok()
     }
 
-    /// A record file in it, and what is there.
+    /// Opens a record file and loads its content. A corrupt file is set aside.
     ///
     /// # Errors
-    /// When a file that is there cannot be read at all, or not be set aside.
-    pub fn record(&self, name: &str) -> Result<(RecordFile<'_>, Found), Unusable> {
-        self.record_of(name, |record| Ok(record.to_owned()))
+    /// Fails if an existing file cannot be read or set aside.
+    pub fn record(&self, name: &str) -> Result<(RecordFile<'_>, LoadedRecord), StateError> {
+        self.parsed_record(name, |record| Ok(record.to_owned()))
     }
 
-    /// The same, and what `parse` makes of it. A record that says nothing to this program, since another version has written it,
-    /// is a broken one.
-    ///
-    /// # Errors
-    /// As [`StateFolder::record`].
-    pub fn record_of<T>(
+    /// Like [`StateDir::record`], but parses the record. A record that `parse` rejects, for example
+    /// one from another version, counts as corrupt.
+    pub fn parsed_record<T>(
         &self,
         name: &str,
         parse: impl Fn(&RawValue) -> serde_json::Result<T>,
-    ) -> Result<(RecordFile<'_>, Found<T>), Unusable> {
-        self.file(name, parse, Broken::GoesAside)
+    ) -> Result<(RecordFile<'_>, LoadedRecord<T>), StateError> {
+        self.file(name, parse, CorruptFilePolicy::GoesAside)
     }
 
-    /// The same for whoever may only look.
-    ///
-    /// # Errors
-    /// As [`StateFolder::record`].
+    /// Like [`StateDir::parsed_record`], with a choice of how to handle a corrupt file.
     pub fn file<T>(
         &self,
         name: &str,
         parse: impl Fn(&RawValue) -> serde_json::Result<T>,
-        broken: Broken,
-    ) -> Result<(RecordFile<'_>, Found<T>), Unusable> {
+        on_corrupt: CorruptFilePolicy,
+    ) -> Result<(RecordFile<'_>, LoadedRecord<T>), StateError> {
         let path = self.path.join(name);
-        let before = self.path.join(format!("{name}.1"));
-        let (generation, found) = find(&path, &before, parse, |path| match broken {
-            Broken::GoesAside => set_broken_aside(path),
-            Broken::Stays => Ok(None),
+        let backup = self.path.join(format!("{name}.1"));
+        let (generation, loaded) = load(&path, &backup, parse, |path| match on_corrupt {
+            CorruptFilePolicy::GoesAside => set_corrupt_aside(path),
+            CorruptFilePolicy::Stays => Ok(None),
         })?;
         let file = RecordFile {
-            folder: self,
+            state_dir: self,
             path,
-            before,
+            backup,
             generation,
         };
-        Ok((file, found))
+        Ok((file, loaded))
     }
 }
 
-/// A record as JSON of its type.
-pub(crate) fn parsed<T: DeserializeOwned>(record: &RawValue) -> serde_json::Result<T> {
+/// Deserializes a record.
+pub(crate) fn parse_record<T: DeserializeOwned>(record: &RawValue) -> serde_json::Result<T> {
     serde_json::from_str(record.get())
 }
 
-/// What becomes of a file that cannot be read.
+/// How to handle a corrupt record file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Broken {
-    /// It is kept under another name, as evidence.
+pub enum CorruptFilePolicy {
+    /// Rename it and preserve it as evidence.
     GoesAside,
-    /// It stays where it is: nothing is to be written.
+    /// Leave it in place, for read-only access.
     Stays,
 }
 
-/// What is in a record file when it is opened. `Debug` shows no record: keys may be in it.
-pub enum Found<T = Box<RawValue>> {
-    /// There was never one.
+/// The result of loading a record file. `Debug` omits the record, which may contain keys.
+pub enum LoadedRecord<T = Box<RawValue>> {
+    /// The file was never written.
     Nothing,
-    /// The record.
+    /// The current record is intact.
     Whole(T),
-    /// The one before it: what came after is lost.
+    /// The current record is lost, but the previous generation is intact.
     Previous {
-        /// The older record.
         record: T,
-        /// What was wrong with the newer one.
+        /// Why the current record is unusable.
         lost: &'static str,
-        /// Where it lies now, if it was there.
+        /// The new path of the corrupt file, if it was set aside.
         kept: Option<PathBuf>,
     },
-    /// There was one, and nothing of it can be read.
+    /// Neither generation is usable.
     Lost {
-        /// What was wrong with it.
+        /// Why the current record is unusable.
         lost: &'static str,
-        /// Where it lies now, if it was there.
+        /// The new path of the corrupt file, if it was set aside.
         kept: Option<PathBuf>,
     },
 }
 
-impl<T> fmt::Debug for Found<T> {
+impl<T> fmt::Debug for LoadedRecord<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing => f.write_str("Nothing"),
@@ -242,48 +231,49 @@ impl<T> fmt::Debug for Found<T> {
     }
 }
 
-/// A record file that was read, so that it can be written.
+/// A record file that has been loaded and can now be written.
 #[derive(Debug)]
 pub struct RecordFile<'a> {
-    folder: &'a StateFolder,
+    state_dir: &'a StateDir,
     path: PathBuf,
-    before: PathBuf,
+    backup: PathBuf,
     generation: u64,
 }
 
-/// What stands in the file.
+/// The on-disk format of a record file.
 #[derive(Serialize, Deserialize)]
-struct Written<'a> {
+struct Envelope<'a> {
     schema: u32,
     generation: u64,
-    /// Of the record's text.
+    /// The hash of the record's JSON text.
     sha256: Sha256Hex,
     #[serde(borrow)]
     record: &'a RawValue,
 }
 
 impl RecordFile<'_> {
-    /// Replaces the record durably (FILE-12). On a full disk the room goes that was kept for it.
+    /// Replaces the record durably (FILE-12). On a full disk, releases the reserved space and tries
+    /// again.
     ///
     /// # Errors
-    /// As the file system has it; the old record is there then.
-    pub fn write(&mut self, record: &RawValue) -> Result<(), Unusable> {
-        let written = Written {
+    /// Fails on an I/O error, leaving the old record in place.
+    pub fn write(&mut self, record: &RawValue) -> Result<(), StateError> {
+        let envelope = Envelope {
             schema: SCHEMA,
             generation: self.generation + 1,
             sha256: Sha256Hex::of(record.get().as_bytes()),
             record,
         };
-        let text = serde_json::to_vec(&written).expect("a record is JSON already");
-        let done = match self.replace(&text) {
+        let text = serde_json::to_vec(&envelope).expect("the record is already valid JSON");
+        let result = match self.replace(&text) {
             Err(error) if error.kind() == ErrorKind::StorageFull => {
-                // No error says more than the second one does.
-                let _ = fs::remove_file(self.folder.path.join(RESERVE));
+                // If this fails, the retry reports the more useful error.
+                let _ = fs::remove_file(self.state_dir.path.join(RESERVE));
                 self.replace(&text)
             }
-            done => done,
+            result => result,
         };
-        done.map_err(|error| Unusable::Io {
+        result.map_err(|error| StateError::Io {
             path: self.path.clone(),
             what: "replacing it",
             error,
@@ -293,126 +283,137 @@ impl RecordFile<'_> {
     }
 
     fn replace(&self, text: &[u8]) -> io::Result<()> {
-        self.keep_previous()?;
+        self.back_up()?;
         replace(&self.path, 0o600, text, Durability::PowerLoss)
     }
 
-    /// The record that is there gets a second name, under which it outlives the next one.
-    fn keep_previous(&self) -> io::Result<()> {
-        match link(&self.path, &self.before, Durability::ProgramEnd) {
+    /// Hard-links the current record as `NAME.1`, so that it survives the replacement.
+    fn back_up(&self) -> io::Result<()> {
+        match link(&self.path, &self.backup, Durability::ProgramEnd) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             linked => linked,
         }
     }
 }
 
-/// The record in a file, for whoever only looks: nothing is held, and nothing is set aside. None without a whole one.
+/// Reads the current record if it is intact, without taking the lock or changing files.
 pub(crate) fn peek(root: &Root, name: &str) -> Option<Box<RawValue>> {
     match read(&root.path(PATH).join(name), |record| Ok(record.to_owned())) {
-        Ok(Content::Whole { record, .. }) => Some(record),
+        Ok(Content::Intact { record, .. }) => Some(record),
         _ => None,
     }
 }
 
-/// What an agent would find in a record file, for whoever only looks.
-///
-/// # Errors
-/// When a file that is there cannot be read at all.
-pub(crate) fn look<T>(
+/// Loads a record file as an agent would, but without taking the lock or changing files.
+pub(crate) fn load_read_only<T>(
     root: &Root,
     name: &str,
     parse: impl Fn(&RawValue) -> serde_json::Result<T>,
-) -> Result<Found<T>, Unusable> {
-    let folder = root.path(PATH);
-    let before = folder.join(format!("{name}.1"));
-    let (_, found) = find(&folder.join(name), &before, parse, |_| Ok(None))?;
-    Ok(found)
+) -> Result<LoadedRecord<T>, StateError> {
+    let state_dir = root.path(PATH);
+    let backup = state_dir.join(format!("{name}.1"));
+    let (_, loaded) = load(&state_dir.join(name), &backup, parse, |_| Ok(None))?;
+    Ok(loaded)
 }
 
-/// What is in a record file and the one before it; of which generation.
-fn find<T>(
+/// Loads a record file, falling back to its backup. Also returns the generation.
+fn load<T>(
     path: &Path,
-    before: &Path,
+    backup: &Path,
     parse: impl Fn(&RawValue) -> serde_json::Result<T>,
-    set_aside: impl FnOnce(&Path) -> Result<Option<PathBuf>, Unusable>,
-) -> Result<(u64, Found<T>), Unusable> {
+    set_aside: impl FnOnce(&Path) -> Result<Option<PathBuf>, StateError>,
+) -> Result<(u64, LoadedRecord<T>), StateError> {
     let current = match read(path, &parse)? {
-        // Whatever is wrong with the copy of the record before, nobody needs it.
-        Content::Whole { generation, record } => return Ok((generation, Found::Whole(record))),
+        // The backup is not needed, so it is not read and cannot cause an error.
+        Content::Intact { generation, record } => {
+            return Ok((generation, LoadedRecord::Whole(record)));
+        }
         current => current,
     };
-    Ok(match (current, read(before, &parse)?) {
-        (Content::Nothing, Content::Nothing) => (0, Found::Nothing),
+    Ok(match (current, read(backup, &parse)?) {
+        (Content::Missing, Content::Missing) => (0, LoadedRecord::Nothing),
         (current, previous) => {
-            let lost = match current {
-                Content::Broken(why) => why,
+            let reason = match current {
+                Content::Corrupt(reason) => reason,
                 _ => "it is missing",
             };
-            let kept = set_aside(path)?;
+            let evidence_path = set_aside(path)?;
             match previous {
-                Content::Whole { generation, record } => {
-                    (generation, Found::Previous { record, lost, kept })
-                }
-                _ => (0, Found::Lost { lost, kept }),
+                Content::Intact { generation, record } => (
+                    generation,
+                    LoadedRecord::Previous {
+                        record,
+                        lost: reason,
+                        kept: evidence_path,
+                    },
+                ),
+                _ => (
+                    0,
+                    LoadedRecord::Lost {
+                        lost: reason,
+                        kept: evidence_path,
+                    },
+                ),
             }
         }
     })
 }
 
 enum Content<T> {
-    Nothing,
-    Whole { generation: u64, record: T },
-    Broken(&'static str),
+    Missing,
+    Intact { generation: u64, record: T },
+    Corrupt(&'static str),
 }
 
 fn read<T>(
     path: &Path,
     parse: impl Fn(&RawValue) -> serde_json::Result<T>,
-) -> Result<Content<T>, Unusable> {
-    let failed = |error: io::Error| match error.kind() {
-        ErrorKind::PermissionDenied => Unusable::NotAllowed {
+) -> Result<Content<T>, StateError> {
+    let io_error = |error: io::Error| match error.kind() {
+        ErrorKind::PermissionDenied => StateError::NotAllowed {
             path: path.to_owned(),
             program: "this user",
         },
-        _ => Unusable::Io {
+        _ => StateError::Io {
             path: path.to_owned(),
             what: "reading it",
             error,
         },
     };
-    let open = match File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Content::Nothing),
-        open => open.map_err(failed)?,
+    let file = match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Content::Missing),
+        file => file.map_err(io_error)?,
     };
     let mut text = Vec::new();
-    open.take(RECORD_BYTES_MAX + 1)
+    file.take(RECORD_BYTES_MAX + 1)
         .read_to_end(&mut text)
-        .map_err(failed)?;
+        .map_err(io_error)?;
     if text.is_empty() {
-        return Ok(Content::Broken("it is empty"));
+        return Ok(Content::Corrupt("it is empty"));
     }
-    let Ok(written) = serde_json::from_slice::<Written<'_>>(&text) else {
-        return Ok(Content::Broken("it is not a state file"));
+    let Ok(envelope) = serde_json::from_slice::<Envelope<'_>>(&text) else {
+        return Ok(Content::Corrupt("it is not a state file"));
     };
-    if written.schema > SCHEMA {
-        // Whoever has written it reads it; to set it aside would lose it.
+    if envelope.schema > SCHEMA {
+        // The newer version can still read the file, so setting it aside would lose data.
         let newer = io::Error::other("a newer version of this agent wrote it; use that version");
-        return Err(failed(newer));
+        return Err(io_error(newer));
     }
-    if written.sha256 != Sha256Hex::of(written.record.get().as_bytes()) {
-        return Ok(Content::Broken("its checksum is wrong"));
+    if envelope.sha256 != Sha256Hex::of(envelope.record.get().as_bytes()) {
+        return Ok(Content::Corrupt("its checksum is wrong"));
     }
-    Ok(match parse(written.record) {
-        Ok(record) => Content::Whole {
-            generation: written.generation,
+    Ok(match parse(envelope.record) {
+        Ok(record) => Content::Intact {
+            generation: envelope.generation,
             record,
         },
-        Err(_) => Content::Broken("this version of the agent cannot read it"),
+        Err(_) => Content::Corrupt("this version of the agent cannot read it"),
     })
 }
 
-/// Keeps a file that cannot be read as evidence; the newest takes the place of the last of several.
-fn set_broken_aside(path: &Path) -> Result<Option<PathBuf>, Unusable> {
+/// Renames a corrupt file to preserve it as evidence. Once all names are in use, the last is
+/// overwritten.
+fn set_corrupt_aside(path: &Path) -> Result<Option<PathBuf>, StateError> {
     if !path.exists() {
         return Ok(None);
     }
@@ -423,7 +424,7 @@ fn set_broken_aside(path: &Path) -> Result<Option<PathBuf>, Unusable> {
     };
     let free = (1..EVIDENCE_MAX).find(|number| !name(*number).exists());
     let aside = name(free.unwrap_or(EVIDENCE_MAX));
-    set_aside(path, &aside).map_err(|error| Unusable::Io {
+    set_aside(path, &aside).map_err(|error| StateError::Io {
         path: path.to_owned(),
         what: "setting it aside",
         error,
@@ -442,8 +443,8 @@ mod tests {
             Self(tempfile::tempdir().unwrap())
         }
 
-        fn folder(&self) -> StateFolder {
-            StateFolder::open(&Root::new(self.0.path())).unwrap()
+        fn state_dir(&self) -> StateDir {
+            StateDir::open(&Root::new(self.0.path())).unwrap()
         }
 
         fn path(&self, name: &str) -> PathBuf {
@@ -455,23 +456,27 @@ mod tests {
         RawValue::from_string(text.to_owned()).unwrap()
     }
 
-    /// What an agent finds that starts now, in a word.
-    fn found(node: &Node) -> String {
-        let folder = node.folder();
-        let (_, found) = folder.record("state.json").unwrap();
-        match found {
-            Found::Nothing => "nothing".to_owned(),
-            Found::Whole(record) => record.get().to_owned(),
-            Found::Previous { record, lost, .. } => format!("{} before: {lost}", record.get()),
-            Found::Lost { lost, .. } => format!("lost: {lost}"),
+    /// A short description of the record that a starting agent would load.
+    fn load_summary(node: &Node) -> String {
+        let state_dir = node.state_dir();
+        let (_, loaded) = state_dir.record("state.json").unwrap();
+        match loaded {
+            LoadedRecord::Nothing => "nothing".to_owned(),
+            LoadedRecord::Whole(record) => record.get().to_owned(),
+            LoadedRecord::Previous {
+                record,
+                lost: reason,
+                ..
+            } => format!("{} before: {reason}", record.get()),
+            LoadedRecord::Lost { lost: reason, .. } => format!("lost: {reason}"),
         }
     }
 
-    /// A node whose record was written so many times: 1, 2 and so on.
-    fn written(times: u32) -> Node {
+    /// A node whose record was written `times` times, with the values 1, 2 and so on.
+    fn node_with_writes(times: u32) -> Node {
         let node = Node::new();
-        let folder = node.folder();
-        let (mut file, _) = folder.record("state.json").unwrap();
+        let state_dir = node.state_dir();
+        let (mut file, _) = state_dir.record("state.json").unwrap();
         for time in 1..=times {
             file.write(&json(&time.to_string())).unwrap();
         }
@@ -479,20 +484,20 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_cannot_be_read_stops_nobody_whose_record_is_whole() {
-        let node = written(1);
+    fn ignores_unreadable_backup_if_record_is_intact() {
+        let node = node_with_writes(1);
         fs::create_dir(node.path("state.json.1")).unwrap();
-        assert_eq!(found(&node), "1");
+        assert_eq!(load_summary(&node), "1");
     }
 
     #[test]
-    fn file_3_nobody_else_looks_into_the_state_directory() {
+    fn file_3_state_directory_is_private() {
         let node = Node::new();
         let path = node.path("");
         fs::create_dir_all(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        let folder = node.folder();
-        folder
+        let state_dir = node.state_dir();
+        state_dir
             .record("state.json")
             .unwrap()
             .0
@@ -504,102 +509,109 @@ mod tests {
     }
 
     #[test]
-    fn one_agent_at_a_time_holds_the_state_directory() {
+    fn only_one_agent_can_lock_state_directory() {
         let node = Node::new();
-        let first = node.folder();
-        let second = StateFolder::open(&Root::new(node.0.path()));
+        let first = node.state_dir();
+        let second = StateDir::open(&Root::new(node.0.path()));
         assert!(
-            matches!(second, Err(Unusable::AnotherRuns { .. })),
+            matches!(second, Err(StateError::AnotherRuns { .. })),
             "{second:?}"
         );
         drop(first);
-        node.folder();
+        node.state_dir();
     }
 
     #[test]
-    fn a_record_is_read_as_it_was_written() {
-        assert_eq!(found(&Node::new()), "nothing");
-        let node = written(3);
-        assert_eq!(found(&node), "3");
-        let folder = node.folder();
-        let (mut file, _) = folder.record("state.json").unwrap();
+    fn record_round_trips() {
+        assert_eq!(load_summary(&Node::new()), "nothing");
+        let node = node_with_writes(3);
+        assert_eq!(load_summary(&node), "3");
+        let state_dir = node.state_dir();
+        let (mut file, _) = state_dir.record("state.json").unwrap();
         file.write(&json("{\"a\": [1, 2]}")).unwrap();
-        drop(folder);
-        assert_eq!(found(&node), "{\"a\": [1, 2]}");
+        drop(state_dir);
+        assert_eq!(load_summary(&node), "{\"a\": [1, 2]}");
     }
 
-    // rule FILE-12: whichever of its steps a replacement stops behind, the old or the new record is there.
+    // rule FILE-12: a replacement that is interrupted after any step leaves the old or the new
+    // record.
     #[test]
-    fn file_12_a_replacement_may_stop_behind_each_of_its_steps() {
-        let node = written(2);
-        let folder = node.folder();
-        let (file, _) = folder.record("state.json").unwrap();
-        let half_done: [&dyn Fn(); 3] = [
+    fn file_12_replacement_survives_interruption_at_each_step() {
+        let node = node_with_writes(2);
+        let state_dir = node.state_dir();
+        let (file, _) = state_dir.record("state.json").unwrap();
+        let partial_steps: [&dyn Fn(); 3] = [
             &|| fs::hard_link(node.path("state.json"), node.path("state.json.1.new")).unwrap(),
-            &|| file.keep_previous().unwrap(),
+            &|| file.back_up().unwrap(),
             &|| fs::write(node.path("state.json.new"), "{\"schema\":1,\"gen").unwrap(),
         ];
-        for step in half_done {
+        for step in partial_steps {
             step();
-            let (_, found) = folder.record("state.json").unwrap();
-            assert!(matches!(found, Found::Whole(record) if record.get() == "2"));
+            let (_, loaded) = state_dir.record("state.json").unwrap();
+            assert!(matches!(loaded, LoadedRecord::Whole(record) if record.get() == "2"));
         }
-        drop(folder);
-        let folder = node.folder();
-        folder
+        drop(state_dir);
+        let state_dir = node.state_dir();
+        state_dir
             .record("state.json")
             .unwrap()
             .0
             .write(&json("3"))
             .unwrap();
-        drop(folder);
-        assert_eq!(found(&node), "3");
+        drop(state_dir);
+        assert_eq!(load_summary(&node), "3");
     }
 
-    // rule FILE-13: what cannot be read is kept, and the record before it counts, if there is one.
+    // rule FILE-13: a corrupt file is preserved, and the previous generation is used if there is
+    // one.
     // case T48
     #[test]
-    fn file_13_a_record_that_cannot_be_read_is_kept_as_evidence() {
-        let whole = fs::read_to_string(written(2).path("state.json")).unwrap();
+    fn file_13_corrupt_record_is_preserved_as_evidence() {
+        let intact = fs::read_to_string(node_with_writes(2).path("state.json")).unwrap();
         let rows = [
             (String::new(), "it is empty"),
             (
-                whole[..whole.len() / 2].to_owned(),
+                intact[..intact.len() / 2].to_owned(),
                 "it is not a state file",
             ),
-            ("\0".repeat(whole.len()), "it is not a state file"),
-            (whole.replace(":2}", ":3}"), "its checksum is wrong"),
+            ("\0".repeat(intact.len()), "it is not a state file"),
+            (intact.replace(":2}", ":3}"), "its checksum is wrong"),
         ];
-        for (broken, why) in &rows {
-            let node = written(2);
-            fs::write(node.path("state.json"), broken).unwrap();
-            assert_eq!(found(&node), format!("1 before: {why}"));
-            let kept = fs::read_to_string(node.path("state.json.corrupt-1")).unwrap();
-            assert_eq!(kept, *broken);
+        for (corrupt, reason) in &rows {
+            let node = node_with_writes(2);
+            fs::write(node.path("state.json"), corrupt).unwrap();
+            assert_eq!(load_summary(&node), format!("1 before: {reason}"));
+            let evidence = fs::read_to_string(node.path("state.json.corrupt-1")).unwrap();
+            assert_eq!(evidence, *corrupt);
             fs::remove_file(node.path("state.json.1")).unwrap();
-            assert_eq!(found(&node), "nothing", "it was told once");
+            assert_eq!(
+                load_summary(&node),
+                "nothing",
+                "the loss is reported only once"
+            );
         }
-        let node = written(1);
+        let node = node_with_writes(1);
         for number in 1..=5 {
             fs::write(node.path("state.json"), number.to_string()).unwrap();
-            assert_eq!(found(&node), "lost: it is not a state file");
+            assert_eq!(load_summary(&node), "lost: it is not a state file");
         }
-        let kept = |number| fs::read_to_string(node.path(&format!("state.json.corrupt-{number}")));
-        let kept = [1, 2, 3].map(|number| kept(number).unwrap());
-        assert_eq!(kept, ["1", "2", "5"]);
+        let evidence =
+            |number| fs::read_to_string(node.path(&format!("state.json.corrupt-{number}")));
+        let evidence = [1, 2, 3].map(|number| evidence(number).unwrap());
+        assert_eq!(evidence, ["1", "2", "5"]);
     }
 
     #[test]
-    fn what_a_newer_program_has_written_is_left_to_it() {
-        let node = written(1);
+    fn leaves_record_with_newer_schema_untouched() {
+        let node = node_with_writes(1);
         let newer = fs::read_to_string(node.path("state.json")).unwrap();
         let newer = newer.replace("\"schema\":1", "\"schema\":2");
         fs::write(node.path("state.json"), &newer).unwrap();
-        let folder = node.folder();
-        let refused = folder.record("state.json").unwrap_err().to_string();
+        let state_dir = node.state_dir();
+        let message = state_dir.record("state.json").unwrap_err().to_string();
         assert!(
-            refused.contains("a newer version of this agent wrote it"),
-            "{refused}"
+            message.contains("a newer version of this agent wrote it"),
+            "{message}"
         );
         assert_eq!(fs::read_to_string(node.path("state.json")).unwrap(), newer);
     }

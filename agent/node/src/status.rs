@@ -1,7 +1,9 @@
-//! What `pbx-agent status` says: the agent's record, and what it told the portal last. Nothing in it is a secret (CMD-2).
+//! The output of `pbx-agent status`, built from the agent's stored state and its last sync report.
+//! It contains no secrets (CMD-2).
 //!
-//! A running agent leaves its last report in a folder that lives in memory, each time a sync was answered: a cycle with nothing
-//! to do writes nothing to disk. What the records know they know better, since no portal needs to answer for them.
+//! After each successful sync, a running agent writes its report to a tmpfs, so that an idle cycle
+//! writes nothing to disk. The stored state takes precedence over the report, because it is current
+//! even while the portal is unreachable.
 
 use std::fs;
 use std::sync::Arc;
@@ -21,94 +23,89 @@ use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
-use crate::host::programs;
-use crate::records::{self, NotRemembered, Remembered};
+use crate::host::binaries;
+use crate::records::{self, RecoveredState, RecoveryError};
 use crate::server_id::Binding;
-use crate::state::{StateFolder, Unusable};
+use crate::state::{StateDir, StateError};
 
-/// Where the running agent leaves its last report.
+/// The running agent's last successful sync report.
 pub(crate) const REPORT: &str = "/run/pbx-agent/report.json";
 
 /// Holds the cause while the agent's latest request has failed.
 pub(crate) const FAILURE: &str = "/run/pbx-agent/failure";
 
-/// What an agent says of itself.
+/// The status of the agent on this node.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Status {
-    /// The version of the program that was asked.
+    /// The version of the binary that produced this status.
     pub version: AgentVersion,
     /// The agent's ID, once it is enrolled.
     pub agent_id: Option<AgentId>,
-    /// Its cluster.
     pub cluster_id: Option<String>,
-    /// Its node.
     pub node_name: Option<String>,
-    /// The portal that it calls.
     pub portal: Option<String>,
-    /// Whether it is enrolled.
     pub enrolled: bool,
-    /// Why it sends nothing any more.
+    /// Why the agent has stopped sending requests.
     pub idle_reason: Option<String>,
     /// A stable code for `idle_reason`.
     pub idle_code: Option<&'static str>,
-    /// Whether it leads its cluster; false while it does not run.
+    /// Whether the agent leads its cluster. False while it is not running.
     pub leader: bool,
-    /// When the portal answered a sync last, since the node was started.
+    /// The time of the last successful sync since the node booted.
     pub last_sync: Option<Timestamp>,
-    /// Where the document stands.
+    /// The state of the desired-state document.
     pub document: Option<DocumentReport>,
-    /// The operation that runs.
+    /// The running operation.
     pub operation: Option<OperationReport>,
-    /// Where its own update stands.
+    /// The state of the agent's self-update.
     pub update: Option<String>,
     /// The portal's time minus the node's, in milliseconds.
     pub clock_offset_ms: Option<i64>,
-    /// When its keys were made.
+    /// When the active keys were generated.
     pub keys_created_at: Option<Timestamp>,
-    /// Events that the portal has not taken yet.
+    /// The number of events that the portal has not acknowledged.
     pub undelivered_events: usize,
-    /// What is wrong.
     pub problems: Vec<String>,
 }
 
-/// What a running agent leaves.
+/// The content of the report file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Live {
+struct LastSync {
     answered_at: Timestamp,
     report: Arc<SyncReport>,
 }
 
 impl Status {
-    /// Looks at a node; changes nothing, and holds nothing that a running agent needs.
+    /// Reads a node's status without changing anything or taking the state directory's lock.
     ///
     /// # Errors
-    /// When the records are not for whoever asks.
+    /// Fails if the user has no permission to read the state files.
     pub fn of(
         root: &Root,
         version: AgentVersion,
         config: Result<Config, String>,
-    ) -> Result<Self, Unusable> {
-        let Remembered {
+    ) -> Result<Self, StateError> {
+        let RecoveredState {
             durable,
             mut problems,
         } = match records::peek(root) {
-            Ok(remembered) => remembered,
-            Err(NotRemembered::Unusable(hidden @ Unusable::NotAllowed { .. })) => {
-                return Err(hidden);
+            Ok(recovered) => recovered,
+            Err(RecoveryError::Unusable(denied @ StateError::NotAllowed { .. })) => {
+                return Err(denied);
             }
-            // An agent would not start with it.
-            Err(why) => Remembered {
+            // An agent would fail to start with this state, so report it as a problem.
+            Err(error) => RecoveredState {
                 durable: Durable::default(),
-                problems: vec![why.to_string()],
+                problems: vec![error.to_string()],
             },
         };
-        let live: Option<Live> = fs::read(root.path(REPORT))
+        let last_sync: Option<LastSync> = fs::read(root.path(REPORT))
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok());
-        let config = config.map_err(|why| problems.push(why)).ok();
+        let config = config.map_err(|error| problems.push(error)).ok();
         let identity = durable.identity.as_ref();
-        let (answered_at, report) = match live {
-            Some(Live {
+        let (answered_at, report) = match last_sync {
+            Some(LastSync {
                 answered_at,
                 report,
             }) => (Some(answered_at), Some(report)),
@@ -123,7 +120,9 @@ impl Status {
                 ));
             }
         }
-        problems.extend((durable.enrollment.as_deref()).map(|it| waits_for(it.step).to_owned()));
+        problems.extend(
+            (durable.enrollment.as_deref()).map(|it| describe_enroll_step(it.step).to_owned()),
+        );
         problems.extend(durable.undeliverable.iter().map(|lost| {
             format!(
                 "events of operation {} could not be delivered",
@@ -131,21 +130,22 @@ impl Status {
             )
         }));
         let has_token = config.as_ref().is_none_or(|it| it.agent.token.is_some());
-        let is_nobody = identity.is_none() && durable.enrollment.is_none() && problems.is_empty();
+        let has_no_identity =
+            identity.is_none() && durable.enrollment.is_none() && problems.is_empty();
         let idle_reason = match &durable.idle {
             Some(reason) => Some((idle_code(reason), reason.to_string())),
-            None => (is_nobody && !has_token).then(|| ("no_token", NOBODY.to_owned())),
+            None => (has_no_identity && !has_token).then(|| ("no_token", NO_TOKEN.to_owned())),
         };
         let cloned = Binding::read(root).and_then(Binding::mismatch);
         let (idle_code, idle_reason) = cloned
             .map(|reason| ("cloned_disk", reason))
             .or(idle_reason)
             .unzip();
-        let runs = StateFolder::is_held(root);
-        if runs != Some(false) {
+        let is_running = StateDir::is_locked(root);
+        if is_running != Some(false) {
             problems.extend(fs::read_to_string(root.path(FAILURE)).ok());
         }
-        if runs == Some(false) {
+        if is_running == Some(false) {
             problems.push(NOT_RUNNING.to_owned());
         }
         Ok(Self {
@@ -157,13 +157,13 @@ impl Status {
             enrolled: identity.is_some() && durable.enrollment.is_none(),
             idle_reason,
             idle_code,
-            leader: runs != Some(false)
+            leader: is_running != Some(false)
                 && idle_code.is_none()
                 && report.as_ref().is_some_and(|report| report.leader),
             last_sync: answered_at,
             document: document(&durable, report.as_ref().map(|report| &report.document)),
             operation: durable.operation_report(),
-            update: programs::told(root),
+            update: binaries::describe_trial(root),
             clock_offset_ms: report.as_ref().map(|report| report.clock_offset_ms),
             keys_created_at: identity.map(|identity| identity.active.created_at),
             undelivered_events: durable
@@ -186,16 +186,20 @@ fn idle_code(reason: &IdleReason) -> &'static str {
     }
 }
 
-/// Where the document stands: as the portal was told, unless the record has gone on since.
-fn document(durable: &Durable, told: Option<&DocumentReport>) -> Option<DocumentReport> {
-    let taken = durable.document.as_ref().map(|taken| taken.generation);
-    let is_current = |told: &&DocumentReport| {
-        told.applied_generation == durable.applied_generation && Some(told.seen_generation) >= taken
+/// The document state from the last report, unless the stored state is newer.
+fn document(durable: &Durable, reported: Option<&DocumentReport>) -> Option<DocumentReport> {
+    let accepted = durable
+        .document
+        .as_ref()
+        .map(|accepted| accepted.generation);
+    let is_current = |reported: &&DocumentReport| {
+        reported.applied_generation == durable.applied_generation
+            && Some(reported.seen_generation) >= accepted
     };
-    told.filter(is_current).cloned().or_else(|| {
+    reported.filter(is_current).cloned().or_else(|| {
         Some(DocumentReport {
             applied_generation: durable.applied_generation,
-            seen_generation: taken?,
+            seen_generation: accepted?,
             result: match durable.in_force {
                 true => DocumentResult::Applied,
                 false => DocumentResult::Pending,
@@ -205,14 +209,13 @@ fn document(durable: &Durable, told: Option<&DocumentReport>) -> Option<Document
     })
 }
 
-/// Why an agent idles that was never enrolled and cannot be.
-const NOBODY: &str = "it has neither an identity nor a token";
+/// The idle reason of an agent that is not enrolled and cannot enroll.
+const NO_TOKEN: &str = "it has neither an identity nor a token";
 
-/// What stands beside what its records and its last report say.
 const NOT_RUNNING: &str = "the agent is not running; see `systemctl status pbx-agent`";
 
-/// What an enrollment that is not through is at (ENR-1 to ENR-6).
-fn waits_for(step: EnrollStep) -> &'static str {
+/// Describes the current step of an unfinished enrollment (ENR-1 to ENR-6).
+fn describe_enroll_step(step: EnrollStep) -> &'static str {
     match step {
         EnrollStep::MakeKeys | EnrollStep::ReadServerId | EnrollStep::Ask => {
             "not enrolled: the portal has not accepted the node yet; see the log"
@@ -227,39 +230,38 @@ fn waits_for(step: EnrollStep) -> &'static str {
     }
 }
 
-/// Leaves each report that was answered.
+/// Writes the last successful sync report and the last request failure to files for `status`.
 #[derive(Debug)]
-pub struct Reporting {
+pub struct StatusWriter {
     root: Root,
-    asked: Option<(Ticket, Arc<SyncReport>)>,
+    in_flight: Option<(Ticket, Arc<SyncReport>)>,
 }
 
-impl Reporting {
-    /// For the agent of a node.
+impl StatusWriter {
     pub fn of(root: &Root) -> Self {
         Self {
             root: root.clone(),
-            asked: None,
+            in_flight: None,
         }
     }
 
-    /// Best effort: `status` shows whatever is there.
+    /// Best effort: `status` works without these files.
     fn write(&self, path: &str, content: &[u8]) {
         let file = self.root.path(path);
-        let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
-        let _ = folder.and_then(|()| replace(&file, 0o600, content, Durability::ProgramEnd));
+        let created = file.parent().map_or(Ok(()), fs::create_dir_all);
+        let _ = created.and_then(|()| replace(&file, 0o600, content, Durability::ProgramEnd));
     }
 }
 
-impl Watch<Agent> for Reporting {
+impl Watch<Agent> for StatusWriter {
     fn action(&mut self, _: Now, action: &Action<Agent>) {
         if let Action::Call(ticket, call) = action
             && let Request::Sync(report) = &call.request
         {
-            self.asked = Some((*ticket, Arc::clone(report)));
+            self.in_flight = Some((*ticket, Arc::clone(report)));
         }
-        if let Action::Note(note @ LogEvent::BackedOff { .. }) = action {
-            self.write(FAILURE, printable(&note.to_string()).as_bytes());
+        if let Action::Note(event @ LogEvent::BackedOff { .. }) = action {
+            self.write(FAILURE, printable(&event.to_string()).as_bytes());
         }
     }
 
@@ -267,17 +269,20 @@ impl Watch<Agent> for Reporting {
         if let Input::Reply(..) = input {
             let _ = fs::remove_file(self.root.path(FAILURE));
         }
-        let Input::Reply(ticket, Ok(Reply::Done(ResponseBody::Sync(answer)))) = input else {
+        let Input::Reply(ticket, Ok(Reply::Done(ResponseBody::Sync(response)))) = input else {
             return;
         };
-        let Some((_, report)) = self.asked.take_if(|(asked, _)| asked == ticket) else {
+        let Some((_, report)) = self
+            .in_flight
+            .take_if(|(sent_ticket, _)| sent_ticket == ticket)
+        else {
             return;
         };
-        let live = Live {
-            answered_at: answer.portal_time,
+        let last_sync = LastSync {
+            answered_at: response.portal_time,
             report,
         };
-        let text = serde_json::to_vec(&live).expect("a report travels as JSON");
+        let text = serde_json::to_vec(&last_sync).expect("a report serializes to JSON");
         self.write(REPORT, &text);
     }
 }
@@ -296,12 +301,12 @@ mod tests {
     use crate::records::Records;
     use crate::state;
 
-    // rule CMD-2: a portal that does not answer hides nothing.
+    // rule CMD-2: the status stays current while the portal is unreachable.
     #[test]
-    fn cmd_2_what_the_record_knows_is_told_whatever_the_portal_was_told_last() {
+    fn cmd_2_stored_state_overrides_last_report() {
         let node = tempfile::tempdir().unwrap();
         let root = Root::new(node.path());
-        let told = json!({"answered_at": "2026-11-30T00:00:00Z", "report": {
+        let last_sync = json!({"answered_at": "2026-11-30T00:00:00Z", "report": {
             "protocol": 1, "sequence": 7, "agent_version": "1.4.0", "arch": "amd64", "node_name": "n",
             "boot": {"image_sha256": "0".repeat(64), "entry": "pbx.efi"},
             "k3s": {"version": null, "unit": "active", "api": "up"}, "leader": true,
@@ -311,10 +316,10 @@ mod tests {
             "last_error": null, "problems": [],
         }});
         fs::create_dir_all(root.path("/run/pbx-agent")).unwrap();
-        fs::write(root.path(REPORT), told.to_string()).unwrap();
+        fs::write(root.path(REPORT), last_sync.to_string()).unwrap();
 
-        let folder = StateFolder::open(&root).unwrap();
-        let (mut records, _) = Records::open(&folder).unwrap();
+        let state_dir = StateDir::open(&root).unwrap();
+        let (mut records, _) = Records::open(&state_dir).unwrap();
         let mut status = |durable: &Durable| {
             records.store(durable).unwrap();
             Status::of(&root, "1.4.0".parse().unwrap(), Err(String::new())).unwrap()
@@ -334,7 +339,7 @@ mod tests {
             next_sequence: 1,
             data: StepData::ServerRejoin,
         };
-        let taken = AcceptedDocument {
+        let accepted = AcceptedDocument {
             generation: Generation(2),
             release: "2026.11.1".parse().unwrap(),
             raw: RawJson::of(&json!({})),
@@ -343,14 +348,14 @@ mod tests {
         let mut durable = Durable {
             applied_generation: Generation(1),
             operation: Some(Box::new(running)),
-            document: Some(Arc::new(taken)),
+            document: Some(Arc::new(accepted)),
             in_force: false,
             ..Durable::default()
         };
-        let works = status(&durable);
-        assert!(works.leader);
-        assert_eq!(works.operation.unwrap().step, Some(Step::Evict));
-        let document = works.document.unwrap();
+        let working = status(&durable);
+        assert!(working.leader);
+        assert_eq!(working.operation.unwrap().step, Some(Step::Evict));
+        let document = working.document.unwrap();
         assert_eq!(
             (document.seen_generation, document.result),
             (Generation(2), DocumentResult::Pending)
@@ -360,48 +365,48 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_request_is_a_problem_until_the_next_response() {
+    fn failed_request_is_a_problem_until_next_response() {
         let node = tempfile::tempdir().unwrap();
         let root = Root::new(node.path());
-        let _running = StateFolder::open(&root).unwrap();
+        let _running = StateDir::open(&root).unwrap();
         let problems = || {
             let status = Status::of(&root, "1.4.0".parse().unwrap(), Err(String::new()));
             status.unwrap().problems.concat()
         };
         let now = agent_core::port::Clock::now(&agent_drive::NodeClock::start());
-        let note = LogEvent::BackedOff {
+        let event = LogEvent::BackedOff {
             endpoint: protocol::endpoint::Endpoint::Sync,
             status: Some(302),
             why: "to https://me:pw@a.example \u{1b}".into(),
             failures: 1,
             wait_ms: 5_000,
         };
-        let mut reporting = Reporting::of(&root);
-        reporting.action(now, &Action::Note(note));
+        let mut writer = StatusWriter::of(&root);
+        writer.action(now, &Action::Note(event));
         let expected = r"sync failed 302: to https://…@a.example \u001b";
         assert!(problems().contains(expected), "{}", problems());
 
         let reply = Err(agent_core::machine::Unreachable { why: "".into() });
-        reporting.input(now, &Input::Reply(Ticket(1), reply));
+        writer.input(now, &Input::Reply(Ticket(1), reply));
         assert!(!problems().contains("sync failed"));
     }
 
     #[test]
-    fn who_cannot_start_or_has_nothing_to_start_with_says_why() {
+    fn reports_missing_token_and_unusable_state() {
         let node = tempfile::tempdir().unwrap();
         let root = Root::new(node.path());
         let status = |token: &str| {
             let config = format!("portal: https://a.example\ncluster_id: c\nnode_name: n\n{token}");
-            let config = Config::parse(&config).map_err(|why| why.to_string());
+            let config = Config::parse(&config).map_err(|error| error.to_string());
             Status::of(&root, "1.4.0".parse().unwrap(), config).unwrap()
         };
         assert_eq!(status("enrollment_token: t\n").idle_reason, None);
-        assert_eq!(status("").idle_reason.as_deref(), Some(NOBODY));
+        assert_eq!(status("").idle_reason.as_deref(), Some(NO_TOKEN));
 
-        let folder = root.path(state::PATH);
-        fs::create_dir_all(&folder).unwrap();
+        let directory = root.path(state::PATH);
+        fs::create_dir_all(&directory).unwrap();
         let newer = r#"{"schema": 2, "generation": 1, "sha256": "0000000000000000000000000000000000000000000000000000000000000000", "record": {}}"#;
-        fs::write(folder.join("state.json"), newer).unwrap();
+        fs::write(directory.join("state.json"), newer).unwrap();
         let status = status("enrollment_token: t\n");
         assert!(
             status.problems[0].contains("a newer version"),

@@ -1,6 +1,7 @@
-//! Taking the agent off a node (RM-1 to RM-3): its units and its two folders go, and k3s with all that is in it stays.
+//! Removes the agent from a node (RM-1 to RM-3): its units and its two directories. k3s and all its
+//! data are left in place.
 //!
-//! What would go is a list, and that list is worked off: so nothing goes that was not shown.
+//! The preview and the removal use the same list, so only listed items are removed.
 
 use std::fmt;
 use std::fs;
@@ -10,29 +11,27 @@ use std::path::{Path, PathBuf};
 use agent_drive::crash_point;
 use agent_drive::files::Root;
 
-use crate::host::programs::{self, AGENT_UNIT};
-use crate::host::systemd::{UNITS, UnitRefused, Units};
+use crate::host::binaries::{self, AGENT_UNIT};
+use crate::host::systemd::{UNITS, UnitError, Units};
 use crate::records;
 use crate::server_id::Binding;
-use crate::state::{self, StateFolder, Unusable};
+use crate::state::{self, StateDir, StateError};
 use crate::status::{FAILURE, REPORT};
 
-/// What the agent has written of units, by how their names begin: its own one, the way back from an update, the way back from
-/// an upgrade.
-const UNIT_NAMES: [&str; 3] = ["pbx-agent.", "pbx-agent-rollback.", "pbx-upgrade-return."];
-/// And restores, by how theirs do.
-const RESTORE: &str = "pbx-restore-";
-/// The folder of its configuration.
-const CONFIGURATION: &str = "/etc/pbx-agent";
+/// The name prefixes of the agent's units: its own service, the update rollback and the upgrade
+/// rollback.
+const UNIT_PREFIXES: [&str; 3] = ["pbx-agent.", "pbx-agent-rollback.", "pbx-upgrade-return."];
+/// The name prefix of restore units.
+const RESTORE_PREFIX: &str = "pbx-restore-";
+const CONFIG_DIR: &str = "/etc/pbx-agent";
 
-/// Something that goes.
+/// An item that uninstalling removes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Leftover {
-    /// The file of a unit, which is stopped and disabled before.
+    /// A unit file. The unit is stopped and disabled first.
     Unit(PathBuf),
-    /// A file.
     File(PathBuf),
-    /// A folder with all that is in it.
+    /// A directory, which is removed recursively.
     Folder(PathBuf),
 }
 
@@ -45,29 +44,22 @@ impl fmt::Display for Leftover {
     }
 }
 
-/// Why the agent stays.
+/// An error from [`uninstall`].
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
-    /// It would leave the node half way.
+pub enum UninstallError {
+    /// Interrupting the operation would leave the node in an inconsistent state.
     #[error("operation {0} is running on this node; uninstall after it finishes")]
     Operates(String),
-    /// Somebody else holds the state directory.
+    /// The state directory cannot be locked.
     #[error(transparent)]
-    State(#[from] Unusable),
-    /// systemd.
+    State(#[from] StateError),
     #[error(transparent)]
-    Unit(#[from] UnitRefused),
-    /// The file system.
+    Unit(#[from] UnitError),
     #[error("{}: removing it failed: {error}", .path.display())]
-    Io {
-        /// What was to go.
-        path: PathBuf,
-        /// What the system says.
-        error: io::Error,
-    },
+    Io { path: PathBuf, error: io::Error },
 }
 
-/// What is there of the agent, in the order in which it goes.
+/// The agent's files on a node, in the order of their removal.
 pub fn leftovers(root: &Root) -> Vec<Leftover> {
     let units = fs::read_dir(root.path(UNITS))
         .into_iter()
@@ -79,17 +71,18 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         .map(classify)
         .collect();
     units.sort();
-    // The program lies in the last one: until then it can be called again.
-    let folders = [CONFIGURATION, state::PATH].map(|path| root.path(path));
-    let folders = folders
+    // The state directory comes last because it contains the binary, which is needed to repeat the
+    // command.
+    let directories = [CONFIG_DIR, state::PATH].map(|path| root.path(path));
+    let directories = directories
         .into_iter()
         .filter(|path| path.symlink_metadata().is_ok());
-    // The next agent of this node is another one.
+    // A later agent on this node must not see this one's report.
     let report = [REPORT, FAILURE].map(|path| root.path(path));
     let report = report.into_iter().filter(|path| path.exists());
     (units.into_iter())
         .chain(report.map(Leftover::File))
-        .chain(folders.map(Leftover::Folder))
+        .chain(directories.map(Leftover::Folder))
         .collect()
 }
 
@@ -102,42 +95,42 @@ fn classify(path: PathBuf) -> Leftover {
     }
 }
 
-/// Whether the agent has written a unit. Others may have restores of their own.
+/// Whether the agent wrote a unit. Other software may also use the restore prefix.
 fn is_ours(unit: &Path) -> bool {
     let name = unit.file_name().unwrap_or_default().to_string_lossy();
-    match name.starts_with(RESTORE) {
+    match name.starts_with(RESTORE_PREFIX) {
         true => fs::read_to_string(unit).is_ok_and(|text| text.contains("pbx-agent")),
-        false => UNIT_NAMES.iter().any(|begin| name.starts_with(begin)),
+        false => UNIT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)),
     }
 }
 
-/// Takes it off. Done again, it does what a crash has left undone.
+/// Uninstalls the agent and returns the removed items. It can be repeated after a crash.
 ///
 /// # Errors
-/// While an operation runs; or where something does not go.
-pub async fn uninstall(root: &Root, units: &Units) -> Result<Vec<Leftover>, Refused> {
+/// Fails if an operation is running or an item cannot be removed.
+pub async fn uninstall(root: &Root, units: &Units) -> Result<Vec<Leftover>, UninstallError> {
     let leftovers = leftovers(root);
-    let operates = || match records::peek(root).ok().and_then(|it| it.durable.operation) {
+    let check_no_operation = || match records::peek(root).ok().and_then(|it| it.durable.operation) {
         // A clone never continues the operation of the original.
         Some(running) if Binding::read(root).and_then(Binding::mismatch).is_none() => {
-            Err(Refused::Operates(running.offer.id.to_string()))
+            Err(UninstallError::Operates(running.offer.id.to_string()))
         }
         _ => Ok(()),
     };
-    operates()?;
+    check_no_operation()?;
     let unit = Leftover::Unit(root.path(UNITS).join(AGENT_UNIT));
     let has_unit = leftovers.contains(&unit);
     if has_unit {
         units.stop(AGENT_UNIT).await?;
     }
     let has_state = leftovers.contains(&Leftover::Folder(root.path(state::PATH)));
-    // Held to the end: nobody else begins anything meanwhile.
-    let _held = has_state.then(|| StateFolder::open(root)).transpose()?;
-    if let Err(refused) = operates() {
+    // Hold the lock until the end, so that no agent starts work in the meantime.
+    let _lock = has_state.then(|| StateDir::open(root)).transpose()?;
+    if let Err(error) = check_no_operation() {
         if has_unit {
             units.start(AGENT_UNIT).await?;
         }
-        return Err(refused);
+        return Err(error);
     }
     // One failure must not leave the keys on the node. The binary then stays, so that the command can be repeated.
     let mut result = Ok(());
@@ -151,7 +144,11 @@ pub async fn uninstall(root: &Root, units: &Units) -> Result<Vec<Leftover>, Refu
     Ok(leftovers)
 }
 
-async fn remove(leftover: &Leftover, units: &Units, keep_binaries: bool) -> Result<(), Refused> {
+async fn remove(
+    leftover: &Leftover,
+    units: &Units,
+    keep_binaries: bool,
+) -> Result<(), UninstallError> {
     let (path, removed) = match leftover {
         Leftover::Unit(path) => {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -162,23 +159,25 @@ async fn remove(leftover: &Leftover, units: &Units, keep_binaries: bool) -> Resu
             let _ = fs::remove_file(link);
             (path.clone(), fs::remove_file(path))
         }
-        // A link in the place of a folder goes itself; what it leads to stays.
+        // A symlink in place of a directory is removed without touching its target.
         Leftover::File(path) => (path.clone(), fs::remove_file(path)),
         Leftover::Folder(path) if path.is_symlink() => (path.clone(), fs::remove_file(path)),
-        Leftover::Folder(path) => (path.clone(), remove_folder(path, keep_binaries)),
+        Leftover::Folder(path) => (path.clone(), remove_directory(path, keep_binaries)),
     };
     match removed {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Refused::Io { path, error }),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(UninstallError::Io { path, error })
+        }
         _ => Ok(()),
     }
 }
 
-/// Removes a folder, and the programs in it last.
-fn remove_folder(path: &Path, keep_binaries: bool) -> io::Result<()> {
+/// Removes a directory, deleting the binaries in it last.
+fn remove_directory(path: &Path, keep_binaries: bool) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
         match path.symlink_metadata()?.is_dir() {
-            true if path.file_name() == Path::new(programs::FOLDER).file_name() => {}
+            true if path.file_name() == Path::new(binaries::DIRECTORY).file_name() => {}
             true => fs::remove_dir_all(path)?,
             false => fs::remove_file(path)?,
         }
@@ -194,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    fn make(root: &Root, files: &[&str]) {
+    fn create_files(root: &Root, files: &[&str]) {
         for file in files {
             let path = root.path(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -202,15 +201,15 @@ mod tests {
         }
     }
 
-    fn is_there(root: &Root, file: &str) -> bool {
+    fn exists(root: &Root, file: &str) -> bool {
         Path::exists(&root.path(file))
     }
 
     // rules RM-1, RM-2, RM-3
     #[tokio::test]
-    async fn what_is_listed_goes_and_k3s_stays() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Root::new(folder.path());
+    async fn removes_listed_items_and_leaves_k3s() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = Root::new(temp_dir.path());
         let k3s = [
             "/etc/systemd/system/k3s.service",
             "/etc/rancher/k3s/config.yaml",
@@ -225,42 +224,42 @@ mod tests {
             "/etc/pbx-agent/config.yaml",
             "/var/lib/pbx-agent/bin/pbx-agent",
         ];
-        make(&root, &k3s);
-        make(&root, &ours);
-        let of_others = "/etc/systemd/system/pbx-restore-db.service";
-        fs::write(root.path(of_others), "[Service]").unwrap();
+        create_files(&root, &k3s);
+        create_files(&root, &ours);
+        let foreign_unit = "/etc/systemd/system/pbx-restore-db.service";
+        fs::write(root.path(foreign_unit), "[Service]").unwrap();
         let listed = leftovers(&root);
         assert_eq!(listed.len(), 6, "{listed:?}");
-        assert!(ours.iter().all(|file| is_there(&root, file)));
+        assert!(ours.iter().all(|file| exists(&root, file)));
 
         let units = Units::of(&root).await.unwrap();
         assert_eq!(uninstall(&root, &units).await.unwrap(), listed);
-        assert!(k3s.iter().all(|file| is_there(&root, file)));
-        assert!(is_there(&root, of_others));
-        assert!(!ours.iter().any(|file| is_there(&root, file)));
+        assert!(k3s.iter().all(|file| exists(&root, file)));
+        assert!(exists(&root, foreign_unit));
+        assert!(!ours.iter().any(|file| exists(&root, file)));
         assert_eq!(uninstall(&root, &units).await.unwrap(), []);
     }
 
     // rule RM-1
     #[tokio::test]
-    async fn drop_ins_are_removed_and_a_failure_leaves_no_keys() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Root::new(folder.path());
+    async fn removes_drop_ins_and_keys_despite_failure() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = Root::new(temp_dir.path());
         let drop_in = "/etc/systemd/system/pbx-agent.service.d/override.conf";
         let backup = "/etc/systemd/system/pbx-agent.service.bak";
         let (keys, binary) = (
             "/var/lib/pbx-agent/identity.json",
             "/var/lib/pbx-agent/bin/pbx-agent",
         );
-        make(&root, &[drop_in, backup, keys, binary]);
+        create_files(&root, &[drop_in, backup, keys, binary]);
         let listed = leftovers(&root);
         assert!(!listed.iter().any(|it| matches!(it, Leftover::Unit(_))));
         // A directory in the place of this file cannot be removed.
         fs::create_dir_all(root.path(REPORT)).unwrap();
         let units = Units::of(&root).await.unwrap();
         uninstall(&root, &units).await.unwrap_err();
-        let left = [drop_in, backup, keys, binary].map(|file| is_there(&root, file));
-        assert_eq!(left, [false, false, false, true]);
+        let remaining = [drop_in, backup, keys, binary].map(|file| exists(&root, file));
+        assert_eq!(remaining, [false, false, false, true]);
 
         fs::remove_dir(root.path(REPORT)).unwrap();
         uninstall(&root, &units).await.unwrap();
@@ -269,13 +268,13 @@ mod tests {
 
     // rule RM-1
     #[tokio::test]
-    async fn a_link_in_the_place_of_a_folder_is_not_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Root::new(folder.path());
-        make(&root, &["/srv/precious", "/etc/hosts"]);
-        std::os::unix::fs::symlink(root.path("/srv"), root.path(CONFIGURATION)).unwrap();
+    async fn does_not_follow_symlinked_directory() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = Root::new(temp_dir.path());
+        create_files(&root, &["/srv/precious", "/etc/hosts"]);
+        std::os::unix::fs::symlink(root.path("/srv"), root.path(CONFIG_DIR)).unwrap();
         let units = Units::of(&root).await.unwrap();
         uninstall(&root, &units).await.unwrap();
-        assert!(is_there(&root, "/srv/precious") && !is_there(&root, CONFIGURATION));
+        assert!(exists(&root, "/srv/precious") && !exists(&root, CONFIG_DIR));
     }
 }

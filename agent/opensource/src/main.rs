@@ -26,8 +26,8 @@ use agent_node::checkin::host::Host;
 use agent_node::checkin::preview::{self, Preview};
 use agent_node::checkin::records::Records;
 use agent_node::checkin::settings::{self, Settings};
-use agent_node::host::drawn;
-use agent_node::state::StateFolder;
+use agent_node::host::random_bytes;
+use agent_node::state::StateDir;
 use anyhow::{Context as _, anyhow, bail};
 use clap::CommandFactory as _;
 use protocol::text::{escape_controls_in_lines, mask_urls};
@@ -103,13 +103,13 @@ fn ended(done: anyhow::Result<()>) -> ExitCode {
 fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
     // Folders that it makes are for its services, whoever calls it.
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    let folder = StateFolder::of("opensource-agent", root.path(&settings.state), STATE_MODE)?;
+    let folder = StateDir::of("opensource-agent", root.path(&settings.state), STATE_MODE)?;
     let (records, durable, problems) = Records::open(&folder)?;
     for problem in problems {
         tracing::warn!("{problem}");
     }
     let facts = settings.facts.clone();
-    let seed = drawn().context("cannot read the system's random source")?;
+    let seed = random_bytes().context("cannot read the system's random source")?;
     let ending = Watched::default();
     runtime()?.block_on(async {
         let host = Host::open(root, records, settings.facts.clone()).await;
@@ -154,7 +154,7 @@ fn check(root: &Root, settings: Settings, json: bool) -> anyhow::Result<()> {
     let path = root.path(&settings.state);
     let missing = path.ancestors().take_while(|folder| !folder.exists());
     let made = missing.last().map(Path::to_owned);
-    let folder = StateFolder::of("opensource-agent", path.clone(), STATE_MODE)?;
+    let folder = StateDir::of("opensource-agent", path.clone(), STATE_MODE)?;
     let previews = previews(root, &settings, &folder);
     if let Some(made) = made {
         // The reserve is in it, and nothing else.
@@ -168,17 +168,14 @@ fn check(root: &Root, settings: Settings, json: bool) -> anyhow::Result<()> {
     print(escape_controls_in_lines(&text).as_bytes())
 }
 
-fn previews(
-    root: &Root,
-    settings: &Settings,
-    folder: &StateFolder,
-) -> anyhow::Result<Vec<Preview>> {
-    let (records, durable, lost) = Records::look_at(folder)?;
-    let told = preview::told(&settings.facts, &durable, &lost).map_err(|why| anyhow!("{why}"))?;
+fn previews(root: &Root, settings: &Settings, folder: &StateDir) -> anyhow::Result<Vec<Preview>> {
+    let (records, durable, lost) = Records::open_read_only(folder)?;
+    let told = preview::reported_facts(&settings.facts, &durable, &lost)
+        .map_err(|why| anyhow!("{why}"))?;
     runtime()?.block_on(async {
         let host = Host::open(root, records, told.clone()).await;
         let mut manager = manager(settings)?;
-        let snapshot = preview::ask(
+        let snapshot = preview::fetch_snapshot(
             &mut manager,
             &host,
             &told,

@@ -12,12 +12,12 @@ use std::process::ExitCode;
 
 use agent_drive::files::Root;
 use agent_node::config::{self, Config};
-use agent_node::host::programs::Programs;
+use agent_node::host::binaries::AgentBinaries;
 use agent_node::host::slots;
 use agent_node::host::systemd::Units;
-use agent_node::state::Unusable;
+use agent_node::state::StateError;
 use agent_node::status::Status;
-use agent_node::uninstall::{self, Refused};
+use agent_node::uninstall::{self, UninstallError};
 use anyhow::{Context as _, anyhow};
 use clap::CommandFactory as _;
 use command_line::LogFormat;
@@ -46,11 +46,11 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-impl From<Unusable> for Failure {
-    fn from(unusable: Unusable) -> Self {
+impl From<StateError> for Failure {
+    fn from(unusable: StateError) -> Self {
         match unusable {
-            Unusable::AnotherRuns { .. } => Self::Unsafe(unusable.into()),
-            Unusable::NotAllowed { .. } | Unusable::Io { .. } => Self::Failed(unusable.into()),
+            StateError::AnotherRuns { .. } => Self::Unsafe(unusable.into()),
+            StateError::NotAllowed { .. } | StateError::Io { .. } => Self::Failed(unusable.into()),
         }
     }
 }
@@ -116,7 +116,7 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             needs_root("rollback", root)?;
             let done = runtime()?.block_on(async {
                 let units = Units::of(root).await.map_err(anyhow::Error::from)?;
-                let rolled_back = Programs::of(root).roll_back(root, &units).await;
+                let rolled_back = AgentBinaries::of(root).roll_back(root, &units).await;
                 rolled_back.map_err(anyhow::Error::from)
             })?;
             match done {
@@ -137,7 +137,7 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
                     return Ok(true);
                 }
                 let units = Units::of(root).await.map_err(anyhow::Error::from)?;
-                let goes = slots::go_back(root, &units).await;
+                let goes = slots::handle_trial_deadline(root, &units).await;
                 goes.map_err(anyhow::Error::from)
             })?;
             match goes {
@@ -180,9 +180,11 @@ fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
             let units = Units::of(root).await.map_err(anyhow::Error::from)?;
             let gone = uninstall::uninstall(root, &units).await;
             gone.map_err(|refused| match refused {
-                Refused::Operates(_) => Failure::Unsafe(refused.into()),
-                Refused::State(unusable) => unusable.into(),
-                Refused::Unit(_) | Refused::Io { .. } => Failure::Failed(refused.into()),
+                UninstallError::Operates(_) => Failure::Unsafe(refused.into()),
+                UninstallError::State(unusable) => unusable.into(),
+                UninstallError::Unit(_) | UninstallError::Io { .. } => {
+                    Failure::Failed(refused.into())
+                }
             })
         })?,
     };

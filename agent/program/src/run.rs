@@ -18,11 +18,11 @@ use agent_drive::tls::{Trust, client_config};
 use agent_drive::transport::{Settings, Transport};
 use agent_node::config::Config;
 use agent_node::host::download::Downloads;
-use agent_node::host::{Node, drawn, programs};
-use agent_node::records::{Records, Remembered};
+use agent_node::host::{Node, binaries, random_bytes};
+use agent_node::records::{Records, RecoveredState};
 use agent_node::server_id::Binding;
-use agent_node::state::StateFolder;
-use agent_node::status::Reporting;
+use agent_node::state::StateDir;
+use agent_node::status::StatusWriter;
 use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -35,12 +35,12 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
         .map_err(anyhow::Error::msg)?
         .unwrap_or_default();
     let config = read_config(root, &dialect)?;
-    let folder = StateFolder::open(root)?;
+    let folder = StateDir::open(root)?;
     let (records, remembered) = Records::open(&folder).map_err(anyhow::Error::from)?;
     let facts = BootFacts {
         config: config.agent.clone(),
         agent_version: build::version(),
-        rolled_back_from: programs::rolled_back_from(&folder)?,
+        rolled_back_from: binaries::rolled_back_from(&folder)?,
         arch: build::ARCH,
         limits: Arc::new(build::limits()),
         release_keys: Arc::new(build::release_keys()?.with_dialect(&dialect)),
@@ -70,15 +70,15 @@ pub(crate) fn trust(root: &Root, config: &Config) -> anyhow::Result<Trust> {
 
 async fn drive<'a>(
     root: &Root,
-    folder: &'a StateFolder,
+    folder: &'a StateDir,
     config: Config,
     facts: BootFacts,
     spoken: DialectHeaders,
     records: Records<'a>,
-    remembered: Remembered,
+    remembered: RecoveredState,
 ) -> anyhow::Result<()> {
     let trust = trust(root, &config)?;
-    let Remembered { durable, problems } = remembered;
+    let RecoveredState { durable, problems } = remembered;
     for problem in &problems {
         tracing::warn!("{problem}");
     }
@@ -105,9 +105,9 @@ async fn drive<'a>(
         host: node.clone(),
         store: node.clone(),
         clock: NodeClock::start(),
-        watch: Reporting::of(root),
+        watch: StatusWriter::of(root),
     };
-    let seed = drawn().context("cannot read the system's random source")?;
+    let seed = random_bytes().context("cannot read the system's random source")?;
     let seed = Seed(u64::from_ne_bytes(seed));
     let mut ended = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;

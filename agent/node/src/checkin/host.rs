@@ -1,6 +1,7 @@
-//! The host itself: does the engine's tasks, and says how things are. What a task means stands at its type, [`Task`].
+//! Performs the engine's tasks on a site's host and observes the host's state. [`Task`] documents
+//! each task.
 //!
-//! Beneath another root than the machine's own the programs are those beneath it, and units are noted only.
+//! Under an alternative root, programs are looked up below that root and units are only simulated.
 
 mod nginx;
 mod ports;
@@ -45,8 +46,9 @@ use super::{mailboxes, volumes};
 use crate::child;
 use crate::host::systemd::Units;
 
-/// Where programs are looked for (facts of the original: what it calls missing).
-const PROGRAMS: [&str; 6] = [
+/// The search path for programs. As in the original agent, a program that is not in it is reported
+/// as missing.
+const SEARCH_PATH: [&str; 6] = [
     "/usr/sbin",
     "/usr/bin",
     "/sbin",
@@ -57,51 +59,53 @@ const PROGRAMS: [&str; 6] = [
 /// nginx's enabled modules.
 const MODULES: &str = "/etc/nginx/modules-enabled";
 const MOUNTS: &str = "/proc/self/mountinfo";
-/// What has Postfix's processes on systems before Debian 13, where the unit that is called after it is always active.
-const POSTFIX_BEFORE: &str = "postfix@-.service";
-/// Characters that tell a certificate from the next one.
-const MARK_CHARS: usize = 16;
+/// The unit that owns Postfix's processes before Debian 13. On those systems `postfix.service` is
+/// always active.
+const LEGACY_POSTFIX_UNIT: &str = "postfix@-.service";
+/// Length of the hash prefix that identifies a certificate.
+const FINGERPRINT_CHARS: usize = 16;
 
-/// How often new processes are looked for after a reload, and how long: nginx tries for 2.5 s to get a port.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const LOOKS_MAX: u32 = 300;
+/// Polling for new processes after a reload. The total must cover the 2.5 s for which nginx retries
+/// binding a port.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLLS_MAX: u32 = 300;
 
-/// Where nginx says what it thinks of a configuration that it was given, and how much of that is read.
+/// The log in which nginx explains a rejected configuration, and the limit for reading it.
 const ERROR_LOG: &str = "/var/log/nginx/error.log";
 const LOG_BYTES_MAX: u64 = 64 * 1024;
 
-/// How the main file of each service begins.
-const OURS: &[u8; 29] = b"# Written by opensource-agent";
+/// The header of each service's main configuration file.
+const MANAGED_HEADER: &[u8; 29] = b"# Written by opensource-agent";
 
-/// What a failed program says of itself at most, in characters.
-const SAID_CHARS_MAX: usize = 400;
+/// Limit for the error output of a failed program.
+const STDERR_CHARS_MAX: usize = 400;
 
-/// The host of a site. A copy is another handle to the same.
+/// A site's host. Clones share the same state.
 #[derive(Clone)]
-pub struct Host<'a>(Arc<Parts<'a>>);
+pub struct Host<'a>(Arc<HostInner<'a>>);
 
-struct Parts<'a> {
+struct HostInner<'a> {
     root: Root,
     facts: BootFacts,
-    /// Without systemd nothing can be loaded, and everything else goes on (CHK-8).
+    /// Without systemd, services cannot be reloaded, but all other tasks still run (CHK-8).
     units: Result<Units, String>,
     records: Mutex<Records<'a>>,
 }
 
-/// A task that was not done, in words.
-struct Undone(String);
+/// The error message of a failed task.
+struct TaskError(String);
 
-impl<E: std::error::Error> From<E> for Undone {
+impl<E: std::error::Error> From<E> for TaskError {
     fn from(error: E) -> Self {
         Self(error.to_string())
     }
 }
 
 impl<'a> Host<'a> {
-    /// Takes a host over.
+    /// Connects to the host's systemd. If that fails, only the tasks that need a unit fail.
     pub async fn open(root: &Root, records: Records<'a>, facts: BootFacts) -> Self {
         let units = Units::of(root).await.map_err(|error| error.to_string());
-        Self(Arc::new(Parts {
+        Self(Arc::new(HostInner {
             root: root.clone(),
             facts,
             units,
@@ -109,8 +113,8 @@ impl<'a> Host<'a> {
         }))
     }
 
-    fn path(&self, of_node: &str) -> PathBuf {
-        self.0.root.path(of_node)
+    fn path(&self, host_path: &str) -> PathBuf {
+        self.0.root.path(host_path)
     }
 
     fn managed(&self) -> impl Iterator<Item = &'static ManagedService> {
@@ -118,7 +122,8 @@ impl<'a> Host<'a> {
         MANAGED.iter().filter(enabled)
     }
 
-    /// Programs that a service needs and that are not there; the mail's helper is a folder.
+    /// The programs that a service needs but that are not installed. The mail helper is detected by
+    /// its directory.
     pub(super) fn missing(&self, managed: &ManagedService) -> Vec<String> {
         let programs = managed.programs.iter().copied();
         let missing = programs.filter(|name| self.program(name).is_none());
@@ -131,81 +136,88 @@ impl<'a> Host<'a> {
 
     async fn state(&self, units: &Units, managed: &ManagedService) -> Option<UnitState> {
         if managed.service == Service::Postfix {
-            let before = units.state(POSTFIX_BEFORE).await.ok()?;
+            let legacy_state = units.state(LEGACY_POSTFIX_UNIT).await.ok()?;
             let processes = units.processes(managed.unit).await;
-            if before != UnitState::Inactive || processes.is_ok_and(|it| it.is_empty()) {
-                return Some(before);
+            if legacy_state != UnitState::Inactive || processes.is_ok_and(|it| it.is_empty()) {
+                return Some(legacy_state);
             }
         }
         units.state(managed.unit).await.ok()
     }
 
     fn program(&self, name: &str) -> Option<PathBuf> {
-        let mut places = PROGRAMS.iter().map(|folder| self.path(folder).join(name));
-        places.find(|path| {
-            let about = fs::metadata(path);
-            about.is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
+        let mut candidates = SEARCH_PATH
+            .iter()
+            .map(|directory| self.path(directory).join(name));
+        candidates.find(|path| {
+            let metadata = fs::metadata(path);
+            metadata.is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
         })
     }
 
-    /// Where something of a run may lie beside a file, whole or not.
-    fn beside(&self, path: &str) -> [PathBuf; 4] {
-        let [staged, kept] = [staged(path), backup_path(path)].map(|it| self.path(&it));
-        [temp_path(&staged), staged, temp_path(&kept), kept]
+    /// The staged and backup files that a run may leave next to `path`, including partly written
+    /// ones.
+    fn temporary_files(&self, path: &str) -> [PathBuf; 4] {
+        let [staged, backup] = [staged(path), backup_path(path)].map(|it| self.path(&it));
+        [temp_path(&staged), staged, temp_path(&backup), backup]
     }
 
-    /// Says what there is of what a service's files depend on; changes nothing of it.
+    /// Inspects the files, certificates and nginx state that a service's configuration depends on,
+    /// without changing them.
     ///
     /// # Errors
-    /// When a file that is there cannot be read.
-    pub async fn look(&self, look: &InspectRequest) -> io::Result<HostState> {
-        let mut seen = HostState::default();
+    /// Fails if an existing file cannot be read.
+    pub async fn inspect(&self, query: &InspectRequest) -> io::Result<HostState> {
+        let mut host_state = HostState::default();
         let owners = Owners::of(&self.0.root);
-        for path in &look.files {
-            if let Some(held) = held(&self.path(path), &owners)? {
-                seen.files.insert(path.clone(), held);
+        for path in &query.files {
+            if let Some(stored_file) = file_state(&self.path(path), &owners)? {
+                host_state.files.insert(path.clone(), stored_file);
             }
-            if self.beside(path).iter().any(|it| is_there(it)) {
-                seen.left_over.push(path.clone());
+            if self.temporary_files(path).iter().any(|it| entry_exists(it)) {
+                host_state.left_over.push(path.clone());
             }
         }
-        for domain in &look.certificates {
-            seen.certificate_names.extend(
+        for domain in &query.certificates {
+            host_state.certificate_names.extend(
                 self.certificate_spelling(domain)
                     .map(|it| (domain.clone(), it)),
             );
-            let (certificate, key) = seen.certificate_files(domain);
-            let why = match (plain(&self.path(&certificate)), plain(&self.path(&key))) {
+            let (certificate, key) = host_state.certificate_files(domain);
+            let reason = match (
+                read_regular_file(&self.path(&certificate)),
+                read_regular_file(&self.path(&key)),
+            ) {
                 (Ok(certificate), Ok(key)) => match key_pair_problem(&certificate, &key) {
-                    Some(why) => why.to_owned(),
+                    Some(reason) => reason.to_owned(),
                     None => {
-                        let mark = Sha256Hex::of(&[certificate, key].concat()).to_string();
-                        let mark = mark[..MARK_CHARS].to_owned();
-                        seen.certificates.insert(domain.clone(), mark);
+                        let fingerprint = Sha256Hex::of(&[certificate, key].concat()).to_string();
+                        let fingerprint = fingerprint[..FINGERPRINT_CHARS].to_owned();
+                        host_state.certificates.insert(domain.clone(), fingerprint);
                         continue;
                     }
                 },
                 (Err(error), _) => format!("{certificate}: {error}"),
                 (_, Err(error)) => format!("{key}: {error}"),
             };
-            seen.no_certificate.insert(domain.clone(), why);
+            host_state.no_certificate.insert(domain.clone(), reason);
         }
-        if look.nginx {
+        if query.nginx {
             let nginx = ManagedService::of(Service::Nginx);
-            seen.nginx_runs = match &self.0.units {
+            host_state.nginx_runs = match &self.0.units {
                 Ok(units) => !matches!(
                     self.state(units, nginx).await,
                     Some(UnitState::Inactive | UnitState::Failed)
                 ),
                 Err(_) => true,
             };
-            seen.nginx_build = self.nginx_build().await.unwrap_or_default();
+            host_state.nginx_build = self.nginx_build().await.unwrap_or_default();
             let modules = fs::read_dir(self.path(MODULES)).into_iter().flatten();
             let modules = modules.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-            seen.nginx_modules = modules.collect();
-            self.inspect_nginx(look, &mut seen).await;
+            host_state.nginx_modules = modules.collect();
+            self.inspect_nginx(query, &mut host_state).await;
         }
-        Ok(seen)
+        Ok(host_state)
     }
 
     /// The name of a certificate file that differs from the lowercase domain only in case, if there is no exact match.
@@ -224,27 +236,28 @@ impl<'a> Host<'a> {
         names.filter(|name| name.eq_ignore_ascii_case(domain)).min()
     }
 
-    /// What nginx says of its build.
+    /// The output of `nginx -V`, from the cache if possible.
     async fn nginx_build(&self) -> Option<String> {
         let program = fs::metadata(self.program("nginx")?).ok()?;
-        let kept = self.records().nginx_build(&program);
-        match kept {
-            Some(said) => Some(said),
+        let cached = self.records().nginx_build(&program);
+        match cached {
+            Some(build_info) => Some(build_info),
             None => {
-                let words = ["nginx".to_owned(), "-V".to_owned()];
-                self.run(&words).await.ok()
+                let command = ["nginx".to_owned(), "-V".to_owned()];
+                self.run(&command).await.ok()
             }
         }
     }
 
-    /// Keeps that: nginx takes as long to say it as all else of a run in which nothing has changed.
-    async fn keep_nginx_build(&self) {
+    /// Caches the output of `nginx -V`, which takes as long as the whole rest of a run without
+    /// changes.
+    async fn cache_nginx_build(&self) {
         let program = self.program("nginx").and_then(|it| fs::metadata(it).ok());
-        let unknown = program.filter(|program| self.records().nginx_build(program).is_none());
-        if let Some(program) = unknown
-            && let Some(said) = self.nginx_build().await
+        let uncached = program.filter(|program| self.records().nginx_build(program).is_none());
+        if let Some(program) = uncached
+            && let Some(build_info) = self.nginx_build().await
         {
-            self.records().keep_nginx_build(&program, &said);
+            self.records().cache_nginx_build(&program, &build_info);
         }
     }
 
@@ -253,61 +266,67 @@ impl<'a> Host<'a> {
         records.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a program to its end; what it says.
-    async fn run(&self, words: &[String]) -> Result<String, Undone> {
-        let (name, arguments) = words
+    /// Runs a program to completion and returns its stderr.
+    async fn run(&self, command: &[String]) -> Result<String, TaskError> {
+        let (name, arguments) = command
             .split_first()
-            .ok_or_else(|| Undone("there is nothing to run".to_owned()))?;
+            .ok_or_else(|| TaskError("there is nothing to run".to_owned()))?;
         let program = self
             .program(name)
-            .ok_or_else(|| Undone(format!("{name} is not installed")))?;
-        let arguments = arguments.iter().map(|word| match word.starts_with('/') {
-            true => self.path(word).into_os_string(),
-            false => word.into(),
-        });
+            .ok_or_else(|| TaskError(format!("{name} is not installed")))?;
+        let arguments = arguments
+            .iter()
+            .map(|argument| match argument.starts_with('/') {
+                true => self.path(argument).into_os_string(),
+                false => argument.into(),
+            });
         let output = child::output(
             Command::new(program)
                 .args(arguments)
                 .env_clear()
-                .env("PATH", PROGRAMS.join(":"))
+                .env("PATH", SEARCH_PATH.join(":"))
                 .env("LC_ALL", "C"),
             child::LINES_MAX,
         )
         .await?;
-        // What a program finds wrong it says there; the other output may be its configuration, with passwords.
-        let said = String::from_utf8_lossy(&output.stderr);
+        // Only stderr is used, because stdout may contain the program's configuration, including
+        // passwords.
+        let stderr = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {
-            return Ok(said.into_owned());
+            return Ok(stderr.into_owned());
         }
-        let lines: Vec<&str> = said.split('\n').map(str::trim).collect();
+        let lines: Vec<&str> = stderr.split('\n').map(str::trim).collect();
         let lines = lines.into_iter().filter(|line| !line.is_empty());
-        let said: String = lines.collect::<Vec<_>>().join("; ");
-        let said: String = said.chars().take(SAID_CHARS_MAX).collect();
-        Err(Undone(match said.is_empty() {
-            true => format!("`{}` ended with {}", words.join(" "), output.status),
-            false => said,
+        let stderr: String = lines.collect::<Vec<_>>().join("; ");
+        let stderr: String = stderr.chars().take(STDERR_CHARS_MAX).collect();
+        Err(TaskError(match stderr.is_empty() {
+            true => format!("`{}` ended with {}", command.join(" "), output.status),
+            false => stderr,
         }))
     }
 
-    async fn done(&self, task: &Task) -> Result<TaskOutput, Undone> {
+    async fn run_task(&self, task: &Task) -> Result<TaskOutput, TaskError> {
         match task {
-            Task::Look(look) => {
-                if look.nginx {
-                    self.keep_nginx_build().await;
+            Task::Look(query) => {
+                if query.nginx {
+                    self.cache_nginx_build().await;
                 }
-                return Ok(TaskOutput::Seen(Box::new(self.look(look).await?)));
+                return Ok(TaskOutput::Seen(Box::new(self.inspect(query).await?)));
             }
-            Task::MakeFolders(folders) => self.make(folders)?,
+            Task::MakeFolders(directories) => self.create_directories(directories)?,
             Task::Stage(files) => self.stage(files)?,
-            Task::Run(words) => drop(self.run(words).await?),
-            Task::Replace(places) => self.replace(places)?,
-            Task::PutBack(places) => self.put_back(places)?,
-            Task::Clear(places) => {
-                for beside in places.iter().flat_map(|place| self.beside(&place.path)) {
-                    gone(&beside)?;
+            Task::Run(command) => drop(self.run(command).await?),
+            Task::Replace(targets) => self.replace(targets)?,
+            Task::PutBack(targets) => self.restore_backups(targets)?,
+            Task::Clear(targets) => {
+                for temporary in targets
+                    .iter()
+                    .flat_map(|target| self.temporary_files(&target.path))
+                {
+                    remove_if_exists(&temporary)?;
                 }
             }
-            Task::Load(service, how) => self.load(*service, *how).await?,
+            Task::Load(service, method) => self.load(*service, *method).await?,
             Task::Enable(service) => {
                 let unit = ManagedService::of(*service).unit;
                 let units = self.units(unit)?;
@@ -321,8 +340,8 @@ impl<'a> Host<'a> {
                 units.disable(unit).await?;
             }
             Task::ReadMailboxes => {
-                let found = mailboxes::read(&self.0.root, &self.0.facts.mail)?;
-                return Ok(TaskOutput::Mailboxes(found));
+                let listing = mailboxes::read(&self.0.root, &self.0.facts.mail)?;
+                return Ok(TaskOutput::Mailboxes(listing));
             }
             Task::CollectMailboxes(collect) => {
                 mailboxes::collect(&self.0.root, &self.0.facts.mail, collect)?;
@@ -330,72 +349,79 @@ impl<'a> Host<'a> {
             Task::ReadMounts => {
                 return Ok(TaskOutput::Mounts(fs::read_to_string(self.path(MOUNTS))?));
             }
-            Task::MakeDirectory(directory) => volumes::make(&self.0.root, directory)?,
+            Task::MakeDirectory(directory) => volumes::create(&self.0.root, directory)?,
         }
         Ok(TaskOutput::Plain)
     }
 
-    fn make(&self, folders: &[DirectorySpec]) -> Result<(), Undone> {
+    fn create_directories(&self, directories: &[DirectorySpec]) -> Result<(), TaskError> {
         let owners = Owners::of(&self.0.root);
-        for folder in folders {
-            let path = self.path(&folder.path);
-            let in_folder = |error: io::Error| Undone(format!("{}: {error}", folder.path));
-            let (user, group) = owners.numbers(folder.owner)?;
-            let mut make = fs::DirBuilder::new();
-            let make = make.recursive(true).mode(0o755);
-            make.create(&path).map_err(in_folder)?;
-            chown(&path, Some(user.as_raw()), Some(group.as_raw())).map_err(in_folder)?;
-            fs::set_permissions(&path, Permissions::from_mode(folder.mode)).map_err(in_folder)?;
+        for directory in directories {
+            let path = self.path(&directory.path);
+            let directory_error =
+                |error: io::Error| TaskError(format!("{}: {error}", directory.path));
+            let (user, group) = owners.ids(directory.owner)?;
+            let mut builder = fs::DirBuilder::new();
+            let builder = builder.recursive(true).mode(0o755);
+            builder.create(&path).map_err(directory_error)?;
+            chown(&path, Some(user.as_raw()), Some(group.as_raw())).map_err(directory_error)?;
+            fs::set_permissions(&path, Permissions::from_mode(directory.mode))
+                .map_err(directory_error)?;
         }
         Ok(())
     }
 
-    fn stage(&self, files: &[File]) -> Result<(), Undone> {
+    fn stage(&self, files: &[File]) -> Result<(), TaskError> {
         let owners = Owners::of(&self.0.root);
         for file in files {
-            let place = self.path(&staged(&file.path));
-            let folder = place.parent().unwrap_or(Path::new("/"));
-            let in_file = |error: io::Error| Undone(format!("{}: {error}", file.path));
-            fs::create_dir_all(folder).map_err(in_file)?;
-            // What another run has kept there is none of this one's.
-            gone(&self.path(&backup_path(&file.path)))?;
+            let staged_path = self.path(&staged(&file.path));
+            let directory = staged_path.parent().unwrap_or(Path::new("/"));
+            let file_error = |error: io::Error| TaskError(format!("{}: {error}", file.path));
+            fs::create_dir_all(directory).map_err(file_error)?;
+            // A backup from an earlier run must not be mistaken for this run's.
+            remove_if_exists(&self.path(&backup_path(&file.path)))?;
             let bytes = file.content.as_bytes();
-            let (user, group) = owners.numbers(file.owner)?;
-            replace(&place, file.mode, bytes, Durability::PowerLoss)
-                .and_then(|()| chown(&place, Some(user.as_raw()), Some(group.as_raw())))
-                .and_then(|()| fs::set_permissions(&place, Permissions::from_mode(file.mode)))
-                .map_err(in_file)?;
+            let (user, group) = owners.ids(file.owner)?;
+            replace(&staged_path, file.mode, bytes, Durability::PowerLoss)
+                .and_then(|()| chown(&staged_path, Some(user.as_raw()), Some(group.as_raw())))
+                .and_then(|()| fs::set_permissions(&staged_path, Permissions::from_mode(file.mode)))
+                .map_err(file_error)?;
         }
         crash_point!("site.staged");
         Ok(())
     }
 
-    /// All are kept before the first one goes.
-    fn replace(&self, places: &[FileReplacement]) -> Result<(), Undone> {
-        let in_file =
-            |place: &FileReplacement, error: io::Error| Undone(format!("{}: {error}", place.path));
-        for place in places.iter().filter(|place| place.was_there) {
-            let (live, kept) = (self.path(&place.path), self.path(&backup_path(&place.path)));
-            files::link(&live, &kept, Durability::PowerLoss)
-                .and_then(|()| self.keep_original(&place.path))
-                .map_err(|error| in_file(place, error))?;
+    /// Backs up all the files before replacing the first.
+    fn replace(&self, targets: &[FileReplacement]) -> Result<(), TaskError> {
+        let file_error = |target: &FileReplacement, error: io::Error| {
+            TaskError(format!("{}: {error}", target.path))
+        };
+        for target in targets.iter().filter(|target| target.was_there) {
+            let (live, backup) = (
+                self.path(&target.path),
+                self.path(&backup_path(&target.path)),
+            );
+            files::link(&live, &backup, Durability::PowerLoss)
+                .and_then(|()| self.preserve_original(&target.path))
+                .map_err(|error| file_error(target, error))?;
         }
         crash_point!("site.kept");
-        for place in places {
-            let (live, staged) = (self.path(&place.path), self.path(&staged(&place.path)));
+        for target in targets {
+            let (live, staged) = (self.path(&target.path), self.path(&staged(&target.path)));
             files::rename(&staged, &live, Durability::PowerLoss)
-                .map_err(|error| in_file(place, error))?;
+                .map_err(|error| file_error(target, error))?;
             crash_point!("site.replaced");
         }
         Ok(())
     }
 
-    /// What somebody else has written there, whoever that was, is theirs to have back; and so is what they keep beside it themselves.
-    fn keep_original(&self, path: &str) -> io::Result<()> {
+    /// Preserves a file that the agent did not write as `.original`, without overwriting an
+    /// existing file of that name.
+    fn preserve_original(&self, path: &str) -> io::Result<()> {
         let is_ours = |path: &Path| {
-            let mut begins = [0; OURS.len()];
-            let read = fs::File::open(path)?.read_exact(&mut begins);
-            Ok::<_, io::Error>(read.is_ok() && begins == *OURS)
+            let mut header = [0; MANAGED_HEADER.len()];
+            let read = fs::File::open(path)?.read_exact(&mut header);
+            Ok::<_, io::Error>(read.is_ok() && header == *MANAGED_HEADER)
         };
         let live = self.path(path);
         if is_ours(&live)? || !is_ours(&self.path(&staged(path)))? {
@@ -406,158 +432,168 @@ impl<'a> Host<'a> {
             1 => format!("{path}.original"),
             _ => format!("{path}.original-{number}"),
         });
-        for place in names.map(|name| self.path(&name)) {
-            if !is_there(&place) {
-                return files::link(&live, &place, Durability::PowerLoss);
+        for backup in names.map(|name| self.path(&name)) {
+            if !entry_exists(&backup) {
+                return files::link(&live, &backup, Durability::PowerLoss);
             }
-            // A run before has kept it, and gone back.
-            if fs::read(&place).is_ok_and(|it| it == content) {
+            // An earlier run saved this content and then rolled back.
+            if fs::read(&backup).is_ok_and(|it| it == content) {
                 break;
             }
         }
         Ok(())
     }
 
-    fn put_back(&self, places: &[FileReplacement]) -> Result<(), Undone> {
-        for place in places {
-            let (live, kept) = (self.path(&place.path), self.path(&backup_path(&place.path)));
-            let done = match place.was_there {
-                // Where nothing was kept, nothing was replaced.
-                true if is_there(&kept) => files::rename(&kept, &live, Durability::PowerLoss),
+    fn restore_backups(&self, targets: &[FileReplacement]) -> Result<(), TaskError> {
+        for target in targets {
+            let (live, backup) = (
+                self.path(&target.path),
+                self.path(&backup_path(&target.path)),
+            );
+            let result = match target.was_there {
+                // Without a backup, the file was never replaced.
+                true if entry_exists(&backup) => {
+                    files::rename(&backup, &live, Durability::PowerLoss)
+                }
                 true => Ok(()),
-                // Nothing has come to its place yet: what is there now is somebody else's.
-                false if self.path(&staged(&place.path)).exists() => Ok(()),
-                false => gone(&live),
+                // The staged file was never moved into place, so any file there is not the agent's.
+                false if self.path(&staged(&target.path)).exists() => Ok(()),
+                false => remove_if_exists(&live),
             };
-            done.map_err(|error| Undone(format!("{}: {error}", place.path)))?;
+            result.map_err(|error| TaskError(format!("{}: {error}", target.path)))?;
             crash_point!("site.put_back");
         }
         Ok(())
     }
 
-    async fn load(&self, service: Service, how: Load) -> Result<(), Undone> {
+    async fn load(&self, service: Service, method: Load) -> Result<(), TaskError> {
         let managed = ManagedService::of(service);
         let unit = managed.unit;
         let units = self.units(unit)?;
-        match how {
+        match method {
             Load::Restart => units.restart(unit).await?,
             Load::Hangup if units.processes(unit).await?.is_empty() => units.start(unit).await?,
             Load::Hangup => units.hang_up(unit).await?,
             Load::Reload => {
                 let log = self.path(ERROR_LOG);
-                let before = fs::metadata(&log).map_or(0, |it| it.len());
+                let offset = fs::metadata(&log).map_or(0, |it| it.len());
                 if !reload(units, unit).await? {
-                    let why = refused_since(&log, before);
-                    let why = why.unwrap_or_else(|| format!("see {ERROR_LOG}"));
-                    return Err(Undone(format!(
-                        "{unit} rejected its new configuration and still uses the old one: {why}"
+                    let reason = rejection_since(&log, offset);
+                    let reason = reason.unwrap_or_else(|| format!("see {ERROR_LOG}"));
+                    return Err(TaskError(format!(
+                        "{unit} rejected its new configuration and still uses the old one: {reason}"
                     )));
                 }
             }
             Load::Command => units.reload_or_start(unit).await?,
         }
-        if let Some(words) = managed.after {
-            let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-            // It may not be up yet, and has nothing to forget then.
-            let _ = self.run(&words).await;
+        if let Some(command) = managed.after {
+            let command: Vec<String> = command
+                .iter()
+                .map(|argument| (*argument).to_owned())
+                .collect();
+            // The service may not be up yet, in which case it has no cache to flush.
+            let _ = self.run(&command).await;
         }
         crash_point!("site.loaded");
         Ok(())
     }
 
-    fn units(&self, unit: &str) -> Result<&Units, Undone> {
+    fn units(&self, unit: &str) -> Result<&Units, TaskError> {
         let units = self.0.units.as_ref();
-        units.map_err(|why| Undone(format!("cannot reload {unit}: {why}")))
+        units.map_err(|reason| TaskError(format!("cannot reload {unit}: {reason}")))
     }
 
-    /// The name that the kernel has for this host.
     fn hostname(&self) -> String {
         let name = rustix::system::uname();
         name.nodename().to_string_lossy().into_owned()
     }
 }
 
-/// What nginx has found wrong first, after so many bytes of its log. Later lines say that it still is.
-fn refused_since(log: &Path, bytes: u64) -> Option<String> {
+/// The first `[emerg]` message in nginx's log after `offset`. Later messages only repeat the
+/// failure.
+fn rejection_since(log: &Path, offset: u64) -> Option<String> {
     let mut log = fs::File::open(log).ok()?;
-    log.seek(SeekFrom::Start(bytes)).ok()?;
-    let mut said = Vec::new();
-    log.take(LOG_BYTES_MAX).read_to_end(&mut said).ok()?;
-    let said = String::from_utf8_lossy(&said);
+    log.seek(SeekFrom::Start(offset)).ok()?;
+    let mut appended = Vec::new();
+    log.take(LOG_BYTES_MAX).read_to_end(&mut appended).ok()?;
+    let appended = String::from_utf8_lossy(&appended);
     // `2026/12/21 11:05:40 [emerg] 85#85: bind() to 0.0.0.0:53 failed (98: Address already in use)`
-    let (_, why) = said.split_once("[emerg] ")?;
-    let (_, why) = why.lines().next()?.split_once(": ")?;
-    Some(why.to_owned())
+    let (_, reason) = appended.split_once("[emerg] ")?;
+    let (_, reason) = reason.lines().next()?.split_once(": ")?;
+    Some(reason.to_owned())
 }
 
-/// Whether a unit has taken its configuration. That is so when there are processes that were not there before.
-async fn reload(units: &Units, unit: &str) -> Result<bool, Undone> {
-    let before = units.processes(unit).await?;
-    let began = tokio::time::Instant::now();
+/// Reloads a unit and returns whether it accepted the configuration, which is the case once new
+/// processes appear.
+async fn reload(units: &Units, unit: &str) -> Result<bool, TaskError> {
+    let old_processes = units.processes(unit).await?;
+    let started_at = tokio::time::Instant::now();
     units.reload_or_start(unit).await?;
     // The reload command has parsed the configuration, and the master process needs about as long again.
-    let extra = 3 * began.elapsed().as_millis() / LOOK_EVERY.as_millis();
-    for _ in 0..u128::from(LOOKS_MAX) + extra {
-        if !units.processes(unit).await?.is_subset(&before) {
+    let extra = 3 * started_at.elapsed().as_millis() / POLL_INTERVAL.as_millis();
+    for _ in 0..u128::from(POLLS_MAX) + extra {
+        if !units.processes(unit).await?.is_subset(&old_processes) {
             return Ok(true);
         }
-        wait(LOOK_EVERY).await;
+        wait(POLL_INTERVAL).await;
     }
     Ok(false)
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "systemd does not tell when a unit has new processes"
+    reason = "systemd sends no signal when a unit has new processes"
 )]
 async fn wait(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-/// What is in a plain file; whatever else is there might keep who reads it for ever.
-fn plain(path: &Path) -> io::Result<Vec<u8>> {
+/// Reads a regular file. Other file types, such as a FIFO, could block forever.
+fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
     match fs::metadata(path)?.is_file() {
         true => fs::read(path),
         false => Err(io::Error::other("not a regular file")),
     }
 }
 
-/// Also where it is a link that leads nowhere.
-fn is_there(path: &Path) -> bool {
+/// Unlike `Path::exists`, this is also true for a dangling symlink.
+fn entry_exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-fn gone(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-/// A file or a folder as it is; what is neither belongs to nobody, and so is never what it should be.
-fn held(path: &Path, owners: &Owners) -> io::Result<Option<FileState>> {
-    let about = match fs::symlink_metadata(path) {
+/// The state of a file or directory. Other file types get an empty owner, so they never match the
+/// desired state.
+fn file_state(path: &Path, owners: &Owners) -> io::Result<Option<FileState>> {
+    let metadata = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        about => about?,
+        metadata => metadata?,
     };
     Ok(Some(FileState {
-        content: about.is_file().then(|| fs::read(path)).transpose()?,
-        mode: about.mode() & 0o7777,
-        owner: match about.is_file() || about.is_dir() {
-            true => owners.name(&about),
+        content: metadata.is_file().then(|| fs::read(path)).transpose()?,
+        mode: metadata.mode() & 0o7777,
+        owner: match metadata.is_file() || metadata.is_dir() {
+            true => owners.name(&metadata),
             false => String::new(),
         },
     }))
 }
 
-/// The first address of an interface that is up, runs, and is not the loopback.
+/// The first IPv4 address of a non-loopback interface that is up and running.
 fn address() -> Option<Ipv4Addr> {
-    let all = getifaddrs().ok()?;
+    let interfaces = getifaddrs().ok()?;
     let running = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
-    let mut others = all.filter(|it| {
+    let mut external = interfaces.filter(|it| {
         it.flags.contains(running) && !it.flags.contains(InterfaceFlags::IFF_LOOPBACK)
     });
-    others.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
+    external.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
 }
 
 impl port::Host<Agent> for Host<'_> {
@@ -587,13 +623,13 @@ impl port::Host<Agent> for Host<'_> {
         task: &Recorded<Task, Work>,
         _: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<TaskOutput, TaskFailure> {
-        self.done(task).await.map_err(|undone| TaskFailure {
-            message: undone.0,
+        self.run_task(task).await.map_err(|error| TaskFailure {
+            message: error.0,
             log_tail: Vec::new(),
         })
     }
 
-    /// Nothing here destroys anything that could not be done again.
+    /// All tasks are safe to repeat.
     async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {
         Evidence::NotStarted
     }

@@ -1,4 +1,4 @@
-//! The mailboxes of a host, each a folder with the number of its account (MAIL-4).
+//! Lists and removes a host's mailboxes. Each is a directory named after its account's ID (MAIL-4).
 
 use std::fs;
 use std::io;
@@ -9,27 +9,27 @@ use agent_core::checkin::mailboxes::{CollectionPlan, MailboxScan, Uptime};
 use agent_drive::files::{Durability, Root, replace};
 use rustix::time::{ClockId, clock_gettime};
 
-const BOOT: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 pub(super) fn read(root: &Root, settings: &MailSettings) -> io::Result<MailboxScan> {
     let mut names = Vec::new();
     for entry in fs::read_dir(root.path(&settings.mailboxes))? {
         let entry = entry?;
-        // Whoever puts another folder there wants to find it again.
+        // Directories without a `Maildir` are not mailboxes and must never be removed.
         if entry.path().join("Maildir").is_dir() {
             names.extend(entry.file_name().into_string().ok());
         }
     }
-    // One that is lost, or another program's, is begun anew: nothing goes sooner for it.
+    // A missing or unrecognized record is treated as empty, which can only delay a removal.
     let record = fs::read(root.path(&settings.unclaimed)).unwrap_or_default();
-    let boot = fs::read_to_string(root.path(BOOT)).unwrap_or_default();
-    let since = clock_gettime(ClockId::Boottime).tv_sec;
+    let boot = fs::read_to_string(root.path(BOOT_ID)).unwrap_or_default();
+    let uptime = clock_gettime(ClockId::Boottime).tv_sec;
     Ok(MailboxScan {
         names,
         unclaimed: serde_json::from_slice(&record).unwrap_or_default(),
         now: Uptime {
             boot: boot.trim().to_owned(),
-            seconds: u64::try_from(since).unwrap_or_default(),
+            seconds: u64::try_from(uptime).unwrap_or_default(),
         },
     })
 }
@@ -39,9 +39,9 @@ pub(super) fn collect(
     settings: &MailSettings,
     collect: &CollectionPlan,
 ) -> io::Result<()> {
-    let folder: PathBuf = root.path(&settings.mailboxes);
+    let directory: PathBuf = root.path(&settings.mailboxes);
     for name in &collect.remove {
-        match fs::remove_dir_all(folder.join(name)) {
+        match fs::remove_dir_all(directory.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }

@@ -1,5 +1,5 @@
-//! Whose files are: the users and groups of a host, as `/etc/passwd` and `/etc/group` have them (passwd(5), group(5)). The agent's
-//! own are called `root`, whoever runs it.
+//! Maps between names and IDs using the host's `/etc/passwd` and `/etc/group` (passwd(5),
+//! group(5)). The name `root` always means the agent's own effective user and group.
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
@@ -8,62 +8,65 @@ use agent_drive::files::Root;
 use rustix::fs::{Gid, Uid};
 use rustix::process::{getegid, geteuid};
 
-const OWN: &str = "root";
+const OWN_NAME: &str = "root";
 
 pub(super) struct Owners {
     users: Vec<(String, u32)>,
     groups: Vec<(String, u32)>,
 }
 
-/// A name that nobody has here.
+/// A user or group that does not exist on this host.
 #[derive(Debug, thiserror::Error)]
 #[error("there is no {kind} {name} on this host; the package that creates it is missing")]
-pub(super) struct Nobody {
+pub(super) struct UnknownOwner {
     kind: &'static str,
     name: String,
 }
 
 impl Owners {
     pub(super) fn of(root: &Root) -> Self {
-        let listed = |file: &str, own: u32| {
+        let read_entries = |file: &str, own_id: u32| {
             let text = fs::read_to_string(root.path(file)).unwrap_or_default();
             let others = text.lines().filter_map(|line| {
                 let mut fields = line.split(':');
                 let name = fields.next()?;
                 Some((name.to_owned(), fields.nth(1)?.parse().ok()?))
             });
-            let others = others.filter(|(name, _)| name != OWN);
-            [(OWN.to_owned(), own)].into_iter().chain(others).collect()
+            let others = others.filter(|(name, _)| name != OWN_NAME);
+            [(OWN_NAME.to_owned(), own_id)]
+                .into_iter()
+                .chain(others)
+                .collect()
         };
         Self {
-            users: listed("/etc/passwd", geteuid().as_raw()),
-            groups: listed("/etc/group", getegid().as_raw()),
+            users: read_entries("/etc/passwd", geteuid().as_raw()),
+            groups: read_entries("/etc/group", getegid().as_raw()),
         }
     }
 
-    /// Whose it is, as `chown` has it.
-    pub(super) fn name(&self, about: &Metadata) -> String {
-        let name = |all: &[(String, u32)], number: u32| {
-            let known = all.iter().find(|(_, it)| *it == number);
-            known.map_or_else(|| number.to_string(), |(name, _)| name.clone())
+    /// A file's owner as `user:group`.
+    pub(super) fn name(&self, metadata: &Metadata) -> String {
+        let name = |entries: &[(String, u32)], id: u32| {
+            let entry = entries.iter().find(|(_, it)| *it == id);
+            entry.map_or_else(|| id.to_string(), |(name, _)| name.clone())
         };
-        let (user, group) = (about.uid(), about.gid());
+        let (user, group) = (metadata.uid(), metadata.gid());
         format!("{}:{}", name(&self.users, user), name(&self.groups, group))
     }
 
-    /// Who that is.
-    pub(super) fn numbers(&self, owner: &str) -> Result<(Uid, Gid), Nobody> {
-        let number = |kind, all: &[(String, u32)], name: &str| {
-            let known = all.iter().find(|(it, _)| it == name);
-            known.map(|(_, number)| *number).ok_or_else(|| Nobody {
+    /// Resolves `user:group`, or a single name that stands for both.
+    pub(super) fn ids(&self, owner: &str) -> Result<(Uid, Gid), UnknownOwner> {
+        let lookup = |kind, entries: &[(String, u32)], name: &str| {
+            let entry = entries.iter().find(|(it, _)| it == name);
+            entry.map(|(_, id)| *id).ok_or_else(|| UnknownOwner {
                 kind,
                 name: name.to_owned(),
             })
         };
         let (user, group) = owner.split_once(':').unwrap_or((owner, owner));
         Ok((
-            Uid::from_raw(number("user", &self.users, user)?),
-            Gid::from_raw(number("group", &self.groups, group)?),
+            Uid::from_raw(lookup("user", &self.users, user)?),
+            Gid::from_raw(lookup("group", &self.groups, group)?),
         ))
     }
 }

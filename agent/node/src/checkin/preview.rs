@@ -1,4 +1,5 @@
-//! What a run would change, for people who want to know before (SVC-11). Nothing is changed, and the Manager is told what it knows.
+//! Previews the changes that a run would make (SVC-11). A preview changes nothing on the host and
+//! reports no new state to the Manager.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,25 +19,23 @@ use similar::TextDiff;
 
 use super::host::Host;
 
-/// What would become of a service.
+/// The changes that a run would make to one service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Preview {
-    /// The service.
     pub service: Service,
-    /// Whether it would be stopped, and started no more (MAIL-3).
+    /// Whether the service would be stopped and disabled (MAIL-3).
     pub ends: bool,
     /// The files that would be replaced.
     pub files: Vec<Change>,
-    /// What stands in the way, of a part or of all of it.
+    /// Problems that prevent some or all of the changes.
     pub lacking: Vec<String>,
 }
 
 /// A file that would be replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Change {
-    /// Where it lies.
     pub path: String,
-    /// The difference, as `diff -u` shows it; empty where only owner or mode differ.
+    /// A unified diff. Empty if only the owner or mode differs.
     pub diff: String,
 }
 
@@ -51,8 +50,8 @@ impl fmt::Display for Preview {
         } else if self.files.is_empty() {
             writeln!(f, "{service}: nothing would change")?;
         }
-        for why in &self.lacking {
-            writeln!(f, "{service}: {why}")?;
+        for reason in &self.lacking {
+            writeln!(f, "{service}: {reason}")?;
         }
         for Change { path, diff } in &self.files {
             match diff.is_empty() {
@@ -64,18 +63,23 @@ impl fmt::Display for Preview {
     }
 }
 
-/// What a Manager is told for a look: the mail is enabled exactly where the host has it, whatever the settings say by now. So nobody
-/// gets it for a look, and nobody loses it. `lost` is what cannot be read of the record.
+/// The facts to report to the Manager in a preview. Mail is enabled only if the host holds the mail
+/// claim, regardless of the current settings, so that a preview neither acquires nor releases the
+/// claim. `load_problems` lists the stored state that could not be read.
 ///
 /// # Errors
-/// When nothing says whether the host has it, in words.
-pub fn told(facts: &BootFacts, durable: &Durable, lost: &[String]) -> Result<BootFacts, String> {
+/// Fails if the stored state does not show whether the host holds the claim.
+pub fn reported_facts(
+    facts: &BootFacts,
+    durable: &Durable,
+    load_problems: &[String],
+) -> Result<BootFacts, String> {
     let has_mail = match &durable.snapshot {
         Some(snapshot) => !matches!(snapshot.mail(), Ok(None)),
-        None if durable.enabled.is_empty() && !lost.is_empty() => {
+        None if durable.enabled.is_empty() && !load_problems.is_empty() => {
             return Err(format!(
                 "cannot tell whether this host holds the mail claim, and a check could release it; run the agent once first ({})",
-                lost.join("; ")
+                load_problems.join("; ")
             ));
         }
         None => !durable.enabled.is_empty(),
@@ -86,11 +90,8 @@ pub fn told(facts: &BootFacts, durable: &Durable, lost: &[String]) -> Result<Boo
     Ok(facts)
 }
 
-/// Asks a Manager what the host should have. It is told what the last run has left.
-///
-/// # Errors
-/// When it does not say, in words.
-pub async fn ask(
+/// Requests the host's snapshot from the Manager, reporting the state that the last run stored.
+pub async fn fetch_snapshot(
     manager: &mut impl Portal<Agent>,
     host: &Host<'_>,
     facts: &BootFacts,
@@ -110,19 +111,21 @@ pub async fn ask(
     match manager.call(call).await {
         Ok(Reply::Snapshot { snapshot, .. }) => {
             match rejection_reason(&snapshot, facts, durable.snapshot.as_deref()) {
-                Some(why) => Err(format!("the Manager rejected the check-in: {why}")),
+                Some(reason) => Err(format!("the Manager rejected the check-in: {reason}")),
                 None => Ok(snapshot),
             }
         }
         Ok(Reply::NotModified) => {
             Err("the Manager returned 304 to a request without an ETag".to_owned())
         }
-        Ok(Reply::Refused(refusal)) => Err(format!("the Manager rejected the check-in: {refusal}")),
-        Err(unreachable) => Err(format!("cannot reach the Manager: {unreachable}")),
+        Ok(Reply::Refused(response)) => {
+            Err(format!("the Manager rejected the check-in: {response}"))
+        }
+        Err(error) => Err(format!("cannot reach the Manager: {error}")),
     }
 }
 
-/// What would become of the services that are looked after, and of those that would be no more.
+/// Previews the managed services, and those that would no longer be managed.
 pub async fn of(
     host: &Host<'_>,
     snapshot: &RawSnapshot,
@@ -133,25 +136,25 @@ pub async fn of(
     for managed in MANAGED.iter().filter(|it| {
         facts.groups.contains(&it.service.group()) || durable.enabled.contains(&it.service)
     }) {
-        let preview = of_service(host, snapshot, managed, facts, durable).await;
-        previews.push(preview.unwrap_or_else(|why| Preview {
+        let preview = preview_service(host, snapshot, managed, facts, durable).await;
+        previews.push(preview.unwrap_or_else(|reason| Preview {
             service: managed.service,
             ends: false,
             files: Vec::new(),
-            lacking: vec![why],
+            lacking: vec![reason],
         }));
     }
     previews
 }
 
-async fn of_service(
+async fn preview_service(
     host: &Host<'_>,
     snapshot: &RawSnapshot,
     managed: &ManagedService,
     facts: &BootFacts,
     durable: &Durable,
 ) -> Result<Preview, String> {
-    let in_words = |cannot: RenderError| cannot.to_string();
+    let to_message = |error: RenderError| error.to_string();
     let missing = host.missing(managed).into_iter();
     let mut preview = Preview {
         service: managed.service,
@@ -159,41 +162,46 @@ async fn of_service(
         files: Vec::new(),
         lacking: missing.map(|it| format!("{it} is not installed")).collect(),
     };
-    let look = match facts.groups.contains(&managed.service.group()) {
-        true => (managed.looks)(snapshot, facts).map_err(in_words)?,
+    let query = match facts.groups.contains(&managed.service.group()) {
+        true => (managed.looks)(snapshot, facts).map_err(to_message)?,
         false => None,
     };
-    let Some(look) = look else {
+    let Some(query) = query else {
         preview.ends = durable.enabled.contains(&managed.service);
         if managed.is_switched && !preview.ends {
-            let why = "this host does not hold the mail claim; only a real run requests it";
-            preview.lacking.push(why.to_owned());
+            let reason = "this host does not hold the mail claim; only a real run requests it";
+            preview.lacking.push(reason.to_owned());
         }
         preview.lacking.extend(managed.idle(Some(snapshot)));
         return Ok(preview);
     };
-    let seen = host.look(&look).await.map_err(|error| error.to_string())?;
-    let wanted = (managed.wants)(snapshot, facts, &seen).map_err(in_words)?;
-    let files = wanted
+    let host_state = host
+        .inspect(&query)
+        .await
+        .map_err(|error| error.to_string())?;
+    let desired = (managed.wants)(snapshot, facts, &host_state).map_err(to_message)?;
+    let files = desired
         .files
         .iter()
-        .map(|file| (file, seen.files.get(&file.path)));
-    let changes = files.filter(|(file, held)| !file.matches(*held));
-    preview.files = changes.map(|(file, held)| change(file, held)).collect();
-    preview.lacking.extend(wanted.lacking);
+        .map(|file| (file, host_state.files.get(&file.path)));
+    let changes = files.filter(|(file, current)| !file.matches(*current));
+    preview.files = changes
+        .map(|(file, current)| change(file, current))
+        .collect();
+    preview.lacking.extend(desired.lacking);
     Ok(preview)
 }
 
-fn change(file: &File, held: Option<&FileState>) -> Change {
-    let before = held.and_then(|held| held.content.as_deref());
-    let name = if held.is_some() {
+fn change(file: &File, current: Option<&FileState>) -> Change {
+    let before = current.and_then(|current| current.content.as_deref());
+    let name = if current.is_some() {
         &file.path
     } else {
         "/dev/null"
     };
     let is_shown = before == Some(file.content.as_bytes()) || !file.is_secret();
     let diff = match is_shown {
-        true if held.is_none() && file.content.is_empty() => {
+        true if current.is_none() && file.content.is_empty() => {
             format!("--- {name}\n+++ {}\n", file.path)
         }
         true => {

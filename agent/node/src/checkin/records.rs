@@ -1,5 +1,5 @@
-//! What a run leaves for the next one: `state.json`, and the last snapshot in `snapshot.json` (CHK-4, CHK-11). What nginx has said of
-//! its build lies in `nginx-build`; whoever cannot read that asks nginx again.
+//! Persists state between runs in `state.json`, and the last snapshot in `snapshot.json` (CHK-4,
+//! CHK-11). `nginx-build` caches the output of `nginx -V` and is regenerated if it cannot be read.
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
@@ -12,111 +12,122 @@ use protocol::checkin::{EntityTag, RawSnapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::state::{Broken, Found, RecordFile, StateFolder, Unusable, parsed};
+use crate::state::{
+    CorruptFilePolicy, LoadedRecord, RecordFile, StateDir, StateError, parse_record,
+};
 
 const STATE: &str = "state.json";
 const SNAPSHOT: &str = "snapshot.json";
 const NGINX_BUILD: &str = "nginx-build";
 
-/// These files, open.
+/// The open state files.
 #[derive(Debug)]
 pub struct Records<'a> {
     state: RecordFile<'a>,
     snapshot: RecordFile<'a>,
-    /// What stands in the second one.
+    /// The current content of `snapshot.json`.
     written: (Option<EntityTag>, Option<Arc<RawSnapshot>>),
     nginx_build: PathBuf,
 }
 
-/// The last snapshot with its own tag, whatever `state.json` says: beside another one it would keep the right one away.
+/// A snapshot stored together with its ETag. A tag from `state.json` could belong to another
+/// snapshot and suppress a needed download.
 #[derive(Serialize, Deserialize)]
-struct Tagged<S> {
+struct TaggedSnapshot<S> {
     tag: Option<EntityTag>,
     snapshot: S,
 }
 
 impl<'a> Records<'a> {
-    /// Opens both files of a state directory: them, what a run begins with, and what was lost, in words. Nothing that is lost keeps
-    /// a run from beginning: without its snapshot a host asks for it again.
+    /// Opens both state files. Also returns the initial state and a message for each corrupt file.
+    /// Corruption never prevents a run, because a lost snapshot is requested again.
     ///
     /// # Errors
-    /// When a file cannot be read at all.
-    pub fn open(folder: &'a StateFolder) -> Result<(Self, Durable, Vec<String>), Unusable> {
-        Self::read(folder, Broken::GoesAside)
+    /// Fails on an I/O error.
+    pub fn open(state_dir: &'a StateDir) -> Result<(Self, Durable, Vec<String>), StateError> {
+        Self::read(state_dir, CorruptFilePolicy::GoesAside)
     }
 
-    /// The same for whoever only looks: what is broken stays where it is.
-    ///
-    /// # Errors
-    /// When a file cannot be read at all.
-    pub fn look_at(folder: &'a StateFolder) -> Result<(Self, Durable, Vec<String>), Unusable> {
-        Self::read(folder, Broken::Stays)
+    /// Like [`Records::open`], but leaves corrupt files in place.
+    pub fn open_read_only(
+        state_dir: &'a StateDir,
+    ) -> Result<(Self, Durable, Vec<String>), StateError> {
+        Self::read(state_dir, CorruptFilePolicy::Stays)
     }
 
     fn read(
-        folder: &'a StateFolder,
-        broken: Broken,
-    ) -> Result<(Self, Durable, Vec<String>), Unusable> {
+        state_dir: &'a StateDir,
+        on_corrupt: CorruptFilePolicy,
+    ) -> Result<(Self, Durable, Vec<String>), StateError> {
         let mut problems = Vec::new();
-        let inherited =
-            super::takeover::inherit(&folder.path().join(STATE), broken == Broken::GoesAside)?;
-        let is_takeover = inherited.is_some();
-        let (state, found) = folder.file(
-            STATE,
-            parsed,
-            if is_takeover { Broken::Stays } else { broken },
+        let inherited = super::takeover::inherit(
+            &state_dir.path().join(STATE),
+            on_corrupt == CorruptFilePolicy::GoesAside,
         )?;
-        let kept = inherited
-            .or_else(|| whole(STATE, found, &mut problems))
+        let is_takeover = inherited.is_some();
+        let (state, loaded) = state_dir.file(
+            STATE,
+            parse_record,
+            if is_takeover {
+                CorruptFilePolicy::Stays
+            } else {
+                on_corrupt
+            },
+        )?;
+        let stored_state = inherited
+            .or_else(|| intact_record(STATE, loaded, &mut problems))
             .unwrap_or_default();
-        let (snapshot, found) = folder.file(SNAPSHOT, parsed, broken)?;
-        let known: Option<Tagged<RawSnapshot>> = whole(SNAPSHOT, found, &mut problems);
+        let (snapshot, loaded) = state_dir.file(SNAPSHOT, parse_record, on_corrupt)?;
+        let tagged: Option<TaggedSnapshot<RawSnapshot>> =
+            intact_record(SNAPSHOT, loaded, &mut problems);
         // A snapshot from before a return to the Node agent is stale.
-        let (tag, last) = known
+        let (tag, last) = tagged
             .filter(|_| !is_takeover)
             .map(|it| (it.tag, Arc::new(it.snapshot)))
             .unzip();
         let durable = Durable {
             seen: tag.flatten(),
             snapshot: last,
-            ..kept
+            ..stored_state
         };
         let records = Self {
             state,
             snapshot,
             written: (durable.seen.clone(), durable.snapshot.clone()),
-            nginx_build: folder.path().join(NGINX_BUILD),
+            nginx_build: state_dir.path().join(NGINX_BUILD),
         };
         Ok((records, durable, problems))
     }
 
-    /// Keeps the engine's record. The snapshot comes first: what is recorded of it is of no use without it.
+    /// Stores the engine's state. The snapshot is written first, because the rest of the state
+    /// refers to it.
     ///
     /// # Errors
-    /// As the file system has it; the record before is there then.
-    pub fn store(&mut self, durable: &Durable) -> Result<(), Unusable> {
-        let known = (durable.seen.clone(), durable.snapshot.clone());
-        if known != self.written {
-            if let (tag, Some(snapshot)) = known.clone() {
+    /// Fails on an I/O error, leaving the previous state in place.
+    pub fn store(&mut self, durable: &Durable) -> Result<(), StateError> {
+        let current = (durable.seen.clone(), durable.snapshot.clone());
+        if current != self.written {
+            if let (tag, Some(snapshot)) = current.clone() {
                 let snapshot = &*snapshot;
-                self.snapshot.write(&raw(&Tagged { tag, snapshot }))?;
+                self.snapshot
+                    .write(&to_raw(&TaggedSnapshot { tag, snapshot }))?;
             }
-            self.written = known;
+            self.written = current;
         }
-        self.state.write(&raw(durable))
+        self.state.write(&to_raw(durable))
     }
 
-    /// What nginx has said of its build, if it is the same program still.
+    /// The cached output of `nginx -V`, if the binary has not changed since.
     pub fn nginx_build(&self, program: &Metadata) -> Option<String> {
-        let kept = fs::read_to_string(&self.nginx_build).ok()?;
-        let said = kept.strip_prefix(&*mark(program))?;
-        Some(said.to_owned())
+        let cached = fs::read_to_string(&self.nginx_build).ok()?;
+        let build_info = cached.strip_prefix(&*file_identity(program))?;
+        Some(build_info.to_owned())
     }
 
-    /// Keeps what a program said.
-    pub fn keep_nginx_build(&self, program: &Metadata, said: &str) {
-        let text = mark(program) + said;
-        // The next run asks again then.
+    /// Caches the output of `nginx -V`.
+    pub fn cache_nginx_build(&self, program: &Metadata, build_info: &str) {
+        let text = file_identity(program) + build_info;
+        // If this fails, the next run queries nginx again.
         let _ = replace(
             &self.nginx_build,
             0o600,
@@ -126,25 +137,28 @@ impl<'a> Records<'a> {
     }
 }
 
-/// A line that no other program has, and none that was changed: whoever writes to a file cannot keep its last moment.
-fn mark(program: &Metadata) -> String {
-    let (file, bytes) = (program.ino(), program.size());
+/// A line that identifies one version of a file. It includes the ctime, which every write changes.
+fn file_identity(program: &Metadata) -> String {
+    let (inode, bytes) = (program.ino(), program.size());
     let (seconds, ns) = (program.ctime(), program.ctime_nsec());
-    format!("{file} {bytes} {seconds}.{ns:09}\n")
+    format!("{inode} {bytes} {seconds}.{ns:09}\n")
 }
 
-fn raw(value: &impl Serialize) -> Box<RawValue> {
-    to_raw_value(value).expect("its keys are words and numbers")
+fn to_raw(value: &impl Serialize) -> Box<RawValue> {
+    to_raw_value(value).expect("all map keys are strings or numbers")
 }
 
-/// A record that is as it was written last; an older one is of no use, since the Manager has a newer one.
-fn whole<T>(name: &str, found: Found<T>, problems: &mut Vec<String>) -> Option<T> {
-    let lost = match found {
-        Found::Nothing => return None,
-        Found::Whole(record) => return Some(record),
-        Found::Previous { lost, .. } | Found::Lost { lost, .. } => lost,
+/// Returns only an intact current record. The previous generation is useless, because the Manager
+/// has newer state.
+fn intact_record<T>(name: &str, loaded: LoadedRecord<T>, problems: &mut Vec<String>) -> Option<T> {
+    let reason = match loaded {
+        LoadedRecord::Nothing => return None,
+        LoadedRecord::Whole(record) => return Some(record),
+        LoadedRecord::Previous { lost: reason, .. } | LoadedRecord::Lost { lost: reason, .. } => {
+            reason
+        }
     };
-    problems.push(format!("{name}: {lost}; starting with empty state"));
+    problems.push(format!("{name}: {reason}; starting with empty state"));
     None
 }
 
@@ -152,11 +166,12 @@ fn whole<T>(name: &str, found: Found<T>, problems: &mut Vec<String>) -> Option<T
 mod tests {
     use super::*;
 
-    // rule CHK-11: a host whose tag is not its snapshot's would be told that nothing has changed, and serve something else.
+    // rule CHK-11: with a mismatched tag, the host would get a 304 and keep serving the wrong
+    // snapshot.
     #[test]
-    fn chk_11_a_tag_lies_beside_its_own_snapshot_wherever_a_write_ends() {
-        let place = tempfile::tempdir().unwrap();
-        let of = |name: &str| {
+    fn chk_11_tag_matches_snapshot_after_interrupted_write() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let durable_for = |name: &str| {
             let json = RawValue::from_string(format!("{{\"site\":{{\"name\":\"{name}\"}}}}"));
             Durable {
                 seen: format!("\"{name}\"").parse().ok(),
@@ -164,17 +179,21 @@ mod tests {
                 ..Durable::default()
             }
         };
-        let folder = StateFolder::of("opensource-agent", place.path().to_owned(), 0o711).unwrap();
-        for ends_at in [STATE, SNAPSHOT] {
-            let (mut records, ..) = Records::open(&folder).unwrap();
-            records.store(&of("a")).unwrap();
-            // Nothing can be written where a folder is in the way.
-            let in_the_way = place.path().join(format!("{ends_at}.new"));
-            fs::create_dir(&in_the_way).unwrap();
-            assert!(records.store(&of("b")).is_err());
-            fs::remove_dir(&in_the_way).unwrap();
-            let (_, found, _) = Records::open(&folder).unwrap();
-            assert!([of("a"), of("b")].contains(&found), "{found:?}");
+        let state_dir =
+            StateDir::of("opensource-agent", temp_dir.path().to_owned(), 0o711).unwrap();
+        for failing_file in [STATE, SNAPSHOT] {
+            let (mut records, ..) = Records::open(&state_dir).unwrap();
+            records.store(&durable_for("a")).unwrap();
+            // A directory at the temporary path makes the write fail.
+            let obstacle = temp_dir.path().join(format!("{failing_file}.new"));
+            fs::create_dir(&obstacle).unwrap();
+            assert!(records.store(&durable_for("b")).is_err());
+            fs::remove_dir(&obstacle).unwrap();
+            let (_, loaded, _) = Records::open(&state_dir).unwrap();
+            assert!(
+                [durable_for("a"), durable_for("b")].contains(&loaded),
+                "{loaded:?}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What the environment of `opensource-agent` says (ENV-1, ENV-2). All mistakes are told at once, and no value of a key.
+//! Reads the settings of `opensource-agent` from environment variables (ENV-1, ENV-2). All errors
+//! are reported together, and never include the value of a secret.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,30 +13,29 @@ use protocol::checkin::snapshot::PlaintextSecret;
 use protocol::checkin::{Group, SiteId};
 use protocol::seal::Secret;
 
-/// What is looked after, unless somebody says.
-const GROUPS: &str = "nginx,dnsmasq";
+/// The services that are managed by default.
+const DEFAULT_GROUPS: &str = "nginx,dnsmasq";
 
-/// The settings.
+/// The validated settings of `opensource-agent`.
 #[derive(Debug)]
 pub struct Settings {
-    /// What the engine is told: the site, what is looked after, and where the mail's things are.
+    /// The engine's configuration: the site, the managed services and the mail paths.
     pub facts: BootFacts,
-    /// The site's Manager.
     pub manager: BaseUrl,
-    /// What the Manager is shown; its own machine needs none (ENV-3).
+    /// The key for authenticating to the Manager. The Manager's own host needs none (ENV-3).
     pub api_key: Option<Secret>,
-    /// The state directory.
     pub state: PathBuf,
-    /// What is logged: a level.
+    /// The log level.
     pub level: &'static str,
 }
 
-/// What `/etc/environment` of a host sets (pam_env(8)): systemd starts the agent with that, and people call it without.
+/// The variables in the host's `/etc/environment` (pam_env(8)). systemd passes them to the agent,
+/// but a manual invocation may lack them.
 pub fn of_host(root: &Root) -> BTreeMap<String, String> {
     let bytes = fs::read(root.path("/etc/environment")).unwrap_or_default();
     // Other programs' lines may be in any encoding.
     let text = String::from_utf8_lossy(&bytes);
-    let set = |line: &str| {
+    let parse_line = |line: &str| {
         let (name, value) = line
             .trim_start_matches('\u{feff}')
             .trim()
@@ -44,80 +44,80 @@ pub fn of_host(root: &Root) -> BTreeMap<String, String> {
         let value = value.trim().trim_matches(['"', '\'']);
         Some((name.trim().to_owned(), value.to_owned()))
     };
-    text.split(['\n', '\r']).filter_map(set).collect()
+    text.split(['\n', '\r']).filter_map(parse_line).collect()
 }
 
-/// What is wrong with the environment: a line a mistake.
+/// One message for each invalid or missing variable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mistakes(pub Vec<String>);
+pub struct ValidationErrors(pub Vec<String>);
 
-impl fmt::Display for Mistakes {
+impl fmt::Display for ValidationErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.join("\n"))
     }
 }
 
-impl std::error::Error for Mistakes {}
+impl std::error::Error for ValidationErrors {}
 
 impl Settings {
-    /// Reads them; `variable` says what stands in one.
+    /// Reads the settings, using `variable` to look up each environment variable.
     ///
     /// # Errors
-    /// All that is missing or wrong.
-    pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, Mistakes> {
-        let mut mistakes = Vec::new();
-        let set = |name: &str| {
+    /// Returns all missing and invalid variables.
+    pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, ValidationErrors> {
+        let mut errors = Vec::new();
+        let non_empty = |name: &str| {
             let value = variable(name).map(|value| value.trim().to_owned());
             value.filter(|value| !value.is_empty())
         };
-        let mut taken = |name: &str, value: Result<(), String>| {
-            if let Err(why) = value {
-                mistakes.push(format!("{name}: {why}"));
+        let mut report = |name: &str, value: Result<(), String>| {
+            if let Err(reason) = value {
+                errors.push(format!("{name}: {reason}"));
             }
         };
 
         let site =
-            set("SITE_ID").ok_or("not set; expected the site's ID in the Manager".to_owned());
+            non_empty("SITE_ID").ok_or("not set; expected the site's ID in the Manager".to_owned());
         let site = site.and_then(|text| match text.parse() {
             Ok(number) if number > 0 => Ok(SiteId(number)),
             _ => Err(format!("{text:?} is not a positive integer")),
         });
-        taken("SITE_ID", site.as_ref().map(drop).map_err(Clone::clone));
+        report("SITE_ID", site.as_ref().map(drop).map_err(Clone::clone));
 
-        let manager = set("MANAGER_URL")
+        let manager = non_empty("MANAGER_URL")
             .ok_or(
                 "not set; expected the Manager's URL, such as http://192.168.1.10:3000".to_owned(),
             )
-            .and_then(|url| BaseUrl::parse_manager(&url).map_err(|refused| refused.why));
-        taken(
+            .and_then(|url| BaseUrl::parse_manager(&url).map_err(|error| error.why));
+        report(
             "MANAGER_URL",
             manager.as_ref().map(drop).map_err(Clone::clone),
         );
 
-        let api_key = set("API_KEY");
+        let api_key = non_empty("API_KEY");
         let is_printable = |key: &String| key.bytes().all(|byte| byte.is_ascii_graphic());
         if !api_key.iter().all(is_printable) {
-            let why = "a key must be printable ASCII without spaces";
-            taken("API_KEY", Err(why.to_owned()));
+            let reason = "a key must be printable ASCII without spaces";
+            report("API_KEY", Err(reason.to_owned()));
         }
 
         let groups = groups(&variable("AGENT_SERVICES").unwrap_or_default());
-        taken(
+        report(
             "AGENT_SERVICES",
             groups.as_ref().map(drop).map_err(Clone::clone),
         );
 
-        let level = log_level(&set("LOG_LEVEL").unwrap_or_default()).unwrap_or("info");
+        let level = log_level(&non_empty("LOG_LEVEL").unwrap_or_default()).unwrap_or("info");
 
         let has_mail = groups.as_ref().is_ok_and(|it| it.contains(&Group::Mail));
-        let mail = mail(&set, &mut |name, value| {
+        let mail = mail(&non_empty, &mut |name, value| {
             if has_mail || name == "STATE_DIRECTORY" {
-                taken(name, value);
+                report(name, value);
             }
         });
 
         match (site, manager, groups) {
-            (Ok(site), Ok(manager), Ok(groups)) if mistakes.is_empty() => Ok(Self {
+            (Ok(site), Ok(manager), Ok(groups)) if errors.is_empty() => Ok(Self {
                 state: PathBuf::from(&mail.state),
                 facts: BootFacts {
                     site,
@@ -132,12 +132,13 @@ impl Settings {
                 api_key: api_key.map(Secret::from),
                 level,
             }),
-            _ => Err(Mistakes(mistakes)),
+            _ => Err(ValidationErrors(errors)),
         }
     }
 }
 
-/// The level that `LOG_LEVEL` names. Other programs use the variable too, so an unknown value is no error.
+/// The level that `LOG_LEVEL` names. Other programs use the variable too, so an unknown value is
+/// not an error.
 pub fn log_level(text: &str) -> Option<&'static str> {
     Some(match text.trim().to_ascii_lowercase().as_str() {
         "error" | "fatal" | "critical" => "error",
@@ -148,35 +149,45 @@ pub fn log_level(text: &str) -> Option<&'static str> {
     })
 }
 
-/// Reads what the mail needs besides; what is wrong is told to `taken`, and what is not set is as the packages have it.
+/// Reads the mail settings and passes errors to `report`. Unset variables default to the values
+/// that the packages use.
 fn mail(
-    set: &impl Fn(&str) -> Option<String>,
-    taken: &mut impl FnMut(&str, Result<(), String>),
+    non_empty: &impl Fn(&str) -> Option<String>,
+    report: &mut impl FnMut(&str, Result<(), String>),
 ) -> MailSettings {
     let mut mail = MailSettings::default();
     // systemd may name several state directories; the first one is ours.
-    let state = set("STATE_DIRECTORY").and_then(|all| all.split(':').next().map(str::to_owned));
-    let mailboxes = set("VMAIL_DIR");
+    let state =
+        non_empty("STATE_DIRECTORY").and_then(|all| all.split(':').next().map(str::to_owned));
+    let mailboxes = non_empty("VMAIL_DIR");
     if let Some(mailboxes) = &mailboxes {
         mail.unclaimed = format!("{}/.gc-state.json", mailboxes.trim_end_matches('/'));
     }
-    let folders = [
+    let paths = [
         ("STATE_DIRECTORY", state, &mut mail.state),
-        ("MAIL_HELPER_DIR", set("MAIL_HELPER_DIR"), &mut mail.helper),
+        (
+            "MAIL_HELPER_DIR",
+            non_empty("MAIL_HELPER_DIR"),
+            &mut mail.helper,
+        ),
         ("VMAIL_DIR", mailboxes, &mut mail.mailboxes),
-        ("GC_STATE_FILE", set("GC_STATE_FILE"), &mut mail.unclaimed),
+        (
+            "GC_STATE_FILE",
+            non_empty("GC_STATE_FILE"),
+            &mut mail.unclaimed,
+        ),
         (
             "MAIL_HELPER_SOCKET_DIR",
-            set("MAIL_HELPER_SOCKET_DIR"),
+            non_empty("MAIL_HELPER_SOCKET_DIR"),
             &mut mail.helper_socket,
         ),
         (
             "OPENDKIM_SOCKET_DIR",
-            set("OPENDKIM_SOCKET_DIR"),
+            non_empty("OPENDKIM_SOCKET_DIR"),
             &mut mail.opendkim_socket,
         ),
     ];
-    for (name, value, place) in folders {
+    for (name, value, field) in paths {
         let Some(path) = value else {
             continue;
         };
@@ -184,33 +195,33 @@ fn mail(
         let is_path = path.starts_with('/') && path.bytes().all(in_alphabet);
         let is_socket = name.ends_with("_SOCKET_DIR");
         if !is_path {
-            let why = format!("{path:?} is not an absolute path of letters, digits and `._-`");
-            taken(name, Err(why));
+            let reason = format!("{path:?} is not an absolute path of letters, digits and `._-`");
+            report(name, Err(reason));
         } else if is_socket && !path.starts_with(&format!("{QUEUE}/")) {
-            let why =
+            let reason =
                 format!("{path} is not in {QUEUE}, the only directory that Postfix can reach");
-            taken(name, Err(why));
+            report(name, Err(reason));
         } else {
-            *place = path.trim_end_matches('/').to_owned();
+            *field = path.trim_end_matches('/').to_owned();
         }
     }
     let passwords = [
         ("MAIL_POSTFIX_DB_PASSWORD", &mut mail.postfix_password),
         ("MAIL_DOVECOT_DB_PASSWORD", &mut mail.dovecot_password),
     ];
-    for (name, place) in passwords {
-        *place = set(name).map(PlaintextSecret);
-        // In the files of both these would be more than characters.
-        let means_more = |byte: u8| !byte.is_ascii_graphic() || b"\"'\\%$#{}<".contains(&byte);
-        if place.iter().any(|it| it.0.bytes().any(means_more)) {
-            let why = "it contains a character that is special to Postfix or Dovecot; use letters, digits and `-_.~!*+=/`";
-            taken(name, Err(why.to_owned()));
+    for (name, field) in passwords {
+        *field = non_empty(name).map(PlaintextSecret);
+        // These characters have a special meaning in Postfix's or Dovecot's configuration files.
+        let is_special = |byte: u8| !byte.is_ascii_graphic() || b"\"'\\%$#{}<".contains(&byte);
+        if field.iter().any(|it| it.0.bytes().any(is_special)) {
+            let reason = "it contains a character that is special to Postfix or Dovecot; use letters, digits and `-_.~!*+=/`";
+            report(name, Err(reason.to_owned()));
         }
     }
-    if let Some(text) = set("GC_RETENTION_MS") {
+    if let Some(text) = non_empty("GC_RETENTION_MS") {
         match text.parse::<u64>() {
             Ok(ms) if ms > 0 => mail.retention = ms.div_ceil(1_000),
-            _ => taken(
+            _ => report(
                 "GC_RETENTION_MS",
                 Err(format!("{text:?} is not a number of milliseconds")),
             ),
@@ -219,13 +230,17 @@ fn mail(
     mail
 }
 
-/// Reads names that are separated by commas; `,` alone means none.
+/// Parses a comma-separated list of service groups. A lone `,` means none.
 fn groups(text: &str) -> Result<Vec<Group>, String> {
-    let text = if text.trim().is_empty() { GROUPS } else { text };
+    let text = if text.trim().is_empty() {
+        DEFAULT_GROUPS
+    } else {
+        text
+    };
     let names = text.split(',').map(|name| name.trim().to_ascii_lowercase());
     let mut groups = Vec::new();
     for name in names.filter(|name| !name.is_empty()) {
-        let group: Group = name.parse().map_err(|unknown| format!("{unknown}"))?;
+        let group: Group = name.parse().map_err(|error| format!("{error}"))?;
         if !groups.contains(&group) {
             groups.push(group);
         }
@@ -237,11 +252,12 @@ fn groups(text: &str) -> Result<Vec<Group>, String> {
 mod tests {
     use super::*;
 
-    const LEAST: [(&str, &str); 2] = [("SITE_ID", "1"), ("MANAGER_URL", "http://localhost:3000/")];
+    const REQUIRED: [(&str, &str); 2] =
+        [("SITE_ID", "1"), ("MANAGER_URL", "http://localhost:3000/")];
 
-    fn read(more: &[(&str, &str)]) -> Result<Settings, Mistakes> {
-        // What is said later counts.
-        let all = LEAST.iter().chain(more);
+    fn read(overrides: &[(&str, &str)]) -> Result<Settings, ValidationErrors> {
+        // Later entries override earlier ones.
+        let all = REQUIRED.iter().chain(overrides);
         Settings::read(|name| {
             let last = all.clone().rfind(|(it, _)| *it == name)?;
             Some(last.1.to_owned())
@@ -250,7 +266,7 @@ mod tests {
 
     // rule ENV-1
     #[test]
-    fn env_1_a_site_and_its_manager_are_enough() {
+    fn env_1_only_site_and_manager_are_required() {
         let settings = read(&[]).unwrap();
         assert_eq!(settings.facts.site, SiteId(1));
         assert_eq!(settings.manager.to_string(), "http://localhost:3000");
@@ -261,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_enabled_is_a_list_of_names() {
+    fn parses_enabled_services_as_list() {
         let rows: [(&str, &[Group]); 5] = [
             ("nginx,mail", &[Group::Nginx, Group::Mail]),
             (" Dnsmasq , nginx,dnsmasq", &[Group::Dnsmasq, Group::Nginx]),
@@ -277,7 +293,7 @@ mod tests {
 
     // rule ENV-1
     #[test]
-    fn env_1_the_mails_things_may_be_elsewhere() {
+    fn env_1_mail_paths_are_configurable() {
         let settings = read(&[
             ("VMAIL_DIR", "/srv/mail/"),
             ("GC_RETENTION_MS", "1500"),
@@ -298,7 +314,7 @@ mod tests {
         );
         assert_eq!(mail.manager, "http://localhost:3000");
 
-        let Mistakes(lines) = read(&[
+        let ValidationErrors(lines) = read(&[
             ("AGENT_SERVICES", "mail"),
             ("OPENDKIM_SOCKET_DIR", "/run/opendkim"),
             ("VMAIL_DIR", "/srv/a b"),
@@ -310,17 +326,17 @@ mod tests {
         assert!(!lines.concat().contains("can%ary"), "{lines:?}");
     }
 
-    // rule ENV-2: the original takes `12abc` for 12.
+    // rule ENV-2: the original agent parses `12abc` as 12.
     #[test]
-    fn env_2_all_mistakes_are_told_at_once_and_no_key() {
-        let mistakes = read(&[
+    fn env_2_reports_all_errors_without_secrets() {
+        let errors = read(&[
             ("SITE_ID", "12abc"),
             ("MANAGER_URL", "localhost:3000"),
             ("API_KEY", "can ary"),
             ("AGENT_SERVICES", "nginx,apache"),
             ("LOG_LEVEL", "loud"),
         ]);
-        let Mistakes(lines) = mistakes.unwrap_err();
+        let ValidationErrors(lines) = errors.unwrap_err();
         let names: Vec<&str> = lines
             .iter()
             .map(|it| it.split(':').next().unwrap())

@@ -9,7 +9,7 @@ use agent_drive::files::{Durability, link};
 use protocol::checkin::{Group, LastApply, Service, VolumeId, VolumeResult};
 use serde::Deserialize;
 
-use crate::state::Unusable;
+use crate::state::StateError;
 
 const BYTES_MAX: u64 = 16 << 20;
 
@@ -25,7 +25,7 @@ struct NodeState {
 }
 
 /// The state to continue from, if the Node agent wrote `path`. With `keep_copy`, the file is also saved as `state.node.json`.
-pub(super) fn inherit(path: &Path, keep_copy: bool) -> Result<Option<Durable>, Unusable> {
+pub(super) fn inherit(path: &Path, keep_copy: bool) -> Result<Option<Durable>, StateError> {
     let bytes = fs::metadata(path)
         .ok()
         .filter(|it| it.is_file() && it.len() <= BYTES_MAX)
@@ -39,7 +39,7 @@ pub(super) fn inherit(path: &Path, keep_copy: bool) -> Result<Option<Durable>, U
             &path.with_extension("node.json"),
             Durability::PowerLoss,
         )
-        .map_err(|error| Unusable::Io {
+        .map_err(|error| StateError::Io {
             path: path.to_owned(),
             what: "saving a copy",
             error,

@@ -1,5 +1,6 @@
-//! Makes a volume's directory (VOL-2, VOL-4): name by name from the mount on, each of them opened in the one before and none through
-//! a link, so that nobody who may write there leads the agent out of it.
+//! Creates a volume's directory (VOL-2, VOL-4). Each path component is opened relative to its
+//! parent without following symlinks, so that a user with write access cannot redirect the agent
+//! outside the mount.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -9,52 +10,52 @@ use agent_drive::files::Root;
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Uid, chownat, fchmod, mkdirat, openat};
 use rustix::io::Errno;
 
-/// A directory that is not as it should be.
 #[derive(Debug, thiserror::Error)]
-#[error("{what} {path}: {error}")]
-pub(super) struct NotMade {
-    what: &'static str,
+#[error("{action} {path}: {error}")]
+pub(super) struct VolumeError {
+    action: &'static str,
     path: String,
     error: io::Error,
 }
 
-/// What a guest without the right to it is answered; its own map of users makes up for it.
+/// The errors that `chown` returns in an unprivileged container. Its user ID mapping provides the
+/// ownership instead.
 const TOLERATED: [Errno; 3] = [Errno::INVAL, Errno::PERM, Errno::NOSYS];
 
-pub(super) fn make(root: &Root, directory: &Directory) -> Result<(), NotMade> {
+pub(super) fn create(root: &Root, directory: &Directory) -> Result<(), VolumeError> {
     let mut path = directory.mount.clone();
-    let failed = |what, path: &str, errno: Errno| NotMade {
-        what,
+    let failed = |action, path: &str, errno: Errno| VolumeError {
+        action,
         path: path.to_owned(),
         error: errno.into(),
     };
-    let folder = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut open: OwnedFd = openat(CWD, root.path(&path), folder, Mode::empty())
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut current: OwnedFd = openat(CWD, root.path(&path), flags, Mode::empty())
         .map_err(|errno| failed("open", &path, errno))?;
-    let mut was_there = false;
+    let mut existed = false;
     for name in &directory.names {
         path.push('/');
         path.push_str(name);
-        was_there = match mkdirat(&open, name.as_str(), Mode::from_raw_mode(0o755)) {
+        existed = match mkdirat(&current, name.as_str(), Mode::from_raw_mode(0o755)) {
             Ok(()) => false,
             Err(Errno::EXIST) => true,
             Err(errno) => return Err(failed("make", &path, errno)),
         };
-        open = openat(&open, name.as_str(), folder, Mode::empty())
+        current = openat(&current, name.as_str(), flags, Mode::empty())
             .map_err(|errno| failed("open", &path, errno))?;
     }
-    if was_there
+    if existed
         && directory.is_in_use
-        && !is_unfinished(&open, directory.mode).map_err(|errno| failed("read", &path, errno))?
+        && !is_unfinished(&current, directory.mode).map_err(|errno| failed("read", &path, errno))?
     {
         return Ok(());
     }
     // The owner changes last, because it marks the directory as finished.
-    fchmod(&open, Mode::from_raw_mode(directory.mode))
+    fchmod(&current, Mode::from_raw_mode(directory.mode))
         .map_err(|errno| failed("change the mode of", &path, errno))?;
     if let Some((user, group)) = directory.owner {
         let (user, group) = (Uid::from_raw(user), Gid::from_raw(group));
-        match chownat(&open, "", Some(user), Some(group), AtFlags::EMPTY_PATH) {
+        match chownat(&current, "", Some(user), Some(group), AtFlags::EMPTY_PATH) {
             Err(errno) if !TOLERATED.contains(&errno) => {
                 return Err(failed("change the owner of", &path, errno));
             }
@@ -83,13 +84,13 @@ mod tests {
 
     use super::*;
 
-    // rule VOL-2: a database refuses to start in a directory that others may look into.
+    // rule VOL-2: a database refuses to start in a directory that other users can read.
     #[test]
-    fn vol_2_a_directory_in_use_keeps_the_mode_that_its_container_has_given_it() {
+    fn vol_2_directory_in_use_keeps_its_mode() {
         let host = tempfile::tempdir().unwrap();
         fs::create_dir(host.path().join("volumes")).unwrap();
-        let place = host.path().join("volumes/db");
-        let made = |is_in_use| {
+        let path = host.path().join("volumes/db");
+        let resulting_mode = |is_in_use| {
             let directory = Directory {
                 mount: "/volumes".to_owned(),
                 names: vec!["db".to_owned()],
@@ -97,35 +98,40 @@ mod tests {
                 owner: None,
                 is_in_use,
             };
-            make(&Root::new(host.path()), &directory).unwrap();
-            fs::metadata(&place).unwrap().permissions().mode() & 0o777
+            create(&Root::new(host.path()), &directory).unwrap();
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777
         };
-        assert_eq!(made(false), 0o755);
-        fs::set_permissions(&place, fs::Permissions::from_mode(0o700)).unwrap();
-        assert_eq!(made(true), 0o700);
-        assert_eq!(made(false), 0o755);
-        fs::remove_dir(&place).unwrap();
-        assert_eq!(made(true), 0o755, "one that is missing is made anew");
+        assert_eq!(resulting_mode(false), 0o755);
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();
+        assert_eq!(resulting_mode(true), 0o700);
+        assert_eq!(resulting_mode(false), 0o755);
+        fs::remove_dir(&path).unwrap();
+        assert_eq!(
+            resulting_mode(true),
+            0o755,
+            "a missing directory is created again"
+        );
     }
 
-    // rule VOL-4: also not while somebody exchanges a folder for a link, again and again.
+    // rule VOL-4: this also applies while another process keeps swapping a directory with a
+    // symlink.
     #[test]
-    fn vol_4_a_folder_that_becomes_a_link_meanwhile_leads_nowhere() {
+    fn vol_4_symlink_race_cannot_escape_mount() {
         let host = tempfile::tempdir().unwrap();
-        let folder = |name: &str| {
+        let create_dir = |name: &str| {
             let path = host.path().join(name);
             fs::create_dir_all(&path).unwrap();
             path
         };
-        let (site, elsewhere) = (folder("volumes/site"), folder("elsewhere"));
+        let (site, elsewhere) = (create_dir("volumes/site"), create_dir("elsewhere"));
         let link = host.path().join("volumes/link");
         symlink(&elsewhere, &link).unwrap();
 
-        let is_over = AtomicBool::new(false);
-        let (mut made, mut refused) = (0, 0);
+        let stop = AtomicBool::new(false);
+        let (mut created, mut rejected) = (0, 0);
         thread::scope(|scope| {
             scope.spawn(|| {
-                while !is_over.load(Relaxed) {
+                while !stop.load(Relaxed) {
                     renameat_with(CWD, &site, CWD, &link, RenameFlags::EXCHANGE).unwrap();
                 }
             });
@@ -137,17 +143,20 @@ mod tests {
                     owner: None,
                     is_in_use: false,
                 };
-                match make(&Root::new(host.path()), &directory) {
-                    Ok(()) => made += 1,
-                    Err(_) => refused += 1,
+                match create(&Root::new(host.path()), &directory) {
+                    Ok(()) => created += 1,
+                    Err(_) => rejected += 1,
                 }
-                if made >= 200 && refused >= 200 {
+                if created >= 200 && rejected >= 200 {
                     break;
                 }
             }
-            is_over.store(true, Relaxed);
+            stop.store(true, Relaxed);
         });
         assert_eq!(fs::read_dir(elsewhere).unwrap().count(), 0);
-        assert!(made > 0 && refused > 0, "{made} made, {refused} refused");
+        assert!(
+            created > 0 && rejected > 0,
+            "{created} created, {rejected} rejected"
+        );
     }
 }

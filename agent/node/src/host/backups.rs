@@ -12,7 +12,7 @@ use protocol::pbx::enroll::S3Access;
 use reqwest::Method;
 
 use super::download::Downloads;
-use super::{Node, Undone};
+use super::{Node, TaskError};
 use crate::config::Config;
 
 pub(super) const SECRET: &str = "pbx-etcd-s3";
@@ -54,7 +54,8 @@ impl PrivateCa {
 
     /// Whether the system's CAs do not suffice for an endpoint. None if it does not respond.
     ///
-    /// In k3s, a configured CA replaces the system's. One that is meant for the portal would break uploads to a public service.
+    /// In k3s, a configured CA replaces the system's. A CA that is meant for the portal would break
+    /// uploads to a public service.
     async fn is_needed_for(&self, endpoint: &str) -> Option<bool> {
         let Ok((host, false)) = s3_endpoint(endpoint) else {
             return Some(false);
@@ -62,7 +63,7 @@ impl PrivateCa {
         let Ok(public) = Downloads::new(&Trust::Platform, self.proxy.as_deref()) else {
             return Some(true);
         };
-        let request = public.ask(Method::HEAD, format!("https://{host}/").parse().ok()?, host);
+        let request = public.send(Method::HEAD, format!("https://{host}/").parse().ok()?, host);
         match tokio::time::timeout(PROBE_TIMEOUT, request).await.ok()? {
             Ok(_) => Some(false),
             Err(error) => error
@@ -79,32 +80,34 @@ impl Node<'_> {
         &self,
         s3: &S3Access,
         is_enrolling: bool,
-    ) -> Result<Vec<(&'static str, String)>, Undone> {
+    ) -> Result<Vec<(&'static str, String)>, TaskError> {
         let cluster = &self.0.cluster;
         let mut stored = cluster
             .read_secret(SECRET, &[CA, RETENTION, SERVERS])
             .await?;
-        let number = |key| {
+        let stored_number = |key| {
             stored
                 .get(key)
                 .and_then(|it| it.parse::<u64>().ok())
                 .unwrap_or(0)
         };
-        // k3s counts the snapshots of all servers together. The factor never falls: a restore removes the other servers for
-        // a while, and that must not delete most of the history.
+        // k3s counts the snapshots of all servers together. The factor never decreases: a restore
+        // temporarily removes the other servers, and that must not delete most of the history.
         let servers = cluster
             .server_count(&self.0.name)
             .await?
-            .max(number(SERVERS));
-        let each = self
+            .max(stored_number(SERVERS));
+        let per_server = self
             .0
             .k3s
             .settings()
             .get("etcd-snapshot-retention")
             .and_then(serde_json::Value::as_u64);
-        let mut retention = each.unwrap_or(DEFAULT_RETENTION).saturating_mul(servers);
+        let mut retention = per_server
+            .unwrap_or(DEFAULT_RETENTION)
+            .saturating_mul(servers);
         if is_enrolling {
-            retention = retention.max(number(RETENTION));
+            retention = retention.max(stored_number(RETENTION));
         }
         let ca = match &self.0.private_ca {
             Some(ca) => match ca.is_needed_for(&s3.endpoint).await {
@@ -126,7 +129,7 @@ impl Node<'_> {
     pub(super) async fn without_bucket_retention<T>(
         &self,
         save: impl Future<Output = T>,
-    ) -> Result<T, Undone> {
+    ) -> Result<T, TaskError> {
         let cluster = &self.0.cluster;
         let Some(retention) = cluster
             .read_secret(SECRET, &[RETENTION])

@@ -1,7 +1,8 @@
-//! What a node has booted in truth (ENR-3): the boot loader says the entry, and the image that it stands for is hashed.
+//! Identifies the booted image (ENR-3): reads the entry from the boot loader and hashes the entry's
+//! image.
 //!
-//! A node that no systemd-boot has started, such as a container, booted nothing that could be named: it reports the entry
-//! `unknown` and the hash of no bytes, and says so among its problems.
+//! A node that was not started by systemd-boot, such as a container, reports the entry `unknown`,
+//! the hash of empty input and a problem.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,23 +14,24 @@ use protocol::id::EntryName;
 use protocol::pbx::sync::BootReport;
 
 use super::efi::{Variable, Variables};
-use super::hash_of;
+use super::hash_file;
 
 /// The directory of the ESP that holds the images.
 pub(super) const IMAGES: &str = "EFI/Linux";
 /// The mount points that `bootctl` searches, in its order.
 const ESP_MOUNT_POINTS: [&str; 3] = ["/efi", "/boot", "/boot/efi"];
 
-/// The partition with the booted image, or else the first with a directory of images. Looking triggers an automount.
+/// The partition with the booted image, or else the first with a directory of images. Accessing it
+/// triggers an automount.
 pub(super) fn esp(root: &Root) -> PathBuf {
     let selected = Variables::of(root).text(Variable::Selected).ok().flatten();
     let candidates = ESP_MOUNT_POINTS.map(|path| root.path(path));
     let has_booted_image = |esp: &&PathBuf| {
         (selected.as_deref()).is_some_and(|entry| find_image(&esp.join(IMAGES), entry).is_some())
     };
-    let found = (candidates.iter().find(has_booted_image))
+    let mount_point = (candidates.iter().find(has_booted_image))
         .or_else(|| candidates.iter().find(|esp| esp.join(IMAGES).is_dir()));
-    found.unwrap_or(&candidates[0]).clone()
+    mount_point.unwrap_or(&candidates[0]).clone()
 }
 
 /// The file name of an entry's image.
@@ -44,45 +46,49 @@ pub(super) fn is_entry(name: &str, entry: &EntryName) -> bool {
     without_counter(name).eq_ignore_ascii_case(entry.as_str())
 }
 
-/// What was booted, and what is not known of it.
+/// The boot report, and a problem if the image cannot be identified.
 pub(super) fn report(root: &Root) -> (BootReport, Option<String>) {
-    match booted(root) {
+    match identify(root) {
         Ok(report) => (report, None),
-        Err(why) => {
-            let nothing = BootReport {
+        Err(reason) => {
+            let unknown = BootReport {
                 image_sha256: Sha256Hex::of(b""),
-                entry: UNKNOWN_ENTRY.parse().expect("a word is a name"),
+                entry: UNKNOWN_ENTRY
+                    .parse()
+                    .expect("`unknown` is a valid entry name"),
             };
-            let problem = format!("cannot identify the booted image: {why}");
-            (nothing, Some(problem))
+            let problem = format!("cannot identify the booted image: {reason}");
+            (unknown, Some(problem))
         }
     }
 }
 
-fn booted(root: &Root) -> Result<BootReport, String> {
+fn identify(root: &Root) -> Result<BootReport, String> {
     let selected = Variables::of(root).text(Variable::Selected);
     let selected =
         selected.map_err(|error| format!("cannot read LoaderEntrySelected ({error})"))?;
     let selected = selected.ok_or("the boot loader did not set LoaderEntrySelected")?;
-    let folder = esp(root).join(IMAGES);
-    let name = find_image(&folder, &selected).ok_or_else(|| {
+    let directory = esp(root).join(IMAGES);
+    let name = find_image(&directory, &selected).ok_or_else(|| {
         let searched = ESP_MOUNT_POINTS.join(", ");
         format!("{IMAGES} has no {selected:.80} under any of {searched}; mount the ESP there")
     })?;
     let entry: EntryName = without_counter(&name)
         .parse()
-        .map_err(|refused| format!("{refused}"))?;
-    let image = folder.join(&name);
-    let image_sha256 = hash_of(&image).map_err(|error| format!("{}: {error}", image.display()))?;
+        .map_err(|error| format!("{error}"))?;
+    let image = directory.join(&name);
+    let image_sha256 =
+        hash_file(&image).map_err(|error| format!("{}: {error}", image.display()))?;
     Ok(BootReport {
         image_sha256,
         entry,
     })
 }
 
-/// `pbx-1-amd64+2-1.efi` is `pbx-1-amd64.efi` with tries left and done.
+/// Strips the boot counter (tries left and tries done): `pbx-1-amd64+2-1.efi` becomes
+/// `pbx-1-amd64.efi`.
 pub(super) fn without_counter(entry: &str) -> String {
-    let (stem, end) = entry.rsplit_once('.').unwrap_or((entry, ""));
+    let (stem, extension) = entry.rsplit_once('.').unwrap_or((entry, ""));
     let is_counter = |text: &str| {
         !text.is_empty()
             && text
@@ -90,7 +96,7 @@ pub(super) fn without_counter(entry: &str) -> String {
                 .all(|char| char.is_ascii_digit() || char == '-')
     };
     match stem.rsplit_once('+') {
-        Some((name, counter)) if is_counter(counter) => format!("{name}.{end}"),
+        Some((name, counter)) if is_counter(counter) => format!("{name}.{extension}"),
         _ => entry.to_owned(),
     }
 }
@@ -99,27 +105,27 @@ pub(super) fn without_counter(entry: &str) -> String {
 mod tests {
     use super::*;
 
-    /// A node on which systemd-boot says what it has started.
+    /// A node with one image, on which systemd-boot has set the selected entry.
     fn node(selected: &str, image: &str) -> (tempfile::TempDir, Root) {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Root::new(folder.path());
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = Root::new(temp_dir.path());
         let variables = Variables::of(&root);
         fs::create_dir_all(variables.path(Variable::Selected).parent().unwrap()).unwrap();
         variables.set(Variable::Selected, selected).unwrap();
         fs::create_dir_all(root.path("/efi").join(IMAGES)).unwrap();
         fs::write(root.path("/efi").join(IMAGES).join(image), "an image").unwrap();
-        (folder, root)
+        (temp_dir, root)
     }
 
     // rule ENR-3
     #[test]
-    fn enr_3_the_image_that_was_booted_is_hashed_whatever_its_counter_says() {
+    fn enr_3_hashes_booted_image_ignoring_boot_counter() {
         for (selected, image) in [
             ("pbx-1-amd64.efi", "pbx-1-amd64.efi"),
             ("PBX-1-amd64+2-1.efi", "pbx-1-amd64.efi"),
             ("pbx-1-amd64.efi", "pbx-1-amd64+3.efi"),
         ] {
-            let (_folder, root) = node(selected, image);
+            let (_temp_dir, root) = node(selected, image);
             let (report, problem) = report(&root);
             assert_eq!(problem, None);
             assert_eq!(report.entry.as_str(), "pbx-1-amd64.efi");
@@ -128,9 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn the_esp_is_the_partition_with_the_booted_image() {
+    fn finds_esp_with_booted_image() {
         for mount_point in ["/boot", "/boot/efi"] {
-            let (_folder, root) = node("pbx-2-amd64.efi", "pbx-1-amd64.efi");
+            let (_temp_dir, root) = node("pbx-2-amd64.efi", "pbx-1-amd64.efi");
             assert_eq!(esp(&root), root.path("/efi"));
             let images = root.path(mount_point).join(IMAGES);
             fs::create_dir_all(&images).unwrap();
@@ -141,20 +147,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_cannot_say_what_it_booted_says_that() {
-        let (_folder, gone) = node("pbx-2-amd64.efi", "pbx-1-amd64.efi");
-        let nothing = tempfile::tempdir().unwrap();
-        for (root, told) in [
-            (gone, "has no pbx-2-amd64.efi"),
+    fn reports_problem_for_unidentified_image() {
+        let (_temp_dir, missing_image) = node("pbx-2-amd64.efi", "pbx-1-amd64.efi");
+        let empty_dir = tempfile::tempdir().unwrap();
+        for (root, expected) in [
+            (missing_image, "has no pbx-2-amd64.efi"),
             (
-                Root::new(nothing.path()),
+                Root::new(empty_dir.path()),
                 "the boot loader did not set LoaderEntrySelected",
             ),
         ] {
             let (report, problem) = report(&root);
             assert_eq!(report.image_sha256, Sha256Hex::of(b""));
             let problem = problem.unwrap();
-            assert!(problem.contains(told), "{problem}");
+            assert!(problem.contains(expected), "{problem}");
         }
     }
 }

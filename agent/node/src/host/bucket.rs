@@ -1,4 +1,5 @@
-//! The bucket that snapshots go to, asked by the agent itself: its keys are on no command line and in no environment (OP-3).
+//! The S3 client for the snapshot bucket. The agent makes the requests itself, so that the keys
+//! appear in no command line or environment (OP-3).
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,50 +14,36 @@ use reqwest::{Method, Response, StatusCode};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 
-use super::download::{DownloadRefused, Downloads, good};
+use super::download::{DownloadError, Downloads, require_ok};
 
-/// For so long a request is good that was signed.
-const SIGNED_SECONDS: u64 = 900;
-/// No snapshot is larger, in bytes: etcd's own limit for its data.
+/// How long a signed request is valid.
+const SIGNATURE_LIFETIME_SECONDS: u64 = 900;
+/// etcd's own limit for its data, which no snapshot can exceed.
 const SNAPSHOT_BYTES_MAX: u64 = 8 << 30;
 
-/// A bucket, with the keys to it.
+/// A bucket and its credentials.
 #[derive(Debug)]
 pub(super) struct Bucket<'a> {
-    place: rusty_s3::Bucket,
+    inner: rusty_s3::Bucket,
     credentials: Credentials,
-    folder: String,
+    prefix: String,
     downloads: &'a Downloads,
 }
 
-/// Why a bucket does not give what it should.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BucketRefused {
-    /// They are sealed to other keys.
+pub(super) enum BucketError {
+    /// The credentials are sealed to a key that this node does not have.
     #[error("the S3 keys cannot be decrypted")]
-    Unopenable,
-    /// The address of the service.
+    Undecryptable,
     #[error(
-        "{}: {why}; expected the URL of an S3 service",
+        "{}: {reason}; expected the URL of an S3 service",
         protocol::text::mask_url(endpoint)
     )]
-    Endpoint {
-        /// As it was given.
-        endpoint: String,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// It does not answer, or says no.
+    Endpoint { endpoint: String, reason: String },
     #[error(transparent)]
-    Download(#[from] DownloadRefused),
-    /// Its answer is no list.
-    #[error("{named}: the response is not an object listing: {why}")]
-    NoList {
-        /// The bucket.
-        named: String,
-        /// What is wrong with it.
-        why: String,
-    },
+    Download(#[from] DownloadError),
+    #[error("{label}: the response is not an object listing: {reason}")]
+    InvalidListing { label: String, reason: String },
 }
 
 impl<'a> Bucket<'a> {
@@ -64,30 +51,30 @@ impl<'a> Bucket<'a> {
         access: &S3Access,
         open: impl Fn(&Sealed) -> Option<Secret>,
         downloads: &'a Downloads,
-    ) -> Result<Self, BucketRefused> {
-        let opened = |sealed| open(sealed).ok_or(BucketRefused::Unopenable);
-        let (id, key) = (opened(&access.access_key)?, opened(&access.secret_key)?);
+    ) -> Result<Self, BucketError> {
+        let decrypt = |sealed| open(sealed).ok_or(BucketError::Undecryptable);
+        let (id, key) = (decrypt(&access.access_key)?, decrypt(&access.secret_key)?);
         let text = |secret: &Secret| secret.expose_text().map(str::to_owned);
         let (Some(id), Some(key)) = (text(&id), text(&key)) else {
-            return Err(BucketRefused::Unopenable);
+            return Err(BucketError::Undecryptable);
         };
-        let refused = |why: String| BucketRefused::Endpoint {
+        let invalid_endpoint = |reason: String| BucketError::Endpoint {
             endpoint: access.endpoint.clone(),
-            why,
+            reason,
         };
         // An endpoint that k3s cannot use must not pass `s3.verify`.
         let (host, insecure) =
-            s3_endpoint(&access.endpoint).map_err(|why| refused(why.to_owned()))?;
+            s3_endpoint(&access.endpoint).map_err(|reason| invalid_endpoint(reason.to_owned()))?;
         let scheme = if insecure { "http" } else { "https" };
         let endpoint = format!("{scheme}://{host}")
             .parse()
-            .map_err(|why| refused(format!("{why}")))?;
+            .map_err(|reason| invalid_endpoint(format!("{reason}")))?;
         let (name, region) = (access.bucket.clone(), access.region.clone());
-        let place = rusty_s3::Bucket::new(endpoint, UrlStyle::Path, name, region);
+        let inner = rusty_s3::Bucket::new(endpoint, UrlStyle::Path, name, region);
         Ok(Self {
-            place: place.map_err(|why| refused(why.to_string()))?,
+            inner: inner.map_err(|reason| invalid_endpoint(reason.to_string()))?,
             credentials: Credentials::new(id, key),
-            folder: access.folder.trim_matches('/').to_owned(),
+            prefix: access.folder.trim_matches('/').to_owned(),
             downloads,
         })
     }
@@ -97,13 +84,14 @@ impl<'a> Bucket<'a> {
         &self,
         method: Method,
         action: &impl S3Action<'b>,
-        named: &str,
-    ) -> Result<Response, DownloadRefused> {
-        let signed = |time| action.sign_with_time(Duration::from_secs(SIGNED_SECONDS), &time);
+        label: &str,
+    ) -> Result<Response, DownloadError> {
+        let signed =
+            |time| action.sign_with_time(Duration::from_secs(SIGNATURE_LIFETIME_SECONDS), &time);
         let local = super::now();
         let response = self
             .downloads
-            .ask(method.clone(), signed(local), named)
+            .send(method.clone(), signed(local), label)
             .await?;
         let date = response
             .headers()
@@ -114,75 +102,71 @@ impl<'a> Bucket<'a> {
             date.and_then(|date| Timestamp::try_from(date).ok()),
         ) {
             (400 | 401 | 403, Some(remote)) if remote.as_second() != local.as_second() => {
-                self.downloads.ask(method, signed(remote), named).await
+                self.downloads.send(method, signed(remote), label).await
             }
             _ => Ok(response),
         }
     }
 
-    /// The key of a snapshot's object.
+    /// The object key of a snapshot.
     fn key(&self, name: &SnapshotName) -> String {
-        match self.folder.as_str() {
+        match self.prefix.as_str() {
             "" => name.to_string(),
-            folder => format!("{folder}/{name}"),
+            prefix => format!("{prefix}/{name}"),
         }
     }
 
-    /// What people call it.
+    /// A snapshot's `s3://` URL, for messages and reports.
     pub(super) fn location(&self, name: &SnapshotName) -> String {
-        format!("s3://{}/{}", self.place.name(), self.key(name))
+        format!("s3://{}/{}", self.inner.name(), self.key(name))
     }
 
-    /// The size of a snapshot in it, in bytes; none where it has none.
-    pub(super) async fn size_of(&self, name: &SnapshotName) -> Result<Option<u64>, BucketRefused> {
-        let (key, named) = (self.key(name), self.location(name));
-        let head = self.place.head_object(Some(&self.credentials), &key);
-        let answer = self.send(Method::HEAD, &head, &named).await?;
-        if answer.status() == StatusCode::NOT_FOUND {
+    /// A snapshot's size in bytes, or `None` if the bucket does not have it.
+    pub(super) async fn size_of(&self, name: &SnapshotName) -> Result<Option<u64>, BucketError> {
+        let (key, label) = (self.key(name), self.location(name));
+        let head = self.inner.head_object(Some(&self.credentials), &key);
+        let response = self.send(Method::HEAD, &head, &label).await?;
+        if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        let answer = good(answer, &named).await?;
-        let size = answer.headers().get(CONTENT_LENGTH);
+        let response = require_ok(response, &label).await?;
+        let size = response.headers().get(CONTENT_LENGTH);
         Ok(size.and_then(|it| it.to_str().ok()?.parse().ok()))
     }
 
-    /// Fetches a snapshot into a file.
-    pub(super) async fn fetch(
-        &self,
-        name: &SnapshotName,
-        file: &Path,
-    ) -> Result<(), BucketRefused> {
-        let (key, named) = (self.key(name), self.location(name));
-        let get = self.place.get_object(Some(&self.credentials), &key);
-        let response = self.send(Method::GET, &get, &named).await?;
-        Downloads::save(response, &named, SNAPSHOT_BYTES_MAX, file).await?;
+    /// Downloads a snapshot to a file.
+    pub(super) async fn fetch(&self, name: &SnapshotName, file: &Path) -> Result<(), BucketError> {
+        let (key, label) = (self.key(name), self.location(name));
+        let get = self.inner.get_object(Some(&self.credentials), &key);
+        let response = self.send(Method::GET, &get, &label).await?;
+        Downloads::save(response, &label, SNAPSHOT_BYTES_MAX, file).await?;
         Ok(())
     }
 
-    /// How many objects its folder has.
-    pub(super) async fn count(&self) -> Result<u64, BucketRefused> {
-        let named = format!("s3://{}/{}", self.place.name(), self.folder);
-        let (mut count, mut from) = (0, None);
+    /// Counts the objects under the prefix.
+    pub(super) async fn count(&self) -> Result<u64, BucketError> {
+        let label = format!("s3://{}/{}", self.inner.name(), self.prefix);
+        let (mut count, mut token) = (0, None);
         loop {
-            let mut list = self.place.list_objects_v2(Some(&self.credentials));
-            if !self.folder.is_empty() {
-                list.with_prefix(format!("{}/", self.folder));
+            let mut list = self.inner.list_objects_v2(Some(&self.credentials));
+            if !self.prefix.is_empty() {
+                list.with_prefix(format!("{}/", self.prefix));
             }
-            if let Some(from) = from {
-                list.with_continuation_token(from);
+            if let Some(token) = token {
+                list.with_continuation_token(token);
             }
-            let answer = self.send(Method::GET, &list, &named).await?;
-            let text = good(answer, &named).await?.text().await;
-            let no_list = |why: String| BucketRefused::NoList {
-                named: named.clone(),
-                why,
+            let response = self.send(Method::GET, &list, &label).await?;
+            let text = require_ok(response, &label).await?.text().await;
+            let invalid_listing = |reason: String| BucketError::InvalidListing {
+                label: label.clone(),
+                reason,
             };
-            let text = text.map_err(|error| no_list(error.without_url().to_string()))?;
-            let page =
-                ListObjectsV2::parse_response(&text).map_err(|why| no_list(why.to_string()))?;
+            let text = text.map_err(|error| invalid_listing(error.without_url().to_string()))?;
+            let page = ListObjectsV2::parse_response(&text)
+                .map_err(|reason| invalid_listing(reason.to_string()))?;
             count += page.contents.len() as u64;
-            from = page.next_continuation_token;
-            if from.is_none() {
+            token = page.next_continuation_token;
+            if token.is_none() {
                 return Ok(count);
             }
         }

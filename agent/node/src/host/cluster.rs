@@ -37,7 +37,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(super) use self::drain::{Obstacles, Pods};
-use super::download::causes;
+use super::download::error_chain;
 use super::k3s::KUBECONFIG;
 
 /// All agents write as one field manager, so that a new leader owns the fields of the previous one.
@@ -56,7 +56,7 @@ pub(super) struct Cluster {
     client: Mutex<Option<Client>>,
     /// Whether other servers existed when the API last responded.
     has_peers: AtomicBool,
-    /// True at first, because an earlier process may have taken the restart Lease.
+    /// Initially true, because an earlier process may have taken the restart Lease.
     may_hold_restart_lease: AtomicBool,
     /// When this agent last applied a HelmChart, in Unix seconds.
     chart_applied_at: AtomicI64,
@@ -123,7 +123,7 @@ impl Cluster {
 
     /// The version of the running k3s, if its API is ready.
     pub(super) async fn version(&self) -> Result<String> {
-        promptly(async {
+        with_probe_timeout(async {
             self.probe("/readyz").await?;
             Ok(self
                 .checked(self.client().await?.apiserver_version().await)?
@@ -169,7 +169,7 @@ impl Cluster {
     async fn find<K: Kind>(&self, api: &Api<K>, name: &str) -> Result<Option<K>> {
         match self.checked(api.get(name).await) {
             Err(ApiError::Status { code: 404, .. }) => Ok(None),
-            found => found.map(Some),
+            result => result.map(Some),
         }
     }
 
@@ -203,7 +203,7 @@ impl Cluster {
         }
     }
 
-    fn unusable(&self, error: impl std::error::Error) -> ApiError {
+    fn kubeconfig_error(&self, error: impl std::error::Error) -> ApiError {
         ApiError::Kubeconfig {
             path: self.kubeconfig.clone(),
             cause: error.to_string(),
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     fn read_kubeconfig(&self) -> Result<Kubeconfig> {
-        Kubeconfig::read_from(&self.kubeconfig).map_err(|error| self.unusable(error))
+        Kubeconfig::read_from(&self.kubeconfig).map_err(|error| self.kubeconfig_error(error))
     }
 
     async fn client(&self) -> Result<Client> {
@@ -221,7 +221,7 @@ impl Cluster {
         let config =
             Config::from_custom_kubeconfig(self.read_kubeconfig()?, &KubeConfigOptions::default())
                 .await;
-        let mut config = config.map_err(|error| self.unusable(error))?;
+        let mut config = config.map_err(|error| self.kubeconfig_error(error))?;
         // kube's own retries can last longer than a task may.
         config.default_retry = false;
         config.proxy_url = None;
@@ -246,9 +246,9 @@ impl Cluster {
             .get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());
         config.cluster_url = format!("{scheme}://{address}{}", url.path())
             .parse::<Uri>()
-            .map_err(|error| self.unusable(error))?;
+            .map_err(|error| self.kubeconfig_error(error))?;
 
-        let client = Client::try_from(config).map_err(|error| self.unusable(error))?;
+        let client = Client::try_from(config).map_err(|error| self.kubeconfig_error(error))?;
         *self.cached() = Some(client.clone());
         Ok(client)
     }
@@ -303,12 +303,12 @@ impl ApiError {
                 message: status.message.clone(),
             },
             kube::Error::SerdeError(cause) => Self::Unexpected(cause.to_string()),
-            other => Self::Unreachable(causes(other)),
+            other => Self::Unreachable(error_chain(other)),
         }
     }
 }
 
-async fn promptly<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+async fn with_probe_timeout<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     let response = tokio::time::timeout(PROBE_TIMEOUT, request).await;
     response.unwrap_or_else(|_| {
         Err(ApiError::Unreachable(format!(

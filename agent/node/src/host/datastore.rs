@@ -1,8 +1,9 @@
-//! The cluster's state on a node: snapshots of it (OP-1), the reset to one (OP-3), and setting it aside to join another server
-//! (OP-12).
+//! The node's etcd datastore: takes snapshots (OP-1), restores one (OP-3), and sets the data aside
+//! to join another server (OP-12).
 //!
-//! What destroys leaves evidence that outlives the agent and the power: a reset is a unit of its own, which goes on without the
-//! agent and marks its end in a file; a datastore is never deleted, but gets the name of the operation.
+//! Destructive steps leave evidence that survives an agent crash and a power loss. A reset runs as
+//! its own unit, which continues without the agent and creates a file when it finishes. A datastore
+//! is never deleted, only renamed after the operation.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -24,111 +25,89 @@ use sha2::{Digest as _, Sha256};
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
-use super::bucket::{Bucket, BucketRefused};
-use super::download::Fetched;
+use super::bucket::{Bucket, BucketError};
+use super::download::FileDigest;
 use super::k3s::{ENCRYPTION, K3sFiles};
-use super::systemd::{UNITS, UnitRefused, Units};
-use super::{file_contains, hash_of};
+use super::systemd::{UNITS, UnitError, Units};
+use super::{file_contains, hash_file};
 use crate::child;
 
-/// Where the image has k3s.
-const PROGRAMS: [&str; 2] = ["/usr/local/bin/k3s", "/usr/bin/k3s"];
-/// All that k3s is given of an environment.
-const PATHS: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// etcd's files, and the snapshots of them.
+/// The possible locations of the k3s binary.
+const K3S_BINARIES: [&str; 2] = ["/usr/local/bin/k3s", "/usr/bin/k3s"];
+/// `PATH`, the only environment variable that k3s receives.
+const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// etcd's data and its snapshots.
 pub(super) const DATA: &str = "/var/lib/rancher/k3s/server/db";
 pub(super) const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
-/// What came of restores.
+/// The logs and completion markers of restores.
 const RESTORES: &str = "/var/lib/pbx-agent/restore";
-/// Where a snapshot lies that was fetched or unpacked, until it is restored.
+/// Holds a downloaded or unpacked snapshot until it is restored.
 const FETCHED: &str = "/var/lib/pbx-agent/restore/snapshot";
-/// Which server this one joins.
+/// The drop-in that names the server to join.
 const JOIN: &str = "/etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
-/// What k3s says at the end of a reset, and at no other; its exit code alone does not tell.
-const RESET: &str = "restart without --cluster-reset flag";
-/// Behind a snapshot stands the SHA-256 of it.
+/// k3s prints this only after a completed reset. Its exit code alone is not reliable.
+const RESET_COMPLETE_MESSAGE: &str = "restart without --cluster-reset flag";
+/// A snapshot ends with the SHA-256 of its content.
 const HASH_BYTES: u64 = 32;
-/// A reset has the snapshot, the data before it and the data after it on the disk.
-const ROOM_TIMES: u64 = 3;
+/// A reset needs space for the snapshot, the old data and the new data.
+const SPACE_FACTOR: u64 = 3;
 
-/// Tells a line of what happens.
-pub(super) type Tell<'a> = &'a mut (dyn FnMut(&str) + Send);
+/// Receives the lines of an operation's log.
+pub(super) type LogSink<'a> = &'a mut (dyn FnMut(&str) + Send);
 
-/// The state of the cluster on a node.
+/// The cluster's state on this node.
 #[derive(Debug)]
 pub(super) struct Datastore(Root);
 
-/// Why it is not as it was to be.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DatastoreRefused {
-    /// The image has none.
-    #[error("there is no k3s on this node: neither {} nor {}", PROGRAMS[0], PROGRAMS[1])]
-    NoProgram,
-    /// The file system.
-    #[error("{}: {what} failed: {error}", .path.display())]
+pub(super) enum DatastoreError {
+    #[error("there is no k3s on this node: neither {} nor {}", K3S_BINARIES[0], K3S_BINARIES[1])]
+    NoBinary,
+    #[error("{}: {action} failed: {error}", .path.display())]
     Io {
-        /// The file.
         path: PathBuf,
-        /// What was tried.
-        what: &'static str,
-        /// What the system says.
+        action: &'static str,
         error: io::Error,
     },
-    /// k3s has tried.
     #[error("k3s ended with {status}: {last}")]
-    Failed {
-        /// How it ended.
-        status: ExitStatus,
-        /// Its last line.
-        last: String,
-    },
-    /// k3s says that all is well, and has done nothing.
+    Failed { status: ExitStatus, last: String },
+    /// k3s exited successfully without saving a snapshot.
     #[error("k3s saved no snapshot; see `journalctl -u k3s`")]
     NothingSaved,
-    /// Nothing of that name.
     #[error("there is no snapshot {0} on this node")]
     NoSnapshot(SnapshotName),
-    /// Half of one, or another file.
-    #[error("{}: the snapshot is damaged: {why}", .path.display())]
-    Broken {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// The disk is too small.
+    /// The file is truncated or is not a snapshot.
+    #[error("{}: the snapshot is damaged: {reason}", .path.display())]
+    Corrupt { path: PathBuf, reason: String },
     #[error("{}: {free} bytes are free, and a reset needs {needed}", .path.display())]
-    NoRoom {
-        /// Where.
+    NoSpace {
         path: PathBuf,
         /// In bytes.
         free: u64,
         /// In bytes.
         needed: u64,
     },
-    /// The reset has run, and did not come to its end.
     #[error("k3s did not reset the cluster: {0}")]
-    NotReset(String),
-    /// The bucket.
+    ResetFailed(String),
     #[error(transparent)]
-    Bucket(#[from] BucketRefused),
-    /// systemd.
+    Bucket(#[from] BucketError),
     #[error(transparent)]
-    Unit(#[from] UnitRefused),
+    Unit(#[from] UnitError),
 }
 
-/// The files of a reset.
+/// The unit and files of a reset.
 struct Reset {
     unit: String,
-    /// Is there, also after the power has gone, before k3s is started.
+    /// Created and synced to disk before k3s starts.
     log: PathBuf,
-    /// Is there once k3s has ended well.
-    ended: PathBuf,
+    /// Created once k3s has exited successfully.
+    done_marker: PathBuf,
 }
 
 impl Reset {
     fn is_complete(&self) -> bool {
-        self.ended.exists() && file_contains(&self.log, RESET).unwrap_or(false)
+        self.done_marker.exists()
+            && file_contains(&self.log, RESET_COMPLETE_MESSAGE).unwrap_or(false)
     }
 
     fn last_line(&self) -> String {
@@ -154,69 +133,73 @@ impl Datastore {
         let _ = fs::remove_dir_all(self.0.path(FETCHED));
     }
 
-    fn program(&self) -> Result<PathBuf, DatastoreRefused> {
-        let mut programs = PROGRAMS.iter().map(|path| self.0.path(path));
-        (programs.find(|path| path.exists())).ok_or(DatastoreRefused::NoProgram)
+    fn binary(&self) -> Result<PathBuf, DatastoreError> {
+        let mut programs = K3S_BINARIES.iter().map(|path| self.0.path(path));
+        (programs.find(|path| path.exists())).ok_or(DatastoreError::NoBinary)
     }
 
-    /// Has k3s take a snapshot; the name that it has in truth. Where it lies besides, k3s's configuration says.
+    /// Makes k3s take a snapshot, and returns the name that k3s gave it. k3s's configuration
+    /// decides whether it is also uploaded.
     pub(super) async fn save(
         &self,
         name: &SnapshotName,
-        tell: Tell<'_>,
-    ) -> Result<SnapshotName, DatastoreRefused> {
-        let program = self.program()?;
-        let run = child::output(
-            Command::new(&program)
+        log_line: LogSink<'_>,
+    ) -> Result<SnapshotName, DatastoreError> {
+        let binary = self.binary()?;
+        let result = child::output(
+            Command::new(&binary)
                 .args(["etcd-snapshot", "save", "--name", name.as_str()])
                 .env_clear()
-                .env("PATH", PATHS),
+                .env("PATH", SEARCH_PATH),
             child::LINES_MAX,
         )
         .await;
-        let output = run.map_err(failed(&program, "starting it"))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        said.lines().for_each(tell);
+        let output = result.map_err(io_error(&binary, "starting it"))?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        stderr.lines().for_each(log_line);
         if !output.status.success() {
-            return Err(DatastoreRefused::Failed {
+            return Err(DatastoreError::Failed {
                 status: output.status,
-                last: last_line(&said),
+                last: last_line(&stderr),
             });
         }
-        // A line for each copy. Where the node itself could keep none, k3s ends well and says nothing.
-        let saved = said.lines().find_map(|line| {
-            let (_, behind) = line.split_once("Snapshot ")?;
-            behind.split_once(" saved")?.0.parse().ok()
+        // k3s prints a line for each copy. If it cannot save the local copy, it prints none and
+        // still exits successfully.
+        let saved = stderr.lines().find_map(|line| {
+            let (_, rest) = line.split_once("Snapshot ")?;
+            rest.split_once(" saved")?.0.parse().ok()
         });
-        saved.ok_or(DatastoreRefused::NothingSaved)
+        saved.ok_or(DatastoreError::NothingSaved)
     }
 
-    /// The node's own copy of a snapshot.
-    pub(super) fn copy_of(&self, name: &SnapshotName) -> Result<Fetched, DatastoreRefused> {
+    /// The size and hash of a snapshot's local copy.
+    pub(super) fn local_copy(&self, name: &SnapshotName) -> Result<FileDigest, DatastoreError> {
         let path = self.0.path(SNAPSHOTS).join(name.as_str());
-        let size = fs::metadata(&path).map_err(|_| DatastoreRefused::NoSnapshot(name.clone()))?;
-        Ok(Fetched {
+        let size = fs::metadata(&path).map_err(|_| DatastoreError::NoSnapshot(name.clone()))?;
+        Ok(FileDigest {
             size: size.len(),
-            sha256: hash_of(&path).map_err(failed(&path, "reading it"))?,
+            sha256: hash_file(&path).map_err(io_error(&path, "reading it"))?,
         })
     }
 
-    /// Has a snapshot on the node, as etcd reads it, and room for it; where it lies. Where there is a bucket, it comes from
-    /// there. Done again, it finds it.
-    pub(super) async fn ready(
+    /// Returns the path of an unpacked and verified snapshot, after checking that there is space to
+    /// restore it. If `bucket` is given, the snapshot is downloaded from it, unless an earlier call
+    /// has done so.
+    pub(super) async fn prepare_snapshot(
         &self,
         name: &SnapshotName,
         bucket: Option<&Bucket<'_>>,
-    ) -> Result<PathBuf, DatastoreRefused> {
-        let folder = self.0.path(FETCHED);
-        let mut made = DirBuilder::new();
-        made.recursive(true).mode(0o700);
-        made.create(&folder)
-            .map_err(failed(&folder, "creating it"))?;
+    ) -> Result<PathBuf, DatastoreError> {
+        let directory = self.0.path(FETCHED);
+        let mut builder = DirBuilder::new();
+        builder.recursive(true).mode(0o700);
+        builder
+            .create(&directory)
+            .map_err(io_error(&directory, "creating it"))?;
         let file = match bucket {
             None => self.0.path(SNAPSHOTS).join(name.as_str()),
             Some(bucket) => {
-                let file = folder.join(name.as_str());
+                let file = directory.join(name.as_str());
                 if !file.exists() {
                     bucket.fetch(name, &file).await?;
                 }
@@ -224,22 +207,22 @@ impl Datastore {
             }
         };
         if !file.exists() {
-            return Err(DatastoreRefused::NoSnapshot(name.clone()));
+            return Err(DatastoreError::NoSnapshot(name.clone()));
         }
-        let unpacked = unpacked(&file, &folder).and_then(|unpacked| {
+        let unpacked = unpack(&file, &directory).and_then(|unpacked| {
             let raw = unpacked.unwrap_or(file);
-            whole(&raw).map(|size| (raw, size))
+            verify_snapshot(&raw).map(|size| (raw, size))
         });
         let (raw, size) = unpacked.inspect_err(|_| {
-            // The next try fetches it anew.
-            let _ = fs::remove_dir_all(&folder);
+            // The next attempt downloads it again.
+            let _ = fs::remove_dir_all(&directory);
         })?;
-        let room = rustix::fs::statvfs(&folder)
-            .map_err(|error| failed(&folder, "checking free space")(error.into()))?;
-        let (free, needed) = (room.f_bavail * room.f_frsize, size * ROOM_TIMES);
+        let disk = rustix::fs::statvfs(&directory)
+            .map_err(|error| io_error(&directory, "checking free space")(error.into()))?;
+        let (free, needed) = (disk.f_bavail * disk.f_frsize, size * SPACE_FACTOR);
         match free < needed {
-            true => Err(DatastoreRefused::NoRoom {
-                path: folder,
+            true => Err(DatastoreError::NoSpace {
+                path: directory,
                 free,
                 needed,
             }),
@@ -247,29 +230,30 @@ impl Datastore {
         }
     }
 
-    fn reset_of(&self, operation: &OperationId) -> Reset {
-        let folder = self.0.path(RESTORES);
+    fn reset_files(&self, operation: &OperationId) -> Reset {
+        let directory = self.0.path(RESTORES);
         Reset {
             unit: format!("pbx-restore-{operation}.service"),
-            log: folder.join(format!("{operation}.log")),
-            ended: folder.join(format!("{operation}.ended")),
+            log: directory.join(format!("{operation}.log")),
+            done_marker: directory.join(format!("{operation}.ended")),
         }
     }
 
-    /// Resets the cluster to a snapshot that is ready. k3s must be stopped.
+    /// Resets the cluster to a prepared snapshot. k3s must be stopped.
     pub(super) async fn reset(
         &self,
         operation: &OperationId,
         snapshot: &Path,
         units: &Units,
-        tell: Tell<'_>,
-    ) -> Result<(), DatastoreRefused> {
-        let program = self.program()?;
-        let reset = self.reset_of(operation);
-        self.be_the_first()?;
+        log_line: LogSink<'_>,
+    ) -> Result<(), DatastoreError> {
+        let binary = self.binary()?;
+        let reset = self.reset_files(operation);
+        self.configure_as_first_server()?;
         let restore = format!("--cluster-reset-restore-path={}", snapshot.display());
-        // The keys of the bucket are not k3s's affair here: it refuses them in a Secret, and a command line shows them.
-        let words = [
+        // S3 is disabled, because during a reset k3s rejects credentials in a Secret, and a command
+        // line would expose them.
+        let arguments = [
             "server",
             "--cluster-reset",
             &restore,
@@ -292,44 +276,45 @@ StandardOutput=append:{}
 ",
             reset.log.display(),
             self.0.path(RESTORES).display(),
-            program.display(),
-            words.join(" "),
-            reset.ended.display(),
+            binary.display(),
+            arguments.join(" "),
+            reset.done_marker.display(),
             reset.log.display(),
         );
-        (units.put(&self.0.path(UNITS), &reset.unit, &text)).await?;
+        (units.install(&self.0.path(UNITS), &reset.unit, &text)).await?;
         crash_point!("restore.begun");
-        let ended = match self.0.is_system_root() {
-            true => units
-                .start(&reset.unit)
-                .await
-                .map_err(DatastoreRefused::from),
-            // A directory has no systemd; its k3s is a program of the directory.
+        let result = match self.0.is_system_root() {
+            true => units.start(&reset.unit).await.map_err(DatastoreError::from),
+            // An alternative root has no systemd, so its k3s binary is run directly.
             false => {
-                let log = File::create(&reset.log).map_err(failed(&reset.log, "creating it"))?;
-                let mut k3s = Command::new(&program);
-                k3s.args(words)
+                let log = File::create(&reset.log).map_err(io_error(&reset.log, "creating it"))?;
+                let mut k3s = Command::new(&binary);
+                k3s.args(arguments)
                     .env_clear()
-                    .env("PATH", PATHS)
+                    .env("PATH", SEARCH_PATH)
                     .kill_on_drop(true);
                 k3s.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
                 let status = k3s
                     .status()
                     .await
-                    .map_err(failed(&program, "starting it"))?;
+                    .map_err(io_error(&binary, "starting it"))?;
                 match status.success() {
-                    true => File::create(&reset.ended)
+                    true => File::create(&reset.done_marker)
                         .map(drop)
-                        .map_err(failed(&reset.ended, "creating it")),
-                    false => Err(DatastoreRefused::NotReset(reset.last_line())),
+                        .map_err(io_error(&reset.done_marker, "creating it")),
+                    false => Err(DatastoreError::ResetFailed(reset.last_line())),
                 }
             }
         };
         let log = child::read_log(&reset.log).unwrap_or_default();
-        log.lines().for_each(tell);
+        log.lines().for_each(log_line);
         if fs::metadata(&reset.log).is_ok_and(|it| it.len() > OPERATION_LOG_BYTES_MAX as u64) {
             // The shortened log must still show whether the reset completed.
-            let marker = if reset.is_complete() { RESET } else { "" };
+            let marker = if reset.is_complete() {
+                RESET_COMPLETE_MESSAGE
+            } else {
+                ""
+            };
             let _ = replace(
                 &reset.log,
                 0o600,
@@ -337,25 +322,25 @@ StandardOutput=append:{}
                 Durability::PowerLoss,
             );
         }
-        ended?;
+        result?;
         crash_point!("restore.ended");
         if !reset.is_complete() {
-            return Err(DatastoreRefused::NotReset(reset.last_line()));
+            return Err(DatastoreError::ResetFailed(reset.last_line()));
         }
-        // What was fetched is in the bucket; here it would only need room.
+        // The bucket still has the snapshot, so the download only wastes space.
         self.discard_fetched();
         Ok(())
     }
 
-    /// What the node shows of a reset. One that still runs, since only the agent has ended, is waited for.
+    /// Checks how far a reset got. Waits for a reset that is still running after an agent restart.
     pub(super) async fn reset_evidence(
         &self,
         operation: &OperationId,
         units: &Units,
     ) -> Evidence<TaskOutput> {
-        let reset = self.reset_of(operation);
+        let reset = self.reset_files(operation);
         if matches!(units.state(&reset.unit).await, Ok(UnitState::Activating)) {
-            // The job that is under way is this one's as well. How it ends stands in its files.
+            // Starting the unit joins the running job. The files checked below show the outcome.
             let _ = units.start(&reset.unit).await;
         }
         if !reset.log.exists() {
@@ -370,16 +355,18 @@ StandardOutput=append:{}
         }
     }
 
-    /// Has k3s join another server from its next start on, and sets its data, certificates and credentials aside.
+    /// Configures k3s to join another server at its next start, and then sets its data,
+    /// certificates and credentials aside.
     ///
-    /// In this order: a k3s that a reboot starts in between must not found a cluster of its own.
+    /// The order matters: if a reboot starts k3s in between, it must not create a cluster of its
+    /// own.
     pub(super) fn join(
         &self,
         operation: &OperationId,
         server_url: &str,
         token: &Secret,
         encrypts: Option<bool>,
-    ) -> Result<(), DatastoreRefused> {
+    ) -> Result<(), DatastoreError> {
         let token =
             Zeroizing::new(Value::from(token.expose_text().unwrap_or_default()).to_string());
         let mut text = Zeroizing::new(format!(
@@ -405,26 +392,26 @@ StandardOutput=append:{}
             }
             if directory.exists() {
                 files::rename(&directory, &aside, Durability::PowerLoss)
-                    .map_err(failed(&directory, "setting it aside"))?;
+                    .map_err(io_error(&directory, "setting it aside"))?;
             }
         }
-        let (data, aside) = (self.0.path(DATA), self.set_aside_for(operation));
+        let (data, aside) = (self.0.path(DATA), self.aside_path(operation));
         if data.exists() {
             files::rename(&data, &aside, Durability::PowerLoss)
-                .map_err(failed(&data, "setting it aside"))?;
+                .map_err(io_error(&data, "setting it aside"))?;
         }
         Ok(())
     }
 
-    fn set_aside_for(&self, operation: &OperationId) -> PathBuf {
+    fn aside_path(&self, operation: &OperationId) -> PathBuf {
         self.0
             .path(DATA)
             .with_file_name(format!("db-before-{operation}"))
     }
 
-    /// What the node shows of its datastore's setting aside.
+    /// Checks whether the datastore was set aside for this operation.
     pub(super) fn join_evidence(&self, operation: &OperationId) -> Evidence<TaskOutput> {
-        if self.set_aside_for(operation).exists() {
+        if self.aside_path(operation).exists() {
             Evidence::Completed(TaskOutput::Plain)
         } else if self.0.path(DATA).exists() {
             Evidence::NotStarted
@@ -435,33 +422,38 @@ StandardOutput=append:{}
         }
     }
 
-    /// A server that had joined another one founds the cluster from now on; with the token that they share.
-    fn be_the_first(&self) -> Result<(), DatastoreRefused> {
+    /// Reconfigures a server that had joined another one to initialize the cluster itself. The
+    /// shared token is preserved.
+    fn configure_as_first_server(&self) -> Result<(), DatastoreError> {
         if !K3sFiles::of(&self.0).settings().contains_key("server") {
             return Ok(());
         }
         let text = Zeroizing::new(fs::read_to_string(self.0.path(JOIN)).unwrap_or_default());
         // An empty value overrides a `server` in config.yaml.
-        let mut kept = Zeroizing::new("server: \"\"\ncluster-init: true\n".to_owned());
-        kept.extend(
+        let mut updated = Zeroizing::new("server: \"\"\ncluster-init: true\n".to_owned());
+        updated.extend(
             text.split_inclusive('\n')
                 .filter(|line| !line.starts_with("server:") && !line.starts_with("cluster-init:")),
         );
-        self.write_join(&kept)
+        self.write_join(&updated)
     }
 
-    fn write_join(&self, text: &str) -> Result<(), DatastoreRefused> {
+    fn write_join(&self, text: &str) -> Result<(), DatastoreError> {
         let path = self.0.path(JOIN);
-        let folder = path.parent().map_or(Ok(()), fs::create_dir_all);
+        let created = path.parent().map_or(Ok(()), fs::create_dir_all);
         let written =
-            folder.and_then(|()| replace(&path, 0o600, text.as_bytes(), Durability::PowerLoss));
-        written.map_err(failed(&path, "writing it"))
+            created.and_then(|()| replace(&path, 0o600, text.as_bytes(), Durability::PowerLoss));
+        written.map_err(io_error(&path, "writing it"))
     }
 }
 
-fn failed(path: &Path, what: &'static str) -> impl FnOnce(io::Error) -> DatastoreRefused {
+fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> DatastoreError {
     let path = path.to_owned();
-    move |error| DatastoreRefused::Io { path, what, error }
+    move |error| DatastoreError::Io {
+        path,
+        action,
+        error,
+    }
 }
 
 fn last_line(text: &str) -> String {
@@ -469,54 +461,61 @@ fn last_line(text: &str) -> String {
     line.unwrap_or("nothing").to_owned()
 }
 
-/// What is in a compressed snapshot, in a folder; none where it is not compressed. k3s's own unpacking does not find every path.
-fn unpacked(file: &Path, folder: &Path) -> Result<Option<PathBuf>, DatastoreRefused> {
+/// Unpacks a compressed snapshot into `directory`, or returns `None` if it is not compressed. k3s's
+/// own unpacking fails for some paths.
+fn unpack(file: &Path, directory: &Path) -> Result<Option<PathBuf>, DatastoreError> {
     const ZIP: [u8; 4] = *b"PK\x03\x04";
-    let mut open = File::open(file).map_err(failed(file, "opening it"))?;
-    let mut begin = [0; ZIP.len()];
-    if open.read_exact(&mut begin).is_err() || begin != ZIP {
+    let mut reader = File::open(file).map_err(io_error(file, "opening it"))?;
+    let mut magic = [0; ZIP.len()];
+    if reader.read_exact(&mut magic).is_err() || magic != ZIP {
         return Ok(None);
     }
-    let broken = |why: String| DatastoreRefused::Broken {
+    let corrupt = |reason: String| DatastoreError::Corrupt {
         path: file.to_owned(),
-        why,
+        reason,
     };
-    let mut archive = zip::ZipArchive::new(open).map_err(|why| broken(why.to_string()))?;
-    let mut content = archive.by_index(0).map_err(|why| broken(why.to_string()))?;
+    let mut archive = zip::ZipArchive::new(reader).map_err(|reason| corrupt(reason.to_string()))?;
+    let mut content = archive
+        .by_index(0)
+        .map_err(|reason| corrupt(reason.to_string()))?;
     let name = file.file_stem().unwrap_or_default();
-    let raw = folder.join(name).with_added_extension("raw");
-    let mut out = File::create(&raw).map_err(failed(&raw, "creating it"))?;
-    io::copy(&mut content, &mut out).map_err(failed(&raw, "unpacking into it"))?;
+    let raw = directory.join(name).with_added_extension("raw");
+    let mut out = File::create(&raw).map_err(io_error(&raw, "creating it"))?;
+    io::copy(&mut content, &mut out).map_err(io_error(&raw, "unpacking into it"))?;
     Ok(Some(raw))
 }
 
-/// The size of a snapshot, if it is whole: behind etcd's pages stands their hash.
-fn whole(file: &Path) -> Result<u64, DatastoreRefused> {
-    let read = |error| failed(file, "reading it")(error);
-    let broken = |why: &str| DatastoreRefused::Broken {
+/// Verifies the hash that follows etcd's pages, and returns the snapshot's size.
+fn verify_snapshot(file: &Path) -> Result<u64, DatastoreError> {
+    let read_error = |error| io_error(file, "reading it")(error);
+    let corrupt = |reason: &str| DatastoreError::Corrupt {
         path: file.to_owned(),
-        why: why.to_owned(),
+        reason: reason.to_owned(),
     };
-    let mut open = File::open(file).map_err(read)?;
-    let size = open.metadata().map_err(read)?.len();
+    let mut reader = File::open(file).map_err(read_error)?;
+    let size = reader.metadata().map_err(read_error)?.len();
     let pages = size
         .checked_sub(HASH_BYTES)
         .filter(|pages| *pages > 0 && pages % 512 == 0);
-    let pages = pages.ok_or_else(|| broken("it does not end with a hash"))?;
+    let pages = pages.ok_or_else(|| corrupt("it does not end with a hash"))?;
     let mut hash = Sha256::new();
-    let (mut left, mut piece) = (pages, vec![0; 64 * 1024]);
-    while left > 0 {
-        let part = piece.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        open.read_exact(&mut piece[..part]).map_err(read)?;
-        hash.update(&piece[..part]);
-        left -= part as u64;
+    let (mut remaining, mut buffer) = (pages, vec![0; 64 * 1024]);
+    while remaining > 0 {
+        let count = buffer
+            .len()
+            .min(usize::try_from(remaining).unwrap_or(usize::MAX));
+        reader
+            .read_exact(&mut buffer[..count])
+            .map_err(read_error)?;
+        hash.update(&buffer[..count]);
+        remaining -= count as u64;
     }
-    let mut told = [0; HASH_BYTES as usize];
-    open.seek(SeekFrom::Start(pages)).map_err(read)?;
-    open.read_exact(&mut told).map_err(read)?;
-    match Sha256Hex::from_bytes(hash.finalize().into()) == Sha256Hex::from_bytes(told) {
+    let mut stored_hash = [0; HASH_BYTES as usize];
+    reader.seek(SeekFrom::Start(pages)).map_err(read_error)?;
+    reader.read_exact(&mut stored_hash).map_err(read_error)?;
+    match Sha256Hex::from_bytes(hash.finalize().into()) == Sha256Hex::from_bytes(stored_hash) {
         true => Ok(size),
-        false => Err(broken("its checksum does not match")),
+        false => Err(corrupt("its checksum does not match")),
     }
 }
 
@@ -526,7 +525,7 @@ mod tests {
 
     use super::*;
 
-    /// Two pages as etcd writes a snapshot of them.
+    /// A snapshot of two pages, in etcd's format.
     fn snapshot() -> Vec<u8> {
         let mut pages = vec![7; 8192];
         let hash = Sha256::digest(&pages);
@@ -535,16 +534,16 @@ mod tests {
     }
 
     fn node() -> (tempfile::TempDir, Datastore) {
-        let folder = tempfile::tempdir().unwrap();
-        let datastore = Datastore::of(&Root::new(folder.path()));
+        let directory = tempfile::tempdir().unwrap();
+        let datastore = Datastore::of(&Root::new(directory.path()));
         fs::create_dir_all(datastore.0.path(SNAPSHOTS)).unwrap();
-        (folder, datastore)
+        (directory, datastore)
     }
 
     // rule OP-3
     #[tokio::test]
-    async fn op_3_a_snapshot_is_restored_only_if_it_is_whole() {
-        let (_folder, datastore) = node();
+    async fn op_3_only_intact_snapshot_is_restored() {
+        let (_temp_dir, datastore) = node();
         let mut zipped = zip::ZipWriter::new(io::Cursor::new(Vec::new()));
         let options = zip::write::SimpleFileOptions::default();
         zipped.start_file("nightly", options).unwrap();
@@ -569,49 +568,53 @@ mod tests {
         let name: SnapshotName = "nightly-n-1-1".parse().unwrap();
         for (content, expected) in rows {
             fs::write(datastore.0.path(SNAPSHOTS).join(name.as_str()), content).unwrap();
-            match (datastore.ready(&name, None).await, expected) {
+            match (datastore.prepare_snapshot(&name, None).await, expected) {
                 (Ok(path), Ok(())) => assert_eq!(fs::read(path).unwrap(), snapshot()),
-                (Err(refused), Err(part)) => {
-                    assert!(refused.to_string().contains(part), "{refused}");
+                (Err(error), Err(fragment)) => {
+                    assert!(error.to_string().contains(fragment), "{error}");
                 }
-                (came, _) => panic!("{came:?}, expected {expected:?}"),
+                (result, _) => panic!("{result:?}, expected {expected:?}"),
             }
         }
         let other = "other".parse().unwrap();
-        let missing = datastore.ready(&other, None).await.unwrap_err();
+        let missing = datastore.prepare_snapshot(&other, None).await.unwrap_err();
         assert_eq!(
             missing.to_string(),
             "there is no snapshot other on this node"
         );
     }
 
-    // A node whose agent ends between the unit and its start would else be left without k3s.
+    // Otherwise, an agent crash between writing the unit and starting it would leave the node
+    // without k3s.
     #[tokio::test]
-    async fn a_reset_has_begun_once_its_unit_has_run() {
-        let (_folder, datastore) = node();
+    async fn reset_counts_as_started_only_after_unit_ran() {
+        let (_temp_dir, datastore) = node();
         let units = Units::of(&datastore.0).await.unwrap();
         let operation = "op_1".parse().unwrap();
-        let reset = datastore.reset_of(&operation);
-        let folder = datastore.0.path(UNITS);
-        units.put(&folder, &reset.unit, "[Unit]\n").await.unwrap();
+        let reset = datastore.reset_files(&operation);
+        let directory = datastore.0.path(UNITS);
+        units
+            .install(&directory, &reset.unit, "[Unit]\n")
+            .await
+            .unwrap();
         let before = datastore.reset_evidence(&operation, &units).await;
         assert_eq!(before, Evidence::NotStarted);
 
         fs::create_dir_all(datastore.0.path(RESTORES)).unwrap();
         fs::write(&reset.log, "starting\n").unwrap();
-        let begun = datastore.reset_evidence(&operation, &units).await;
-        assert!(matches!(begun, Evidence::Unclear(why) if why.ends_with("starting")));
+        let started = datastore.reset_evidence(&operation, &units).await;
+        assert!(matches!(started, Evidence::Unclear(reason) if reason.ends_with("starting")));
 
-        fs::write(&reset.log, RESET).unwrap();
-        fs::write(&reset.ended, "").unwrap();
-        let ended = datastore.reset_evidence(&operation, &units).await;
-        assert_eq!(ended, Evidence::Completed(TaskOutput::Plain));
+        fs::write(&reset.log, RESET_COMPLETE_MESSAGE).unwrap();
+        fs::write(&reset.done_marker, "").unwrap();
+        let finished = datastore.reset_evidence(&operation, &units).await;
+        assert_eq!(finished, Evidence::Completed(TaskOutput::Plain));
     }
 
     // rules OP-12, OPS-4
     #[test]
-    fn op_12_a_datastore_is_set_aside_for_one_operation_and_kept() {
-        let (_folder, datastore) = node();
+    fn op_12_datastore_is_set_aside_once_per_operation() {
+        let (_temp_dir, datastore) = node();
         let (first, second): (OperationId, OperationId) =
             ("op_1".parse().unwrap(), "op_2".parse().unwrap());
         fs::write(datastore.0.path(DATA).join("etcd"), "members").unwrap();
@@ -632,8 +635,8 @@ mod tests {
         for name in ["tls-before-op_1", "tls-before-op_1.again"] {
             assert!(tls.with_file_name(name).join("etcd").exists(), "{name}");
         }
-        let kept = datastore.set_aside_for(&first).join("etcd");
-        assert_eq!(fs::read_to_string(kept).unwrap(), "members");
+        let preserved = datastore.aside_path(&first).join("etcd");
+        assert_eq!(fs::read_to_string(preserved).unwrap(), "members");
         assert!(matches!(
             datastore.join_evidence(&second),
             Evidence::Unclear(_)
@@ -643,7 +646,7 @@ mod tests {
             written,
             "server: \"https://n-2:6443\"\ncluster-init: false\ntoken: \"a\\\"b\"\n"
         );
-        datastore.be_the_first().unwrap();
+        datastore.configure_as_first_server().unwrap();
         let written = fs::read_to_string(datastore.0.path(JOIN)).unwrap();
         assert_eq!(
             written,

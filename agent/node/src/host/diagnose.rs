@@ -1,5 +1,5 @@
-//! What a node has to say of itself when a fault is looked for (OP-11). What may be in it is the closed list of
-//! [`Section`]: no file is read here, no environment, and no Secret.
+//! Collects a node's diagnostics (OP-11). The content is limited to the variants of [`Section`]. No
+//! file, environment variable or Secret is read.
 
 use agent_core::machine::LogLine;
 use agent_core::pbx::diagnostics::{self, SECTION_LINES_MAX, Section};
@@ -7,59 +7,56 @@ use agent_drive::files::Root;
 use protocol::pbx::operation::DiagCollectResult;
 use tokio::process::Command;
 
-use super::programs::AGENT_UNIT;
+use super::binaries::AGENT_UNIT;
 use super::systemd::Units;
-use super::{Parts, k3s};
+use super::{NodeInner, k3s};
 use crate::child;
 
 const JOURNALCTL: &str = "/usr/bin/journalctl";
 
-pub(super) async fn collect(parts: &Parts<'_>) -> DiagCollectResult {
+pub(super) async fn collect(node: &NodeInner<'_>) -> DiagCollectResult {
     let lines = |text: String| text.lines().map(LogLine::from).collect::<Vec<_>>();
     diagnostics::bundle([
-        (Section::Versions, lines(versions(parts).await)),
-        (Section::Units, lines(units(&parts.units).await)),
-        (
-            Section::K3sLog,
-            lines(journal(&parts.root, k3s::UNIT).await),
-        ),
+        (Section::Versions, lines(versions(node).await)),
+        (Section::Units, lines(units(&node.units).await)),
+        (Section::K3sLog, lines(journal(&node.root, k3s::UNIT).await)),
         (
             Section::AgentLog,
-            lines(journal(&parts.root, AGENT_UNIT).await),
+            lines(journal(&node.root, AGENT_UNIT).await),
         ),
     ])
 }
 
-async fn versions(parts: &Parts<'_>) -> String {
+async fn versions(node: &NodeInner<'_>) -> String {
     let kernel = rustix::system::uname();
-    let k3s = parts.cluster.version().await;
-    let k3s = k3s.unwrap_or_else(|why| why.to_string());
+    let k3s = node.cluster.version().await;
+    let k3s = k3s.unwrap_or_else(|error| error.to_string());
     format!(
         "pbx-agent {}\nk3s {k3s}\n{} {}\nimage {} {}",
-        parts.agent_version,
+        node.agent_version,
         kernel.sysname().to_string_lossy(),
         kernel.release().to_string_lossy(),
-        parts.boot.entry,
-        parts.boot.image_sha256,
+        node.boot.entry,
+        node.boot.image_sha256,
     )
 }
 
 async fn units(units: &Units) -> String {
-    let mut told = Vec::new();
+    let mut lines = Vec::new();
     for unit in [k3s::UNIT, AGENT_UNIT] {
         let state = units.state(unit).await;
-        let state = state.map_or_else(|why| why.to_string(), |state| state.to_string());
-        told.push(format!("{unit} {state}"));
+        let state = state.map_or_else(|error| error.to_string(), |state| state.to_string());
+        lines.push(format!("{unit} {state}"));
     }
-    told.join("\n")
+    lines.join("\n")
 }
 
-/// The last lines of a unit's log. A directory in a node's place has none.
+/// The last lines of a unit's journal. An alternative root has no journal.
 async fn journal(root: &Root, unit: &str) -> String {
     if !root.is_system_root() {
         return format!("{unit} has no journal under --root");
     }
-    let run = child::output(
+    let result = child::output(
         Command::new(JOURNALCTL)
             .args(["--unit", unit, "--lines", &SECTION_LINES_MAX.to_string()])
             .args(["--output", "short-iso", "--no-pager", "--quiet"])
@@ -67,7 +64,7 @@ async fn journal(root: &Root, unit: &str) -> String {
         SECTION_LINES_MAX,
     )
     .await;
-    match run {
+    match result {
         Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
         Err(error) => format!("{JOURNALCTL}: {error}"),
     }

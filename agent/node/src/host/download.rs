@@ -1,8 +1,8 @@
-//! What a node fetches that is not the portal's: programs and images of a signed release, and what the provider's metadata
-//! service says.
+//! Downloads from servers other than the portal: the binaries and images of a signed release, and
+//! the provider's metadata.
 //!
-//! An address comes out of a verified manifest, and what it gives is taken only with the size and the hash that stand there
-//! too. A download may be slow, but must not stand still (WIRE-7).
+//! A release URL comes from a verified manifest, and the download must match the manifest's size
+//! and hash. A download may be slow, but must not stall (WIRE-7).
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -21,44 +21,42 @@ use reqwest::header::LOCATION;
 use reqwest::{Client, Method, Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 
-/// Makes downloads.
+/// The HTTP clients for downloads.
 #[derive(Debug, Clone)]
 pub struct Downloads {
-    /// By the node's trust, by the proxy of the configuration.
-    outside: Client,
-    /// The same, following redirects. Only for downloads whose hash is verified.
+    /// Uses the node's trusted CAs and the configured proxy.
+    external: Client,
+    /// Like `external`, but follows redirects. Only for downloads whose hash is verified.
     artifacts: Client,
-    /// The metadata service's address is the provider's own network: never by a proxy.
-    inside: Client,
+    /// Never uses a proxy, because the metadata service is on the provider's own network.
+    metadata: Client,
 }
 
-/// More than this no metadata service says, in bytes.
 const METADATA_BYTES_MAX: usize = 1024;
-/// Of an answer that says no, so much is read for its reason, in bytes.
-const REFUSAL_BYTES_MAX: usize = 4 * 1024;
+/// How much of an error response is read to find its reason.
+const ERROR_BODY_BYTES_MAX: usize = 4 * 1024;
 
-/// Something that was fetched into a file.
+/// The size in bytes and the hash of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fetched {
-    /// Bytes.
+pub(super) struct FileDigest {
     pub(super) size: u64,
     pub(super) sha256: Sha256Hex,
 }
 
-impl Fetched {
-    /// Whether it is what a manifest says.
-    pub(super) fn is(&self, wanted: &Self, named: &str) -> Result<(), DownloadRefused> {
-        if self.size != wanted.size {
-            let (came, size) = (self.size, wanted.size);
+impl FileDigest {
+    /// Checks the size and hash against the manifest's.
+    pub(super) fn verify(&self, expected: &Self, label: &str) -> Result<(), DownloadError> {
+        if self.size != expected.size {
+            let (actual, size) = (self.size, expected.size);
             return Err(failed(
-                named,
-                format!("received {came} bytes, but the manifest lists {size}"),
+                label,
+                format!("received {actual} bytes, but the manifest lists {size}"),
             ));
         }
-        if self.sha256 != wanted.sha256 {
-            let (hash, sha256) = (self.sha256, wanted.sha256);
+        if self.sha256 != expected.sha256 {
+            let (hash, sha256) = (self.sha256, expected.sha256);
             return Err(failed(
-                named,
+                label,
                 format!("its hash is {hash}, but the manifest lists {sha256}"),
             ));
         }
@@ -66,30 +64,25 @@ impl Fetched {
     }
 }
 
-/// Why something was not fetched.
+/// A failed download.
 #[derive(Debug, thiserror::Error)]
-pub enum DownloadRefused {
-    /// No client can be made.
+pub enum DownloadError {
     #[error("cannot create the HTTP client: {0}")]
     Client(String),
-    /// Nothing came, or not all of it.
+    /// The request failed, or the content is incomplete or wrong.
     #[error("{}: {}", mask_urls(url), printable(why))]
-    Failed {
-        /// What was asked for.
-        url: String,
-        /// What happened.
-        why: String,
-    },
+    Failed { url: String, why: String },
 }
 
 impl Downloads {
-    /// Prepares them; nothing is opened yet.
+    /// Creates the clients without opening a connection.
     ///
     /// # Errors
-    /// When the node has no certificates to trust, or the proxy is no address.
-    pub fn new(trust: &Trust, proxy: Option<&str>) -> Result<Self, DownloadRefused> {
-        let client = |why: String| DownloadRefused::Client(why);
-        let tls = client_config(trust).map_err(|why: TlsConfigError| client(why.to_string()))?;
+    /// Fails if the node has no trusted certificates or the proxy URL is invalid.
+    pub fn new(trust: &Trust, proxy: Option<&str>) -> Result<Self, DownloadError> {
+        let client_error = |reason: String| DownloadError::Client(reason);
+        let tls = client_config(trust)
+            .map_err(|reason: TlsConfigError| client_error(reason.to_string()))?;
         let builder = || {
             client_builder()
                 .tls_backend_preconfigured(tls.clone())
@@ -98,79 +91,77 @@ impl Downloads {
         let proxy = proxy
             .map(reqwest::Proxy::all)
             .transpose()
-            .map_err(|why| client(causes(&why)))?;
-        let outside = || match &proxy {
+            .map_err(|reason| client_error(error_chain(&reason)))?;
+        let external = || match &proxy {
             Some(proxy) => builder().proxy(proxy.clone()),
             None => builder(),
         };
-        let built =
-            |builder: reqwest::ClientBuilder| builder.build().map_err(|why| client(causes(&why)));
+        let build = |builder: reqwest::ClientBuilder| {
+            builder
+                .build()
+                .map_err(|reason| client_error(error_chain(&reason)))
+        };
         Ok(Self {
-            outside: built(outside())?,
-            artifacts: built(
-                outside()
+            external: build(external())?,
+            artifacts: build(
+                external()
                     .redirect(reqwest::redirect::Policy::default())
                     .referer(false),
             )?,
-            inside: built(builder())?,
+            metadata: build(builder())?,
         })
     }
 
-    /// Fetches all of something whose size and hash are known.
-    ///
-    /// # Errors
-    /// When it is not to be had, or is another thing.
-    pub async fn whole(
+    /// Downloads a file into memory and verifies its size and hash.
+    pub async fn fetch_verified(
         &self,
         url: &str,
         size: u64,
         sha256: Sha256Hex,
-    ) -> Result<Vec<u8>, DownloadRefused> {
+    ) -> Result<Vec<u8>, DownloadError> {
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         let bytes = get(&self.artifacts, url, size).await?;
-        let came = Fetched {
+        let actual = FileDigest {
             size: bytes.len() as u64,
             sha256: Sha256Hex::of(&bytes),
         };
-        let wanted = Fetched {
+        let expected = FileDigest {
             size: size as u64,
             sha256,
         };
-        came.is(&wanted, url).map(|()| bytes)
+        actual.verify(&expected, url).map(|()| bytes)
     }
 
-    /// A short answer of the metadata service.
-    ///
-    /// # Errors
-    /// When it says nothing, or no text.
-    pub async fn word(&self, url: &str) -> Result<String, DownloadRefused> {
-        let bytes = get(&self.inside, url, METADATA_BYTES_MAX).await?;
+    /// Reads a short UTF-8 value from the metadata service.
+    pub async fn fetch_metadata(&self, url: &str) -> Result<String, DownloadError> {
+        let bytes = get(&self.metadata, url, METADATA_BYTES_MAX).await?;
         let text =
             String::from_utf8(bytes).map_err(|_| failed(url, "the response is not UTF-8"))?;
         Ok(text.trim().to_owned())
     }
 
-    /// What is said to a request without a body, good or bad. `named` is what errors call the address, which may be signed.
-    pub(super) async fn ask(
+    /// Sends a request without a body and returns the response, regardless of its status. Errors
+    /// show `label` instead of the URL, which may contain a signature.
+    pub(super) async fn send(
         &self,
         method: Method,
         url: reqwest::Url,
-        named: &str,
-    ) -> Result<Response, DownloadRefused> {
-        ask(&self.outside, method, url, named).await
+        label: &str,
+    ) -> Result<Response, DownloadError> {
+        send(&self.external, method, url, label).await
     }
 
-    /// Fetches something large into a file, which is there once it is whole (FILE-12).
+    /// Streams a large download to `file`, which appears only once it is complete (FILE-12).
     pub(super) async fn fetch(
         &self,
         url: reqwest::Url,
-        named: &str,
+        label: &str,
         size_max: u64,
         file: &Path,
-    ) -> Result<Fetched, DownloadRefused> {
+    ) -> Result<FileDigest, DownloadError> {
         Self::save(
-            ask(&self.artifacts, Method::GET, url, named).await?,
-            named,
+            send(&self.artifacts, Method::GET, url, label).await?,
+            label,
             size_max,
             file,
         )
@@ -180,41 +171,41 @@ impl Downloads {
     /// Writes the body of a successful response to a file.
     pub(super) async fn save(
         response: Response,
-        named: &str,
+        label: &str,
         size_max: u64,
         file: &Path,
-    ) -> Result<Fetched, DownloadRefused> {
-        let mut answer = good(response, named).await?;
-        let part = file.with_added_extension("partial");
-        let on_disk = |error: io::Error| failed(named, format!("{}: {error}", part.display()));
-        let _ = fs::remove_file(&part);
+    ) -> Result<FileDigest, DownloadError> {
+        let mut response = require_ok(response, label).await?;
+        let partial = file.with_added_extension("partial");
+        let io_error = |error: io::Error| failed(label, format!("{}: {error}", partial.display()));
+        let _ = fs::remove_file(&partial);
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
-        let mut open = options.open(&part).map_err(on_disk)?;
+        let mut writer = options.open(&partial).map_err(io_error)?;
         let (mut hash, mut size) = (Sha256::new(), 0);
-        while let Some(chunk) = chunk_of(&mut answer, named).await? {
+        while let Some(chunk) = next_chunk(&mut response, label).await? {
             size += chunk.len() as u64;
             if size > size_max {
-                let _ = fs::remove_file(&part);
+                let _ = fs::remove_file(&partial);
                 return Err(failed(
-                    named,
+                    label,
                     format!("the download exceeds {size_max} bytes"),
                 ));
             }
             hash.update(&*chunk);
-            open.write_all(&chunk).map_err(on_disk)?;
+            writer.write_all(&chunk).map_err(io_error)?;
         }
-        open.sync_all().map_err(on_disk)?;
-        files::rename(&part, file, Durability::PowerLoss).map_err(on_disk)?;
+        writer.sync_all().map_err(io_error)?;
+        files::rename(&partial, file, Durability::PowerLoss).map_err(io_error)?;
         let sha256 = Sha256Hex::from_bytes(hash.finalize().into());
-        Ok(Fetched { size, sha256 })
+        Ok(FileDigest { size, sha256 })
     }
 }
 
-fn failed(what: &str, why: impl Into<String>) -> DownloadRefused {
-    DownloadRefused::Failed {
-        url: what.to_owned(),
-        why: why.into(),
+fn failed(label: &str, reason: impl Into<String>) -> DownloadError {
+    DownloadError::Failed {
+        url: label.to_owned(),
+        why: reason.into(),
     }
 }
 
@@ -222,11 +213,13 @@ pub(super) async fn get(
     client: &Client,
     url: &str,
     bytes_max: usize,
-) -> Result<Vec<u8>, DownloadRefused> {
-    let parsed = url.parse().map_err(|why| failed(url, format!("{why}")))?;
-    let mut answer = good(ask(client, Method::GET, parsed, url).await?, url).await?;
+) -> Result<Vec<u8>, DownloadError> {
+    let parsed = url
+        .parse()
+        .map_err(|reason| failed(url, format!("{reason}")))?;
+    let mut response = require_ok(send(client, Method::GET, parsed, url).await?, url).await?;
     let mut bytes = Vec::new();
-    while let Some(chunk) = chunk_of(&mut answer, url).await? {
+    while let Some(chunk) = next_chunk(&mut response, url).await? {
         if bytes.len() + chunk.len() > bytes_max {
             return Err(failed(
                 url,
@@ -238,42 +231,46 @@ pub(super) async fn get(
     Ok(bytes)
 }
 
-async fn ask(
+async fn send(
     client: &Client,
     method: Method,
     url: reqwest::Url,
-    named: &str,
-) -> Result<Response, DownloadRefused> {
-    let answer = client.request(method, url).send().await;
-    answer.map_err(|error| failed(named, causes(&error.without_url())))
+    label: &str,
+) -> Result<Response, DownloadError> {
+    let response = client.request(method, url).send().await;
+    response.map_err(|error| failed(label, error_chain(&error.without_url())))
 }
 
-async fn chunk_of(
-    answer: &mut Response,
-    named: &str,
-) -> Result<Option<impl Deref<Target = [u8]> + use<>>, DownloadRefused> {
-    let chunk = answer.chunk().await;
-    chunk.map_err(|error| failed(named, causes(&error.without_url())))
+async fn next_chunk(
+    response: &mut Response,
+    label: &str,
+) -> Result<Option<impl Deref<Target = [u8]> + use<>>, DownloadError> {
+    let chunk = response.chunk().await;
+    chunk.map_err(|error| failed(label, error_chain(&error.without_url())))
 }
 
-/// Goes on with an answer that has what was asked for. Of another one, its reason is told: a bucket says it in XML.
-pub(super) async fn good(mut answer: Response, named: &str) -> Result<Response, DownloadRefused> {
-    let status = answer.status();
+/// Returns a 200 response unchanged, and turns any other into an error. The error includes the code
+/// from an S3 XML body.
+pub(super) async fn require_ok(
+    mut response: Response,
+    label: &str,
+) -> Result<Response, DownloadError> {
+    let status = response.status();
     if status == StatusCode::OK {
-        return Ok(answer);
+        return Ok(response);
     }
-    if let Some(location) = answer.headers().get(LOCATION)
+    if let Some(location) = response.headers().get(LOCATION)
         && let Some(redirect) =
             describe_redirect(status.as_u16(), &[("location", location.as_bytes())])
     {
         return Err(failed(
-            named,
+            label,
             format!("HTTP {status}, expected 200; {redirect}"),
         ));
     }
     let mut text = Vec::new();
-    while let Ok(Some(chunk)) = answer.chunk().await
-        && text.len() < REFUSAL_BYTES_MAX
+    while let Ok(Some(chunk)) = response.chunk().await
+        && text.len() < ERROR_BODY_BYTES_MAX
     {
         text.extend_from_slice(&chunk);
     }
@@ -282,7 +279,7 @@ pub(super) async fn good(mut answer: Response, named: &str) -> Result<Response, 
         .split_once("<Code>")
         .and_then(|it| it.1.split_once("</Code>"));
     Err(failed(
-        named,
+        label,
         match code {
             Some((code, _)) => format!("HTTP {status}: {code:.80}"),
             None => format!("HTTP {status}, expected 200"),
@@ -290,8 +287,8 @@ pub(super) async fn good(mut answer: Response, named: &str) -> Result<Response, 
     ))
 }
 
-/// An error with all that is behind it, on one line.
-pub(crate) fn causes(error: &dyn std::error::Error) -> String {
+/// Formats an error and its chain of sources on one line.
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

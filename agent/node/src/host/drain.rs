@@ -9,9 +9,9 @@ use protocol::id::{NodeName, OperationId};
 use protocol::pbx::operation::DrainOptions;
 
 use super::cluster::{Obstacles, Pods};
-use super::datastore::Tell;
+use super::datastore::LogSink;
 use super::operations::operation;
-use super::{Node, Undone, in_file};
+use super::{Node, TaskError, file_error};
 use crate::records;
 
 /// The ID of the latest drain and the pods that it found, so that a restarted agent does not evict their replacements.
@@ -22,15 +22,15 @@ impl Node<'_> {
         &self,
         task: &Recorded<Task>,
         node: &NodeName,
-    ) -> Result<TaskOutput, Undone> {
+    ) -> Result<TaskOutput, TaskError> {
         self.0.cluster.cordon(node).await?;
         let pods = self.0.cluster.pods_to_evict(node).await?;
         let (path, plan) = (
-            self.0.folder.path().join(PLAN),
+            self.0.state_dir.path().join(PLAN),
             serde_json::to_vec(&(operation(task)?, &pods))?,
         );
         replace(&path, 0o600, &plan, Durability::PowerLoss)
-            .map_err(|error| in_file(&path, &error))?;
+            .map_err(|error| file_error(&path, &error))?;
         Ok(TaskOutput::Cordoned {
             pods: pods.into_keys().collect(),
         })
@@ -42,10 +42,10 @@ impl Node<'_> {
         task: &Recorded<Task>,
         node: &NodeName,
         options: DrainOptions,
-        log: Tell<'_>,
-    ) -> Result<Obstacles, Undone> {
+        log: LogSink<'_>,
+    ) -> Result<Obstacles, TaskError> {
         let (cluster, id) = (&self.0.cluster, operation(task)?);
-        let plan = fs::read(self.0.folder.path().join(PLAN)).unwrap_or_default();
+        let plan = fs::read(self.0.state_dir.path().join(PLAN)).unwrap_or_default();
         let pods = match serde_json::from_slice::<(OperationId, Pods)>(&plan) {
             Ok((planned, pods)) if planned == *id => pods,
             // An earlier agent version began this drain.
@@ -53,7 +53,7 @@ impl Node<'_> {
         };
         let protected = with_reasons(&cluster.protected_pods(node, &pods, options).await?);
         if !protected.is_empty() {
-            return Err(Undone(format!(
+            return Err(TaskError(format!(
                 "{} pod(s) are protected, so nothing was evicted; the node stays cordoned: {}",
                 protected.len(),
                 protected.join("; ")
@@ -72,14 +72,14 @@ impl Node<'_> {
         &self,
         node: &NodeName,
         options: DrainOptions,
-    ) -> Result<TaskOutput, Undone> {
+    ) -> Result<TaskOutput, TaskError> {
         let pods = self.0.cluster.pods_to_evict(node).await?;
-        let left = with_reasons(&self.0.cluster.preview_drain(node, &pods, options).await?);
-        Ok(match left.is_empty() {
+        let remaining = with_reasons(&self.0.cluster.preview_drain(node, &pods, options).await?);
+        Ok(match remaining.is_empty() {
             true => TaskOutput::Cordoned {
                 pods: pods.into_keys().collect(),
             },
-            false => TaskOutput::Evicted { left },
+            false => TaskOutput::Evicted { left: remaining },
         })
     }
 }

@@ -1,5 +1,5 @@
-//! Variables of the firmware, as the kernel shows them: a file for each, with four bytes of attributes before its value. Those
-//! here are systemd-boot's (the Boot Loader Interface), and one of the agent's own.
+//! EFI variables in efivarfs. Each is a file with four bytes of attributes before the value. The
+//! agent uses systemd-boot's variables (the Boot Loader Interface) and one of its own.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -8,24 +8,23 @@ use std::path::PathBuf;
 use agent_drive::files::Root;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-const FOLDER: &str = "/sys/firmware/efi/efivars";
-/// Whose they are: systemd-boot's.
+const EFIVARS: &str = "/sys/firmware/efi/efivars";
+/// systemd-boot's vendor GUID.
 const VENDOR: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
-/// Kept without power, and to be had by boot loader and system.
+/// Non-volatile, with boot service and runtime access.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 
-/// A variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Variable {
-    /// The entry that was started.
+    /// The entry that was booted.
     Selected,
-    /// The entry that is started, unless one is set for one boot.
+    /// The entry to boot unless a one-shot entry is set.
     Default,
     /// The entry for the next boot only.
     OneShot,
-    /// What the boot loader can, a bit each.
+    /// A bit mask of the boot loader's features.
     Features,
-    /// Written and deleted again, to see whether variables are kept at all.
+    /// Written and deleted again, to check that the firmware stores variables.
     Probe,
 }
 
@@ -41,20 +40,20 @@ impl Variable {
     }
 }
 
-/// The variables of a node.
+/// A node's efivarfs directory.
 #[derive(Debug, Clone)]
 pub(super) struct Variables(PathBuf);
 
 impl Variables {
     pub(super) fn of(root: &Root) -> Self {
-        Self(root.path(FOLDER))
+        Self(root.path(EFIVARS))
     }
 
     pub(super) fn path(&self, variable: Variable) -> PathBuf {
         self.0.join(format!("{}-{VENDOR}", variable.name()))
     }
 
-    /// Its value; none where it is not set.
+    /// The raw value, or `None` if the variable is not set.
     pub(super) fn read(&self, variable: Variable) -> io::Result<Option<Vec<u8>>> {
         match fs::read(self.path(variable)) {
             Ok(bytes) => Ok(Some(
@@ -65,15 +64,15 @@ impl Variables {
         }
     }
 
-    /// Its value, which is a text.
+    /// The value decoded as UTF-16.
     pub(super) fn text(&self, variable: Variable) -> io::Result<Option<String>> {
-        Ok(self.read(variable)?.map(|value| text_of(&value)))
+        Ok(self.read(variable)?.map(|value| decode_utf16(&value)))
     }
 
-    /// Sets it, and reads it back: there is firmware that says yes and keeps nothing.
+    /// Sets a variable and reads it back, because some firmware reports success without storing it.
     pub(super) fn set(&self, variable: Variable, text: &str) -> io::Result<()> {
         let path = self.path(variable);
-        be_changeable(&path)?;
+        make_mutable(&path)?;
         let value = text.encode_utf16().chain([0]).flat_map(u16::to_le_bytes);
         let bytes: Vec<u8> = ATTRIBUTES.into_iter().chain(value).collect();
         let mut file = OpenOptions::new()
@@ -81,24 +80,25 @@ impl Variables {
             .create(true)
             .truncate(false)
             .open(path)?;
-        // One call, which the kernel hands over as one value.
+        // efivarfs requires the whole value in a single write.
         file.write_all(&bytes)?;
-        // The firmware's have no length to be set; those of a directory in its place have.
+        // Only the regular files under an alternative root need truncating; efivarfs does not
+        // support it.
         let _ = file.set_len(bytes.len() as u64);
         match self.text(variable)? {
-            Some(kept) if kept == text => Ok(()),
-            kept => Err(io::Error::other(format!(
+            Some(stored) if stored == text => Ok(()),
+            stored => Err(io::Error::other(format!(
                 "{} was set to {text}, and is {}",
                 variable.name(),
-                kept.as_deref().unwrap_or("gone")
+                stored.as_deref().unwrap_or("gone")
             ))),
         }
     }
 
-    /// Takes it away, if it is there.
+    /// Removes a variable if it exists.
     pub(super) fn remove(&self, variable: Variable) -> io::Result<()> {
         let path = self.path(variable);
-        be_changeable(&path)?;
+        make_mutable(&path)?;
         match fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -106,8 +106,9 @@ impl Variables {
     }
 }
 
-/// The kernel protects each variable that it does not know from being changed by mistake.
-fn be_changeable(path: &PathBuf) -> io::Result<()> {
+/// Clears the immutable flag, which the kernel sets on unknown variables to prevent accidental
+/// changes.
+fn make_mutable(path: &PathBuf) -> io::Result<()> {
     let file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         opened => opened?,
@@ -116,13 +117,13 @@ fn be_changeable(path: &PathBuf) -> io::Result<()> {
         Ok(flags) if flags.contains(IFlags::IMMUTABLE) => {
             Ok(ioctl_setflags(&file, flags - IFlags::IMMUTABLE)?)
         }
-        // A file system without such flags protects nothing.
+        // The flag is not set, or the file system does not support it.
         _ => Ok(()),
     }
 }
 
-/// UTF-16 as firmware has it, up to its end.
-fn text_of(bytes: &[u8]) -> String {
+/// Decodes NUL-terminated UTF-16LE.
+fn decode_utf16(bytes: &[u8]) -> String {
     let units = bytes
         .chunks_exact(2)
         .map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
@@ -136,9 +137,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variable_is_read_back_as_it_was_set() {
-        let folder = tempfile::tempdir().unwrap();
-        let variables = Variables::of(&Root::new(folder.path()));
+    fn variable_round_trips() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let variables = Variables::of(&Root::new(temp_dir.path()));
         assert_eq!(variables.text(Variable::Default).unwrap(), None);
         fs::create_dir_all(variables.path(Variable::Default).parent().unwrap()).unwrap();
         for entry in ["pbx-2026.12.1-amd64.efi", "pbx-1-amd64.efi"] {

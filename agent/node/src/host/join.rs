@@ -1,8 +1,9 @@
 //! Reads the settings that a joining server must share with its cluster.
 //!
-//! k3s refuses to join if a critical setting differs, and the agent sets two of them. Clusters enrolled by version 0.1.0 have
-//! `secrets-encryption` off, and `disable: servicelb` follows the ingress mode only after a restart. The server is authenticated
-//! as k3s does it: by the CA hash in a full token, or on first use with a short token.
+//! k3s refuses to join if a critical setting differs, and the agent sets two of them. Clusters
+//! enrolled by version 0.1.0 have `secrets-encryption` off, and `disable: servicelb` follows the
+//! ingress mode only after a restart. As in k3s, the server is authenticated by the CA hash in a
+//! full token, or trusted on first use with a short token.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use protocol::hash::Sha256Hex;
 use rustls::crypto::CryptoProvider;
 use serde::Deserialize;
 
-use super::download::{get, good};
-use super::{Undone, undone};
+use super::download::{get, require_ok};
+use super::{TaskError, task_error};
 
 const CA_BYTES_MAX: usize = 64 * 1024;
 
@@ -30,7 +31,7 @@ pub(super) async fn critical_settings(
     server: &str,
     token: &str,
     agent_token: &str,
-) -> Result<CriticalSettings, Undone> {
+) -> Result<CriticalSettings, TaskError> {
     let server = server.trim_end_matches('/');
     // The unverified client below uses the process's provider. An error means that one is installed already.
     let _ = CryptoProvider::clone(&provider()).install_default();
@@ -58,7 +59,7 @@ pub(super) async fn critical_settings(
     if matches!(response.status().as_u16(), 401 | 403) {
         response = request(token).await?;
     }
-    Ok(good(response, &url).await?.json().await?)
+    Ok(require_ok(response, &url).await?.json().await?)
 }
 
 /// The CA hash and the password of `K10<hash>::<user>:<password>`, or of a bare password.
@@ -73,7 +74,7 @@ fn split(token: &str) -> (Option<&str>, &str) {
 }
 
 /// k3s hashes the whole file if it holds one certificate, and otherwise the root certificate.
-fn pinned(bundle: &[u8], hash: Option<&str>) -> Result<Trust, Undone> {
+fn pinned(bundle: &[u8], hash: Option<&str>) -> Result<Trust, TaskError> {
     let matches = |bytes: &[u8]| hash.is_none_or(|hash| Sha256Hex::of(bytes).to_string() == hash);
     let mut trust = Trust::only_pem(bundle)?;
     if let Trust::Only(roots) = &mut trust
@@ -81,7 +82,7 @@ fn pinned(bundle: &[u8], hash: Option<&str>) -> Result<Trust, Undone> {
     {
         roots.retain(|root| matches(root));
         if roots.is_empty() {
-            return Err(undone(
+            return Err(task_error(
                 "the server's CA does not match the hash in the k3s token",
             ));
         }
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_token_pins_the_ca() {
+    fn full_token_pins_ca() {
         assert_eq!(split("K10ab::server:pass:word"), (Some("ab"), "pass:word"));
         let bundle = b"-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
         for (hashed, is_trusted) in [

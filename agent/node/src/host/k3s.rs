@@ -1,6 +1,7 @@
-//! The files that k3s reads: its configuration, its drop-ins, its first-start manifests (FILE-9, FILE-10, FILE-11).
+//! The files that k3s reads: its configuration, drop-ins and first-start manifests (FILE-9,
+//! FILE-10, FILE-11).
 //!
-//! Only names of the agent's own are written, so that what an image has brought stays the image's (R43).
+//! The agent writes only its own file names, so that files from the image stay untouched (R43).
 
 use std::fs;
 use std::io;
@@ -15,9 +16,7 @@ use protocol::seal::{Sealed, Secret};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-/// The unit that the image has for it.
 pub(super) const UNIT: &str = "k3s.service";
-/// How its API is reached.
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 
 pub(super) const ENCRYPTION: &str = "secrets-encryption";
@@ -27,23 +26,17 @@ pub(super) const DROP_INS: &str = "/etc/rancher/k3s/config.yaml.d";
 /// Overrides `disable` for the start at which a server joins.
 const JOINING: &str = "/etc/rancher/k3s/config.yaml.d/99-pbx-joining.yaml";
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests";
-/// Says that drop-ins are newer than a run of k3s, and which. It goes with the power, as that run does.
+/// Holds the ID of the k3s invocation that predates the current drop-ins. Like that invocation, it
+/// does not survive a reboot.
 const UNREAD: &str = "/run/pbx-agent/drop-ins-unread-by";
 
-/// Why k3s's files are not as they were to be.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FileRefused {
-    /// The file system.
+pub(super) enum K3sFileError {
     #[error("{}: {error}", .path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// What the system says.
-        error: io::Error,
-    },
-    /// A token that was sealed to other keys.
+    Io { path: PathBuf, error: io::Error },
+    /// A token is sealed to a key that this node does not have.
     #[error("k3s.{0} in bootstrap.json cannot be decrypted")]
-    Unopenable(&'static str),
+    Undecryptable(&'static str),
 }
 
 /// k3s's files on a node.
@@ -51,7 +44,6 @@ pub(super) enum FileRefused {
 pub(super) struct K3sFiles(Root);
 
 impl K3sFiles {
-    /// Those of a node.
     pub(super) fn of(root: &Root) -> Self {
         Self(root.clone())
     }
@@ -106,7 +98,7 @@ impl K3sFiles {
     }
 
     /// Makes the next start of k3s use the cluster's ServiceLB setting, without which it cannot join.
-    pub(super) fn adopt_servicelb(&self, is_disabled: bool) -> Result<(), FileRefused> {
+    pub(super) fn adopt_servicelb(&self, is_disabled: bool) -> Result<(), K3sFileError> {
         const SERVICELB: &str = "servicelb";
         let mut disabled = self.disabled();
         if disabled.iter().any(|it| it == SERVICELB) == is_disabled {
@@ -122,16 +114,21 @@ impl K3sFiles {
         )
     }
 
-    /// Returns to the server's own settings, which k3s compares only when it joins. `run` then needs a restart (SYNC-5).
-    pub(super) fn end_join(&self, run: Option<&str>) -> Result<(), FileRefused> {
+    /// Returns to the server's own settings, which k3s compares only when it joins. `invocation`
+    /// then needs a restart (SYNC-5).
+    pub(super) fn end_join(&self, invocation: Option<&str>) -> Result<(), K3sFileError> {
         let path = self.0.path(JOINING);
         if !path.exists() {
             return Ok(());
         }
-        if let Some(run) = run {
-            write(&self.0.path(UNREAD), run.as_bytes(), Durability::ProgramEnd)?;
+        if let Some(invocation) = invocation {
+            write(
+                &self.0.path(UNREAD),
+                invocation.as_bytes(),
+                Durability::ProgramEnd,
+            )?;
         }
-        fs::remove_file(&path).map_err(|error| FileRefused::Io { path, error })
+        fs::remove_file(&path).map_err(|error| K3sFileError::Io { path, error })
     }
 
     /// The server token that a reset would use. A rejoin or a rotation may have replaced the one from the enrollment.
@@ -144,49 +141,51 @@ impl K3sFiles {
     }
 
     /// Whether k3s was configured.
-    pub(super) fn are_written(&self) -> bool {
+    pub(super) fn is_configured(&self) -> bool {
         self.0.path(CONFIG).exists()
     }
 
-    /// Writes its configuration and its first-start manifests. The configuration comes last: it says that all is there.
+    /// Writes the first-start manifests and then the configuration, whose presence shows that all
+    /// files are complete.
     pub(super) fn write(
         &self,
-        answer: &EnrollResponse,
+        response: &EnrollResponse,
         open: impl Fn(&Sealed) -> Option<Secret>,
-    ) -> Result<(), FileRefused> {
-        let folder = self.0.path(MANIFESTS);
-        for manifest in &answer.manifests {
-            let file = folder.join(manifest.name.as_str());
-            write_if_other(&file, manifest.content.as_bytes())?;
+    ) -> Result<(), K3sFileError> {
+        let directory = self.0.path(MANIFESTS);
+        for manifest in &response.manifests {
+            let file = directory.join(manifest.name.as_str());
+            write_if_changed(&file, manifest.content.as_bytes())?;
             crash_point!("k3s.manifest");
         }
-        let token = |name, sealed| open(sealed).ok_or(FileRefused::Unopenable(name));
+        let token = |name, sealed| open(sealed).ok_or(K3sFileError::Undecryptable(name));
         let text = config(
-            answer,
-            &token("token", &answer.k3s.token)?,
-            &token("agent_token", &answer.k3s.agent_token)?,
+            response,
+            &token("token", &response.k3s.token)?,
+            &token("agent_token", &response.k3s.agent_token)?,
         );
-        write_if_other(&self.0.path(CONFIG), text.as_bytes())?;
+        write_if_changed(&self.0.path(CONFIG), text.as_bytes())?;
         crash_point!("k3s.config");
         Ok(())
     }
 
-    /// Writes the drop-ins that differ (FILE-16). `run` names the run of k3s that will not have read them.
+    /// Writes the drop-ins that differ (FILE-16). `invocation` identifies the running k3s, which
+    /// will not have read them.
     pub(super) fn write_drop_ins(
         &self,
-        wanted: &DropIns,
-        run: Option<&str>,
-    ) -> Result<(), FileRefused> {
-        let folder = self.0.path(DROP_INS);
-        for drop_in in wanted.files() {
-            let file = folder.join(drop_in.name);
-            if is(&file, drop_in.content.as_bytes()) {
+        drop_ins: &DropIns,
+        invocation: Option<&str>,
+    ) -> Result<(), K3sFileError> {
+        let directory = self.0.path(DROP_INS);
+        for drop_in in drop_ins.files() {
+            let file = directory.join(drop_in.name);
+            if has_content(&file, drop_in.content.as_bytes()) {
                 continue;
             }
-            // First, so that no crash can have it forgotten.
-            if let Some(run) = run {
+            // Record the pending restart first, so that a crash cannot lose it.
+            if let Some(invocation) = invocation {
                 let unread = self.0.path(UNREAD);
-                write(&unread, run.as_bytes(), Durability::ProgramEnd)?;
+                write(&unread, invocation.as_bytes(), Durability::ProgramEnd)?;
             }
             crash_point!("k3s.drop_in.noted");
             write(&file, drop_in.content.as_bytes(), Durability::PowerLoss)?;
@@ -194,39 +193,40 @@ impl K3sFiles {
         Ok(())
     }
 
-    /// Whether a run of k3s has not read all drop-ins (SYNC-5).
-    pub(super) fn are_unread_by(&self, run: Option<&str>) -> bool {
-        let noted = fs::read_to_string(self.0.path(UNREAD)).ok();
-        noted.is_some() && noted.as_deref() == run
+    /// Whether this invocation of k3s predates a change to the drop-ins (SYNC-5).
+    pub(super) fn needs_restart(&self, invocation: Option<&str>) -> bool {
+        let recorded = fs::read_to_string(self.0.path(UNREAD)).ok();
+        recorded.is_some() && recorded.as_deref() == invocation
     }
 
-    /// Lays `.skip` beside the first-start manifests of add-ons; whether there was one to be laid (FILE-11).
-    pub(super) fn let_go(&self, addons: &[AddonName]) -> Result<bool, FileRefused> {
-        let folder = self.0.path(MANIFESTS);
-        let mut has_laid = false;
+    /// Writes a `.skip` file next to each add-on's first-start manifest. Returns whether any was
+    /// new (FILE-11).
+    pub(super) fn skip_manifests(&self, addons: &[AddonName]) -> Result<bool, K3sFileError> {
+        let directory = self.0.path(MANIFESTS);
+        let mut created_any = false;
         for addon in addons {
-            let manifest = folder.join(format!("pbx-{addon}.yaml"));
-            let skip = folder.join(format!("pbx-{addon}.yaml.skip"));
+            let manifest = directory.join(format!("pbx-{addon}.yaml"));
+            let skip = directory.join(format!("pbx-{addon}.yaml.skip"));
             if manifest.exists() && !skip.exists() {
                 write(&skip, b"", Durability::PowerLoss)?;
-                has_laid = true;
+                created_any = true;
             }
         }
-        Ok(has_laid)
+        Ok(created_any)
     }
 }
 
-/// k3s's configuration, a member a line. What stands behind a key is JSON, which YAML is more than.
-fn config(answer: &EnrollResponse, token: &Secret, agent_token: &Secret) -> Zeroizing<String> {
+/// Renders k3s's configuration with one key per line. The values are JSON, which is valid YAML.
+fn config(response: &EnrollResponse, token: &Secret, agent_token: &Secret) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     let mut line = |key: &str, value: &str| {
         for part in [key, ": ", value, "\n"] {
             text.push_str(part);
         }
     };
-    // k3s ignores the Secret for its bucket as soon as one more option says anything about that (FILE-17).
+    // k3s ignores the S3 Secret if any other `etcd-s3*` option is set (FILE-17).
     let is_ours = |key: &str| key == "token" || key == "agent-token" || key.starts_with("etcd-s3");
-    for (key, value) in answer.k3s.config.iter().filter(|(key, _)| !is_ours(key)) {
+    for (key, value) in response.k3s.config.iter().filter(|(key, _)| !is_ours(key)) {
         line(&Value::from(key.as_str()).to_string(), &value.to_string());
     }
     line("etcd-s3", "true");
@@ -239,21 +239,21 @@ fn config(answer: &EnrollResponse, token: &Secret, agent_token: &Secret) -> Zero
     text
 }
 
-fn is(file: &Path, content: &[u8]) -> bool {
-    fs::read(file).is_ok_and(|there| there == content)
+fn has_content(file: &Path, content: &[u8]) -> bool {
+    fs::read(file).is_ok_and(|current| current == content)
 }
 
-fn write_if_other(file: &Path, content: &[u8]) -> Result<(), FileRefused> {
-    match is(file, content) {
+fn write_if_changed(file: &Path, content: &[u8]) -> Result<(), K3sFileError> {
+    match has_content(file, content) {
         true => Ok(()),
         false => write(file, content, Durability::PowerLoss),
     }
 }
 
-fn write(file: &Path, content: &[u8], outlives: Durability) -> Result<(), FileRefused> {
-    let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
-    let written = folder.and_then(|()| replace(file, 0o600, content, outlives));
-    written.map_err(|error| FileRefused::Io {
+fn write(file: &Path, content: &[u8], outlives: Durability) -> Result<(), K3sFileError> {
+    let created = file.parent().map_or(Ok(()), fs::create_dir_all);
+    let written = created.and_then(|()| replace(file, 0o600, content, outlives));
+    written.map_err(|error| K3sFileError::Io {
         path: file.to_owned(),
         error,
     })

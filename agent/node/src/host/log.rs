@@ -1,7 +1,7 @@
-//! The log of an operation: a line for each thing that happens in it, in a file of its own (FILE-8), handed over as it grows.
-//! Logs are bounded, each and together: what is oldest goes.
+//! Writes each operation's log to its own file (FILE-8) and forwards new lines to the engine. Both
+//! the size of one log and the total size are bounded, and the oldest content is dropped first.
 //!
-//! What an operation's ID may look like, its type has checked, so that it can be a file's name.
+//! `OperationId` is validated, so it is safe to use as a file name.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -14,18 +14,18 @@ use agent_core::machine::LogLine;
 use agent_drive::files::{Durability, replace};
 use protocol::limits::LOG_TAIL_LINES_MAX;
 
-/// The log of the work that a task is a step of.
+/// The log of the work that a task belongs to.
 pub(super) struct OperationLog<F> {
-    /// None for work that is no operation: the agent's own log has it.
+    /// `None` for work other than operations, which the agent's own log covers.
     file: Option<PathBuf>,
-    /// What each line begins with.
+    /// The prefix of each line.
     step: String,
-    told: Vec<LogLine>,
-    hand_over: F,
+    lines: Vec<LogLine>,
+    forward: F,
 }
 
 impl<F: FnMut(Vec<LogLine>)> OperationLog<F> {
-    pub(super) fn of(state: &Path, record: &StepRecord, hand_over: F) -> Self {
+    pub(super) fn of(state: &Path, record: &StepRecord, forward: F) -> Self {
         let (file, step) = match &record.work {
             Work::Operation { operation, step } => {
                 let file = state.join("ops").join(format!("{operation}.log"));
@@ -36,22 +36,22 @@ impl<F: FnMut(Vec<LogLine>)> OperationLog<F> {
         Self {
             file,
             step: format!("{step}, attempt {}", record.attempt),
-            told: Vec::new(),
-            hand_over,
+            lines: Vec::new(),
+            forward,
         }
     }
 
-    /// Writes a line. A log that cannot be written stops nothing: the lines travel with the report, too.
-    pub(super) fn tell(&mut self, what: &str) {
-        let line = LogLine::new(format!("{}: {what}", self.step));
+    /// Writes a line. Write errors are ignored, because the lines are also sent with the report.
+    pub(super) fn write(&mut self, message: &str) {
+        let line = LogLine::new(format!("{}: {message}", self.step));
         if let Some(file) = &self.file {
             let _ = append(file, &line);
-            (self.hand_over)(vec![line.clone()]);
+            (self.forward)(vec![line.clone()]);
         }
-        self.told.push(line);
+        self.lines.push(line);
     }
 
-    /// The last lines of all that was written, earlier starts of the program included (OPS-3).
+    /// The last lines of the log, including those from before an agent restart (OPS-3).
     pub(super) fn tail(&self) -> Vec<LogLine> {
         let text = self
             .file
@@ -66,49 +66,49 @@ impl<F: FnMut(Vec<LogLine>)> OperationLog<F> {
                     .map(|line| LogLine::new(*line))
                     .collect()
             }
-            None => self.told.clone(),
+            None => self.lines.clone(),
         }
     }
 }
 
 fn append(file: &Path, line: &LogLine) -> io::Result<()> {
-    let folder = file.parent().unwrap_or(Path::new("."));
-    let mut folders = fs::DirBuilder::new();
-    folders.recursive(true).mode(0o700).create(folder)?;
+    let directory = file.parent().unwrap_or(Path::new("."));
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true).mode(0o700).create(directory)?;
     let mut options = OpenOptions::new();
     options.create(true).append(true).mode(0o600);
     writeln!(options.open(file)?, "{}", line.as_str())?;
     shorten(file)?;
-    drop_oldest(folder)
+    drop_oldest(directory)
 }
 
-/// Of a log that has become too large only the later half stays, so that this is seldom to be done.
+/// Cuts an oversized log to half the limit, so that it rarely needs rewriting.
 fn shorten(file: &Path) -> io::Result<()> {
     if bytes(&fs::metadata(file)?) <= OPERATION_LOG_BYTES_MAX {
         return Ok(());
     }
     let text = fs::read(file)?;
-    let later = &text[text.len() - OPERATION_LOG_BYTES_MAX / 2..];
-    let ends = later.iter().position(|byte| *byte == b'\n');
-    let whole_lines = &later[ends.map_or(0, |at| at + 1)..];
-    replace(file, 0o600, whole_lines, Durability::ProgramEnd)
+    let tail = &text[text.len() - OPERATION_LOG_BYTES_MAX / 2..];
+    let first_newline = tail.iter().position(|byte| *byte == b'\n');
+    let complete_lines = &tail[first_newline.map_or(0, |at| at + 1)..];
+    replace(file, 0o600, complete_lines, Durability::ProgramEnd)
 }
 
-fn drop_oldest(folder: &Path) -> io::Result<()> {
+fn drop_oldest(directory: &Path) -> io::Result<()> {
     let mut logs = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let metadata = entry.metadata()?;
         logs.push((metadata.modified()?, bytes(&metadata), entry.path()));
     }
     logs.sort();
-    let mut all: usize = logs.iter().map(|(_, bytes, _)| bytes).sum();
+    let mut total: usize = logs.iter().map(|(_, bytes, _)| bytes).sum();
     for (_, bytes, log) in logs {
-        if all <= OPERATION_LOGS_BYTES_MAX {
+        if total <= OPERATION_LOGS_BYTES_MAX {
             break;
         }
         fs::remove_file(log)?;
-        all -= bytes;
+        total -= bytes;
     }
     Ok(())
 }
@@ -126,9 +126,9 @@ mod tests {
 
     // rule FILE-8
     #[test]
-    fn logs_are_bounded_each_and_together_and_what_is_newest_stays() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = |number: u64| folder.path().join(format!("op_{number}.log"));
+    fn bounds_each_log_and_total_size_dropping_oldest() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = |number: u64| directory.path().join(format!("op_{number}.log"));
         for number in 0..70 {
             let file = File::create(log(number)).unwrap();
             file.set_len(1_000_000).unwrap();
@@ -143,10 +143,10 @@ mod tests {
         assert!(text.len() <= OPERATION_LOG_BYTES_MAX);
         assert!(text.lines().last().unwrap().starts_with("99 "));
         assert!(!log(0).exists() && log(68).exists());
-        let files = fs::read_dir(folder.path()).unwrap();
-        let all: usize = files
+        let files = fs::read_dir(directory.path()).unwrap();
+        let total: usize = files
             .map(|it| bytes(&it.unwrap().metadata().unwrap()))
             .sum();
-        assert!((OPERATION_LOGS_BYTES_MAX / 2..=OPERATION_LOGS_BYTES_MAX).contains(&all));
+        assert!((OPERATION_LOGS_BYTES_MAX / 2..=OPERATION_LOGS_BYTES_MAX).contains(&total));
     }
 }

@@ -21,14 +21,14 @@ use serde_json::{Map, Value};
 
 use super::datastore::{DATA, SNAPSHOTS};
 use super::k3s::DROP_INS;
-use super::{Node, Undone, now, undone};
+use super::{Node, TaskError, now, task_error};
 use crate::records;
 
 /// The checks run in every fourth cycle, which is about every two minutes.
 const CYCLES: u32 = 4;
 /// The time allowed for taking and uploading a snapshot. k3s gives up an upload after five minutes.
 const UPLOAD_SECONDS: i64 = 600;
-/// A sync waits for the request to the bucket.
+/// Short, because the request to the bucket delays a sync.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
 const CERTIFICATE_WARNING_SECONDS: u64 = 30 * 24 * 3600;
 const K3S: &str = "/var/lib/rancher/k3s";
@@ -99,11 +99,11 @@ impl Node<'_> {
         };
         self.set_problem(
             "scheduled snapshots may not be reaching the bucket",
-            failure.map(|Undone(cause)| cause),
+            failure.map(|TaskError(cause)| cause),
         );
     }
 
-    async fn check_upload(&self, snapshot: &Snapshot) -> Result<(), Undone> {
+    async fn check_upload(&self, snapshot: &Snapshot) -> Result<(), TaskError> {
         let uploaded = || {
             self.0
                 .monitor
@@ -122,9 +122,9 @@ impl Node<'_> {
             },
         )?;
         let size = tokio::time::timeout(BUCKET_TIMEOUT, bucket.size_of(&snapshot.name)).await;
-        if size.map_err(|_| undone("the bucket does not respond"))?? != Some(snapshot.size) {
+        if size.map_err(|_| task_error("the bucket does not respond"))?? != Some(snapshot.size) {
             let location = bucket.location(&snapshot.name);
-            return Err(Undone(format!(
+            return Err(TaskError(format!(
                 "{location} is missing or incomplete; see `journalctl -u k3s`"
             )));
         }
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_disk_is_not_nearly_full_with_ten_gibibytes_free() {
+    fn large_disk_with_ten_gibibytes_free_is_not_nearly_full() {
         for (free, size, expected) in [
             (3, 40, true),
             (4, 40, false),

@@ -1,5 +1,6 @@
-//! The tasks of operations that change a whole cluster or what a node boots: snapshots, restores, other servers, upgrades. Each
-//! puts together what the bucket, the datastore, the slots and the Kubernetes API say.
+//! The tasks of operations that change the whole cluster or a node's image: snapshots, restores,
+//! rejoins and upgrades. They combine the bucket, the datastore, the boot slots and the Kubernetes
+//! API.
 
 use std::fs;
 
@@ -18,33 +19,33 @@ use protocol::seal::{Sealed, Secret};
 
 use super::bucket::Bucket;
 use super::cluster::Cluster;
-use super::datastore::Tell;
-use super::{Node, Undone, file_contains, in_file, k3s, retention, undone};
+use super::datastore::LogSink;
+use super::{Node, TaskError, file_contains, file_error, k3s, retention, task_error};
 
-/// Where the kernel says when it has started.
-const KERNEL: &str = "/proc/stat";
+/// Contains the boot time.
+const PROC_STAT: &str = "/proc/stat";
 
 const FOREIGN_SNAPSHOT: &str =
     "the snapshot was taken with another token than this node's; choose a snapshot of this cluster";
 
 impl Node<'_> {
-    fn opened(&self, sealed: &Sealed) -> Option<Secret> {
+    fn decrypt(&self, sealed: &Sealed) -> Option<Secret> {
         self.records().open_sealed(sealed)
     }
 
-    fn bucket(&self, access: &S3Access) -> Result<Bucket<'_>, Undone> {
-        let open = |sealed: &Sealed| self.opened(sealed);
+    fn bucket(&self, access: &S3Access) -> Result<Bucket<'_>, TaskError> {
+        let open = |sealed: &Sealed| self.decrypt(sealed);
         Ok(Bucket::of(access, open, &self.0.downloads)?)
     }
 
-    pub(super) fn bucket_of(&self, of: &BucketOf) -> Result<Bucket<'_>, Undone> {
-        match of {
+    pub(super) fn bucket_of(&self, source: &BucketOf) -> Result<Bucket<'_>, TaskError> {
+        match source {
             BucketOf::Bootstrap => self.bucket(&self.bootstrap()?.secrets.s3),
             BucketOf::Document(access) => self.bucket(access),
         }
     }
 
-    pub(super) async fn list_bucket(&self, access: &S3Access) -> Result<TaskOutput, Undone> {
+    pub(super) async fn list_bucket(&self, access: &S3Access) -> Result<TaskOutput, TaskError> {
         let objects = self.bucket(access)?.count().await?;
         Ok(TaskOutput::BucketListed { objects })
     }
@@ -52,50 +53,51 @@ impl Node<'_> {
     pub(super) async fn save_snapshot(
         &self,
         name: &SnapshotName,
-        tell: Tell<'_>,
-    ) -> Result<TaskOutput, Undone> {
+        log_line: LogSink<'_>,
+    ) -> Result<TaskOutput, TaskError> {
         let name = self
-            .without_bucket_retention(self.0.datastore.save(name, tell))
+            .without_bucket_retention(self.0.datastore.save(name, log_line))
             .await??;
         crash_point!("snapshot.saved");
         Ok(TaskOutput::SnapshotSaved { name })
     }
 
-    /// It is in the bucket if what lies there is as large as the node's own copy, whose hash is told.
+    /// Confirms that the bucket has an object of the same size as the local snapshot. The reported
+    /// hash is the local copy's.
     pub(super) async fn confirm_snapshot(
         &self,
         name: &SnapshotName,
-        of: &BucketOf,
-    ) -> Result<TaskOutput, Undone> {
-        let bucket = self.bucket_of(of)?;
-        let own = self.0.datastore.copy_of(name)?;
+        source: &BucketOf,
+    ) -> Result<TaskOutput, TaskError> {
+        let bucket = self.bucket_of(source)?;
+        let local = self.0.datastore.local_copy(name)?;
         let location = bucket.location(name);
         match bucket.size_of(name).await? {
-            None => Err(Undone(format!(
+            None => Err(TaskError(format!(
                 "{location} does not exist: k3s did not upload it"
             ))),
-            Some(size) if size != own.size => Err(Undone(format!(
+            Some(size) if size != local.size => Err(TaskError(format!(
                 "{location} has {size} bytes, and the copy on this node {}",
-                own.size
+                local.size
             ))),
             Some(size) => {
                 retention::prune_snapshots(&self.0.root, &bucket).await;
                 Ok(TaskOutput::SnapshotConfirmed {
                     size,
-                    sha256: own.sha256,
+                    sha256: local.sha256,
                     location,
                 })
             }
         }
     }
 
-    /// Everything that can be seen to be wrong is seen before k3s stops (R37).
+    /// Stops k3s, but only after all preflight checks have passed (R37).
     pub(super) async fn stop_k3s(
         &self,
-        what_for: &StopReason,
-        log: Tell<'_>,
-    ) -> Result<(), Undone> {
-        match what_for {
+        purpose: &StopReason,
+        log: LogSink<'_>,
+    ) -> Result<(), TaskError> {
+        match purpose {
             StopReason::Restore {
                 snapshot,
                 source,
@@ -103,25 +105,26 @@ impl Node<'_> {
             } => {
                 let own_hash = self.own_token_hash()?;
                 if token_hash.as_ref().is_some_and(|hash| *hash != own_hash) {
-                    return Err(undone(FOREIGN_SNAPSHOT));
+                    return Err(task_error(FOREIGN_SNAPSHOT));
                 }
-                // With the API down nobody can tell, and a restore is what helps then.
+                // The check is skipped if the API is down, because that is when a restore is
+                // needed.
                 let others = self.0.cluster.other_servers(&self.0.name).await;
                 if let Some(other) = others.unwrap_or_default().first() {
-                    return Err(Undone(format!(
+                    return Err(TaskError(format!(
                         "k3s still runs on {other}: stop it there first"
                     )));
                 }
                 // k3s stores its bootstrap data under the token's hash, but looks for it only after replacing the datastore.
-                let file = self.ready(snapshot, source).await?;
+                let file = self.prepare_snapshot(snapshot, source).await?;
                 let key = format!("/bootstrap/{own_hash}");
                 if !tokio::task::spawn_blocking(move || file_contains(&file, &key)).await?? {
                     self.0.datastore.discard_fetched();
-                    return Err(undone(FOREIGN_SNAPSHOT));
+                    return Err(task_error(FOREIGN_SNAPSHOT));
                 }
             }
             StopReason::Rejoin(params) => {
-                self.joinable(params).await?;
+                self.check_joinable(params).await?;
                 self.leave_etcd(params, log).await?;
             }
         }
@@ -130,28 +133,36 @@ impl Node<'_> {
         Ok(())
     }
 
-    async fn ready(
+    async fn prepare_snapshot(
         &self,
         name: &SnapshotName,
         source: &RestoreSource,
-    ) -> Result<std::path::PathBuf, Undone> {
+    ) -> Result<std::path::PathBuf, TaskError> {
         let bucket = match source {
             RestoreSource::Local => None,
-            RestoreSource::S3(of) => Some(self.bucket_of(of)?),
+            RestoreSource::S3(source) => Some(self.bucket_of(source)?),
         };
-        Ok(self.0.datastore.ready(name, bucket.as_ref()).await?)
+        Ok(self
+            .0
+            .datastore
+            .prepare_snapshot(name, bucket.as_ref())
+            .await?)
     }
 
-    fn own_token_hash(&self) -> Result<String, Undone> {
+    fn own_token_hash(&self) -> Result<String, TaskError> {
         let token = self.0.k3s.token().ok_or_else(|| {
-            undone("cannot find the server token; set `token` in k3s's config.yaml")
+            task_error("cannot find the server token; set `token` in k3s's config.yaml")
         })?;
         Ok(token_hash(token.trim()))
     }
 
     /// Removes this server's etcd member, which would make k3s reject the rejoin as a duplicate. It happens before k3s stops,
     /// because a cluster of two needs this server for its quorum.
-    async fn leave_etcd(&self, params: &ServerRejoinParams, log: Tell<'_>) -> Result<(), Undone> {
+    async fn leave_etcd(
+        &self,
+        params: &ServerRejoinParams,
+        log: LogSink<'_>,
+    ) -> Result<(), TaskError> {
         let peer = Cluster::peer(&self.0.root, params.server_url.parse()?);
         match peer.etcd_member(&self.0.name).await {
             Ok(Some(member)) => {
@@ -159,7 +170,8 @@ impl Node<'_> {
                 peer.remove_etcd_member(&self.0.name, member).await?;
             }
             Ok(None) => {}
-            // Credentials that the target does not know mean that this server was no member there.
+            // If the target does not know our credentials, this server was not a member of its
+            // cluster.
             Err(error) if error.is_untrusted() => {
                 log(&format!("cannot check for an old etcd member: {error}"));
             }
@@ -168,24 +180,24 @@ impl Node<'_> {
         Ok(())
     }
 
-    /// The token, if a server stands that takes it.
-    async fn joinable(&self, params: &ServerRejoinParams) -> Result<Secret, Undone> {
-        let token = self.opened(&params.token);
-        let token = token.ok_or_else(|| undone("the token cannot be decrypted"))?;
+    /// Decrypts the join token and checks that the target server is reachable.
+    async fn check_joinable(&self, params: &ServerRejoinParams) -> Result<Secret, TaskError> {
+        let token = self.decrypt(&params.token);
+        let token = token.ok_or_else(|| task_error("the token cannot be decrypted"))?;
         let server = protocol::text::mask_url(&params.server_url);
-        let refused = |why: String| Undone(format!("cannot reach {server}: {why}"));
+        let unreachable = |reason: String| TaskError(format!("cannot reach {server}: {reason}"));
         let url: reqwest::Url = params
             .server_url
             .parse()
-            .map_err(|why| refused(format!("{why}")))?;
+            .map_err(|reason| unreachable(format!("{reason}")))?;
         let (Some(host), Some(port)) = (url.host_str(), url.port_or_known_default()) else {
-            return Err(refused("it names no server".to_owned()));
+            return Err(unreachable("it names no server".to_owned()));
         };
-        // Who it is, k3s checks by the token.
+        // Only reachability is checked here. k3s authenticates the server with the token.
         let host = host.trim_matches(['[', ']']);
         check_reachable(host, port)
             .await
-            .map_err(|why| refused(why.to_string()))?;
+            .map_err(|reason| unreachable(reason.to_string()))?;
         Ok(token)
     }
 
@@ -194,16 +206,16 @@ impl Node<'_> {
         task: &Recorded<Task>,
         snapshot: &SnapshotName,
         source: &RestoreSource,
-        tell: Tell<'_>,
-    ) -> Result<(), Undone> {
+        log_line: LogSink<'_>,
+    ) -> Result<(), TaskError> {
         let operation = operation(task)?;
-        let snapshot = self.ready(snapshot, source).await?;
-        // A reboot may have started it since.
+        let snapshot = self.prepare_snapshot(snapshot, source).await?;
+        // A reboot may have started k3s again.
         self.0.units.stop(k3s::UNIT).await?;
         let reset = self
             .0
             .datastore
-            .reset(operation, &snapshot, &self.0.units, tell);
+            .reset(operation, &snapshot, &self.0.units, log_line);
         reset.await?;
         retention::prune_datastores(&self.0.root);
         Ok(())
@@ -213,10 +225,10 @@ impl Node<'_> {
         &self,
         task: &Recorded<Task>,
         params: &ServerRejoinParams,
-        log: Tell<'_>,
-    ) -> Result<(), Undone> {
+        log: LogSink<'_>,
+    ) -> Result<(), TaskError> {
         let operation = operation(task)?;
-        let token = self.joinable(params).await?;
+        let token = self.check_joinable(params).await?;
         let tokens = K3sBootstrap {
             token: params.token.clone(),
             ..self.bootstrap()?.k3s
@@ -226,7 +238,7 @@ impl Node<'_> {
                 self.0.k3s.adopt_servicelb(cluster.disables_servicelb)?;
                 Some(cluster.encrypts_secrets)
             }
-            Err(Undone(cause)) => {
+            Err(TaskError(cause)) => {
                 log(&format!("{cause}; keeping this server's settings"));
                 self.0
                     .k3s
@@ -235,7 +247,7 @@ impl Node<'_> {
                     .and_then(|it| it.as_bool())
             }
         };
-        // As above.
+        // A reboot may have started k3s again.
         self.0.units.stop(k3s::UNIT).await?;
         Ok(self
             .0
@@ -243,15 +255,15 @@ impl Node<'_> {
             .join(operation, &params.server_url, &token, encrypts)?)
     }
 
-    pub(super) async fn inspect(&self) -> Result<TaskOutput, Undone> {
+    pub(super) async fn inspect(&self) -> Result<TaskOutput, TaskError> {
         let (slots, cluster) = (&self.0.slots, &self.0.cluster);
         let k3s_version = cluster.version().await?;
         let status = cluster.status_of(&self.0.name).await?;
         Ok(TaskOutput::Inspected(Box::new(NodeFacts {
             booted: slots.booted()?,
             variables_persist: slots.variables_persist(),
-            knows_one_shot: slots.knows_one_shot(),
-            // Where nothing can be booted anew, the two above say so.
+            knows_one_shot: slots.supports_one_shot(),
+            // On a node that cannot switch images, the two fields above report that.
             default_entry: slots.default_entry()?,
             boot_bytes_free: slots.bytes_free().unwrap_or(0),
             k3s_version,
@@ -261,8 +273,9 @@ impl Node<'_> {
         })))
     }
 
-    /// While a node comes up, what does not answer yet is not well yet.
-    pub(super) async fn health(&self) -> Result<TaskOutput, Undone> {
+    /// While a node starts, a component that does not respond counts as unhealthy rather than as an
+    /// error.
+    pub(super) async fn health(&self) -> Result<TaskOutput, TaskError> {
         let cluster = &self.0.cluster;
         let status = cluster.status_of(&self.0.name).await.ok();
         Ok(TaskOutput::Health(Box::new(Health {
@@ -279,18 +292,19 @@ impl Node<'_> {
         })))
     }
 
-    /// When the node was booted, by its own clock.
-    fn booted_at(&self) -> Result<Timestamp, Undone> {
-        let path = self.0.root.path(KERNEL);
-        let text = fs::read_to_string(&path).map_err(|error| in_file(&path, &error))?;
+    /// The boot time according to the node's clock.
+    fn booted_at(&self) -> Result<Timestamp, TaskError> {
+        let path = self.0.root.path(PROC_STAT);
+        let text = fs::read_to_string(&path).map_err(|error| file_error(&path, &error))?;
         let seconds = text.lines().find_map(|line| line.strip_prefix("btime "));
         let seconds = seconds.and_then(|seconds| seconds.trim().parse().ok());
         let at = seconds.and_then(|seconds| Timestamp::from_second(seconds).ok());
-        at.ok_or_else(|| Undone(format!("{}: the boot time is missing", path.display())))
+        at.ok_or_else(|| TaskError(format!("{}: the boot time is missing", path.display())))
     }
 
-    /// The copying and reading back of an image takes many seconds, in which the agent syncs on.
-    pub(super) async fn stage(&self, image: &Image, keep: &EntryName) -> Result<(), Undone> {
+    /// Runs on a blocking thread, so that the agent keeps syncing during the many seconds needed to
+    /// copy and verify an image.
+    pub(super) async fn stage(&self, image: &Image, keep: &EntryName) -> Result<(), TaskError> {
         let (slots, image, keep) = (self.0.slots.clone(), image.clone(), keep.clone());
         let staged = tokio::task::spawn_blocking(move || slots.stage(&image, &keep)).await;
         Ok(staged??)
@@ -301,23 +315,23 @@ impl Node<'_> {
         task: &Recorded<Task>,
         entry: &EntryName,
         return_after_ms: u64,
-    ) -> Result<TaskOutput, Undone> {
+    ) -> Result<TaskOutput, TaskError> {
         let (slots, operation) = (&self.0.slots, operation(task)?);
-        let gone = slots.try_once(
+        let reboot = slots.boot_once(
             operation,
             entry,
             return_after_ms,
-            self.0.folder,
+            self.0.state_dir,
             &self.0.units,
         );
-        match gone.await? {}
+        match reboot.await? {}
     }
 
-    /// Of the tasks that destroy something (OPS-4); the others are only repeated.
+    /// Checks how far a destructive task got (OPS-4). Other tasks are simply repeated.
     pub(super) async fn evidence_of(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        let none = || Evidence::Unclear("this task leaves no evidence".to_owned());
+        let no_evidence = || Evidence::Unclear("this task leaves no evidence".to_owned());
         let Ok(operation) = operation(task) else {
-            return none();
+            return no_evidence();
         };
         match &**task {
             Task::ResetRestore { .. } => {
@@ -328,15 +342,15 @@ impl Node<'_> {
             }
             Task::ClearDatastore(_) => self.0.datastore.join_evidence(operation),
             Task::Reboot { entry, .. } => self.0.slots.evidence(operation, entry),
-            _ => none(),
+            _ => no_evidence(),
         }
     }
 }
 
-pub(super) fn operation(task: &Recorded<Task>) -> Result<&OperationId, Undone> {
+pub(super) fn operation(task: &Recorded<Task>) -> Result<&OperationId, TaskError> {
     match &task.record().work {
         Work::Operation { operation, .. } => Ok(operation),
-        other => Err(Undone(format!(
+        other => Err(TaskError(format!(
             "{other} is not an operation, which this task requires"
         ))),
     }

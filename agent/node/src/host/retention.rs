@@ -8,12 +8,12 @@ use agent_drive::files::Root;
 use super::bucket::Bucket;
 use super::datastore::{DATA, SNAPSHOTS};
 
-const SNAPSHOTS_KEPT: usize = 5;
-const DATASTORES_KEPT: usize = 3;
+const SNAPSHOTS_RETAINED: usize = 5;
+const DATASTORES_RETAINED: usize = 3;
 
 /// Deletes older on-demand snapshots of which the bucket has a copy. k3s prunes the scheduled ones.
 pub(super) async fn prune_snapshots(root: &Root, bucket: &Bucket<'_>) {
-    for (name, path) in surplus(&root.path(SNAPSHOTS), SNAPSHOTS_KEPT, |name| {
+    for (name, path) in surplus(&root.path(SNAPSHOTS), SNAPSHOTS_RETAINED, |name| {
         !name.starts_with("etcd-snapshot-")
     }) {
         let (Ok(name), Ok(local)) = (name.parse(), fs::metadata(&path)) else {
@@ -32,7 +32,7 @@ pub(super) async fn prune_snapshots(root: &Root, bucket: &Bucket<'_>) {
 
 /// Deletes the oldest of the datastores that restores have set aside.
 pub(super) fn prune_datastores(root: &Root) {
-    for (_, path) in surplus(&root.path(DATA), DATASTORES_KEPT, |name| {
+    for (_, path) in surplus(&root.path(DATA), DATASTORES_RETAINED, |name| {
         name.starts_with("etcd-old-")
     }) {
         if let Err(error) = fs::remove_dir_all(&path) {

@@ -1,8 +1,8 @@
-//! The two images that a node can boot, and the way back from the newer one (OP-5, OP-6).
+//! The two bootable images of a node, and the rollback from the newer one (OP-5, OP-6).
 //!
-//! The default entry stays the old one until the new one is kept: so each start of the node by itself goes back, and the timer that
-//! ends a trial has only to start it. What is noted on disk before the new entry is set for one boot is the boot in which that was
-//! done; the next boot is another one, and that is the evidence.
+//! The old entry remains the default until the new one is committed. Any reboot therefore rolls
+//! back, and the timer that ends a trial only has to reboot. The current boot ID is stored before
+//! the one-shot entry is set, so a different boot ID proves that the reboot happened.
 
 mod fallback;
 
@@ -24,228 +24,221 @@ use serde_json::value::RawValue;
 
 use self::fallback::Uncommitted;
 pub(super) use self::fallback::remove_failed_image;
-pub use self::fallback::{go_back, reboot_if_uncommitted};
+pub use self::fallback::{handle_trial_deadline, reboot_if_uncommitted};
+use super::binaries::DIRECTORY as BIN_DIR;
 use super::boot::{self, IMAGES, is_entry, without_counter};
-use super::download::{DownloadRefused, Downloads, Fetched};
+use super::download::{DownloadError, Downloads, FileDigest};
 use super::efi::{Variable, Variables};
-use super::hash_of;
-use super::programs::FOLDER as PROGRAMS;
-use super::systemd::{self, UNITS, UnitRefused, Units};
-use crate::state::{self, StateFolder, Unusable};
+use super::hash_file;
+use super::systemd::{self, UNITS, UnitError, Units};
+use crate::state::{self, StateDir, StateError};
 
-/// The timer of the way back.
+/// The timer that rolls back an uncommitted image.
 const RETURN_TIMER: &str = "pbx-upgrade-return.timer";
-/// What it starts.
+/// The service that the timer starts.
 const RETURN_UNIT: &str = "pbx-upgrade-return.service";
 const RETURN_UNITS: [&str; 2] = [RETURN_TIMER, RETURN_UNIT];
 
-/// Where the kernel names this boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// The directory of the ESP that holds an image until it is complete. No boot loader looks there.
 const STAGING: &str = "EFI/pbx-staging";
-/// Where it is fetched to: not onto the boot partition, which is small and knows no journal.
+/// The download directory. It is not on the ESP, which is small and has no journal.
 const FETCHED: &str = "/var/lib/pbx-agent/image";
 const TRIAL: &str = "boot.json";
-/// The bit of the boot loader's features that says it knows an entry for one boot.
-const KNOWS_ONE_SHOT: u64 = 1 << 3;
+/// The bit in `LoaderFeatures` that indicates support for one-shot entries.
+const FEATURE_ONE_SHOT: u64 = 1 << 3;
 
-/// The entries of a node.
+/// The boot entries of a node.
 #[derive(Debug, Clone)]
 pub struct Slots {
     root: Root,
     variables: Variables,
-    /// The one that runs.
-    runs: EntryName,
+    running: EntryName,
 }
 
-/// What is noted of an entry on trial.
+/// The content of `boot.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Trial {
     operation: OperationId,
     entry: EntryName,
-    /// The boot in which it was set for the next one.
+    /// The boot during which the one-shot entry was set.
     set_in: BootId,
 }
 
-/// Why a node does not boot as it was to.
+/// A failed step of an image upgrade or rollback.
 #[derive(Debug, thiserror::Error)]
-pub enum SlotRefused {
-    /// The file system, or the firmware.
+pub enum SlotError {
     #[error("{}: {what} failed: {error}", .path.display())]
     Io {
-        /// The file.
         path: PathBuf,
-        /// What was tried.
+        /// The action that failed.
         what: &'static str,
-        /// What the system says.
         error: io::Error,
     },
-    /// The default entry is a pattern, or no name at all.
+    /// The default entry is a pattern or is not a valid name.
     #[error("the default entry is {0}, which names no image")]
     NoDefault(String),
-    /// What was copied is not what was fetched.
+    /// The copy on the ESP differs from the download.
     #[error("{}: its content differs from the image that was written", .0.display())]
     BadCopy(PathBuf),
-    /// Nothing was fetched.
+    /// The image has not been downloaded.
     #[error("the image {0} is not on this node")]
     NotFetched(EntryName),
-    /// It cannot be had.
     #[error(transparent)]
-    Download(#[from] DownloadRefused),
-    /// systemd.
+    Download(#[from] DownloadError),
     #[error(transparent)]
-    Unit(#[from] UnitRefused),
-    /// The note of the trial.
+    Unit(#[from] UnitError),
+    /// `boot.json` cannot be read or written.
     #[error(transparent)]
-    Record(#[from] Unusable),
+    Record(#[from] StateError),
 }
 
 impl Slots {
-    /// Those of a node, which runs this entry.
-    pub(super) fn of(root: &Root, runs: EntryName) -> Self {
+    pub(super) fn of(root: &Root, running: EntryName) -> Self {
         Self {
             root: root.clone(),
             variables: Variables::of(root),
-            runs,
+            running,
         }
     }
 
-    /// Which boot this is, and of what.
-    pub(super) fn booted(&self) -> Result<Booted, SlotRefused> {
+    /// The current boot ID and entry.
+    pub(super) fn booted(&self) -> Result<Booted, SlotError> {
         let path = self.root.path(BOOT_ID);
-        let id = fs::read_to_string(&path).map_err(failed(&path, "reading it"))?;
+        let id = fs::read_to_string(&path).map_err(io_error(&path, "reading it"))?;
         Ok(Booted {
             boot_id: BootId(id.trim().to_owned()),
-            entry: self.runs.clone(),
+            entry: self.running.clone(),
         })
     }
 
-    /// What boots next; the one that runs, where the boot loader was told nothing.
-    pub(super) fn default_entry(&self) -> Result<EntryName, SlotRefused> {
+    /// The default entry, or the running one if no default is set.
+    pub(super) fn default_entry(&self) -> Result<EntryName, SlotError> {
         let path = self.variables.path(Variable::Default);
         let text = self.variables.text(Variable::Default);
-        match text.map_err(failed(&path, "reading it"))? {
-            None => Ok(self.runs.clone()),
-            Some(text) if is_entry(&text, &self.runs) => Ok(self.runs.clone()),
-            Some(text) => {
-                (without_counter(&text).parse()).map_err(|_| SlotRefused::NoDefault(text))
-            }
+        match text.map_err(io_error(&path, "reading it"))? {
+            None => Ok(self.running.clone()),
+            Some(text) if is_entry(&text, &self.running) => Ok(self.running.clone()),
+            Some(text) => (without_counter(&text).parse()).map_err(|_| SlotError::NoDefault(text)),
         }
     }
 
-    /// Whether a variable that is written is read back.
+    /// Whether a variable can be written and read back.
     pub(super) fn variables_persist(&self) -> bool {
-        let is_kept = self.variables.set(Variable::Probe, "probe").is_ok();
-        is_kept && self.variables.remove(Variable::Probe).is_ok()
+        let is_stored = self.variables.set(Variable::Probe, "probe").is_ok();
+        is_stored && self.variables.remove(Variable::Probe).is_ok()
     }
 
-    pub(super) fn knows_one_shot(&self) -> bool {
+    pub(super) fn supports_one_shot(&self) -> bool {
         let features = self.variables.read(Variable::Features).ok().flatten();
         let features = features.and_then(|bytes| bytes.try_into().ok());
-        features.is_some_and(|bytes| u64::from_le_bytes(bytes) & KNOWS_ONE_SHOT != 0)
+        features.is_some_and(|bytes| u64::from_le_bytes(bytes) & FEATURE_ONE_SHOT != 0)
     }
 
-    /// What is free for another image, in bytes, once all are gone but the one that runs and the one before.
-    pub(super) fn bytes_free(&self) -> Result<u64, SlotRefused> {
-        let folder = self.images();
-        let room = statvfs(&folder)
-            .map_err(|error| failed(&folder, "checking free space")(error.into()))?;
-        let surplus = self.others()?.into_iter().skip(1);
+    /// The space for a new image, counting all images except the running one and the newest other
+    /// one as free.
+    pub(super) fn bytes_free(&self) -> Result<u64, SlotError> {
+        let directory = self.images();
+        let disk = statvfs(&directory)
+            .map_err(|error| io_error(&directory, "checking free space")(error.into()))?;
+        let surplus = self.inactive_images()?.into_iter().skip(1);
         let surplus: u64 = surplus.map(|other| other.bytes).sum();
-        Ok(room.f_bavail * room.f_frsize + surplus)
+        Ok(disk.f_bavail * disk.f_frsize + surplus)
     }
 
-    /// The agents' images beside the one that runs, the newest first.
-    fn others(&self) -> Result<Vec<Other>, SlotRefused> {
-        let folder = self.images();
-        let files = fs::read_dir(&folder).map_err(failed(&folder, "reading it"))?;
-        let mut others = Vec::new();
+    /// The agent's images other than the running one, newest first.
+    fn inactive_images(&self) -> Result<Vec<InactiveImage>, SlotError> {
+        let directory = self.images();
+        let files = fs::read_dir(&directory).map_err(io_error(&directory, "reading it"))?;
+        let mut inactive_images = Vec::new();
         for file in files.flatten() {
             let name = file.file_name().to_string_lossy().to_ascii_lowercase();
             let is_image = name.starts_with("pbx-") && name.ends_with(".efi");
-            if is_image && !is_named(&file.file_name(), &self.runs) {
-                let about = file
+            if is_image && !is_named(&file.file_name(), &self.running) {
+                let metadata = file
                     .metadata()
-                    .map_err(failed(&file.path(), "reading its metadata"))?;
-                others.push(Other {
-                    written_at: about.modified().unwrap_or(SystemTime::UNIX_EPOCH),
-                    bytes: about.len(),
+                    .map_err(io_error(&file.path(), "reading its metadata"))?;
+                inactive_images.push(InactiveImage {
+                    written_at: metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH),
+                    bytes: metadata.len(),
                     path: file.path(),
                 });
             }
         }
-        others.sort_by(|one, other| other.cmp(one));
-        Ok(others)
+        inactive_images.sort_by(|one, other| other.cmp(one));
+        Ok(inactive_images)
     }
 
     fn images(&self) -> PathBuf {
         boot::esp(&self.root).join(IMAGES)
     }
 
-    fn place_of(&self, entry: &EntryName) -> PathBuf {
+    fn image_path(&self, entry: &EntryName) -> PathBuf {
         self.images().join(entry.as_str())
     }
 
-    fn fetched(&self, image: &Image) -> PathBuf {
+    fn download_path(&self, image: &Image) -> PathBuf {
         self.root.path(FETCHED).join(image.sha256.to_string())
     }
 
-    /// Fetches an image, if it is not there yet.
+    /// Downloads an image, unless it is already present.
     pub(super) async fn fetch(
         &self,
         image: &Image,
         downloads: &Downloads,
-    ) -> Result<(), SlotRefused> {
-        let file = self.fetched(image);
-        let places = [file.clone(), self.place_of(&image.entry)];
-        if places
+    ) -> Result<(), SlotError> {
+        let file = self.download_path(image);
+        let candidates = [file.clone(), self.image_path(&image.entry)];
+        if candidates
             .iter()
-            .any(|place| hash_of(place).ok() == Some(image.sha256))
+            .any(|path| hash_file(path).ok() == Some(image.sha256))
         {
             return Ok(());
         }
-        let folder = self.root.path(FETCHED);
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).map_err(failed(&folder, "creating it"))?;
-        let url = image.url.parse().map_err(|why| DownloadRefused::Failed {
+        let directory = self.root.path(FETCHED);
+        let _ = fs::remove_dir_all(&directory);
+        fs::create_dir_all(&directory).map_err(io_error(&directory, "creating it"))?;
+        let url = image.url.parse().map_err(|reason| DownloadError::Failed {
             url: image.url.clone(),
-            why: format!("{why}"),
+            why: format!("{reason}"),
         })?;
-        let came = downloads.fetch(url, &image.url, image.size, &file).await?;
-        let wanted = Fetched {
+        let actual = downloads.fetch(url, &image.url, image.size, &file).await?;
+        let expected = FileDigest {
             size: image.size,
             sha256: image.sha256,
         };
-        came.is(&wanted, &image.url).inspect_err(|_| {
+        actual.verify(&expected, &image.url).inspect_err(|_| {
             let _ = fs::remove_file(&file);
         })?;
         Ok(())
     }
 
-    /// Makes a fetched image an entry beside the one to keep, which is the default from then on. The others go.
-    pub(super) fn stage(&self, image: &Image, keep: &EntryName) -> Result<(), SlotRefused> {
+    /// Installs a downloaded image next to `keep`, which becomes the default. Removes all other
+    /// images.
+    pub(super) fn stage(&self, image: &Image, keep: &EntryName) -> Result<(), SlotError> {
         let variable = self.variables.path(Variable::Default);
-        // First: a loader that was told nothing takes the newest, as soon as it lies there.
+        // Set the default first. Without one, the boot loader picks the newest image as soon as it
+        // exists.
         (self.variables.set(Variable::Default, keep.as_str()))
-            .map_err(failed(&variable, "setting it"))?;
+            .map_err(io_error(&variable, "setting it"))?;
         Uncommitted::new(&image.entry, Some(keep)).write(&self.root)?;
         crash_point!("upgrade.default");
-        let place = self.place_of(&image.entry);
-        if hash_of(&place).ok() != Some(image.sha256) {
-            for surplus in self.others()?.into_iter().skip(1) {
-                fs::remove_file(&surplus.path).map_err(failed(&surplus.path, "removing it"))?;
+        let path = self.image_path(&image.entry);
+        if hash_file(&path).ok() != Some(image.sha256) {
+            for surplus in self.inactive_images()?.into_iter().skip(1) {
+                fs::remove_file(&surplus.path).map_err(io_error(&surplus.path, "removing it"))?;
             }
-            self.copy(image, &place)?;
+            self.copy(image, &path)?;
         }
-        for other in self.others()? {
-            let is_kept = [keep, &image.entry].iter().any(|it| {
+        for other in self.inactive_images()? {
+            let is_needed = [keep, &image.entry].iter().any(|it| {
                 other
                     .path
                     .file_name()
                     .is_some_and(|name| is_named(name, it))
             });
-            if !is_kept {
-                fs::remove_file(&other.path).map_err(failed(&other.path, "removing it"))?;
+            if !is_needed {
+                fs::remove_file(&other.path).map_err(io_error(&other.path, "removing it"))?;
             }
         }
         let _ = fs::remove_dir_all(self.root.path(FETCHED));
@@ -253,45 +246,47 @@ impl Slots {
         Ok(())
     }
 
-    /// FAT has no journal: each step is on the disk before the next begins, and what the disk has is read back.
-    fn copy(&self, image: &Image, place: &Path) -> Result<(), SlotRefused> {
+    /// FAT has no journal, so each step is synced before the next begins, and the copy is verified
+    /// by reading it from disk.
+    fn copy(&self, image: &Image, path: &Path) -> Result<(), SlotError> {
         let staging = boot::esp(&self.root).join(STAGING);
-        fs::create_dir_all(&staging).map_err(failed(&staging, "creating it"))?;
-        let part = staging.join(image.entry.as_str());
-        let fetched = self.fetched(image);
-        if !fetched.exists() {
-            return Err(SlotRefused::NotFetched(image.entry.clone()));
+        fs::create_dir_all(&staging).map_err(io_error(&staging, "creating it"))?;
+        let partial = staging.join(image.entry.as_str());
+        let download_path = self.download_path(image);
+        if !download_path.exists() {
+            return Err(SlotError::NotFetched(image.entry.clone()));
         }
-        fs::copy(&fetched, &part).map_err(failed(&part, "writing it"))?;
-        let on_disk = || {
-            let file = File::open(&part)?;
+        fs::copy(&download_path, &partial).map_err(io_error(&partial, "writing it"))?;
+        let hash_from_disk = || {
+            let file = File::open(&partial)?;
             file.sync_all()?;
             syncfs(&file)?;
             fadvise(&file, 0, None, Advice::DontNeed)?;
-            hash_of(&part)
+            hash_file(&partial)
         };
-        let hash = on_disk().map_err(failed(&part, "reading it back"))?;
+        let hash = hash_from_disk().map_err(io_error(&partial, "reading it back"))?;
         if hash != image.sha256 {
-            return Err(SlotRefused::BadCopy(part));
+            return Err(SlotError::BadCopy(partial));
         }
         crash_point!("upgrade.copied");
-        // Nothing is replaced: what lies there is a part of another try.
-        remove(place)?;
-        files::rename(&part, place, Durability::PowerLoss).map_err(failed(place, "renaming it"))?;
-        let folder = File::open(&staging).and_then(|folder| Ok(syncfs(&folder)?));
-        folder.map_err(failed(&staging, "syncing it"))?;
+        // Do not rename over an existing file. Any file there is left over from an earlier attempt.
+        remove(path)?;
+        files::rename(&partial, path, Durability::PowerLoss)
+            .map_err(io_error(path, "renaming it"))?;
+        let directory = File::open(&staging).and_then(|directory| Ok(syncfs(&directory)?));
+        directory.map_err(io_error(&staging, "syncing it"))?;
         Ok(())
     }
 
-    /// Boots an entry for once. The node goes down with it, so that this has no end but a bad one.
-    pub(super) async fn try_once(
+    /// Reboots into an entry once. The node goes down, so this returns only on failure.
+    pub(super) async fn boot_once(
         &self,
         operation: &OperationId,
         entry: &EntryName,
         return_after_ms: u64,
-        state: &StateFolder,
+        state: &StateDir,
         units: &Units,
-    ) -> Result<std::convert::Infallible, SlotRefused> {
+    ) -> Result<std::convert::Infallible, SlotError> {
         self.arm(entry, return_after_ms.div_ceil(1_000), units)
             .await?;
         crash_point!("upgrade.armed");
@@ -300,29 +295,29 @@ impl Slots {
             entry: entry.clone(),
             set_in: self.booted()?.boot_id,
         };
-        note(state, &trial)?;
+        write_trial(state, &trial)?;
         crash_point!("upgrade.noted");
         let variable = self.variables.path(Variable::OneShot);
         (self.variables.set(Variable::OneShot, entry.as_str()))
-            .map_err(failed(&variable, "setting it"))?;
+            .map_err(io_error(&variable, "setting it"))?;
         crash_point!("upgrade.set");
         systemd::reboot(&self.root).await?;
         std::future::pending().await
     }
 
-    /// What the node shows of a boot that an operation was to bring about.
+    /// Checks whether the reboot for an operation has happened.
     pub(super) fn evidence(
         &self,
         operation: &OperationId,
         entry: &EntryName,
     ) -> Evidence<TaskOutput> {
-        let trial = noted(&self.root).filter(|trial| trial.operation == *operation);
+        let trial = read_trial(&self.root).filter(|trial| trial.operation == *operation);
         let Some(trial) = trial else {
             return Evidence::NotStarted;
         };
         let booted = match self.booted() {
             Ok(booted) => booted,
-            Err(why) => return Evidence::Unclear(why.to_string()),
+            Err(reason) => return Evidence::Unclear(reason.to_string()),
         };
         if trial.set_in != booted.boot_id {
             return Evidence::Completed(TaskOutput::Booted(booted));
@@ -336,76 +331,81 @@ impl Slots {
         }
     }
 
-    /// Makes the entry that runs the default, if it is this one; what runs in truth. With that it is kept: a timer that is left
-    /// sees it, and takes itself away.
-    pub(super) async fn keep(
+    /// Commits `entry` by making it the default, if it is the running one. Returns the actual boot
+    /// either way. A leftover timer detects the commit and removes itself.
+    pub(super) async fn commit(
         &self,
         entry: &EntryName,
         units: &Units,
-    ) -> Result<Booted, SlotRefused> {
+    ) -> Result<Booted, SlotError> {
         let booted = self.booted()?;
         if booted.entry != *entry {
             return Ok(booted);
         }
         let variable = self.variables.path(Variable::Default);
         (self.variables.set(Variable::Default, entry.as_str()))
-            .map_err(failed(&variable, "setting it"))?;
+            .map_err(io_error(&variable, "setting it"))?;
         crash_point!("upgrade.kept");
         // A record that is left is cleared after the operation.
         let _ = Uncommitted::clear(&self.root);
-        let _ = units.take_away(&self.root.path(UNITS), RETURN_UNITS).await;
+        let _ = units.uninstall(&self.root.path(UNITS), RETURN_UNITS).await;
         crash_point!("upgrade.disarmed");
         Ok(booted)
     }
 
-    /// The timer counts from each boot, so it is enabled and not started: this boot may be an old one.
-    async fn arm(&self, entry: &EntryName, seconds: u64, units: &Units) -> Result<(), SlotRefused> {
-        let agent = self.root.path(PROGRAMS).join("pbx-agent");
+    /// Enables the timer without starting it. It counts from boot, so it could fire immediately in
+    /// the current boot.
+    async fn arm(&self, entry: &EntryName, seconds: u64, units: &Units) -> Result<(), SlotError> {
+        let agent = self.root.path(BIN_DIR).join("pbx-agent");
         let service = fallback::return_service(&agent, &self.variables, entry);
         let timer = fallback::return_timer(seconds);
         for (unit, text) in [(RETURN_UNIT, service), (RETURN_TIMER, timer)] {
-            units.put(&self.root.path(UNITS), unit, &text).await?;
+            units.install(&self.root.path(UNITS), unit, &text).await?;
         }
         Ok(units.enable(RETURN_TIMER).await?)
     }
 }
 
-/// An image beside the one that runs; ordered by age.
+/// An image other than the running one, ordered by modification time.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Other {
+struct InactiveImage {
     written_at: SystemTime,
     bytes: u64,
     path: PathBuf,
 }
 
-/// Whether a file is an entry's image: FAT keeps no case, and a counter of tries comes and goes.
+/// Whether a file is an entry's image, ignoring case (as FAT does) and boot counters.
 fn is_named(file: &OsStr, entry: &EntryName) -> bool {
     is_entry(&file.to_string_lossy(), entry)
 }
 
-/// It is read without the state directory's lock: the timer's program has it not.
-fn noted(root: &Root) -> Option<Trial> {
+/// Reads without locking the state directory, because the timer's process does not hold the lock.
+fn read_trial(root: &Root) -> Option<Trial> {
     serde_json::from_str(state::peek(root, TRIAL)?.get()).ok()
 }
 
-fn note(state: &StateFolder, trial: &Trial) -> Result<(), Unusable> {
+fn write_trial(state: &StateDir, trial: &Trial) -> Result<(), StateError> {
     let (mut file, _) = state.record(TRIAL)?;
-    let text = serde_json::to_string(trial).expect("names and a word are JSON");
-    let record = RawValue::from_string(text).expect("it was written as JSON");
+    let text = serde_json::to_string(trial).expect("a trial serializes to JSON");
+    let record = RawValue::from_string(text).expect("serde_json produces valid JSON");
     file.write(&record)
 }
 
 /// Removes a file if it exists.
-fn remove(path: &Path) -> Result<(), SlotRefused> {
+fn remove(path: &Path) -> Result<(), SlotError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(failed(path, "removing it")(error))
+            Err(io_error(path, "removing it")(error))
         }
         _ => Ok(()),
     }
 }
 
-fn failed(path: &Path, what: &'static str) -> impl FnOnce(io::Error) -> SlotRefused + use<> {
+fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> SlotError + use<> {
     let path = path.to_owned();
-    move |error| SlotRefused::Io { path, what, error }
+    move |error| SlotError::Io {
+        path,
+        what: action,
+        error,
+    }
 }

@@ -1,8 +1,8 @@
-//! The units of a node: systemd, asked over D-Bus.
+//! Controls systemd units over D-Bus.
 //!
-//! A job that systemd takes is waited for to its end; how long, the task's deadline says. Beneath another root than the
-//! node's own there is no systemd: what was enabled and started there is noted in a folder, so that a whole agent can run
-//! over a directory and touch nothing else (FILE-14).
+//! Calls wait for systemd's job to finish, limited only by the task's deadline. Under an
+//! alternative root there is no systemd. Unit states are then simulated with files, so that a whole
+//! agent can run in a directory without touching anything else (FILE-14).
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -22,11 +22,11 @@ use zbus::{ObjectPath, OwnedObjectPath};
 
 use crate::child;
 
-/// The folder of units that an administrator or an agent has written.
+/// The directory for unit files written by an administrator or the agent.
 pub const UNITS: &str = "/etc/systemd/system";
 
-/// Where units are noted that no systemd looks after.
-const NOTED: &str = "/run/pbx-agent/units";
+/// The directory for simulated unit states.
+const SIMULATED_UNITS: &str = "/run/pbx-agent/units";
 
 const REBOOT: &str = "reboot.target";
 /// With the mode `replace`, any unit that starts during the shutdown would cancel the reboot and leave the node half stopped.
@@ -37,52 +37,40 @@ pub(super) const REBOOT_ARGUMENTS: [&str; 4] = [
     REBOOT,
 ];
 
-/// Whoever looks after the units of a node.
+/// A node's service manager.
 #[derive(Debug, Clone)]
 pub enum Units {
-    /// systemd.
     Systemd(zbus::Connection),
-    /// Nobody: what is wanted is noted in this folder.
+    /// Simulates units with files in this directory.
     Noted(PathBuf),
 }
 
-/// Why a unit is not as it was to be.
+/// A failed operation on a unit.
 #[derive(Debug, thiserror::Error)]
-pub enum UnitRefused {
-    /// systemd cannot be asked, or says no.
+pub enum UnitError {
+    /// systemd is unreachable or rejected the request.
     #[error("systemd: {0}")]
     Bus(#[from] zbus::Error),
-    /// systemd has tried.
+    /// The job ran and failed.
     #[error("{unit}: {verb} ended as `{result}`; see `journalctl -u {unit}`")]
     Job {
-        /// The unit.
         unit: String,
-        /// What was to be done: start, stop, restart.
+        /// The job type, such as `start`, `stop` or `restart`.
         verb: &'static str,
-        /// What systemd calls the end of its job.
+        /// systemd's result for the job.
         result: String,
     },
-    /// A unit's file.
+    /// A unit file cannot be written or removed.
     #[error("{}: {error}", .path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// What the system says.
-        error: io::Error,
-    },
-    /// Of the folder, where there is no systemd.
+    File { path: PathBuf, error: io::Error },
+    /// The state of a simulated unit cannot be written.
     #[error("cannot record the state of {unit}: {error}")]
-    Noted {
-        /// The unit.
-        unit: String,
-        /// What the system says.
-        error: io::Error,
-    },
+    Noted { unit: String, error: io::Error },
 }
 
-/// A unit as systemd lists it: name, description, whether it is loaded, whether it is active, what it calls that, the unit that it
-/// follows, its path, and its job: number, type, path.
-type Listed = (
+/// An entry of `ListUnitsByNames`: name, description, load state, active state, sub-state, followed
+/// unit, object path, job ID, job type and job path.
+type UnitListing = (
     String,
     String,
     String,
@@ -108,7 +96,7 @@ trait Manager {
     fn kill_unit(&self, name: &str, whom: &str, signal: i32) -> zbus::Result<()>;
     fn get_unit_processes(&self, name: &str) -> zbus::Result<Vec<(String, u32, String)>>;
     fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
-    fn list_units_by_names(&self, names: &[&str]) -> zbus::Result<Vec<Listed>>;
+    fn list_units_by_names(&self, names: &[&str]) -> zbus::Result<Vec<UnitListing>>;
     fn enable_unit_files(
         &self,
         files: &[&str],
@@ -144,16 +132,15 @@ trait Unit {
     fn invocation_id(&self) -> zbus::Result<Vec<u8>>;
 }
 
-/// What a job is to do.
 #[derive(Debug, Clone, Copy)]
-enum Verb {
+enum JobKind {
     Start,
     Stop,
     Restart,
     Reload,
 }
 
-impl Verb {
+impl JobKind {
     fn name(self) -> &'static str {
         match self {
             Self::Start => "start",
@@ -165,108 +152,81 @@ impl Verb {
 }
 
 impl Units {
-    /// Those of the node, or of a directory in its place.
-    ///
-    /// # Errors
-    /// When systemd does not answer.
-    pub async fn of(root: &Root) -> Result<Self, UnitRefused> {
+    /// Connects to systemd, or simulates units under an alternative root.
+    pub async fn of(root: &Root) -> Result<Self, UnitError> {
         if !root.is_system_root() {
-            return Ok(Self::Noted(root.path(NOTED)));
+            return Ok(Self::Noted(root.path(SIMULATED_UNITS)));
         }
         Ok(Self::Systemd(zbus::Connection::system().await?))
     }
 
-    /// Starts a unit, and waits until it is up. One that runs stays as it is.
-    ///
-    /// # Errors
-    /// When it does not come up.
-    pub async fn start(&self, unit: &str) -> Result<(), UnitRefused> {
-        self.job(Verb::Start, unit).await
+    /// Starts a unit and waits until it is up. Does nothing if it is already running.
+    pub async fn start(&self, unit: &str) -> Result<(), UnitError> {
+        self.job(JobKind::Start, unit).await
     }
 
     /// Stops a unit, if it exists, and waits until it is down.
-    ///
-    /// # Errors
-    /// When it does not end.
-    pub async fn stop(&self, unit: &str) -> Result<(), UnitRefused> {
-        match self.job(Verb::Stop, unit).await {
-            Err(UnitRefused::Bus(error)) if is_missing(&error) => Ok(()),
+    pub async fn stop(&self, unit: &str) -> Result<(), UnitError> {
+        match self.job(JobKind::Stop, unit).await {
+            Err(UnitError::Bus(error)) if is_missing(&error) => Ok(()),
             stopped => stopped,
         }
     }
 
-    /// Stops a unit, if it runs, and starts it.
-    ///
-    /// # Errors
-    /// When it does not come up again.
-    pub async fn restart(&self, unit: &str) -> Result<(), UnitRefused> {
-        self.job(Verb::Restart, unit).await
+    /// Restarts a unit, or starts it if it is not running.
+    pub async fn restart(&self, unit: &str) -> Result<(), UnitError> {
+        self.job(JobKind::Restart, unit).await
     }
 
-    /// Has a unit take its configuration again; one that does not run is started.
-    ///
-    /// # Errors
-    /// When it says that it cannot, or does not come up.
-    pub async fn reload_or_start(&self, unit: &str) -> Result<(), UnitRefused> {
-        self.job(Verb::Reload, unit).await
+    /// Reloads a unit's configuration, or starts the unit if it is not running.
+    pub async fn reload_or_start(&self, unit: &str) -> Result<(), UnitError> {
+        self.job(JobKind::Reload, unit).await
     }
 
-    /// Sends SIGHUP to the main process of a unit.
-    ///
-    /// # Errors
-    /// When it has none.
-    pub async fn hang_up(&self, unit: &str) -> Result<(), UnitRefused> {
+    /// Sends SIGHUP to a unit's main process. Fails if there is none.
+    pub async fn hang_up(&self, unit: &str) -> Result<(), UnitError> {
         match self {
             Self::Systemd(bus) => {
                 let manager = ManagerProxy::new(bus).await?;
                 let signal = rustix::process::Signal::HUP.as_raw();
                 Ok(manager.kill_unit(unit, "main", signal).await?)
             }
-            Self::Noted(_) => self.job(Verb::Restart, unit).await,
+            Self::Noted(_) => self.job(JobKind::Restart, unit).await,
         }
     }
 
-    /// The processes of a unit.
-    ///
-    /// # Errors
-    /// When systemd does not answer.
-    pub async fn processes(&self, unit: &str) -> Result<BTreeSet<u32>, UnitRefused> {
+    /// The IDs of a unit's processes.
+    pub async fn processes(&self, unit: &str) -> Result<BTreeSet<u32>, UnitError> {
         match self {
             Self::Systemd(bus) => {
                 let manager = ManagerProxy::new(bus).await?;
                 let processes = manager.get_unit_processes(unit).await?;
                 Ok(processes.into_iter().map(|(_, pid, _)| pid).collect())
             }
-            Self::Noted(folder) => {
-                let run = fs::read_to_string(folder.join(unit));
-                Ok(run
+            Self::Noted(directory) => {
+                let count = fs::read_to_string(directory.join(unit));
+                Ok(count
                     .ok()
-                    .and_then(|run| run.parse().ok())
+                    .and_then(|count| count.parse().ok())
                     .into_iter()
                     .collect())
             }
         }
     }
 
-    /// Has a unit started at each boot.
-    ///
-    /// # Errors
-    /// When there is no such unit.
-    pub async fn enable(&self, unit: &str) -> Result<(), UnitRefused> {
+    /// Enables a unit at boot. Fails if it does not exist.
+    pub async fn enable(&self, unit: &str) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
             let manager = ManagerProxy::new(bus).await?;
             manager.enable_unit_files(&[unit], false, false).await?;
-            // As `systemctl enable` does: the links that were made count only then.
+            // Like `systemctl enable`, reload so that the new links take effect.
             manager.reload().await?;
         }
         Ok(())
     }
 
-    /// Has a unit no longer started at a boot; also one that is gone.
-    ///
-    /// # Errors
-    /// When systemd does not answer.
-    pub async fn disable(&self, unit: &str) -> Result<(), UnitRefused> {
+    /// Disables a unit at boot. A missing unit is not an error.
+    pub async fn disable(&self, unit: &str) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
             let manager = ManagerProxy::new(bus).await?;
             match manager.disable_unit_files(&[unit], false).await {
@@ -278,45 +238,37 @@ impl Units {
         Ok(())
     }
 
-    /// Has unit files read again.
-    ///
-    /// # Errors
-    /// When systemd does not answer.
-    pub async fn reload(&self) -> Result<(), UnitRefused> {
+    /// Reloads all unit files, like `systemctl daemon-reload`.
+    pub async fn reload(&self) -> Result<(), UnitError> {
         match self {
             Self::Systemd(bus) => Ok(ManagerProxy::new(bus).await?.reload().await?),
             Self::Noted(_) => Ok(()),
         }
     }
 
-    /// Writes a unit into this folder of them, and has all read again.
-    ///
-    /// # Errors
-    /// When it cannot be written, or systemd does not answer.
-    pub async fn put(&self, folder: &Path, unit: &str, text: &str) -> Result<(), UnitRefused> {
-        let path = folder.join(unit);
-        let written = fs::create_dir_all(folder)
+    /// Writes a unit file to `directory` and reloads systemd.
+    pub async fn install(&self, directory: &Path, unit: &str, text: &str) -> Result<(), UnitError> {
+        let path = directory.join(unit);
+        let written = fs::create_dir_all(directory)
             .and_then(|()| replace(&path, 0o644, text.as_bytes(), Durability::PowerLoss))
-            // The program's umask has closed it, of which systemd warns at each look.
+            // The agent's umask makes the file private, and systemd would warn about that on every
+            // load.
             .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)));
-        written.map_err(|error| UnitRefused::File { path, error })?;
+        written.map_err(|error| UnitError::File { path, error })?;
         crash_point!("unit.written");
         self.reload().await
     }
 
-    /// Ends units that somebody has put there, and takes their files away. The first one is what starts the others.
-    ///
-    /// # Errors
-    /// When one does not end, or a file does not go.
-    pub async fn take_away(&self, folder: &Path, units: [&str; 2]) -> Result<(), UnitRefused> {
+    /// Stops and disables the first unit, which triggers the second, and removes the files of both.
+    pub async fn uninstall(&self, directory: &Path, units: [&str; 2]) -> Result<(), UnitError> {
         self.stop(units[0]).await?;
         self.disable(units[0]).await?;
         crash_point!("unit.disabled");
         for unit in units {
-            let path = folder.join(unit);
+            let path = directory.join(unit);
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(UnitRefused::File { path, error });
+                    return Err(UnitError::File { path, error });
                 }
                 _ => {}
             }
@@ -324,35 +276,29 @@ impl Units {
         self.reload().await
     }
 
-    /// How a unit is; one that nobody knows is inactive.
-    ///
-    /// # Errors
-    /// When systemd does not answer.
-    pub async fn state(&self, unit: &str) -> Result<UnitState, UnitRefused> {
+    /// A unit's state. An unknown unit is inactive.
+    pub async fn state(&self, unit: &str) -> Result<UnitState, UnitError> {
         match self {
             Self::Systemd(bus) => {
                 let manager = ManagerProxy::new(bus).await?;
-                let listed = manager.list_units_by_names(&[unit]).await?;
-                let listed = listed.into_iter().next();
-                let state = listed.and_then(|(_, _, _, active, ..)| active.parse().ok());
+                let listing = manager.list_units_by_names(&[unit]).await?;
+                let listing = listing.into_iter().next();
+                let state = listing.and_then(|(_, _, _, active, ..)| active.parse().ok());
                 Ok(state.unwrap_or(UnitState::Inactive))
             }
-            Self::Noted(folder) => Ok(match folder.join(unit).exists() {
+            Self::Noted(directory) => Ok(match directory.join(unit).exists() {
                 true => UnitState::Active,
                 false => UnitState::Inactive,
             }),
         }
     }
 
-    /// Names this run of a unit: another one after each start. None while it has none.
-    ///
-    /// # Errors
-    /// When systemd does not answer.
-    pub async fn run_of(&self, unit: &str) -> Result<Option<String>, UnitRefused> {
+    /// A unit's invocation ID, which changes at each start. `None` if it has none.
+    pub async fn invocation_id(&self, unit: &str) -> Result<Option<String>, UnitError> {
         match self {
             Self::Systemd(bus) => {
                 let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
-                // To keep what it says would mean to follow its changes, in six more questions.
+                // Caching would subscribe to property changes, which costs six more requests.
                 let unit = UnitProxy::builder(bus).path(path);
                 let unit = unit.cache_properties(CacheProperties::No).build().await?;
                 let id = unit.invocation_id().await?;
@@ -360,8 +306,8 @@ impl Units {
                 Ok(Some(hex.collect::<String>()).filter(|id| !id.is_empty()))
             }
             // The count starts again after a stop, so the time distinguishes the runs.
-            Self::Noted(folder) => {
-                let file = folder.join(unit);
+            Self::Noted(directory) => {
+                let file = directory.join(unit);
                 let started = fs::metadata(&file).and_then(|it| it.modified()).ok();
                 Ok(fs::read_to_string(file)
                     .ok()
@@ -371,7 +317,7 @@ impl Units {
     }
 
     /// The time since systemd started, from which `OnStartupSec` counts.
-    pub(super) async fn since_startup(&self) -> Result<Duration, UnitRefused> {
+    pub(super) async fn since_startup(&self) -> Result<Duration, UnitError> {
         let Self::Systemd(bus) = self else {
             return Ok(Duration::ZERO);
         };
@@ -385,30 +331,32 @@ impl Units {
         Ok(now.saturating_sub(Duration::from_micros(started)))
     }
 
-    async fn job(&self, verb: Verb, unit: &str) -> Result<(), UnitRefused> {
+    async fn job(&self, verb: JobKind, unit: &str) -> Result<(), UnitError> {
         match self {
             Self::Systemd(bus) => job(bus, verb, unit).await,
-            Self::Noted(folder) => note(folder, verb, unit).map_err(|error| UnitRefused::Noted {
-                unit: unit.to_owned(),
-                error,
-            }),
+            Self::Noted(directory) => {
+                simulate_job(directory, verb, unit).map_err(|error| UnitError::Noted {
+                    unit: unit.to_owned(),
+                    error,
+                })
+            }
         }
     }
 }
 
 /// Queues a reboot. `systemctl` uses systemd's private socket, which also works in emergency mode and after D-Bus has stopped.
-pub(super) async fn reboot(root: &Root) -> Result<(), UnitRefused> {
+pub(super) async fn reboot(root: &Root) -> Result<(), UnitError> {
     if !root.is_system_root() {
-        return Units::Noted(root.path(NOTED)).start(REBOOT).await;
+        return Units::Noted(root.path(SIMULATED_UNITS)).start(REBOOT).await;
     }
     let result = match systemctl(&REBOOT_ARGUMENTS).await {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => format!("cannot run systemctl: {error}"),
     };
-    Err(UnitRefused::Job {
+    Err(UnitError::Job {
         unit: REBOOT.to_owned(),
-        verb: Verb::Start.name(),
+        verb: JobKind::Start.name(),
         result,
     })
 }
@@ -433,24 +381,24 @@ fn is_missing(error: &zbus::Error) -> bool {
     matches!(error, zbus::Error::MethodError(name, ..) if NAMES.contains(&name.as_str()))
 }
 
-async fn job(bus: &zbus::Connection, verb: Verb, unit: &str) -> Result<(), UnitRefused> {
+async fn job(bus: &zbus::Connection, verb: JobKind, unit: &str) -> Result<(), UnitError> {
     let manager = ManagerProxy::new(bus).await?;
-    // Signals are for subscribers only. Who is one already is refused, and stays one.
+    // Only subscribers receive signals. Subscribing twice fails, but is harmless.
     let _ = manager.subscribe().await;
-    // Before the job, whose end may come first otherwise.
-    let mut ended = manager.receive_job_removed().await?;
+    // Listen before queuing the job, or its completion could be missed.
+    let mut finished_jobs = manager.receive_job_removed().await?;
     let job = match verb {
-        Verb::Start => manager.start_unit(unit, "replace").await?,
-        Verb::Stop => manager.stop_unit(unit, "replace").await?,
-        Verb::Restart => manager.restart_unit(unit, "replace").await?,
-        Verb::Reload => manager.reload_or_restart_unit(unit, "replace").await?,
+        JobKind::Start => manager.start_unit(unit, "replace").await?,
+        JobKind::Stop => manager.stop_unit(unit, "replace").await?,
+        JobKind::Restart => manager.restart_unit(unit, "replace").await?,
+        JobKind::Reload => manager.reload_or_restart_unit(unit, "replace").await?,
     };
-    while let Some(signal) = ended.next().await {
-        let told = signal.args()?;
-        if told.job().as_str() == job.as_str() {
-            return match told.result() {
+    while let Some(signal) = finished_jobs.next().await {
+        let finished = signal.args()?;
+        if finished.job().as_str() == job.as_str() {
+            return match finished.result() {
                 &"done" => Ok(()),
-                result => Err(UnitRefused::Job {
+                result => Err(UnitError::Job {
                     unit: unit.to_owned(),
                     verb: verb.name(),
                     result: (*result).to_owned(),
@@ -458,28 +406,31 @@ async fn job(bus: &zbus::Connection, verb: Verb, unit: &str) -> Result<(), UnitR
             };
         }
     }
-    Err(UnitRefused::Job {
+    Err(UnitError::Job {
         unit: unit.to_owned(),
         verb: verb.name(),
         result: "unknown: systemd has closed the connection".to_owned(),
     })
 }
 
-/// Each start is another run, so it gets the next number.
-fn note(folder: &PathBuf, verb: Verb, unit: &str) -> io::Result<()> {
-    let file = folder.join(unit);
+/// Simulates a job. The unit's file holds a counter that each start increments.
+fn simulate_job(directory: &PathBuf, verb: JobKind, unit: &str) -> io::Result<()> {
+    let file = directory.join(unit);
     let before = fs::read_to_string(&file).ok();
     match (verb, &before) {
-        (Verb::Start, Some(_)) | (Verb::Stop, None) => return Ok(()),
-        (Verb::Stop, Some(_)) => return fs::remove_file(file),
-        (Verb::Start, None) | (Verb::Restart | Verb::Reload, _) => {}
+        (JobKind::Start, Some(_)) | (JobKind::Stop, None) => return Ok(()),
+        (JobKind::Stop, Some(_)) => return fs::remove_file(file),
+        (JobKind::Start, None) | (JobKind::Restart | JobKind::Reload, _) => {}
     }
-    fs::create_dir_all(folder)?;
-    let run = before.and_then(|run| run.parse::<u64>().ok()).unwrap_or(0) + 1;
+    fs::create_dir_all(directory)?;
+    let count = before
+        .and_then(|count| count.parse::<u64>().ok())
+        .unwrap_or(0)
+        + 1;
     replace(
         &file,
         0o600,
-        run.to_string().as_bytes(),
+        count.to_string().as_bytes(),
         Durability::ProgramEnd,
     )
 }
@@ -490,20 +441,20 @@ mod tests {
 
     // rule FILE-14
     #[tokio::test]
-    async fn beneath_another_root_units_are_noted_and_nothing_is_started() {
-        let folder = tempfile::tempdir().unwrap();
-        let units = Units::of(&Root::new(folder.path())).await.unwrap();
+    async fn simulates_units_under_alternative_root() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let units = Units::of(&Root::new(temp_dir.path())).await.unwrap();
         assert_eq!(
             units.state("k3s.service").await.unwrap(),
             UnitState::Inactive
         );
         units.start("k3s.service").await.unwrap();
-        let first = units.run_of("k3s.service").await.unwrap();
+        let first = units.invocation_id("k3s.service").await.unwrap();
         assert_eq!(units.state("k3s.service").await.unwrap(), UnitState::Active);
         units.start("k3s.service").await.unwrap();
-        assert_eq!(units.run_of("k3s.service").await.unwrap(), first);
+        assert_eq!(units.invocation_id("k3s.service").await.unwrap(), first);
         units.restart("k3s.service").await.unwrap();
-        assert_ne!(units.run_of("k3s.service").await.unwrap(), first);
+        assert_ne!(units.invocation_id("k3s.service").await.unwrap(), first);
         units.stop("k3s.service").await.unwrap();
         assert_eq!(
             units.state("k3s.service").await.unwrap(),

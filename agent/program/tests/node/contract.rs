@@ -26,7 +26,7 @@ use agent_node::config::Config;
 use agent_node::host::Node;
 use agent_node::host::download::Downloads;
 use agent_node::records::Records;
-use agent_node::state::StateFolder;
+use agent_node::state::StateDir;
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::faults::NodeFaults;
 use fleet_sim::host::{CrashScope, Interruption, Server, SimHost, TaskOutcome};
@@ -98,17 +98,17 @@ const WENT_DOWN: &str = "the node went down";
 /// The real one, in a directory.
 struct OfLab<'a> {
     lab: &'a Lab,
-    folder: &'a StateFolder,
+    folder: &'a StateDir,
     node: Node<'a>,
 }
 
 impl<'a> OfLab<'a> {
-    fn new(lab: &'a Lab, folder: &'a StateFolder) -> Self {
+    fn new(lab: &'a Lab, folder: &'a StateDir) -> Self {
         let node = Self::open(lab, folder);
         Self { lab, folder, node }
     }
 
-    fn open(lab: &Lab, folder: &'a StateFolder) -> Node<'a> {
+    fn open(lab: &Lab, folder: &'a StateDir) -> Node<'a> {
         let (records, remembered) = Records::open(folder).unwrap();
         let config = Config::parse(&lab.read("etc/pbx-agent/config.yaml")).unwrap();
         let downloads = Downloads::new(&Trust::Platform, None).unwrap();
@@ -697,7 +697,7 @@ fn whatever_is_asked_of_a_node_comes_to_the_same_on_a_simulated_one() {
     let lab = Lab::new();
     lab.write_program(PROGRAM, &lab.program(REAL, "0.01", "1.4.0", ""));
     lab.install_machine();
-    let folder = StateFolder::open(&Root::new(lab.path(""))).unwrap();
+    let folder = StateDir::open(&Root::new(lab.path(""))).unwrap();
     let real = story(&mut OfLab::new(&lab, &folder), &lab);
     let simulated = story(&mut Simulated::new(), &lab);
     let both = real.iter().zip(&simulated);

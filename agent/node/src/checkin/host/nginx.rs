@@ -1,6 +1,8 @@
-//! Finds what would make nginx reject a whole configuration: certificates, host names, ports and duplicate settings.
+//! Detects problems that would make nginx reject a whole configuration: certificates, host names,
+//! ports and duplicate settings.
 //!
-//! Certificates and names are tested by nginx itself, because the answer depends on its TLS library and the system's resolver.
+//! Certificates and names are tested by nginx itself, because the result depends on its TLS library
+//! and the system's resolver.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,26 +14,30 @@ use agent_core::checkin::nginx::{PATH, top_level_directives};
 use agent_core::checkin::task::{HostState, InspectRequest};
 use futures_util::future::join_all;
 
-use super::{Host, plain, ports};
+use super::{Host, ports, read_regular_file};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 const PROBES_AT_ONCE: usize = 32;
 const INCLUDE_DEPTH_MAX: u32 = 3;
 
 impl Host<'_> {
-    pub(super) async fn inspect_nginx(&self, look: &InspectRequest, seen: &mut HostState) {
-        self.read_tuning("conf.d/*.conf", INCLUDE_DEPTH_MAX, &mut seen.nginx_tuning);
-        if self.0.root.is_system_root() && !look.ports.is_empty() {
-            seen.busy_ports = ports::busy(&look.ports, seen.nginx_runs);
+    pub(super) async fn inspect_nginx(&self, query: &InspectRequest, host_state: &mut HostState) {
+        self.read_tuning(
+            "conf.d/*.conf",
+            INCLUDE_DEPTH_MAX,
+            &mut host_state.nginx_tuning,
+        );
+        if self.0.root.is_system_root() && !query.ports.is_empty() {
+            host_state.busy_ports = ports::busy(&query.ports, host_state.nginx_runs);
         }
 
-        let current = seen.text(PATH);
-        let untested = seen
+        let current = host_state.text(PATH);
+        let untested = host_state
             .certificates
             .iter()
-            .filter(|(_, mark)| !seen.nginx_runs || !current.contains(*mark))
+            .filter(|(_, fingerprint)| !host_state.nginx_runs || !current.contains(*fingerprint))
             .map(|(domain, _)| {
-                let (certificate, key) = seen.certificate_files(domain);
+                let (certificate, key) = host_state.certificate_files(domain);
                 (
                     domain.clone(),
                     format!(
@@ -42,20 +48,21 @@ impl Host<'_> {
                 )
             })
             .collect();
-        for (domain, why) in self.rejected(untested, "SSL").await {
-            seen.certificates.remove(&domain);
-            seen.no_certificate.insert(domain, why);
+        for (domain, reason) in self.rejected(untested, "SSL").await {
+            host_state.certificates.remove(&domain);
+            host_state.no_certificate.insert(domain, reason);
         }
 
-        let named = look.auth_servers.iter().filter(|url| {
+        let with_host_name = query.auth_servers.iter().filter(|url| {
             url.split(['/', ':'])
                 .nth(3)
                 .is_some_and(|host| host.parse::<IpAddr>().is_err())
         });
-        let probes = named
+        let probes = with_host_name
             .map(|url| (url.clone(), format!("location / {{ proxy_pass {url}; }}")))
             .collect();
-        seen.bad_auth_servers
+        host_state
+            .bad_auth_servers
             .extend(self.rejected(probes, "upstream").await);
     }
 
@@ -67,8 +74,8 @@ impl Host<'_> {
             for (slot, (_, body)) in batch.iter().enumerate() {
                 running.push(self.probe_server(slot, body, topic));
             }
-            for ((name, _), why) in batch.iter().zip(join_all(running).await) {
-                rejected.extend(why.map(|why| (name.clone(), why)));
+            for ((name, _), reason) in batch.iter().zip(join_all(running).await) {
+                rejected.extend(reason.map(|reason| (name.clone(), reason)));
             }
         }
         rejected
@@ -101,11 +108,11 @@ impl Host<'_> {
     /// Collects the directive names in the files that `pattern` includes. The file name may have one `*`.
     fn read_tuning(&self, pattern: &str, depth: u32, names: &mut BTreeSet<String>) -> Option<()> {
         let pattern = self.0.root.path(Path::new(PATH).parent()?.join(pattern));
-        let wanted = pattern.file_name()?.to_str()?;
+        let file_pattern = pattern.file_name()?.to_str()?;
         let matches = |name: &str| {
-            wanted
+            file_pattern
                 .split_once('*')
-                .map_or(name == wanted, |(start, end)| {
+                .map_or(name == file_pattern, |(start, end)| {
                     !name.starts_with('.') && name.starts_with(start) && name.ends_with(end)
                 })
         };
@@ -114,14 +121,14 @@ impl Host<'_> {
             .flatten()
             .filter(|it| matches(&it.file_name().to_string_lossy()))
         {
-            for words in top_level_directives(&String::from_utf8_lossy(
-                &plain(&entry.path()).unwrap_or_default(),
+            for directive in top_level_directives(&String::from_utf8_lossy(
+                &read_regular_file(&entry.path()).unwrap_or_default(),
             )) {
-                match &words[..] {
+                match &directive[..] {
                     [name, included] if name == "include" && depth > 0 => {
                         _ = self.read_tuning(included, depth - 1, names);
                     }
-                    _ => names.extend(words.into_iter().next()),
+                    _ => names.extend(directive.into_iter().next()),
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! Finds the ports that a program other than nginx has. `nginx -t` does not notice them, but the reload would fail.
+//! Finds the ports that programs other than nginx are using. `nginx -t` does not notice them, but
+//! the reload would fail.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -8,12 +9,12 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 /// Port numbers, each with whether it is UDP.
 type Ports = BTreeSet<(u16, bool)>;
 
-pub(super) fn busy(wanted: &Ports, nginx_runs: bool) -> Ports {
-    // If nginx's own ports are unknown, none may be taken away.
+pub(super) fn busy(required: &Ports, nginx_runs: bool) -> Ports {
+    // If nginx's own ports are unknown, no port is reported as busy.
     let Some(own) = nginx_ports().or_else(|| (!nginx_runs).then(Ports::new)) else {
         return Ports::new();
     };
-    wanted
+    required
         .difference(&own)
         .copied()
         .filter(|&(port, is_udp)| {

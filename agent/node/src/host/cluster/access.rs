@@ -17,7 +17,7 @@ use super::{ApiError, Cluster, NAMESPACE, Result, named, post_params, uid};
 
 pub(super) const LABEL: &str = "pbx.io/access";
 /// When access was requested, in Unix milliseconds. After a restore it shows whether a revocation came later.
-const ASKED_AT: &str = "pbx.io/asked-at";
+const REQUESTED_AT: &str = "pbx.io/asked-at";
 /// The API's port if the kubeconfig names none.
 const PORT: u16 = 6443;
 
@@ -33,14 +33,15 @@ impl Cluster {
         self.ensure_namespace().await?;
         let api = self.namespaced(NAMESPACE).await?;
         if self.find(&api, &name).await?.is_none() {
-            let mut wanted = ServiceAccount {
+            let mut desired = ServiceAccount {
                 metadata: labelled(&name),
                 ..ServiceAccount::default()
             };
-            wanted
-                .annotations_mut()
-                .insert(ASKED_AT.to_owned(), account.asked_at.unix_ms().to_string());
-            self.apply(&api, &wanted).await?;
+            desired.annotations_mut().insert(
+                REQUESTED_AT.to_owned(),
+                account.asked_at.unix_ms().to_string(),
+            );
+            self.apply(&api, &desired).await?;
         }
         crash_point!("access.account");
         match account.name.role {
@@ -69,7 +70,7 @@ impl Cluster {
     }
 
     /// Requests a token. The API server may grant another lifetime.
-    pub(in crate::host) async fn token_of(
+    pub(in crate::host) async fn request_token(
         &self,
         account: &AccountName,
         seconds: u64,
@@ -99,21 +100,21 @@ impl Cluster {
     }
 
     /// A kubeconfig for use outside the node, with the node's address and the cluster's CA.
-    pub(in crate::host) async fn kubeconfig_of(
+    pub(in crate::host) async fn build_kubeconfig(
         &self,
         token: &Secret,
-        own: &NodeName,
+        own_name: &NodeName,
     ) -> Result<Secret> {
         let addresses = self
-            .node(own)
+            .node(own_name)
             .await?
             .and_then(|node| node.status?.addresses)
             .unwrap_or_default();
-        let found = ["ExternalIP", "InternalIP"]
+        let preferred = ["ExternalIP", "InternalIP"]
             .into_iter()
             .find_map(|kind| addresses.iter().find(|it| it.type_ == kind));
-        let address = &found
-            .ok_or_else(|| ApiError::Unexpected(format!("the Node {own} has no address")))?
+        let address = &preferred
+            .ok_or_else(|| ApiError::Unexpected(format!("the Node {own_name} has no address")))?
             .address;
         let host = match address.contains(':') {
             true => format!("[{address}]"),
@@ -127,7 +128,7 @@ impl Cluster {
         let server = server.and_then(|url| url.parse::<http::Uri>().ok());
         let port = server.and_then(|url| url.port_u16()).unwrap_or(PORT);
         let token = token.expose_text().unwrap_or_default();
-        // JSON is YAML, and nothing in it can leave its quotes.
+        // JSON is valid YAML, and its quoting prevents injection.
         let kubeconfig = json!({
             "apiVersion": "v1",
             "kind": "Config",
@@ -144,25 +145,26 @@ impl Cluster {
 
     /// The accounts that agents have issued.
     pub(in crate::host) async fn accounts(&self) -> Result<Vec<Account>> {
-        let found = self
+        let accounts = self
             .list::<ServiceAccount>(&self.namespaced(NAMESPACE).await?, "")
             .await?;
-        Ok(found
+        Ok(accounts
             .iter()
             .filter_map(|account| {
-                let asked_at = account
+                let requested_at = account
                     .annotations()
-                    .get(ASKED_AT)
+                    .get(REQUESTED_AT)
                     .and_then(|ms| ms.parse().ok());
                 Some(Account {
                     name: AccountName::read(&account.name_any())?,
-                    asked_at: Timestamp::from_unix_ms(asked_at.unwrap_or(0)),
+                    asked_at: Timestamp::from_unix_ms(requested_at.unwrap_or(0)),
                 })
             })
             .collect())
     }
 
-    /// Also the accounts of which only a binding is left. It would give its role to a new ServiceAccount of the same name.
+    /// Like `accounts`, but includes accounts of which only a binding is left. Such a binding would
+    /// grant its role to a new ServiceAccount of the same name.
     pub(in crate::host) async fn accounts_and_orphans(&self) -> Result<Vec<Account>> {
         let mut accounts = self.accounts().await?;
         let mut bindings = self
@@ -177,8 +179,11 @@ impl Cluster {
             .filter_map(|it| AccountName::read(it.name.as_deref()?))
         {
             if !accounts.iter().any(|it| it.name == name) {
-                let asked_at = Timestamp::from_unix_ms(0);
-                accounts.push(Account { name, asked_at });
+                let requested_at = Timestamp::from_unix_ms(0);
+                accounts.push(Account {
+                    name,
+                    asked_at: requested_at,
+                });
             }
         }
         Ok(accounts)
@@ -188,13 +193,13 @@ impl Cluster {
     pub(in crate::host) async fn delete_account(&self, account: &AccountName) -> Result<()> {
         let name = account.to_string();
         let accounts = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
-        if let Some(found) = self.find(&accounts, &name).await? {
-            self.delete(&accounts, &name, &uid(&found)).await?;
+        if let Some(existing) = self.find(&accounts, &name).await? {
+            self.delete(&accounts, &name, &uid(&existing)).await?;
         }
         crash_point!("access.deleted");
         let bindings = self.all::<ClusterRoleBinding>().await?;
-        if let Some(found) = self.find(&bindings, &name).await? {
-            self.delete(&bindings, &name, &uid(&found)).await?;
+        if let Some(existing) = self.find(&bindings, &name).await? {
+            self.delete(&bindings, &name, &uid(&existing)).await?;
         }
         self.unbind_editors(|_, account| account == name)
             .await

@@ -25,14 +25,14 @@ use crate::host::now;
 
 impl Cluster {
     /// Reads everything that the add-on planner needs.
-    pub(in crate::host) async fn look_at_addons(
+    pub(in crate::host) async fn inspect_addons(
         &self,
-        look: &AddonQuery,
+        query: &AddonQuery,
     ) -> Result<ObservedAddons> {
         let objects = self.addon_objects().await?;
         let jobs = self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
         let revisions = self.revisions().await?;
-        let mut seen: Vec<ObservedObject> = objects
+        let mut observed: Vec<ObservedObject> = objects
             .into_iter()
             .map(|(id, object)| ObservedObject {
                 addon: object
@@ -52,22 +52,22 @@ impl Cluster {
                 id,
             })
             .collect();
-        seen.sort_by(|a, b| a.id.cmp(&b.id));
+        observed.sort_by(|a, b| a.id.cmp(&b.id));
         let mut unavailable = Vec::new();
-        for deployment in &look.deployments {
-            let found = self
+        for deployment in &query.deployments {
+            let current = self
                 .find(
                     &self.namespaced(&deployment.namespace).await?,
                     &deployment.name,
                 )
                 .await?;
-            if !found.as_ref().is_some_and(is_rolled_out) {
+            if !current.as_ref().is_some_and(is_rolled_out) {
                 unavailable.push(deployment.clone());
             }
         }
         Ok(ObservedAddons {
-            objects: seen,
-            releases: self.orphaned(&look.releases, &revisions).await?,
+            objects: observed,
+            releases: self.orphaned(&query.releases, &revisions).await?,
             unavailable,
             applications: self.applications().await?,
             offers_retry: self.offers_retry().await?,
@@ -128,10 +128,10 @@ impl Cluster {
             "v1alpha1",
             "SaaSApplication",
         ));
-        let found = self
+        let applications = self
             .list::<DynamicObject>(&Api::all_with(self.client().await?, &kind), "")
             .await?;
-        Ok(found.iter().map(qualified_name).collect())
+        Ok(applications.iter().map(qualified_name).collect())
     }
 
     /// Applies an add-on's objects after a dry run of all of them, so that a rejected object changes nothing (ADD-4).
@@ -140,7 +140,7 @@ impl Cluster {
         objects: &[Object],
         open: impl Fn(&Sealed) -> Option<Secret>,
     ) -> Result<Vec<AppliedObject>> {
-        let mut wanted = Vec::new();
+        let mut desired = Vec::new();
         for object in objects {
             let (kind, mut dynamic) = (object.id.kind(), to_dynamic(object, &open)?);
             // A new leader cannot know that a failing release once ran, and `reinstall` would uninstall it.
@@ -154,10 +154,10 @@ impl Cluster {
                 dynamic.data["spec"]["failurePolicy"] = "abort".into();
             }
             self.validate(kind, &dynamic).await?;
-            wanted.push((kind, dynamic));
+            desired.push((kind, dynamic));
         }
         let mut applied = Vec::new();
-        for (kind, object) in &wanted {
+        for (kind, object) in &desired {
             let object = self.overwrite(*kind, object).await?;
             crash_point!("addon.applied");
             if *kind == ObjectKind::HelmChart {
@@ -182,11 +182,11 @@ impl Cluster {
     }
 
     /// Deletes an object, unless it has been replaced (ADD-5).
-    pub(in crate::host) async fn delete_object(&self, doomed: &DeletionTarget) -> Result<()> {
+    pub(in crate::host) async fn delete_object(&self, target: &DeletionTarget) -> Result<()> {
         self.delete(
-            &self.api_of(doomed.id.kind()).await?,
-            doomed.id.name(),
-            &doomed.uid,
+            &self.api_of(target.id.kind()).await?,
+            target.id.name(),
+            &target.uid,
         )
         .await?;
         crash_point!("addon.deleted");
@@ -200,10 +200,10 @@ fn to_dynamic(object: &Object, open: impl Fn(&Sealed) -> Option<Secret>) -> Resu
         Content::Secret { kind, data } => {
             let mut content = json!({"type": kind});
             for (key, text) in data {
-                let opened = text.open(&open).map_err(|why| {
-                    ApiError::Undecryptable(format!("{key} of {}: {why}", object.id))
+                let plaintext = text.open(&open).map_err(|reason| {
+                    ApiError::Undecryptable(format!("{key} of {}: {reason}", object.id))
                 })?;
-                content["data"][key] = BASE64.encode(opened.expose()).into();
+                content["data"][key] = BASE64.encode(plaintext.expose()).into();
             }
             content
         }
@@ -217,10 +217,10 @@ fn to_dynamic(object: &Object, open: impl Fn(&Sealed) -> Option<Secret>) -> Resu
 /// The message of a custom resource's condition, if it has this status.
 pub(super) fn condition(object: &DynamicObject, kind: &str, status: &str) -> Option<String> {
     let conditions = object.data["status"]["conditions"].as_array()?;
-    let found = conditions
+    let matching = conditions
         .iter()
         .find(|it| it["type"] == kind && it["status"] == status)?;
-    Some(found["message"].as_str().unwrap_or_default().to_owned())
+    Some(matching["message"].as_str().unwrap_or_default().to_owned())
 }
 
 fn platform_status(platform: &DynamicObject) -> Status {

@@ -1,7 +1,8 @@
 //! Cordons and drains nodes, with the safeguards of `kubectl drain` (OP-12).
 //!
-//! A drain concerns only the pods that were on the node when it was cordoned, identified by UID. Their replacements may return
-//! to the node if they tolerate the cordon, or have the same name elsewhere, and are left alone.
+//! A drain affects only the pods that were on the node when it was cordoned, identified by UID.
+//! Their replacements are left alone, whether they tolerate the cordon and return to the node or
+//! have the same name elsewhere.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{ApiError, Cluster, FIELD_MANAGER, Result, qualified_name, uid};
-use crate::host::datastore::Tell;
+use crate::host::datastore::LogSink;
 use crate::host::wait;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -114,7 +115,7 @@ impl Cluster {
         pods: &Pods,
         timeout_seconds: Option<u64>,
         grace_period_seconds: Option<u32>,
-        log: Tell<'_>,
+        log: LogSink<'_>,
     ) -> Obstacles {
         let timeout = timeout_seconds
             .unwrap_or(TIMEOUT_SECONDS)

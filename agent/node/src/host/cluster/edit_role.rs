@@ -1,4 +1,5 @@
-//! The `edit` role: `view` cluster-wide, and `edit` in each namespace that offers no path to more (OP-7).
+//! The `edit` role: `view` cluster-wide, and `edit` in each namespace that allows no privilege
+//! escalation (OP-7).
 //!
 //! Kubernetes's `edit` can read a namespace's Secrets and act as any of its ServiceAccounts. It is therefore withheld in system
 //! namespaces, and wherever a ServiceAccount has sensitive permissions cluster-wide or in a withheld namespace.

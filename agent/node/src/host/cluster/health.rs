@@ -9,7 +9,7 @@ use kube::core::{Selector, SelectorExt as _};
 use protocol::id::NodeName;
 
 use super::nodes::is_ready;
-use super::{Cluster, KUBE_SYSTEM, Result, promptly};
+use super::{Cluster, KUBE_SYSTEM, Result, with_probe_timeout};
 
 /// The parts of a Node's status that an upgrade checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Cluster {
     }
 
     pub(in crate::host) async fn has_healthy_etcd(&self) -> bool {
-        promptly(self.probe("/readyz/etcd")).await.is_ok()
+        with_probe_timeout(self.probe("/readyz/etcd")).await.is_ok()
     }
 
     /// The Deployments of `kube-system`, as seen from a node that booted at `booted_at`.
@@ -124,14 +124,14 @@ mod tests {
 
     use super::*;
 
-    // rule OP-6: right after a fast boot the status is from before it.
+    // rule OP-6: right after a fast reboot, the pod status still predates the boot.
     #[test]
-    fn op_6_a_deployment_counts_once_its_pods_run_since_the_boot() {
-        let deployment = |available: u64, seen: u64| {
+    fn op_6_deployment_counts_only_pods_started_since_boot() {
+        let deployment = |available: u64, observed_generation: u64| {
             json!({
                 "metadata": {"name": "coredns", "generation": 3},
                 "spec": {"replicas": 1, "selector": {"matchLabels": {"k8s-app": "dns"}}},
-                "status": {"observedGeneration": seen, "updatedReplicas": 1, "availableReplicas": available},
+                "status": {"observedGeneration": observed_generation, "updatedReplicas": 1, "availableReplicas": available},
             })
         };
         let pod = |app: &str, started_at: &str| {

@@ -178,13 +178,13 @@ pub(super) fn chart_status(
             .filter(|job| job.name_any().starts_with("helm-delete-"))
             .and_then(exhausted)
     } else {
-        let patience = if is_running {
+        let stuck_after = if is_running {
             STUCK_AFTER
         } else {
             SETTLED_AFTER
         };
         let is_stuck = latest
-            .is_some_and(|it| it.is_pending() && now.duration_since(it.changed_at) >= patience);
+            .is_some_and(|it| it.is_pending() && now.duration_since(it.changed_at) >= stuck_after);
         job.and_then(exhausted)
             .or_else(|| condition(chart, "Failed", "True"))
             .or_else(|| is_stuck.then(|| "Helm did not finish".to_owned()))

@@ -1,8 +1,9 @@
 //! Supervises the Helm Jobs of add-ons: keeps their last error, and paces and bounds their retries (ADD-13).
 //!
-//! With the policy `retry`, klipper-helm exits 0 even if the upgrade fails. helm-controller then finds a complete Job and a failed
-//! release, and replaces the Job at once, without end. It leaves an unfinished Job alone until the configuration changes, so the
-//! agent suspends the replacement, and deletes it when the next retry is due.
+//! With the policy `retry`, klipper-helm exits 0 even if the upgrade fails. helm-controller then
+//! finds a complete Job and a failed release, and immediately replaces the Job, in an endless loop.
+//! It leaves an unfinished Job alone until the configuration changes, so the agent suspends the
+//! replacement, and deletes it when the next retry is due.
 
 use std::io::Read as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +26,7 @@ use serde_json::{Value, json};
 
 use super::helm::{Revision, failed_revision, job_condition, job_name, release_of};
 use super::managed::applied_at;
-use super::{ApiError, Cluster, FIELD_MANAGER, KUBE_SYSTEM, Kind, Result, promptly, uid};
+use super::{ApiError, Cluster, FIELD_MANAGER, KUBE_SYSTEM, Kind, Result, uid, with_probe_timeout};
 use crate::host::now;
 
 /// The HelmChart's annotation that holds [`Attempts`], so that they outlive the Job and the leader.
@@ -35,12 +36,12 @@ const PAUSED_AT: &str = "pbx.io/paused-at";
 /// helm-controller's hash of a chart, its configuration and its values, on the Job's pod template.
 const CONFIG_HASH: &str = "helmcharts.helm.cattle.io/configHash";
 const RETRY_AFTER: SignedDuration = SignedDuration::from_mins(10);
-/// How long a new Job is watched in every cycle: until the leader's next periodic upkeep.
+/// How long a new Job is checked in every cycle: until the leader's next periodic maintenance.
 const WATCH_SECONDS: u64 = 660;
-/// A sync waits for the watch.
+/// Short, because the check delays a sync.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRIES_MAX: u32 = 5;
-/// A release's description comes before its chart.
+/// Only the start of a release is read, because its description precedes its chart.
 const RELEASE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The attempts to apply one configuration of a chart.
@@ -49,7 +50,7 @@ const RELEASE_BYTES_MAX: u64 = 64 * 1024;
 pub(super) struct Attempts {
     /// The Job's name and configuration hash. A change starts the count again.
     config: String,
-    /// The UID of the Job that may run. None if that is the next one.
+    /// The UID of the Job that may run, or `None` to allow the next Job.
     job: Option<String>,
     retries: u32,
     /// The last failed revision whose description was read.
@@ -80,7 +81,7 @@ impl Attempts {
             (true, RETRIES_MAX..) => {
                 format!("; gave up after {RETRIES_MAX} retries, until the add-on changes")
             }
-            (true, done) => format!("; waiting for retry {} of {RETRIES_MAX}", done + 1),
+            (true, retries) => format!("; waiting for retry {} of {RETRIES_MAX}", retries + 1),
         };
         match &self.error {
             Some(error) => format!("{retries}; last error: {error}"),
@@ -131,8 +132,9 @@ fn config_of(job: &Job) -> String {
 }
 
 impl Cluster {
-    /// Supervises the Jobs for a while after a chart was applied. The engine does not poll an add-on without a health check,
-    /// and its Job can fail and lose its log between two upkeeps. Errors are left for the upkeep to report.
+    /// Supervises the Jobs for a while after a chart was applied. The engine does not poll an
+    /// add-on without a health check, and its Job can fail and lose its log between two maintenance
+    /// runs. The next maintenance run reports any errors.
     pub(in crate::host) async fn watch_new_helm_jobs(&self) {
         if now()
             .as_second()
@@ -168,7 +170,7 @@ impl Cluster {
                 if attempts.config == stored.config {
                     attempts = stored.clone();
                 }
-                self.note_error(&mut attempts, &job, failed).await;
+                self.record_error(&mut attempts, &job, failed).await;
                 action = attempts.decide(&job, failed.is_some(), now());
             }
             if failed.is_none() && attempts.error.is_none() {
@@ -216,7 +218,7 @@ impl Cluster {
     }
 
     /// Keeps the newest error that can be read. Kubernetes deletes a Job's pod, and so its log, when the Job fails.
-    async fn note_error(&self, attempts: &mut Attempts, job: &Job, failed: Option<&Revision>) {
+    async fn record_error(&self, attempts: &mut Attempts, job: &Job, failed: Option<&Revision>) {
         let mut error = self.pod_error(job).await;
         if let Some(failed) = failed.filter(|it| it.number != attempts.revision) {
             attempts.revision = failed.number;
@@ -247,7 +249,7 @@ impl Cluster {
             .last_state
             .as_ref()
             .and_then(|it| it.terminated.as_ref());
-        let Some(ended) = state.terminated.as_ref().or(previous) else {
+        let Some(terminated) = state.terminated.as_ref().or(previous) else {
             // For example, the image cannot be pulled.
             return state.waiting.as_ref()?.message.clone();
         };
@@ -259,7 +261,9 @@ impl Cluster {
             ..LogParams::default()
         };
         // A kubelet that cannot be reached is reported as a status, so it does not discard the client.
-        let log = promptly(async { self.checked(api.logs(&pod.name_any(), &params).await) }).await;
+        let log =
+            with_probe_timeout(async { self.checked(api.logs(&pod.name_any(), &params).await) })
+                .await;
         // The other lines trace the script's commands, which contain values.
         let from_helm = log
             .unwrap_or_default()
@@ -267,18 +271,18 @@ impl Cluster {
             .rfind(|it| it.starts_with("Error: "))
             .map(str::to_owned);
         from_helm.or_else(|| {
-            let last = ended
+            let last = terminated
                 .message
                 .as_deref()
                 .and_then(|it| it.lines().next_back());
-            (ended.exit_code != 0).then(|| match last {
-                Some(line) => format!("exit code {} after: {line}", ended.exit_code),
-                None => format!("exit code {}", ended.exit_code),
+            (terminated.exit_code != 0).then(|| match last {
+                Some(line) => format!("exit code {} after: {line}", terminated.exit_code),
+                None => format!("exit code {}", terminated.exit_code),
             })
         })
     }
 
-    /// Helm's own account of a revision. The release is stored as base64 of gzipped JSON.
+    /// Helm's description of a revision. The release is stored as base64 of gzipped JSON.
     async fn description(&self, revision: &Revision) -> Option<String> {
         let api = self
             .namespaced::<Secret>(&revision.release.namespace)

@@ -1,4 +1,5 @@
-//! The Leases that servers coordinate through: leadership (SYNC-6), and whose turn it is to restart k3s (SYNC-5).
+//! The Leases that coordinate servers: one for leadership (SYNC-6) and one for taking turns to
+//! restart k3s (SYNC-5).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,7 +14,7 @@ use protocol::id::NodeName;
 use protocol::time::Timestamp;
 
 use super::nodes::is_ready;
-use super::{ApiError, Cluster, NAMESPACE, Result, named, post_params, promptly};
+use super::{ApiError, Cluster, NAMESPACE, Result, named, post_params, with_probe_timeout};
 use crate::host::now;
 
 const LEADER: &str = "pbx-agent-leader";
@@ -32,10 +33,13 @@ impl Cluster {
                 holder,
                 renewed_at,
                 duration_ms,
-                over,
+                over: expected_version,
             } => {
                 let spec = held_by(holder.to_string(), renewed_at.unix_ms(), *duration_ms);
-                match self.write_lease(LEADER, spec, over.as_ref()).await? {
+                match self
+                    .write_lease(LEADER, spec, expected_version.as_ref())
+                    .await?
+                {
                     None => return Ok(LeaseReply::Conflict),
                     written => written,
                 }
@@ -56,7 +60,7 @@ impl Cluster {
         &self,
         node: &NodeName,
     ) -> std::result::Result<(), String> {
-        let obstacle = promptly(async {
+        let obstacle = with_probe_timeout(async {
             let peers = self.peers(node).await?;
             if peers.is_empty() {
                 return Ok(None);
@@ -87,17 +91,18 @@ impl Cluster {
         match obstacle.await {
             Ok(obstacle) => obstacle.map_or(Ok(()), Err),
             Err(error) if self.has_peers.load(Relaxed) => Err(error.to_string()),
-            // A single server needs no turn, and the restart may be what repairs its API.
+            // A single server needs no turn, and the restart may repair its API.
             Err(_) => Ok(()),
         }
     }
 
-    /// Releases the restart Lease if this server holds it. Makes no request once that is settled.
+    /// Releases the restart Lease if this server holds it. Makes no request if the Lease is known
+    /// not to be held.
     pub(in crate::host) async fn end_restart_turn(&self, node: &NodeName) {
         if !self.may_hold_restart_lease.swap(false, Relaxed) {
             return;
         }
-        let released = promptly(async {
+        let released = with_probe_timeout(async {
             if let Some(lease) = self.read_lease(RESTART).await?
                 && *lease.holder == *node.as_str()
             {
@@ -118,22 +123,23 @@ impl Cluster {
             .map(summary))
     }
 
-    /// Replaces version `over`, or creates the Lease. Returns `None` if another writer was first.
+    /// Replaces `expected_version` of the Lease, or creates it. Returns `None` if another writer
+    /// was first.
     async fn write_lease(
         &self,
         name: &str,
         spec: LeaseSpec,
-        over: Option<&ResourceVersion>,
+        expected_version: Option<&ResourceVersion>,
     ) -> Result<Option<lease::Lease>> {
         let api = self.namespaced(NAMESPACE).await?;
         let lease = Lease {
             metadata: ObjectMeta {
-                resource_version: over.map(|it| it.0.to_string()),
+                resource_version: expected_version.map(|it| it.0.to_string()),
                 ..named(name)
             },
             spec: Some(spec),
         };
-        let written = match over {
+        let written = match expected_version {
             Some(_) => api.replace(name, &post_params(), &lease).await,
             None => {
                 self.ensure_namespace().await?;

@@ -1,4 +1,4 @@
-//! Writes managed objects so that no hand change survives (SYNC-3).
+//! Writes managed objects so that no manual change survives (SYNC-3).
 //!
 //! Server-side apply resets only the fields that the agent sets. A replace then removes the fields that others added, and a
 //! Secret that cannot be updated is recreated. Finalizers and the labels and annotations of controllers stay.
@@ -42,21 +42,21 @@ impl Cluster {
             let encoded = match value {
                 SecretValue::Clear(text) => BASE64.encode(text),
                 SecretValue::Sealed(sealed) => {
-                    let opened = open(sealed).ok_or_else(|| {
+                    let plaintext = open(sealed).ok_or_else(|| {
                         ApiError::Undecryptable(format!("{key} of {}", secret.name))
                     })?;
-                    BASE64.encode(opened.expose())
+                    BASE64.encode(plaintext.expose())
                 }
             };
             data.insert(key, encoded);
         }
         // `data`, because applying `stringData` gives no ownership of the resulting fields.
-        let mut wanted = empty_object(ObjectKind::Secret, secret.name)
+        let mut desired = empty_object(ObjectKind::Secret, secret.name)
             .data(json!({"type": secret.kind, "data": data}));
-        wanted
+        desired
             .labels_mut()
             .insert(secret.label.0.to_owned(), secret.label.1.to_owned());
-        self.overwrite(ObjectKind::Secret, &wanted).await.map(drop)
+        self.overwrite(ObjectKind::Secret, &desired).await.map(drop)
     }
 
     /// The text values of a Secret in `kube-system`. Empty if it does not exist.
@@ -95,9 +95,9 @@ impl Cluster {
     }
 
     /// Checks with a dry run that the API server accepts an object.
-    pub(super) async fn validate(&self, kind: ObjectKind, wanted: &DynamicObject) -> Result<()> {
-        let mut trial = wanted.clone();
-        if self.frozen_secret(kind, wanted).await?.is_some() {
+    pub(super) async fn validate(&self, kind: ObjectKind, desired: &DynamicObject) -> Result<()> {
+        let mut trial = desired.clone();
+        if self.frozen_secret(kind, desired).await?.is_some() {
             trial.metadata.name = Some("pbx-dry-run".to_owned());
         }
         let api = self.api_of(kind).await?;
@@ -117,27 +117,27 @@ impl Cluster {
         }
     }
 
-    /// Makes an object equal to `wanted`, and returns it as stored.
+    /// Makes an object equal to `desired`, and returns it as stored.
     pub(super) async fn overwrite(
         &self,
         kind: ObjectKind,
-        wanted: &DynamicObject,
+        desired: &DynamicObject,
     ) -> Result<DynamicObject> {
-        let (api, name) = (self.api_of(kind).await?, wanted.name_any());
-        if let Some(frozen) = self.frozen_secret(kind, wanted).await? {
-            self.validate(kind, wanted).await?;
+        let (api, name) = (self.api_of(kind).await?, desired.name_any());
+        if let Some(frozen) = self.frozen_secret(kind, desired).await? {
+            self.validate(kind, desired).await?;
             let unblock = Patch::Merge(json!({"metadata": {"finalizers": null}}));
             self.checked(api.patch(&name, &PatchParams::default(), &unblock).await)?;
             self.delete(&api, &name, &uid(&frozen)).await?;
         }
         let mut conflicts = 0;
         loop {
-            let live = self.apply(&api, wanted).await?;
-            if fingerprint(&live) == fingerprint(wanted) {
+            let live = self.apply(&api, desired).await?;
+            if fingerprint(&live) == fingerprint(desired) {
                 return Ok(live);
             }
             match self.checked(
-                api.replace(&name, &post_params(), &without_additions(&live, wanted))
+                api.replace(&name, &post_params(), &without_additions(&live, desired))
                     .await,
             ) {
                 Err(ApiError::Status { code: 409, .. }) if conflicts < CONFLICTS_MAX => {
@@ -152,16 +152,16 @@ impl Cluster {
     async fn frozen_secret(
         &self,
         kind: ObjectKind,
-        wanted: &DynamicObject,
+        desired: &DynamicObject,
     ) -> Result<Option<DynamicObject>> {
         if kind != ObjectKind::Secret {
             return Ok(None);
         }
         let live = self
-            .find(&self.api_of(kind).await?, &wanted.name_any())
+            .find(&self.api_of(kind).await?, &desired.name_any())
             .await?;
         Ok(live.filter(|live| {
-            live.data["type"] != wanted.data["type"] || live.data["immutable"] == true
+            live.data["type"] != desired.data["type"] || live.data["immutable"] == true
         }))
     }
 }
@@ -211,16 +211,16 @@ fn is_from_controller(object: &DynamicObject, key: &str, value: &str) -> bool {
         })
 }
 
-fn without_additions(live: &DynamicObject, wanted: &DynamicObject) -> DynamicObject {
-    let mut clean = live.clone().data(wanted.data.clone());
+fn without_additions(live: &DynamicObject, desired: &DynamicObject) -> DynamicObject {
+    let mut clean = live.clone().data(desired.data.clone());
     if let Some(status) = live.data.get("status") {
         clean.data["status"] = status.clone();
     }
     clean.labels_mut().retain(|key, value| {
-        wanted.labels().contains_key(key) || is_from_controller(live, key, value)
+        desired.labels().contains_key(key) || is_from_controller(live, key, value)
     });
     clean.annotations_mut().retain(|key, value| {
-        wanted.annotations().contains_key(key) || is_from_controller(live, key, value)
+        desired.annotations().contains_key(key) || is_from_controller(live, key, value)
     });
     clean
 }

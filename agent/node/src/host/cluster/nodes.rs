@@ -15,7 +15,7 @@ use kube::api::{Patch, PatchParams};
 use protocol::id::NodeName;
 use serde_json::json;
 
-use super::{ApiError, Cluster, FIELD_MANAGER, Result, promptly, uid};
+use super::{ApiError, Cluster, FIELD_MANAGER, Result, uid, with_probe_timeout};
 use crate::host::wait;
 
 // Node annotations of k3s's etcd member controller.
@@ -43,23 +43,23 @@ impl Cluster {
     }
 
     /// The other servers.
-    pub(super) async fn peers(&self, own: &NodeName) -> Result<Vec<Node>> {
+    pub(super) async fn peers(&self, own_name: &NodeName) -> Result<Vec<Node>> {
         let mut servers: Vec<Node> = self
             .list(&self.all().await?, "node-role.kubernetes.io/control-plane")
             .await?;
-        servers.retain(|node| node.name_any() != own.as_str());
+        servers.retain(|node| node.name_any() != own_name.as_str());
         self.has_peers.store(!servers.is_empty(), Relaxed);
         Ok(servers)
     }
 
     /// The number of servers, including this one.
-    pub(in crate::host) async fn server_count(&self, own: &NodeName) -> Result<u64> {
-        Ok(self.peers(own).await?.len() as u64 + 1)
+    pub(in crate::host) async fn server_count(&self, own_name: &NodeName) -> Result<u64> {
+        Ok(self.peers(own_name).await?.len() as u64 + 1)
     }
 
     /// The names of the other servers that are Ready.
-    pub(in crate::host) async fn other_servers(&self, own: &NodeName) -> Result<Vec<String>> {
-        let peers = promptly(self.peers(own)).await?;
+    pub(in crate::host) async fn other_servers(&self, own_name: &NodeName) -> Result<Vec<String>> {
+        let peers = with_probe_timeout(self.peers(own_name)).await?;
         Ok(peers
             .iter()
             .filter(|node| is_ready(node))
@@ -69,7 +69,9 @@ impl Cluster {
 
     /// The name of a server's etcd member, unless it has been removed.
     pub(in crate::host) async fn etcd_member(&self, node: &NodeName) -> Result<Option<String>> {
-        let node = promptly(self.node(node)).await?.unwrap_or_default();
+        let node = with_probe_timeout(self.node(node))
+            .await?
+            .unwrap_or_default();
         let annotations = node.annotations();
         Ok(annotations
             .get(MEMBER)
@@ -77,7 +79,7 @@ impl Cluster {
             .cloned())
     }
 
-    /// Has k3s remove a server's etcd member. The Node keeps its labels and pods.
+    /// Makes k3s remove a server's etcd member. The Node keeps its labels and pods.
     pub(in crate::host) async fn remove_etcd_member(
         &self,
         node: &NodeName,
@@ -102,33 +104,33 @@ impl Cluster {
     }
 
     /// Confirms that a node sends no heartbeat for `period`. Returns its UID, if the Node exists.
-    pub(in crate::host) async fn silent(
+    pub(in crate::host) async fn confirm_silent(
         &self,
         node: &NodeName,
         period: Duration,
     ) -> Result<Option<Uid>> {
-        let Some(found) = self.node(node).await? else {
+        let Some(existing) = self.node(node).await? else {
             return Ok(None);
         };
         let before = self.heartbeat(node).await?;
         wait(period).await;
         match self.heartbeat(node).await? == before {
-            true => Ok(Some(uid(&found))),
+            true => Ok(Some(uid(&existing))),
             false => Err(ApiError::NodeAlive(node.clone())),
         }
     }
 
     /// Deletes the other Nodes that send no heartbeat within `grace`, and returns their names.
-    pub(in crate::host) async fn forget_silent(
+    pub(in crate::host) async fn delete_silent_nodes(
         &self,
-        own: &NodeName,
+        own_name: &NodeName,
         grace: Duration,
     ) -> Result<Vec<NodeName>> {
         let mut others = Vec::new();
         for node in self.list::<Node>(&self.all().await?, "").await? {
             // A name that the protocol does not allow belongs to a node that no agent manages.
             if let Ok(name) = node.name_any().parse::<NodeName>()
-                && name != *own
+                && name != *own_name
             {
                 others.push((self.heartbeat(&name).await?, name, uid(&node)));
             }
@@ -136,14 +138,14 @@ impl Cluster {
         if !others.is_empty() {
             wait(grace).await;
         }
-        let mut forgotten = Vec::new();
+        let mut deleted = Vec::new();
         for (before, name, uid) in others {
             if self.heartbeat(&name).await? == before {
-                self.forget(&name, &uid).await?;
-                forgotten.push(name);
+                self.delete_node(&name, &uid).await?;
+                deleted.push(name);
             }
         }
-        Ok(forgotten)
+        Ok(deleted)
     }
 
     async fn heartbeat(&self, node: &NodeName) -> Result<Option<MicroTime>> {
@@ -154,7 +156,7 @@ impl Cluster {
     }
 
     /// Deletes a Node, unless it has been replaced.
-    pub(in crate::host) async fn forget(&self, node: &NodeName, uid: &Uid) -> Result<()> {
+    pub(in crate::host) async fn delete_node(&self, node: &NodeName, uid: &Uid) -> Result<()> {
         self.delete::<Node>(&self.all().await?, node.as_str(), uid)
             .await?;
         crash_point!("node.deleted");

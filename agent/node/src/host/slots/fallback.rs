@@ -1,4 +1,5 @@
-//! The return from an image that was never committed: the timer that reboots, and the removal of the image (OP-6).
+//! Rolls back an image that was never committed: a timer reboots the node, and the image is then
+//! removed (OP-6).
 //!
 //! Without `LoaderEntryDefault`, systemd-boot starts the highest version. So an uncommitted image is recorded before it reaches the
 //! ESP, the default is restored if the firmware loses it, and the image is removed once its upgrade has failed.
@@ -11,7 +12,7 @@ use agent_drive::files::{Durability, Root, replace};
 use protocol::id::EntryName;
 use serde::{Deserialize, Serialize};
 
-use super::{FETCHED, RETURN_UNITS, STAGING, SlotRefused, failed, noted, remove};
+use super::{FETCHED, RETURN_UNITS, STAGING, SlotError, io_error, read_trial, remove};
 use crate::host::boot::{self, IMAGES, is_entry};
 use crate::host::efi::{Variable, Variables};
 use crate::host::systemd::{self, UNITS, Units};
@@ -62,26 +63,26 @@ impl Uncommitted {
         serde_json::from_slice(&fs::read(root.path(UNCOMMITTED)).ok()?).ok()
     }
 
-    pub(super) fn write(&self, root: &Root) -> Result<(), SlotRefused> {
+    pub(super) fn write(&self, root: &Root) -> Result<(), SlotError> {
         let path = root.path(UNCOMMITTED);
-        let json = serde_json::to_vec(self).expect("names are JSON");
-        replace(&path, 0o600, &json, Durability::PowerLoss).map_err(failed(&path, "writing it"))
+        let json = serde_json::to_vec(self).expect("entry names serialize to JSON");
+        replace(&path, 0o600, &json, Durability::PowerLoss).map_err(io_error(&path, "writing it"))
     }
 
-    pub(super) fn clear(root: &Root) -> Result<(), SlotRefused> {
+    pub(super) fn clear(root: &Root) -> Result<(), SlotError> {
         remove(&root.path(UNCOMMITTED))
     }
 
     /// Reads the image's state, after restoring a lost default entry.
-    fn state(&self, root: &Root) -> Result<ImageState, SlotRefused> {
+    fn state(&self, root: &Root) -> Result<ImageState, SlotError> {
         let variables = Variables::of(root);
         let path = variables.path(Variable::Default);
         let selected = variables.text(Variable::Selected).ok().flatten();
         let mut default =
-            (variables.text(Variable::Default)).map_err(failed(&path, "reading it"))?;
+            (variables.text(Variable::Default)).map_err(io_error(&path, "reading it"))?;
         if let (Some(_), None, Some(previous)) = (&selected, &default, &self.previous) {
             (variables.set(Variable::Default, previous.as_str()))
-                .map_err(failed(&path, "setting it"))?;
+                .map_err(io_error(&path, "setting it"))?;
             default = Some(previous.to_string());
         }
         Ok(image_state(
@@ -91,12 +92,12 @@ impl Uncommitted {
         ))
     }
 
-    fn remove_image(&self, root: &Root) -> Result<(), SlotRefused> {
+    fn remove_image(&self, root: &Root) -> Result<(), SlotError> {
         let variables = Variables::of(root);
         let one_shot = variables.text(Variable::OneShot).ok().flatten();
         if one_shot.is_some_and(|it| is_entry(&it, &self.entry)) {
             let path = variables.path(Variable::OneShot);
-            (variables.remove(Variable::OneShot)).map_err(failed(&path, "removing it"))?;
+            (variables.remove(Variable::OneShot)).map_err(io_error(&path, "removing it"))?;
         }
         let esp = boot::esp(root);
         remove(&esp.join(STAGING).join(self.entry.as_str()))?;
@@ -107,7 +108,7 @@ impl Uncommitted {
         }
         // The record must outlive the image. This also fails if the ESP is not mounted.
         let synced = fs::File::open(&images).and_then(|it| Ok(rustix::fs::syncfs(it)?));
-        synced.map_err(failed(&images, "syncing it"))
+        synced.map_err(io_error(&images, "syncing it"))
     }
 }
 
@@ -120,7 +121,7 @@ fn may_be_upgrading(root: &Root) -> bool {
 }
 
 /// Removes the image of a failed upgrade, unless it is running.
-pub(in crate::host) fn remove_failed_image(root: &Root) -> Result<(), SlotRefused> {
+pub(in crate::host) fn remove_failed_image(root: &Root) -> Result<(), SlotError> {
     let Some(image) = Uncommitted::read(root) else {
         return Ok(());
     };
@@ -140,8 +141,8 @@ pub(in crate::host) fn remove_failed_image(root: &Root) -> Result<(), SlotRefuse
 ///
 /// # Errors
 /// When the default entry cannot be read or restored, or systemd rejects the reboot.
-pub async fn reboot_if_uncommitted(root: &Root) -> Result<bool, SlotRefused> {
-    let mut image = match (noted(root), Uncommitted::read(root)) {
+pub async fn reboot_if_uncommitted(root: &Root) -> Result<bool, SlotError> {
+    let mut image = match (read_trial(root), Uncommitted::read(root)) {
         // An older agent began this trial.
         (Some(trial), image) if image.as_ref().is_none_or(|it| it.entry != trial.entry) => {
             Uncommitted::new(&trial.entry, None)
@@ -151,7 +152,8 @@ pub async fn reboot_if_uncommitted(root: &Root) -> Result<bool, SlotRefused> {
     };
     match image.state(root)? {
         ImageState::OnTrial => {}
-        // The previous image could name its entry. If the node still cannot after one reboot, more would not help.
+        // The previous image could identify its entry. If the entry is still unknown after one
+        // reboot, more reboots would not help.
         ImageState::Unknown if !image.rebooted_blindly => {
             image.rebooted_blindly = true;
             image.write(root)?;
@@ -167,13 +169,13 @@ pub async fn reboot_if_uncommitted(root: &Root) -> Result<bool, SlotRefused> {
 ///
 /// # Errors
 /// When the default entry cannot be read or restored, or systemd rejects a request.
-pub async fn go_back(root: &Root, units: &Units) -> Result<bool, SlotRefused> {
+pub async fn handle_trial_deadline(root: &Root, units: &Units) -> Result<bool, SlotError> {
     if reboot_if_uncommitted(root).await? {
         return Ok(true);
     }
     // The timer of an earlier attempt may fire just after the next attempt has enabled it.
     if !may_be_upgrading(root) {
-        units.take_away(&root.path(UNITS), RETURN_UNITS).await?;
+        units.uninstall(&root.path(UNITS), RETURN_UNITS).await?;
     }
     Ok(false)
 }
@@ -229,14 +231,14 @@ WantedBy=timers.target emergency.target rescue.target
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::StateFolder;
+    use crate::state::StateDir;
 
     const OLD: &str = "pbx-1-amd64.efi";
     const NEW: &str = "pbx-2-amd64.efi";
 
     // rule OP-6
     #[test]
-    fn the_variables_decide_the_state_of_an_image() {
+    fn derives_image_state_from_variables() {
         for (selected, default, expected) in [
             (Some(NEW), Some(OLD), ImageState::OnTrial),
             (Some("PBX-2-amd64+1-2.efi"), Some(OLD), ImageState::OnTrial),
@@ -258,7 +260,7 @@ mod tests {
     fn staged(selected: Option<&str>) -> (tempfile::TempDir, Root, Variables) {
         let directory = tempfile::tempdir().unwrap();
         let root = Root::new(directory.path());
-        StateFolder::open(&root).unwrap();
+        StateDir::open(&root).unwrap();
         let variables = Variables::of(&root);
         fs::create_dir_all(variables.path(Variable::Selected).parent().unwrap()).unwrap();
         if let Some(selected) = selected {
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_image_is_removed_once_it_no_longer_runs() {
+    async fn removes_failed_image_once_it_is_not_running() {
         let (_directory, root, variables) = staged(Some(NEW));
         let exists = |entry| root.path("/boot/EFI/Linux").join(entry).exists();
         remove_failed_image(&root).unwrap();
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_an_older_agent_committed_stays() {
+    fn keeps_image_committed_by_older_agent() {
         let (_directory, root, variables) = staged(Some(OLD));
         variables.set(Variable::Default, NEW).unwrap();
         remove_failed_image(&root).unwrap();
@@ -301,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_entry_causes_one_reboot() {
+    async fn unknown_entry_causes_one_reboot() {
         let (_directory, root, _) = staged(None);
         assert!(reboot_if_uncommitted(&root).await.unwrap());
         assert!(!reboot_if_uncommitted(&root).await.unwrap());

@@ -1,9 +1,10 @@
-//! The agent's own programs: the one that runs, the one before it, and one that was fetched; and the timer that puts the one
-//! before back (FILE-4, UPD-1, UPD-2).
+//! Manages the agent's binaries (running, previous and downloaded) and the rollback timer (FILE-4,
+//! UPD-1, UPD-2).
 //!
-//! The timer is an enabled unit on disk; after a reboot, a second timer restarts the countdown. Both run the previous
-//! binary, so that a new one that does not run at all is put back, too. Whether a version is on trial is a record of the
-//! host's own (`trial.json`), since the program that reads it then may be older than the agent's.
+//! The timer is an enabled unit on disk; after a reboot, a second timer restarts the countdown.
+//! Both run the previous binary, so that the rollback works even if the new one cannot start. The
+//! trial state has its own file, `trial.json`, because the binary that reads it may be older than
+//! the one that wrote the agent's state.
 
 use std::fs;
 use std::io;
@@ -18,41 +19,39 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::process::Command;
 
-use super::download::{DownloadRefused, Downloads};
-use super::hash_of;
-use super::systemd::{UNITS, UnitRefused, Units};
+use super::download::{DownloadError, Downloads};
+use super::hash_file;
+use super::systemd::{UNITS, UnitError, Units};
 use crate::child;
-use crate::state::{self, Found, StateFolder, Unusable};
+use crate::state::{self, LoadedRecord, StateDir, StateError};
 
 /// The agent's own unit (FILE-2).
 pub const AGENT_UNIT: &str = "pbx-agent.service";
-/// The timer of the way back.
+/// The timer that rolls back an uncommitted update.
 pub const ROLLBACK_TIMER: &str = "pbx-agent-rollback.timer";
-/// What it starts.
+/// The service that the rollback timer starts.
 pub const ROLLBACK_UNIT: &str = "pbx-agent-rollback.service";
 /// The deadline in later boots. It is enabled, disabled and stopped together with the timer, also by an older agent.
 const BOOT_TIMER: &str = "pbx-agent-rollback.boot.timer";
-const WAY_BACK: [&str; 2] = [ROLLBACK_TIMER, ROLLBACK_UNIT];
+const ROLLBACK_UNITS: [&str; 2] = [ROLLBACK_TIMER, ROLLBACK_UNIT];
 
-/// Where the programs are.
-pub(crate) const FOLDER: &str = "/var/lib/pbx-agent/bin";
+pub(crate) const DIRECTORY: &str = "/var/lib/pbx-agent/bin";
 const RUNNING: &str = "pbx-agent";
 const PREVIOUS: &str = "pbx-agent.prev";
 const NEW: &str = "pbx-agent.new";
 
 const TRIAL: &str = "trial.json";
 
-/// No program of an agent is larger, in bytes.
 const PROGRAM_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// The programs of a node.
+/// The agent binaries on a node.
 #[derive(Debug)]
-pub struct Programs {
-    folder: PathBuf,
+pub struct AgentBinaries {
+    directory: PathBuf,
     units: PathBuf,
 }
 
-/// What is noted of a version on trial.
+/// The content of `trial.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Trial {
     version: AgentVersion,
@@ -67,255 +66,245 @@ enum TrialState {
     RolledBack,
 }
 
-/// Why a program is not where it should be.
+/// A failed step of a self-update or rollback.
 #[derive(Debug, thiserror::Error)]
-pub enum ProgramRefused {
-    /// The file system.
+pub enum BinaryError {
     #[error("{}: {what} failed: {error}", .path.display())]
     Io {
-        /// The program.
         path: PathBuf,
-        /// What was tried.
+        /// The action that failed.
         what: &'static str,
-        /// What the system says.
         error: io::Error,
     },
-    /// It cannot be had.
     #[error(transparent)]
-    Download(#[from] DownloadRefused),
-    /// More than any program has.
+    Download(#[from] DownloadError),
     #[error("the binary has {0} bytes; the limit is {PROGRAM_BYTES_MAX}")]
     TooLarge(u64),
-    /// The new program does not say what it should.
+    /// The new binary does not report the expected version.
     #[error("{}: `version` {said}, expected {expected}", .path.display())]
     Says {
-        /// The program.
         path: PathBuf,
-        /// What it did.
+        /// A description of the actual result.
         said: String,
-        /// What it should say.
         expected: AgentVersion,
     },
-    /// There is none with the hash that the update is about.
+    /// Neither the running nor the downloaded binary has the expected hash.
     #[error("{}: the hash does not match the downloaded binary", .0.display())]
     NotFetched(PathBuf),
-    /// A unit.
     #[error(transparent)]
-    Unit(#[from] UnitRefused),
-    /// The record of the trial.
+    Unit(#[from] UnitError),
+    /// `trial.json` cannot be read or written.
     #[error(transparent)]
-    Record(#[from] Unusable),
-    /// Nothing is on trial.
+    Record(#[from] StateError),
     #[error("no version is on trial")]
     NoTrial,
 }
 
-impl Programs {
-    /// Those of a node.
+impl AgentBinaries {
     pub fn of(root: &Root) -> Self {
         Self {
-            folder: root.path(FOLDER),
+            directory: root.path(DIRECTORY),
             units: root.path(UNITS),
         }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.directory.join(name)
     }
 
-    /// Fetches a program, if it is not there yet (UPD-1).
+    /// Downloads a binary, unless it is already present (UPD-1).
     pub(super) async fn fetch(
         &self,
-        program: &Program,
+        binary: &Program,
         downloads: &Downloads,
-    ) -> Result<(), ProgramRefused> {
-        if program.size > PROGRAM_BYTES_MAX {
-            return Err(ProgramRefused::TooLarge(program.size));
+    ) -> Result<(), BinaryError> {
+        if binary.size > PROGRAM_BYTES_MAX {
+            return Err(BinaryError::TooLarge(binary.size));
         }
         let new = self.path(NEW);
-        if hash_of(&new).ok() == Some(program.sha256) {
+        if hash_file(&new).ok() == Some(binary.sha256) {
             return Ok(());
         }
-        let bytes = (downloads.whole(&program.url, program.size, program.sha256)).await?;
+        let bytes = (downloads.fetch_verified(&binary.url, binary.size, binary.sha256)).await?;
         crash_point!("update.fetch.heard");
-        fs::create_dir_all(&self.folder).map_err(failed(&self.folder, "creating it"))?;
-        replace(&new, 0o700, &bytes, Durability::PowerLoss).map_err(failed(&new, "writing it"))?;
+        fs::create_dir_all(&self.directory).map_err(io_error(&self.directory, "creating it"))?;
+        replace(&new, 0o700, &bytes, Durability::PowerLoss)
+            .map_err(io_error(&new, "writing it"))?;
         crash_point!("update.fetch.kept");
         Ok(())
     }
 
-    /// Runs the fetched program to hear its version.
-    pub(super) async fn check(&self, version: &AgentVersion) -> Result<(), ProgramRefused> {
+    /// Runs the downloaded binary and checks the version that it prints.
+    pub(super) async fn check(&self, version: &AgentVersion) -> Result<(), BinaryError> {
         let path = self.path(NEW);
-        let says = |said: String| ProgramRefused::Says {
+        let version_error = |outcome: String| BinaryError::Says {
             path: path.clone(),
-            said,
+            said: outcome,
             expected: version.clone(),
         };
-        let run = child::output(
+        let result = child::output(
             Command::new(&path).arg("version").env_clear(),
             child::LINES_MAX,
         )
         .await;
-        let output = run.map_err(|error| says(format!("does not run: {error}")))?;
+        let output = result.map_err(|error| version_error(format!("does not run: {error}")))?;
         if !output.status.success() {
-            return Err(says(format!("ended with {}", output.status)));
+            return Err(version_error(format!("ended with {}", output.status)));
         }
         let text = String::from_utf8_lossy(&output.stdout);
-        let said = text.split_whitespace().nth(1).unwrap_or("nothing");
-        match said == version.as_str() {
+        let printed = text.split_whitespace().nth(1).unwrap_or("nothing");
+        match printed == version.as_str() {
             true => Ok(()),
-            false => Err(says(format!(
+            false => Err(version_error(format!(
                 "printed {}",
-                said.chars().take(80).collect::<String>()
+                printed.chars().take(80).collect::<String>()
             ))),
         }
     }
 
-    /// Keeps the running program as the previous one.
-    pub(super) fn keep(&self) -> Result<(), ProgramRefused> {
+    /// Saves the running binary as the previous one.
+    pub(super) fn save_previous(&self) -> Result<(), BinaryError> {
         let previous = self.path(PREVIOUS);
         files::link(&self.path(RUNNING), &previous, Durability::PowerLoss)
-            .map_err(failed(&previous, "linking it"))?;
+            .map_err(io_error(&previous, "linking it"))?;
         crash_point!("update.keep.kept");
         Ok(())
     }
 
-    /// Notes that a version is on trial, and starts the timer anew.
+    /// Records that a version is on trial, and restarts the rollback timer.
     pub(super) async fn arm(
         &self,
         version: &AgentVersion,
         after_ms: u64,
-        state: &StateFolder,
+        state: &StateDir,
         units: &Units,
-    ) -> Result<(), ProgramRefused> {
+    ) -> Result<(), BinaryError> {
         let pending = Trial {
             version: version.clone(),
             state: TrialState::Pending,
         };
-        note(state, &pending)?;
+        write_trial(state, &pending)?;
         crash_point!("update.arm.noted");
         let seconds = after_ms.div_ceil(1_000);
         let previous = self.path(PREVIOUS);
-        // After a reboot it holds the deadline of an earlier attempt.
+        // After a reboot, this timer still has the deadline of an earlier attempt.
         units.stop(BOOT_TIMER).await?;
         let service = rollback_unit(&previous);
-        units.put(&self.units, ROLLBACK_UNIT, &service).await?;
-        (units.put(&self.units, BOOT_TIMER, &boot_timer(seconds))).await?;
+        units.install(&self.units, ROLLBACK_UNIT, &service).await?;
+        (units.install(&self.units, BOOT_TIMER, &boot_timer(seconds))).await?;
         let timer = rollback_timer(units.since_startup().await?.as_secs() + seconds);
-        units.put(&self.units, ROLLBACK_TIMER, &timer).await?;
+        units.install(&self.units, ROLLBACK_TIMER, &timer).await?;
         units.enable(ROLLBACK_TIMER).await?;
         units.restart(ROLLBACK_TIMER).await?;
         crash_point!("update.arm.armed");
         Ok(())
     }
 
-    /// Puts the fetched program in the running one's place.
-    pub(super) fn swap(&self, sha256: Sha256Hex) -> Result<(), ProgramRefused> {
+    /// Replaces the running binary with the downloaded one.
+    pub(super) fn swap(&self, sha256: Sha256Hex) -> Result<(), BinaryError> {
         let (running, new) = (self.path(RUNNING), self.path(NEW));
-        if hash_of(&running).ok() == Some(sha256) {
+        if hash_file(&running).ok() == Some(sha256) {
             return Ok(());
         }
-        if hash_of(&new).ok() != Some(sha256) {
-            return Err(ProgramRefused::NotFetched(new));
+        if hash_file(&new).ok() != Some(sha256) {
+            return Err(BinaryError::NotFetched(new));
         }
         files::rename(&new, &running, Durability::PowerLoss)
-            .map_err(failed(&running, "replacing it"))?;
+            .map_err(io_error(&running, "replacing it"))?;
         crash_point!("update.swap.swapped");
         Ok(())
     }
 
-    /// Notes that the version on trial stays, and stops the timer.
-    pub(super) async fn commit(
-        &self,
-        state: &StateFolder,
-        units: &Units,
-    ) -> Result<(), ProgramRefused> {
-        let trial = noted(state)?.ok_or(ProgramRefused::NoTrial)?;
+    /// Records that the version on trial is committed, and stops the rollback timer.
+    pub(super) async fn commit(&self, state: &StateDir, units: &Units) -> Result<(), BinaryError> {
+        let trial = read_trial(state)?.ok_or(BinaryError::NoTrial)?;
         let committed = Trial {
             state: TrialState::Committed,
             ..trial
         };
-        note(state, &committed)?;
+        write_trial(state, &committed)?;
         crash_point!("update.commit.noted");
         self.disarm(units).await
     }
 
-    async fn disarm(&self, units: &Units) -> Result<(), ProgramRefused> {
-        units.take_away(&self.units, WAY_BACK).await?;
+    async fn disarm(&self, units: &Units) -> Result<(), BinaryError> {
+        units.uninstall(&self.units, ROLLBACK_UNITS).await?;
         // It does nothing without the other timer.
         let _ = fs::remove_file(self.units.join(BOOT_TIMER));
         Ok(())
     }
 
-    /// The timer has fired: the previous program comes back, unless the new one was to stay (UPD-2). Whether it has.
+    /// Handles the rollback timer: restores the previous binary unless the new one was committed
+    /// (UPD-2). Returns whether it rolled back.
     ///
-    /// The agent is stopped first, so that it cannot decide at the same time; it is started again whatever comes of this. A
-    /// crash in between leaves the timer enabled, and it fires again after the next start.
+    /// The agent is stopped first, so that it cannot commit concurrently, and is started again even
+    /// if the rollback fails. After a crash in between, the timer is still enabled and fires again
+    /// after the next boot.
     ///
     /// # Errors
-    /// When a file or a unit is not to be had; the timer stays.
-    pub async fn roll_back(&self, root: &Root, units: &Units) -> Result<bool, ProgramRefused> {
+    /// Fails if a file or unit operation fails. The timer then stays enabled.
+    pub async fn roll_back(&self, root: &Root, units: &Units) -> Result<bool, BinaryError> {
         units.stop(AGENT_UNIT).await?;
-        let done = async {
-            let state = StateFolder::open(root)?;
-            let trial = noted(&state)?;
-            let stays = |trial: &Trial| trial.state == TrialState::Committed;
-            if trial.as_ref().is_some_and(stays) {
+        let result = async {
+            let state = StateDir::open(root)?;
+            let trial = read_trial(&state)?;
+            let is_committed = |trial: &Trial| trial.state == TrialState::Committed;
+            if trial.as_ref().is_some_and(is_committed) {
                 return Ok(false);
             }
             let (running, previous) = (self.path(RUNNING), self.path(PREVIOUS));
             files::link(&previous, &running, Durability::PowerLoss)
-                .map_err(failed(&running, "restoring it"))?;
+                .map_err(io_error(&running, "restoring it"))?;
             crash_point!("rollback.put_back");
             if let Some(trial) = trial {
                 let rolled_back = Trial {
                     state: TrialState::RolledBack,
                     ..trial
                 };
-                note(&state, &rolled_back)?;
+                write_trial(&state, &rolled_back)?;
             }
             crash_point!("rollback.noted");
             Ok(true)
         };
-        let done: Result<bool, ProgramRefused> = done.await;
-        if done.is_ok() {
+        let result: Result<bool, BinaryError> = result.await;
+        if result.is_ok() {
             self.disarm(units).await?;
         }
         units.start(AGENT_UNIT).await?;
-        done
+        result
     }
 }
 
-/// The version that the timer has put back (UPD-3).
-///
-/// # Errors
-/// When the note cannot be read at all.
-pub fn rolled_back_from(state: &StateFolder) -> Result<Option<AgentVersion>, Unusable> {
-    let trial = noted(state)?;
+/// The version that the timer rolled back, if any (UPD-3).
+pub fn rolled_back_from(state: &StateDir) -> Result<Option<AgentVersion>, StateError> {
+    let trial = read_trial(state)?;
     let trial = trial.filter(|trial| trial.state == TrialState::RolledBack);
     Ok(trial.map(|trial| trial.version))
 }
 
-/// Only what is whole counts: the note before it is about another trial.
-fn noted(state: &StateFolder) -> Result<Option<Trial>, Unusable> {
-    let (_, found) = state.record(TRIAL)?;
-    Ok(match found {
-        Found::Whole(record) => serde_json::from_str(record.get()).ok(),
-        Found::Nothing | Found::Previous { .. } | Found::Lost { .. } => None,
+/// Ignores the file's previous generation, which may describe another trial.
+fn read_trial(state: &StateDir) -> Result<Option<Trial>, StateError> {
+    let (_, loaded) = state.record(TRIAL)?;
+    Ok(match loaded {
+        LoadedRecord::Whole(record) => serde_json::from_str(record.get()).ok(),
+        LoadedRecord::Nothing | LoadedRecord::Previous { .. } | LoadedRecord::Lost { .. } => None,
     })
 }
 
-fn note(state: &StateFolder, trial: &Trial) -> Result<(), Unusable> {
+fn write_trial(state: &StateDir, trial: &Trial) -> Result<(), StateError> {
     let (mut file, _) = state.record(TRIAL)?;
-    let text = serde_json::to_string(trial).expect("two words are JSON");
-    let record = RawValue::from_string(text).expect("it was written as JSON");
+    let text = serde_json::to_string(trial).expect("a trial serializes to JSON");
+    let record = RawValue::from_string(text).expect("serde_json produces valid JSON");
     file.write(&record)
 }
 
-fn failed(path: &Path, what: &'static str) -> impl FnOnce(io::Error) -> ProgramRefused {
+fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> BinaryError {
     let path = path.to_owned();
-    move |error| ProgramRefused::Io { path, what, error }
+    move |error| BinaryError::Io {
+        path,
+        what: action,
+        error,
+    }
 }
 
 fn rollback_unit(previous: &Path) -> String {
@@ -369,8 +358,8 @@ WantedBy=timers.target
     )
 }
 
-/// For whoever only looks: the version on trial, or that was put back, in words.
-pub(crate) fn told(root: &Root) -> Option<String> {
+/// Describes a pending or rolled-back update for `status`, without taking the lock.
+pub(crate) fn describe_trial(root: &Root) -> Option<String> {
     let record = state::peek(root, TRIAL)?;
     let trial: Trial = serde_json::from_str(record.get()).ok()?;
     let version = &trial.version;
