@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use command_line::LogFormat;
 use console::options::{EXIT_CODES, LOG, ScenarioOptions, WorkerOptions, yes_or_no};
-use fleet::virtual_time::OTHERWISE;
+use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
 
 /// Load-test a portal with a fleet of real agent engines and get a verdict.
 #[derive(Debug, Parser)]
@@ -187,7 +187,7 @@ pub(crate) enum Command {
     #[command(after_help = format!("{}\n\n{EXIT_CODES}", crate::merge::EXAMPLES))]
     Merge(crate::merge::Options),
     /// Run a scenario in virtual time: fast, without a network, and repeatable by seed.
-    #[command(after_help = format!("{SIM_EXAMPLES}\n\nUnlike in a live run, {OTHERWISE}.\n\n{EXIT_CODES}"))]
+    #[command(after_help = format!("{SIM_EXAMPLES}\n\nUnlike in a live run, {DIFFERENCES_FROM_LIVE}.\n\n{EXIT_CODES}"))]
     Sim(SimOptions),
     /// Validate a scenario and list all errors.
     #[command(after_help = CHECK_EXAMPLES)]

@@ -7,7 +7,7 @@ use console::Usage;
 use console::read::scenario;
 use console::told::answer;
 use fleet::forecast::Forecast;
-use fleet::preflight::{Fit, Need, Split, fit, offer};
+use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit};
 use record::evaluation::{Quantity, grouped};
 use record::{Exit, Micros};
 use scenario::{InvariantId, InvariantSet, PortalKind, Scenario};
@@ -26,7 +26,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         Err(none) => return Err(none.into()),
     };
     let forecast = Forecast::of(&scenario);
-    let need = Need {
+    let need = Requirements {
         agents: forecast.agents,
         clusters: forecast.clusters,
         syncs_a_second: forecast.syncs_per_second,
@@ -34,7 +34,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         loopback: true,
         split: Split::AsNeeded,
     };
-    let fit = fit(need, offer());
+    let fit = fit(need, available_resources());
     match options.json {
         true => answer(&in_json(&scenario, &forecast, &fit).to_string()),
         false => in_words(&scenario, &forecast, &fit)
@@ -44,7 +44,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
     Ok(Exit::Held)
 }
 
-fn in_json(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Value {
+fn in_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Value {
     let timeline = scenario.timeline.iter();
     json!({
         "scenario": scenario.name,
@@ -71,7 +71,7 @@ fn in_json(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Value {
     })
 }
 
-fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &Fit) -> Vec<String> {
+fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec<String> {
     let mut lines = vec![format!("{}: {}", scenario.name, scenario.about)];
     let mut part = |heading: &str, told: Vec<String>| {
         if !told.is_empty() {

@@ -2,7 +2,7 @@
 
 use console::Usage;
 use console::told::{answer, answer_all};
-use fleet::virtual_time::not_here;
+use fleet::virtual_time::unsupported_reason;
 use record::evaluation::grouped;
 use record::{Exit, Micros};
 use scenario::{Scenario, shipped};
@@ -29,7 +29,7 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
                 .expect("every shipped scenario is read by a test");
             Listed {
                 agents: scenario.agents(),
-                virtual_time: not_here(&scenario).is_none(),
+                virtual_time: unsupported_reason(&scenario).is_none(),
                 duration_seconds: scenario.duration.as_secs_f64(),
                 name: scenario.name,
                 about: scenario.about,

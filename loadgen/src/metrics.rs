@@ -20,7 +20,7 @@ const CONNECTIONS_MAX: usize = 16;
 
 /// Binds before the run starts, so that a busy port fails the preflight. The server stops when the runtime is dropped.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<(Runtime, TcpListener)> {
-    fleet::usage::room_for_threads(1)?;
+    fleet::usage::check_thread_capacity(1)?;
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

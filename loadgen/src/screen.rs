@@ -13,7 +13,7 @@ use std::time::Duration;
 use agent_drive::files::{Durability, replace};
 use console::run::end;
 use console::told::{self, tell};
-use fleet::run::{Interrupt, Run, Wanted};
+use fleet::run::{DashboardRequest, Interrupt, Run};
 use record::{RunResult, Snapshot, replay};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -86,7 +86,7 @@ pub(crate) fn show(
     let screen = Screen::new(show.look);
     let live = Live {
         snapshots: run.snapshots(),
-        wanted: run.wanted(),
+        wanted: run.dashboard_requests(),
         interrupt: run.interrupt(),
         out: out.to_owned(),
         breaks_at,
@@ -195,7 +195,7 @@ fn watch(mut terminal: Terminal, mut screen: Screen, mut source: impl Source) ->
 /// A run that goes on.
 struct Live {
     snapshots: watch::Receiver<Snapshot>,
-    wanted: watch::Sender<Wanted>,
+    wanted: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
     out: PathBuf,
     breaks_at: Option<Duration>,

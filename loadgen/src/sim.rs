@@ -22,7 +22,7 @@ use console::told::{self, answer, one_line, tell};
 use fleet::run::NotStarted;
 use fleet::usage::runtime_threads;
 use fleet::virtual_time::{
-    Options, Processors, Progress, Simulated, Trace, Wire, not_here, simulate,
+    Options, Processors, Progress, SimulationOutcome, Trace, Wire, simulate, unsupported_reason,
 };
 use record::evaluation::grouped;
 use record::{Decision, Exit, Findings, Micros, RunResult, decide};
@@ -45,7 +45,7 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
         protocol::mutant::choose(mutant);
     }
     let scenario = scenario(&options.scenario)?;
-    if let Some(why) = not_here(&scenario) {
+    if let Some(why) = unsupported_reason(&scenario) {
         return Err(Usage(why));
     }
     if let Some(trace) = &options.trace
@@ -148,7 +148,7 @@ fn one(
             }
         }
     });
-    let Simulated {
+    let SimulationOutcome {
         result, decision, ..
     } = match ended {
         Ok(Ok(simulated)) => simulated,
@@ -228,7 +228,7 @@ pub(crate) fn quoted(word: &str) -> String {
 }
 
 /// What came of one of many seeds.
-type Ended = Result<Box<Simulated>, Decision>;
+type Ended = Result<Box<SimulationOutcome>, Decision>;
 
 /// Seeds that are still to be run, for all who run them.
 struct Left(Mutex<Option<Seeds>>);
@@ -315,7 +315,7 @@ fn work(
             return;
         }
     }
-    options.processors.give();
+    options.processors.release();
 }
 
 fn said(panic: &(dyn Any + Send)) -> &str {

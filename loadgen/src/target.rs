@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use console::options::{ExternalArgs, yes_or_no};
 use fleet::foreign::{TokenCommand, TokenSource};
-use fleet::run::{ExternalOptions, ForeignPortal, Options};
+use fleet::run::{ExternalOptions, ExternalPortal, Options};
 
 #[derive(Debug, Args)]
 pub(crate) struct TargetArgs {
@@ -30,7 +30,7 @@ impl TargetArgs {
         external: ExternalArgs,
         token_command: TokenCommand,
     ) -> (Options, ExternalOptions) {
-        let portal = self.portal.map(|url| ForeignPortal {
+        let portal = self.portal.map(|url| ExternalPortal {
             url,
             is_manager: false,
             api_key: None,

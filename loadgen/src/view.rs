@@ -12,7 +12,7 @@ use console::Usage;
 use console::read::{open, unreadable};
 use console::run::{Interrupts, RESULT, judged};
 use console::told::{answer, tell};
-use fleet::usage::room_for_threads;
+use fleet::usage::check_thread_capacity;
 use record::evaluation::grouped;
 use record::statistics::Distribution;
 use record::{Exit, RunResult, replay};
@@ -66,7 +66,7 @@ pub(crate) fn read(path: &Path) -> Result<RunResult, Usage> {
 
 /// Shows it until somebody leaves; none where there is no screen for it.
 fn on_screen(show: Show, result: &Arc<RunResult>) -> io::Result<Option<Exit>> {
-    room_for_threads(1)?;
+    check_thread_capacity(1)?;
     let runtime: Runtime = Builder::new_current_thread().enable_all().build()?;
     let mut interrupts = Interrupts::listen(&runtime)?;
     let stop = Arc::new(AtomicBool::new(false));

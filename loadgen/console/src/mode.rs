@@ -2,7 +2,7 @@
 
 use fleet::capacity::{Event, Plan, Settings};
 use fleet::distributed::{PreparedShard, Start, prepare_shard};
-use fleet::run::{ExternalOptions, NotStarted, Options, Prepared, Run, prepare_with};
+use fleet::run::{ExternalOptions, NotStarted, Options, PreparedRun, Run, prepare_with};
 use protocol::time::Timestamp;
 use record::evaluation::grouped;
 use record::series::Gauge;
@@ -28,7 +28,7 @@ pub enum Mode {
 
 /// A run that is ready to start.
 pub(crate) enum Ready {
-    Whole(Prepared),
+    Whole(PreparedRun),
     Shard(PreparedShard, Timestamp),
 }
 
@@ -69,7 +69,7 @@ impl Mode {
             }
         };
         let preflight = match &ready {
-            Ready::Whole(prepared) => prepared.told(),
+            Ready::Whole(prepared) => prepared.preflight_messages(),
             Ready::Shard(prepared, _) => prepared.preflight(),
         };
         preflight.iter().chain(&more).for_each(|line| tell(line));

@@ -8,7 +8,7 @@ use agent_drive::client::ClientOptions;
 use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
 use fleet::foreign::{TokenCommand, TokenSource};
-use fleet::run::{ControlSource, ExternalOptions, ForeignPortal, Options, Sharding};
+use fleet::run::{ControlSource, ExternalOptions, ExternalPortal, Options, Sharding};
 use fleet::worker::Program;
 
 /// The argument that names a scenario.
@@ -169,7 +169,7 @@ impl RunOptions {
         token_command: TokenCommand,
     ) -> (Options, ExternalOptions) {
         let is_manager = self.manager.is_some();
-        options.portal = self.portal.or(self.manager).map(|url| ForeignPortal {
+        options.portal = self.portal.or(self.manager).map(|url| ExternalPortal {
             url,
             is_manager,
             api_key: self.api_key_file,

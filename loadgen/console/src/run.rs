@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use agent_drive::files::{Durability, replace, set_aside};
 use fleet::foreign::TokenCommand;
 use fleet::run::{ExternalOptions, NotStarted, Options, Run};
-use fleet::usage::room_for_threads;
+use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
 use record::capacity::Capacity;
 use record::evaluation::Quantity;
@@ -148,7 +148,7 @@ enum Results {
 /// # Errors
 /// When the system gives no room for it.
 pub fn onlooker() -> Result<(Interrupts, Runtime), String> {
-    let onlooker = room_for_threads(1)
+    let onlooker = check_thread_capacity(1)
         .and_then(|()| Builder::new_current_thread().enable_all().build())
         .and_then(|runtime| Ok((Interrupts::listen(&runtime)?, runtime)));
     onlooker.map_err(|error| format!("cannot start the progress display: {error}"))

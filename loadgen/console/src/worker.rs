@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use fleet::embedded::Embedded;
+use fleet::embedded::EmbeddedPortal;
 use fleet::shard::Shard;
 use fleet::worker::{Program, serve};
 use record::Exit;
@@ -29,7 +29,7 @@ pub fn program(name: &str, words: &[&str]) -> Program {
 pub fn work(options: WorkerOptions) -> Result<Exit, Usage> {
     let worked = match options.part {
         WorkerPart::Agents => serve::<Shard>(),
-        WorkerPart::Portal => serve::<Embedded>(),
+        WorkerPart::Portal => serve::<EmbeddedPortal>(),
     };
     worked.map(|()| Exit::Held).map_err(|error| {
         Usage(format!(

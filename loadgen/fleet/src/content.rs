@@ -1,4 +1,5 @@
-//! Compares what agents receive, and what the portal stores, with what the run gave the portal.
+//! Compares the data that agents receive and the portal stores with the data that the run gave the
+//! portal.
 //!
 //! A [`Checker`] sees the responses to a part of the fleet. It checks documents as they arrive, and keeps a [`Receipt`] for each
 //! operation, which [`audit`] compares with the timeline and the portal at the end of the run. Memory is fixed per agent and per
@@ -28,7 +29,7 @@ use self::documents::DocumentHistory;
 pub(crate) use self::findings::{Findings, Invariant, Unchecked};
 use self::operations::OperationHistory;
 pub(crate) use self::operations::Receipt;
-pub(crate) use self::secrets::{Opened, foreign_canary, unseal};
+pub(crate) use self::secrets::{DecryptedContent, foreign_canary, unseal};
 pub(crate) use self::template::Template;
 
 /// The agent that a finding is about.
@@ -72,7 +73,7 @@ pub(crate) struct NewContent {
 
 /// The results of one or more checkers at the end of a run.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Collected {
+pub(crate) struct CheckResults {
     pub(crate) findings: Findings,
     pub(crate) receipts: Vec<Receipt>,
 }
@@ -88,7 +89,7 @@ impl Checker {
         }
     }
 
-    pub(crate) fn admit(&mut self, cluster: ClusterId, node: NodeName) {
+    pub(crate) fn register(&mut self, cluster: ClusterId, node: NodeName) {
         self.agents.push(AgentHistory {
             name: Recipient { cluster, node },
             documents: DocumentHistory::default(),
@@ -100,7 +101,7 @@ impl Checker {
         &self.findings
     }
 
-    /// Records a response that a fault changed on its way.
+    /// Records that a response is not checked, because a fault changed it in transit.
     pub(crate) fn skip_response(&mut self) {
         self.findings.unchecked(Unchecked::AlteredResponses);
     }
@@ -124,11 +125,14 @@ impl Checker {
     pub(crate) fn request(&mut self, agent: usize, request: &Request) {
         if let Request::Events { operation, body } = request {
             let history = &mut self.agents[agent];
-            history.operations.sent(&history.name, operation, body);
+            history
+                .operations
+                .record_events(&history.name, operation, body);
         }
     }
 
-    /// Looks at a successful response. If it has new content, the caller decrypts that and passes it to [`Self::check`].
+    /// Inspects a successful response. If it has new content, the caller decrypts that and passes
+    /// it to [`Self::check`].
     pub(crate) fn response(&mut self, agent: usize, body: &ResponseBody) -> Option<NewContent> {
         let history = &mut self.agents[agent];
         let new = |document, operation| NewContent {
@@ -143,29 +147,31 @@ impl Checker {
                 let operation = history.operations.is_new(sync.operation.as_ref());
                 (document || operation).then_some(new(document, operation))
             }
-            ResponseBody::Events(answer) => {
-                history.operations.acknowledged(answer.accepted_sequence);
+            ResponseBody::Events(response) => {
+                history
+                    .operations
+                    .record_acknowledgement(response.accepted_sequence);
                 None
             }
             ResponseBody::Manifest(_) | ResponseBody::RotateKey(_) => None,
         }
     }
 
-    pub(crate) fn check(&mut self, agent: usize, opened: Opened) {
+    pub(crate) fn check(&mut self, agent: usize, decrypted: DecryptedContent) {
         let (before, rest) = self.agents.split_at_mut(agent);
         let Some((history, after)) = rest.split_first_mut() else {
             return;
         };
         let (name, findings) = (&history.name, &mut self.findings);
-        if let Some((field, owner)) = opened
+        if let Some((field, owner)) = decrypted
             .enrollment
             .and_then(|secrets| foreign_canary(&secrets, &name.cluster))
         {
             let text = format!("{name}: {field} in its enrollment belongs to cluster {owner}");
             findings.check(Invariant::DocumentContent, Some(text));
         }
-        if let Some(document) = opened.document {
-            // The servers of a cluster are admitted one after the other.
+        if let Some(document) = decrypted.document {
+            // The servers of a cluster are registered consecutively.
             let is_peer = |other: &&AgentHistory| other.name.cluster == name.cluster;
             let peers = (before.iter().rev().take_while(is_peer))
                 .chain(after.iter().take_while(is_peer))
@@ -177,25 +183,23 @@ impl Checker {
             };
             history
                 .documents
-                .received(&context, peers, document, findings);
+                .check_received(&context, peers, document, findings);
         }
-        if let Some(offer) = opened.operation {
-            history.operations.offered(name, offer, findings);
+        if let Some(offer) = decrypted.operation {
+            history.operations.record_offer(name, offer, findings);
         }
     }
 
     /// Ends the checks, and moves their results into `collected`.
-    pub(crate) fn finish(&mut self, collected: &mut Collected) {
+    pub(crate) fn finish(&mut self, results: &mut CheckResults) {
         for history in &mut self.agents {
             let findings = &mut self.findings;
             history
                 .documents
                 .check_pending(&history.name, &self.templates, findings);
-            collected
-                .receipts
-                .extend(history.operations.take_receipts());
+            results.receipts.extend(history.operations.take_receipts());
         }
-        collected.findings.add(std::mem::take(&mut self.findings));
+        results.findings.add(std::mem::take(&mut self.findings));
     }
 }
 

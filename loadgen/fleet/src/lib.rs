@@ -6,8 +6,8 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`usage`], [`worker`] | resource usage of this process; workers in this or another process |
-//! | `plan` | everything known before the run: agents, credentials, resource needs |
-//! | `content` | comparing what agents receive and the portal stores with what the run set |
+//! | `plan` | inputs that are known before the run: agents, credentials, resource needs |
+//! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
 //! | `metrics` | collecting and merging measurements |
 //! | `target` | the portal-control interface, the embedded portal, and access to an external one |
 //! | `timeline` | the interpreter that performs a scenario's steps on any backend |
@@ -24,7 +24,7 @@ pub mod usage;
 pub mod virtual_time;
 pub mod worker;
 
-pub use live::{capacity, distributed, node, run, shard, shelf};
-pub use metrics::{complaint, tally};
+pub use live::{capacity, distributed, manifest_cache, node, run, shard};
+pub use metrics::{agent_problems, collector};
 pub use plan::{credentials as foreign, forecast, identities, population, preflight};
 pub use target::embedded;

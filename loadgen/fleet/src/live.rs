@@ -1,4 +1,4 @@
-//! Runs over real connections.
+//! Load tests over real connections.
 //!
 //! [`run`] checks and prepares a run. The coordinator then drives the timeline over one or more [`shard`]s, in which each
 //! agent runs on a simulated [`node`].
@@ -11,11 +11,13 @@ pub mod conformance;
 mod coordinator;
 pub mod distributed;
 mod external;
+pub mod manifest_cache;
 pub mod node;
 mod options;
-mod pair;
 pub mod run;
 pub mod shard;
-pub mod shelf;
+mod shard_handle;
 
-pub use self::agent::{Arrivals, Clusters, Home, Outage, Stage, live, live_on_host};
+pub use self::agent::{
+    Arrivals, Clusters, Outage, PopulationContext, Stage, run_check_in_agent, run_pbx_agent,
+};

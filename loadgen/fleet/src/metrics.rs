@@ -1,13 +1,13 @@
 //! Collects measurements while a fleet runs, and merges them into one result.
 
-pub mod complaint;
+pub mod agent_problems;
+pub mod collector;
 pub(crate) mod headroom;
 mod intent;
 pub(crate) mod report;
 pub(crate) mod sum;
-pub mod tally;
 
 use std::time::Duration;
 
-/// How long calls that are under way at the end may take, before they are given up.
+/// How long the requests in flight at the end of a run may take before they are aborted.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);

@@ -11,15 +11,15 @@ pub(crate) mod secrets;
 mod stored_agent;
 pub(crate) mod token_file;
 
-/// Why a run did not start; each mistake in a line.
+/// The reason why a run did not start, with one line per problem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotStarted {
-    /// What was asked for cannot be meant.
+    /// The options are invalid or contradict each other.
     Usage(Vec<String>),
-    /// Something that the run needs is not there.
+    /// A resource that the run needs is unavailable.
     Preflight(Vec<String>),
 }
 
-pub(crate) fn preflight_failed(why: impl ToString) -> NotStarted {
-    NotStarted::Preflight(vec![why.to_string()])
+pub(crate) fn preflight_failed(reason: impl ToString) -> NotStarted {
+    NotStarted::Preflight(vec![reason.to_string()])
 }

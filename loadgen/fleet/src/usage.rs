@@ -1,7 +1,8 @@
-//! What this process takes of its machine: processor time by part, memory, open files; and what the machine has.
+//! The resource usage of this process (CPU time by thread group, memory, open files) and the
+//! resources of the machine.
 //!
-//! Read from the kernel's own files, which cost nothing while nobody looks. What cannot be read counts as zero: a figure
-//! that is missing must not end a run.
+//! Values are read from procfs on demand, so they cost nothing between samples. An unreadable value
+//! counts as zero, because a missing measurement must not end a run.
 
 use std::fs;
 use std::io;
@@ -12,27 +13,27 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-/// The names that threads of each part of this process begin with: the kernel keeps 15 characters of them.
+/// A group of threads, identified by the prefix of their names. The kernel truncates thread names
+/// to 15 characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
-    /// The agents, and all that drives and counts them.
+pub enum ThreadGroup {
+    /// The agents, with their drivers and collectors.
     Agents,
     /// The embedded portal.
     Portal,
 }
 
-impl Part {
-    /// The name of its threads.
+impl ThreadGroup {
     pub const fn thread_name(self) -> &'static str {
         match self {
-            Part::Agents => "agents",
-            Part::Portal => "portal",
+            ThreadGroup::Agents => "agents",
+            ThreadGroup::Portal => "portal",
         }
     }
 }
 
-/// Processor time that the threads of a part have taken, in microseconds. Threads that have ended do not count.
-pub fn cpu_us(part: Part) -> u64 {
+/// The CPU time of a thread group in microseconds. Threads that have exited do not count.
+pub fn cpu_us(group: ThreadGroup) -> u64 {
     let Ok(threads) = fs::read_dir("/proc/self/task") else {
         return 0;
     };
@@ -40,7 +41,7 @@ pub fn cpu_us(part: Part) -> u64 {
         .flatten()
         .filter(|thread| {
             let name = fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
-            name.trim_end().starts_with(part.thread_name())
+            name.trim_end().starts_with(group.thread_name())
         })
         .map(|thread| {
             let text = fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
@@ -49,7 +50,7 @@ pub fn cpu_us(part: Part) -> u64 {
         .sum()
 }
 
-/// The first figure of `schedstat`.
+/// The first field of `schedstat`.
 fn nanoseconds_on_cpu(schedstat: &str) -> u64 {
     let first = schedstat.split_whitespace().next();
     first.and_then(|text| text.parse().ok()).unwrap_or(0)
@@ -61,12 +62,12 @@ pub fn rss_bytes_peak() -> u64 {
     kilobytes(&status, "VmHWM:") * 1024
 }
 
-/// Processor time that this process has taken, all parts and its ended threads included, in microseconds.
+/// The CPU time of this process in microseconds, including threads that have exited.
 pub fn process_cpu_us() -> u64 {
     cpu_us_of(ClockId::ProcessCPUTime)
 }
 
-/// Processor time that this thread has taken, in microseconds.
+/// The CPU time of this thread in microseconds.
 pub fn thread_cpu_us() -> u64 {
     cpu_us_of(ClockId::ThreadCPUTime)
 }
@@ -77,65 +78,63 @@ fn cpu_us_of(clock: ClockId) -> u64 {
     seconds * 1_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000
 }
 
-/// What a process takes at a moment.
+/// A sample of a process's resource usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Process {
-    /// Processor time so far, in microseconds.
+pub struct ProcessUsage {
+    /// CPU time so far, in microseconds.
     pub cpu_us: u64,
     /// Resident memory.
     pub rss_bytes: u64,
-    /// Open files, where they were counted: of thousands that takes a while.
+    /// The number of open files, if they were counted. Counting thousands of them is slow.
     pub files: Option<u64>,
 }
 
-/// Whether the system gives so many threads more. Asked before a runtime is made, which takes for granted that it does.
-///
-/// # Errors
-/// When it does not.
-pub fn room_for_threads(count: usize) -> io::Result<()> {
+/// Checks that `count` more threads can be started. Call it before building a runtime, which
+/// assumes that they can.
+pub fn check_thread_capacity(count: usize) -> io::Result<()> {
     let gate = Mutex::new(());
     std::thread::scope(|scope| {
-        let held = gate.lock();
+        let guard = gate.lock();
         let wait = || drop(gate.lock());
         let started: io::Result<Vec<_>> = (0..count)
             .map(|_| std::thread::Builder::new().spawn_scoped(scope, wait))
             .collect();
-        drop(held);
+        drop(guard);
         started.map(drop).map_err(|error| {
-            let why =
+            let message =
                 format!("cannot start {count} more threads: {error} (`ulimit -u`, `ulimit -v`)");
-            io::Error::new(error.kind(), why)
+            io::Error::new(error.kind(), message)
         })
     })
 }
 
-/// How many threads a runtime of several takes.
+/// The number of worker threads of a multi-threaded runtime.
 pub fn runtime_threads() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
-/// What this process takes now.
-pub fn process(count_files: bool) -> Process {
-    Process {
+/// Samples the resource usage of this process.
+pub fn process(count_files: bool) -> ProcessUsage {
+    ProcessUsage {
         cpu_us: process_cpu_us(),
         rss_bytes: rss_bytes(),
         files: count_files.then(open_files),
     }
 }
 
-/// Resident memory of this process, now.
+/// The current resident memory of this process.
 pub fn rss_bytes() -> u64 {
     let pages = resident_pages(&fs::read_to_string("/proc/self/statm").unwrap_or_default());
     pages * rustix::param::page_size() as u64
 }
 
-/// The second figure of `statm`.
+/// The second field of `statm`.
 fn resident_pages(statm: &str) -> u64 {
     let second = statm.split_whitespace().nth(1);
     second.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Open files of this process, now.
+/// The current number of open files of this process.
 pub fn open_files() -> u64 {
     // Since Linux 6.2, the directory's size is the count. Listing it takes time in proportion to the connections.
     match fs::metadata("/proc/self/fd").map_or(0, |it| it.len()) {
@@ -144,7 +143,7 @@ pub fn open_files() -> u64 {
     }
 }
 
-/// Memory that new work can have without anything being swapped out; none if the kernel does not say.
+/// The memory that is available without swapping, if the kernel reports it.
 pub fn memory_bytes_available() -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
     match kilobytes(&text, "MemAvailable:") {
@@ -153,32 +152,33 @@ pub fn memory_bytes_available() -> Option<u64> {
     }
 }
 
-/// A line of `name: 123 kB`.
+/// Parses the value of a `name: 123 kB` line.
 fn kilobytes(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok())
         .unwrap_or(0)
 }
 
-/// Raises the limit of open files as far as the system allows without privileges, and tells what it is then.
+/// Raises the limit on open files as far as is possible without privileges, and returns the new
+/// limit.
 pub fn raise_files_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let highest = Rlimit {
         current: limit.maximum,
         maximum: limit.maximum,
     };
-    // Where it may not be raised, the old one is what counts.
+    // If this fails, the old limit still applies.
     let _ = setrlimit(Resource::Nofile, highest);
     files_limit()
 }
 
 /// How many files this process may have open.
 pub fn files_limit() -> u64 {
-    // None is "without a limit".
+    // `None` means unlimited.
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// The machine, as a result says it.
+/// Describes the machine for the result.
 pub fn host_info() -> HostInfo {
     let system = rustix::system::uname();
     let text = |bytes: &std::ffi::CStr| bytes.to_string_lossy().into_owned();
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_files_are_read() {
+    fn parses_procfs_fields() {
         assert_eq!(nanoseconds_on_cpu("123456789 42 7\n"), 123_456_789);
         assert_eq!(nanoseconds_on_cpu(""), 0);
         assert_eq!(
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_takes_something() {
+    fn reports_nonzero_usage_for_this_process() {
         assert!(rss_bytes_peak() > 1 << 20);
         assert!(rss_bytes() > 1 << 20);
         assert!(process_cpu_us() > 0);
@@ -228,18 +228,18 @@ mod tests {
     }
 
     #[test]
-    fn processor_time_is_told_by_the_names_of_threads() {
+    fn attributes_cpu_time_by_thread_name() {
         let spin = || {
-            let start = cpu_us(Part::Portal);
+            let start = cpu_us(ThreadGroup::Portal);
             let mut rounds = 0_u64;
-            while cpu_us(Part::Portal) < start + 20_000 {
+            while cpu_us(ThreadGroup::Portal) < start + 20_000 {
                 rounds += 1;
-                assert!(rounds < 1_000_000, "this thread is not seen");
+                assert!(rounds < 1_000_000, "the thread's CPU time was not counted");
             }
         };
-        let named = std::thread::Builder::new().name(Part::Portal.thread_name().to_owned());
-        let before = cpu_us(Part::Agents);
+        let named = std::thread::Builder::new().name(ThreadGroup::Portal.thread_name().to_owned());
+        let before = cpu_us(ThreadGroup::Agents);
         named.spawn(spin).unwrap().join().unwrap();
-        assert_eq!(cpu_us(Part::Agents), before);
+        assert_eq!(cpu_us(ThreadGroup::Agents), before);
     }
 }

@@ -1,18 +1,19 @@
-//! A scenario in virtual time: the members, the time line, the counting and the verdict of a live run, without a socket and
-//! without waiting. The same seed is the same run, and its digest says so.
+//! Runs a scenario in virtual time, with the same agents, timeline, metrics and verdict as a live
+//! run, but without sockets or waiting. The same seed gives the same run, which its digest
+//! confirms.
 //!
-//! The fleet is in small parts of whole clusters, whatever the machine: each is a simulation of its own with a portal of its
-//! own. They know nothing of each other, so each goes through the run by itself, one after the other on each processor, while
-//! all that it touches is at hand; and what they have counted is merged as shards are.
+//! The fleet is divided into small partitions of whole clusters. Each is an independent simulation
+//! with its own portal, so a CPU can run one partition to the end while its data stays in the
+//! cache. Their metrics are merged like those of shards.
 //!
-//! - `part`: a part, and what the time line does to it.
-//! - `eyes`: what is counted of it, and its [`Trace`].
+//! - `partition`: one partition, and the timeline backend for it.
+//! - `observer`: the metrics of a partition, and the [`Trace`].
 //!
-//! Parts have about 100 agents, whatever the number of CPUs. They fit the CPU cache, and a seed gives the same run on every
-//! machine.
+//! Partitions have about 100 agents, regardless of the number of CPUs, so a seed gives the same run
+//! on every machine.
 
-mod eyes;
-mod part;
+mod observer;
+mod partition;
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -34,104 +35,105 @@ use scenario::{Population, Scenario};
 use fleet_sim::simulation::STARTED_AT;
 pub use fleet_sim::simulation::{Digest, Wire};
 
-pub use self::eyes::Trace;
-use self::part::Part;
-use crate::metrics::report::{Merged, PartReported, run_info};
+pub use self::observer::Trace;
+use self::partition::Partition;
+use crate::metrics::report::{PartReport, ResultMerger, run_info};
 use crate::plan::NotStarted;
-use crate::target::embedded::PortalRefused;
-use crate::timeline::agenda::{Agenda, Due};
+use crate::target::embedded::ControlError;
+use crate::timeline::agenda::{Agenda, DueStep};
 use crate::usage;
 
-/// What is otherwise in virtual time than live. All else is decided by the same code; what a request meets, too.
-pub const OTHERWISE: &str = "requests take a simulated 10 to 80 ms and never start late, connections survive broken responses and idle periods, and \
+/// The differences between virtual time and a live run. Everything else uses the same code,
+/// including fault injection.
+pub const DIFFERENCES_FROM_LIVE: &str = "requests take a simulated 10 to 80 ms and never start late, connections survive broken responses and idle periods, and \
  encryption is simulated";
 
-/// So many agents are in a part, but for what whole clusters make of it. What so few agents, their nodes and their portal
-/// remember fits into a processor's own cache. Another number would be another run.
-const PART_AGENTS: u64 = 100;
+/// The number of agents in a partition, before rounding to whole clusters. Their state, their nodes
+/// and their portal fit into one CPU's cache. Changing this number changes the run for every seed.
+const PARTITION_AGENTS: u64 = 100;
 
-/// What a run in virtual time is given beside its scenario.
+/// The options of a virtual run that are not part of its scenario.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How much of the real wire there is between agents and portal.
+    /// How much of the real wire format is used between agents and portal.
     pub wire: Wire,
-    /// What it may work on beside the caller's thread. A run that is traced does not.
+    /// The CPUs that the run may use besides the calling thread. A traced run uses none.
     pub processors: Processors,
-    /// Where its events are written before they happen.
+    /// The trace to which each event is written before it is handled.
     pub trace: Option<Trace>,
-    /// Versions by program, for the result.
+    /// The version of each binary, for the result.
     pub versions: BTreeMap<String, String>,
-    /// The commit that the program was built from, for the result.
+    /// The commit that the binary was built from, for the result.
     pub commit: Option<String>,
 }
 
-/// A run that is over.
+/// The outcome of a virtual run.
 #[derive(Debug)]
-pub struct Simulated {
-    /// What came of it, judged.
+pub struct SimulationOutcome {
+    /// The evaluated result.
     pub result: RunResult,
-    /// The verdict.
     pub decision: Decision,
-    /// What went through all machines: two runs with one digest were the same run.
+    /// A hash of the events of all state machines. Two runs with the same digest were identical.
     pub digest: Digest,
 }
 
-/// Processors that have nothing to do, for all runs that are under way: one that finds some has its parts go on there too. A
-/// clone is another handle to the same.
+/// A pool of idle CPUs that concurrent runs share. A run takes idle CPUs to simulate more
+/// partitions in parallel. Clones share the same pool.
 #[derive(Debug, Clone, Default)]
 pub struct Processors(Arc<AtomicUsize>);
 
 impl Processors {
-    /// All of the machine but the caller's own.
+    /// A pool of all of the machine's CPUs except the caller's.
     pub fn others() -> Self {
         let all = thread::available_parallelism().map_or(1, NonZero::get);
         Self(Arc::new(AtomicUsize::new(all - 1)))
     }
 
-    /// Somebody who worked on one is through.
-    pub fn give(&self) {
+    /// Adds one CPU to the pool.
+    pub fn release(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// One, until it is dropped, if there is any.
-    fn take(&self) -> Option<Taken<'_>> {
+    /// Takes an idle CPU, if there is one, until the guard is dropped.
+    fn take(&self) -> Option<ProcessorGuard<'_>> {
         let one_less = |free: usize| free.checked_sub(1);
-        let taken = (self.0).fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
-        taken.ok().map(|_| Taken(self))
+        let result = (self.0).fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
+        result.ok().map(|_| ProcessorGuard(self))
     }
 }
 
-/// A processor that a run works on.
-struct Taken<'a>(&'a Processors);
+/// Returns its CPU to the pool when dropped.
+struct ProcessorGuard<'a>(&'a Processors);
 
-impl Drop for Taken<'_> {
+impl Drop for ProcessorGuard<'_> {
     fn drop(&mut self) {
-        self.0.give();
+        self.0.release();
     }
 }
 
-/// How far a run is, and how it is ended before its time. A clone is another handle to the same.
+/// A handle for reading a run's progress and ending it early. Clones share the same state.
 #[derive(Debug, Clone, Default)]
-pub struct Progress(Arc<Mutex<Reached>>);
+pub struct Progress(Arc<Mutex<ProgressState>>);
 
 #[derive(Debug, Default)]
-struct Reached {
-    /// How far each part is.
-    parts: Vec<Duration>,
-    /// Whether somebody has ended the run.
+struct ProgressState {
+    /// The virtual time that each partition has reached.
+    partitions: Vec<Duration>,
+    /// Whether the run was ended early.
     is_ended: bool,
 }
 
 impl Progress {
-    /// How much virtual time has passed, the mean of all parts.
+    /// The elapsed virtual time, as the mean over all partitions.
     pub fn at(&self) -> Duration {
-        let reached = self.lock();
-        let parts = u32::try_from(reached.parts.len()).unwrap_or(u32::MAX);
-        let all: Duration = reached.parts.iter().sum();
-        all.checked_div(parts).unwrap_or_default()
+        let state = self.lock();
+        let partitions = u32::try_from(state.partitions.len()).unwrap_or(u32::MAX);
+        let all: Duration = state.partitions.iter().sum();
+        all.checked_div(partitions).unwrap_or_default()
     }
 
-    /// Ends the run. It reports those parts that are through; where none is, those that have come the furthest.
+    /// Ends the run early. The result covers the partitions that have finished or, if none has,
+    /// those that got furthest.
     pub fn end(&self) {
         self.lock().is_ended = true;
     }
@@ -140,29 +142,29 @@ impl Progress {
         self.lock().is_ended
     }
 
-    /// Some parts go on to a moment, unless the run ends before.
-    fn goes_on(&self, parts: &[Part<'_>], to: Duration) -> bool {
-        let mut reached = self.lock();
-        if reached.is_ended {
+    /// Records that `partitions` advance to `to`. Returns `false` if the run has been ended.
+    fn advance_to(&self, partitions: &[Partition<'_>], to: Duration) -> bool {
+        let mut state = self.lock();
+        if state.is_ended {
             return false;
         }
-        for part in parts {
-            reached.parts[part.number()] = to;
+        for partition in partitions {
+            state.partitions[partition.number()] = to;
         }
         true
     }
 
-    fn lock(&self) -> MutexGuard<'_, Reached> {
-        locked(&self.0)
+    fn lock(&self) -> MutexGuard<'_, ProgressState> {
+        lock_ignoring_poison(&self.0)
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Why a scenario cannot be run in virtual time, whatever its seed.
-pub fn not_here(scenario: &Scenario) -> Option<String> {
+/// The reason why a scenario cannot run in virtual time with any seed, if there is one.
+pub fn unsupported_reason(scenario: &Scenario) -> Option<String> {
     let checks_in = |population: &&Population| population.protocol == Protocol::CheckIn;
     let population = scenario.populations.iter().find(checks_in)?;
     Some(format!(
@@ -174,42 +176,44 @@ pub fn not_here(scenario: &Scenario) -> Option<String> {
 /// Runs a scenario to its end.
 ///
 /// # Errors
-/// When its portals refuse what they are to begin with, or the system gives no threads.
+/// If the scenario is unsupported, a portal rejects its initial state, or a thread cannot be
+/// started.
 ///
 /// # Panics
-/// With the panic of an agent or a portal.
+/// If an agent or a portal panics.
 pub fn simulate(
     scenario: &Scenario,
     options: &Options,
     progress: &Progress,
-) -> Result<Simulated, NotStarted> {
-    if let Some(why) = not_here(scenario) {
-        return Err(NotStarted::Usage(vec![why]));
+) -> Result<SimulationOutcome, NotStarted> {
+    if let Some(reason) = unsupported_reason(scenario) {
+        return Err(NotStarted::Usage(vec![reason]));
     }
     let clusters: u64 = scenario.populations.iter().map(Population::clusters).sum();
     let agents: u64 = scenario.populations.iter().map(|it| it.count).sum();
-    let parts = agents.div_ceil(PART_AGENTS).min(clusters).max(1) as usize;
-    progress.lock().parts = vec![Duration::ZERO; parts];
-    // A condition is about the whole fleet, and a trace has its events in their order.
-    let together = options.trace.is_some() || Agenda::has_conditions(scenario);
-    let run = Run {
+    let partitions = agents.div_ceil(PARTITION_AGENTS).min(clusters).max(1) as usize;
+    progress.lock().partitions = vec![Duration::ZERO; partitions];
+    // Conditions apply to the whole fleet and a trace must be in time order, so both need all
+    // partitions in lockstep.
+    let lockstep = options.trace.is_some() || Agenda::has_conditions(scenario);
+    let run = SharedRun {
         scenario,
         options,
         progress,
-        parts,
-        at_once: if together { parts } else { 1 },
+        partitions,
+        batch_size: if lockstep { partitions } else { 1 },
         next: AtomicUsize::new(0),
-        sum: Mutex::new(Sum::new(scenario, options, Duration::ZERO)),
+        totals: Mutex::new(RunTotals::new(scenario, options, Duration::ZERO)),
     };
-    let worked: Result<Vec<()>, NotStarted> = thread::scope(|scope| {
+    let results: Result<Vec<()>, NotStarted> = thread::scope(|scope| {
         let mut others = Vec::new();
-        let here = run.work(|| {
+        let own_result = run.work(|| {
             while run.has_more()
                 && let Some(processor) = options.processors.take()
             {
                 let run = &run;
                 let other = thread::Builder::new().spawn_scoped(scope, move || {
-                    let _until_the_end = processor;
+                    let _guard = processor;
                     run.work(|| {})
                 });
                 others.push(other);
@@ -217,174 +221,189 @@ pub fn simulate(
         });
         let others = others.into_iter().map(|other| match other {
             Ok(other) => match other.join() {
-                Ok(worked) => worked,
+                Ok(result) => result,
                 Err(panic) => std::panic::resume_unwind(panic),
             },
             Err(error) => Err(NotStarted::Preflight(vec![format!(
                 "cannot start a simulation thread: {error}"
             )])),
         });
-        std::iter::once(here).chain(others).collect()
+        std::iter::once(own_result).chain(others).collect()
     });
-    worked?;
-    let sum = run.sum.into_inner().unwrap_or_else(PoisonError::into_inner);
-    Ok(sum.judged(parts))
+    results?;
+    let totals = run
+        .totals
+        .into_inner()
+        .unwrap_or_else(PoisonError::into_inner);
+    Ok(totals.evaluate(partitions))
 }
 
-/// A run under way, for all threads that work at it.
-struct Run<'a> {
+/// The state of a run that its threads share.
+struct SharedRun<'a> {
     scenario: &'a Scenario,
     options: &'a Options,
     progress: &'a Progress,
-    /// How many parts there are.
-    parts: usize,
-    /// How many of them go through the run together.
-    at_once: usize,
-    /// The first part that nobody has begun.
+    partitions: usize,
+    /// The number of partitions that run in lockstep.
+    batch_size: usize,
+    /// The first partition that has not been started.
     next: AtomicUsize,
-    sum: Mutex<Sum<'a>>,
+    totals: Mutex<RunTotals<'a>>,
 }
 
-impl Run<'_> {
-    /// Whether there are parts that nobody has begun.
+impl SharedRun<'_> {
+    /// Whether any partition remains to be started.
     fn has_more(&self) -> bool {
-        self.next.load(Ordering::Relaxed) < self.parts && !self.progress.is_ended()
+        self.next.load(Ordering::Relaxed) < self.partitions && !self.progress.is_ended()
     }
 
-    /// Brings parts through the run until none is left; does something as soon as it has taken one.
-    fn work(&self, mut has_taken: impl FnMut()) -> Result<(), NotStarted> {
+    /// Runs batches of partitions until none is left. Calls `on_claim` after claiming each batch.
+    fn work(&self, mut on_claim: impl FnMut()) -> Result<(), NotStarted> {
         while self.has_more() {
-            let first = self.next.fetch_add(self.at_once, Ordering::Relaxed);
-            if first >= self.parts {
+            let first = self.next.fetch_add(self.batch_size, Ordering::Relaxed);
+            if first >= self.partitions {
                 break;
             }
-            has_taken();
-            // Nobody needs the others any more.
-            let ended = self.run(first..first + self.at_once);
-            let ended = ended.inspect_err(|_| self.progress.end())?;
-            locked(&self.sum).add(ended);
+            on_claim();
+            // An error ends the run, so that the other threads stop too.
+            let batch = self.run(first..first + self.batch_size);
+            let batch = batch.inspect_err(|_| self.progress.end())?;
+            lock_ignoring_poison(&self.totals).add(batch);
         }
         Ok(())
     }
 
-    fn run(&self, numbers: Range<usize>) -> Result<Ended, NotStarted> {
+    fn run(&self, numbers: Range<usize>) -> Result<FinishedBatch, NotStarted> {
         let before = usage::thread_cpu_us();
-        let parts =
-            numbers.map(|number| Part::new(self.scenario, self.options, number, self.parts));
-        let parts: Result<Vec<Part<'_>>, PortalRefused> = parts.collect();
-        let mut parts = parts.map_err(|why| NotStarted::Preflight(vec![why.to_string()]))?;
-        let reached = go(&mut parts, self.scenario, self.progress);
-        let mut parts: Vec<PartEnded> = parts.into_iter().map(Part::end).collect();
-        if let Some(first) = parts.first_mut() {
-            first.reported.shard.generator.cpu_us = usage::thread_cpu_us() - before;
+        let partitions = numbers
+            .map(|number| Partition::new(self.scenario, self.options, number, self.partitions));
+        let partitions: Result<Vec<Partition<'_>>, ControlError> = partitions.collect();
+        let mut partitions =
+            partitions.map_err(|error| NotStarted::Preflight(vec![error.to_string()]))?;
+        let reached = run_timeline(&mut partitions, self.scenario, self.progress);
+        let mut partitions: Vec<FinishedPartition> =
+            partitions.into_iter().map(Partition::end).collect();
+        if let Some(first) = partitions.first_mut() {
+            first.report.shard.generator.cpu_us = usage::thread_cpu_us() - before;
         }
-        Ok(Ended { reached, parts })
+        Ok(FinishedBatch {
+            reached,
+            partitions,
+        })
     }
 }
 
-/// Parts that have gone through the run together.
-struct Ended {
-    /// How far they came.
+/// A batch of partitions that ran in lockstep.
+struct FinishedBatch {
+    /// The virtual time that the batch reached.
     reached: Duration,
-    parts: Vec<PartEnded>,
+    partitions: Vec<FinishedPartition>,
 }
 
-/// A part that has ended.
-struct PartEnded {
+/// The outcome of one partition.
+struct FinishedPartition {
     number: usize,
-    reported: PartReported,
+    report: PartReport,
     digest: Digest,
     ended_at: Timestamp,
 }
 
-/// Lets parts go through the run: the time line, and a look at the gauges each second. Tells how far they came.
-fn go(parts: &mut [Part<'_>], scenario: &Scenario, progress: &Progress) -> Duration {
+/// Runs partitions through the timeline, and samples their gauges each second. Returns the virtual
+/// time that they reached.
+fn run_timeline(
+    partitions: &mut [Partition<'_>],
+    scenario: &Scenario,
+    progress: &Progress,
+) -> Duration {
     let duration = scenario.duration;
-    let mut agenda = Agenda::of(scenario);
+    let mut agenda = Agenda::new(scenario);
     let (mut reached, mut second) = (Duration::ZERO, 1);
     while reached < duration {
         let next_step = agenda.next_at().unwrap_or(duration);
         let next = Duration::from_secs(second).min(next_step).min(duration);
-        if !progress.goes_on(parts, next) {
+        if !progress.advance_to(partitions, next) {
             break;
         }
-        if !advance(parts, monotonic(next)) {
-            // Nothing more comes of them: they are through.
+        if !advance(partitions, monotonic(next)) {
+            // An agent is in a busy loop, so these partitions count as finished.
             return duration;
         }
         reached = next;
         if reached == duration {
             break;
         }
-        let due = agenda.by(reached);
+        let due = agenda.take_due(reached);
         if !due.is_empty() {
-            go_through(parts, due);
-            // What it does at once is seen in this second.
-            if !advance(parts, monotonic(reached)) {
+            perform_steps(partitions, due);
+            // The immediate effects of the steps belong to this second's sample.
+            if !advance(partitions, monotonic(reached)) {
                 return duration;
             }
         }
         if reached >= Duration::from_secs(second) {
-            parts.iter_mut().for_each(Part::look);
+            partitions.iter_mut().for_each(Partition::sample_gauges);
             second += 1;
-            if agenda.is_waited_for() {
-                let (gauges, account) = stand(parts);
-                go_through(parts, agenda.once(&gauges, &account));
+            if agenda.has_waiting_steps() {
+                let (gauges, counters) = fleet_state(partitions);
+                perform_steps(partitions, agenda.take_satisfied(&gauges, &counters));
             }
         }
     }
     reached
 }
 
-/// Does steps of the time line in all parts, one after the other.
-fn go_through(parts: &mut [Part<'_>], due: Vec<Due<'_>>) {
+/// Performs each due step in every partition, in order.
+fn perform_steps(partitions: &mut [Partition<'_>], due: Vec<DueStep<'_>>) {
     for (number, action) in due {
-        for part in parts.iter_mut() {
-            part.step(number, action);
+        for partition in partitions.iter_mut() {
+            partition.step(number, action);
         }
     }
 }
 
-/// How things stand in all parts together.
-fn stand(parts: &mut [Part<'_>]) -> (ByLabel<Gauge, u64>, RequestCounters) {
-    let (mut gauges, mut account) = (ByLabel::<Gauge, u64>::default(), RequestCounters::default());
-    for tally in parts.iter_mut().flat_map(Part::tallies_mut) {
-        for (gauge, count) in tally.gauges.iter() {
+/// The gauges and request counters of all partitions together.
+fn fleet_state(partitions: &mut [Partition<'_>]) -> (ByLabel<Gauge, u64>, RequestCounters) {
+    let (mut gauges, mut counters) = (ByLabel::<Gauge, u64>::default(), RequestCounters::default());
+    for collector in partitions.iter_mut().flat_map(Partition::collectors_mut) {
+        for (gauge, count) in collector.gauges.iter() {
             gauges[gauge] += count;
         }
-        account.add(&tally.recorder.metrics().account);
+        counters.add(&collector.recorder.metrics().account);
     }
-    (gauges, account)
+    (gauges, counters)
 }
 
-/// Lets everything happen that happens by a moment, unless an agent runs in a loop. In a trace, what happens first in the
-/// whole fleet comes first.
-fn advance(parts: &mut [Part<'_>], until: Monotonic) -> bool {
-    if parts.iter().any(Part::is_traced) {
-        while let Some((at, part)) = parts
+/// Processes all events up to `until`. Returns `false` if an agent is in a busy loop. With a trace,
+/// events are processed in time order across the whole fleet.
+fn advance(partitions: &mut [Partition<'_>], until: Monotonic) -> bool {
+    if partitions.iter().any(Partition::is_traced) {
+        while let Some((at, partition)) = partitions
             .iter_mut()
-            .filter_map(|part| Some((part.next_at()?, part)))
+            .filter_map(|partition| Some((partition.next_at()?, partition)))
             .min_by_key(|(at, _)| *at)
             && at <= until
         {
-            if !part.run_until(at) {
+            if !partition.run_until(at) {
                 return false;
             }
         }
     }
-    parts.iter_mut().all(|part| part.run_until(until))
+    partitions
+        .iter_mut()
+        .all(|partition| partition.run_until(until))
 }
 
-/// What parts come to that have reached one moment: the furthest, which is the end of the run unless somebody has ended it.
-struct Sum<'a> {
+/// Merges the partitions that reached the latest virtual time, which is the end of the run unless
+/// it was ended early.
+struct RunTotals<'a> {
     scenario: &'a Scenario,
     options: &'a Options,
     reached: Duration,
-    merged: Merged,
+    merger: ResultMerger,
     digests: BTreeMap<usize, Digest>,
 }
 
-impl<'a> Sum<'a> {
+impl<'a> RunTotals<'a> {
     fn new(scenario: &'a Scenario, options: &'a Options, reached: Duration) -> Self {
         let whole = scenario.window();
         let window = Window {
@@ -400,31 +419,32 @@ impl<'a> Sum<'a> {
             scenario,
             options,
             reached,
-            merged: Merged::into(RunResult::new(run, Vec::new())),
+            merger: ResultMerger::new(RunResult::new(run, Vec::new())),
             digests: BTreeMap::new(),
         }
     }
 
-    fn add(&mut self, ended: Ended) {
-        if ended.reached < self.reached {
+    fn add(&mut self, batch: FinishedBatch) {
+        if batch.reached < self.reached {
             return;
         }
-        if ended.reached > self.reached {
-            *self = Self::new(self.scenario, self.options, ended.reached);
+        if batch.reached > self.reached {
+            *self = Self::new(self.scenario, self.options, batch.reached);
         }
-        for part in ended.parts {
-            self.digests.insert(part.number, part.digest);
-            self.merged.add(part.reported);
-            let run = &mut self.merged.result.run;
-            run.ended_at = run.ended_at.max(part.ended_at);
+        for partition in batch.partitions {
+            self.digests.insert(partition.number, partition.digest);
+            self.merger.add(partition.report);
+            let run = &mut self.merger.result.run;
+            run.ended_at = run.ended_at.max(partition.ended_at);
         }
     }
 
-    /// The result of a run of so many parts.
-    fn judged(self, parts: usize) -> Simulated {
+    /// Evaluates the result of a run that has this number of partitions.
+    fn evaluate(self, partitions: usize) -> SimulationOutcome {
         let digest = Digest::of_parts(self.digests.values().copied());
-        let mut result = self.merged.whole();
-        result.interrupted = self.digests.len() < parts || self.reached < self.scenario.duration;
+        let mut result = self.merger.finish();
+        result.interrupted =
+            self.digests.len() < partitions || self.reached < self.scenario.duration;
         result.generator = Generator {
             processes: 1,
             rss_bytes_peak: usage::rss_bytes_peak(),
@@ -437,11 +457,11 @@ impl<'a> Sum<'a> {
             Wire::Signed => "messages were signed and serialized as HTTP",
         };
         result.notes.insert(format!(
-            "virtual time: {wire}; unlike in a live run, {OTHERWISE}"
+            "virtual time: {wire}; unlike in a live run, {DIFFERENCES_FROM_LIVE}"
         ));
         result.notes.insert(format!("digest: {digest}"));
         let decision = self.scenario.evaluate(&mut result);
-        Simulated {
+        SimulationOutcome {
             result,
             decision,
             digest,
@@ -449,9 +469,9 @@ impl<'a> Sum<'a> {
     }
 }
 
-/// A moment of the run, as the clock of a simulation has it.
-fn monotonic(moment: Duration) -> Monotonic {
-    Monotonic::from_ms(ms(moment))
+/// Converts a time since the start of the run to the simulation's clock.
+fn monotonic(offset: Duration) -> Monotonic {
+    Monotonic::from_ms(ms(offset))
 }
 
 fn ms(duration: Duration) -> u64 {
@@ -465,10 +485,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_comes_to_the_same_wherever_it_works_and_gives_back_what_it_took() {
+    fn digest_does_not_depend_on_cpus_and_cpus_are_returned() {
         let steady = shipped::find("steady").unwrap();
         let mut scenario = Scenario::parse(steady.name, steady.text).unwrap();
-        scenario.populations[0].count = 3 * PART_AGENTS;
+        scenario.populations[0].count = 3 * PARTITION_AGENTS;
         scenario.duration = Duration::from_secs(30);
         let digest = |processors: &Processors| {
             let options = Options {
@@ -478,12 +498,12 @@ mod tests {
                 versions: BTreeMap::new(),
                 commit: None,
             };
-            let simulated = simulate(&scenario, &options, &Progress::default());
-            simulated.map(|it| it.digest).expect("it starts")
+            let outcome = simulate(&scenario, &options, &Progress::default());
+            outcome.map(|it| it.digest).expect("the run starts")
         };
         let (none, two) = (Processors::default(), Processors::default());
-        two.give();
-        two.give();
+        two.release();
+        two.release();
         assert_eq!(digest(&none), digest(&two));
         assert_eq!([none, two].map(|it| it.0.load(Ordering::Relaxed)), [0, 2]);
     }

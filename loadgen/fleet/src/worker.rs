@@ -1,7 +1,9 @@
-//! Work that is done in this process or in one of its own: the agents of a shard, and its portal.
+//! Workers, such as a shard's agents or its portal, that run in this process or in a subprocess
+//! behind the same interface.
 //!
-//! Whoever asks cannot tell which. A process of its own is this program again: it reads what it is to be and then orders
-//! from its standard input, a line each, answers each with a line, and ends with its input, so it never outlives a run.
+//! A subprocess is another instance of this binary. It reads its setup and then one command per
+//! line from standard input, and writes one response line for each. It exits when its input closes,
+//! so it never outlives the run.
 
 use std::ffi::CString;
 use std::fmt::Display;
@@ -19,41 +21,35 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::usage::{self, Process};
+use crate::usage::{self, ProcessUsage};
 
-/// How long an answer may take. The longest is given at the end of a run, when everything is added up.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
-/// What a worker ends with that gets no threads.
-const WITHOUT_THREADS: i32 = 1;
-/// How long a process may take to be gone once its output has ended.
-const GONE_WITHIN: Duration = Duration::from_secs(5);
+/// The timeout for a response. The slowest response is the final report, which adds up all metrics.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The exit code of a worker that cannot start its threads.
+const EXIT_NO_THREADS: i32 = 1;
+/// How long a process may take to exit after its output has closed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What does what it is asked.
+/// A component that executes commands, in this process or in a subprocess.
 pub trait Worker: Sized + Send {
-    /// What its process is called as, and what its threads are named after.
+    /// The argument that selects this worker in a subprocess, and the name of its threads.
     const NAME: &'static str;
-    /// What it is to be.
+    /// The worker's configuration.
     type Setup: Serialize + DeserializeOwned + Send;
-    /// What it says when it is that.
+    /// The value that the worker returns once it has started.
     type Ready: Serialize + DeserializeOwned + Send;
-    /// Everything that it can be asked.
+    /// The enum of all commands that the worker accepts.
     type Order: Serialize + DeserializeOwned + Send;
 
-    /// Becomes what it is to be.
-    ///
-    /// # Errors
-    /// Why it cannot.
+    /// Starts the worker.
     fn begin(
         setup: Self::Setup,
     ) -> impl Future<Output = Result<(Self, Self::Ready), String>> + Send;
 
-    /// Does what it is asked; the answer is JSON.
-    ///
-    /// # Errors
-    /// When the answer is nothing that JSON can say.
+    /// Executes a command, and returns its response as JSON.
     fn obey(
         &mut self,
-        order: Self::Order,
+        command: Self::Order,
     ) -> impl Future<Output = serde_json::Result<String>> + Send;
 
     /// Runs a command that is not part of [`Self::Order`], and returns its response as JSON.
@@ -70,7 +66,8 @@ pub trait Worker: Sized + Send {
     }
 }
 
-/// A command for use within this crate. The public order enums are exhaustive, so they cannot gain variants.
+/// A command for use within this crate. The public command enums are exhaustive, so they cannot
+/// gain variants.
 pub(crate) trait InternalCommand<W>: Serialize + DeserializeOwned + Send {
     /// Unique among the worker's commands.
     const NAME: &'static str;
@@ -88,205 +85,202 @@ pub(crate) fn unknown_command(name: &str) -> serde_json::Error {
     serde::de::Error::custom(format!("unknown command {name}"))
 }
 
-/// One thing that a worker can be asked.
-pub trait Ask<W: Worker>: Into<W::Order> + Send {
-    /// What it answers.
+/// A command for the worker `W`.
+pub trait WorkerRequest<W: Worker>: Into<W::Order> + Send {
+    /// The command's response.
     type Answer: Serialize + DeserializeOwned;
 
-    /// Does it.
+    /// Executes the command on `worker`.
     fn done_by(self, worker: &mut W) -> impl Future<Output = Self::Answer> + Send;
 }
 
-/// Puts together what a worker can be asked.
-macro_rules! orders {
-    ($(#[$doc:meta])* pub enum $Order:ident of $Worker:ty { $($Ask:ident),+ $(,)? }) => {
+/// Defines a worker's command enum, with one variant for each request type.
+macro_rules! worker_commands {
+    ($(#[$doc:meta])* pub enum $Order:ident of $Worker:ty { $($Request:ident),+ $(,)? }) => {
         $(#[$doc])*
         #[derive(serde::Serialize, serde::Deserialize)]
-        #[expect(missing_docs, reason = "each is the order of that name")]
+        #[expect(missing_docs, reason = "each variant wraps the command of the same name")]
         pub enum $Order {
-            $($Ask($Ask)),+
+            $($Request($Request)),+
         }
 
-        $(impl From<$Ask> for $Order {
-            fn from(ask: $Ask) -> Self {
-                Self::$Ask(ask)
+        $(impl From<$Request> for $Order {
+            fn from(request: $Request) -> Self {
+                Self::$Request(request)
             }
         })+
 
         impl $Order {
             async fn done_by(self, worker: &mut $Worker) -> serde_json::Result<String> {
                 match self {
-                    $(Self::$Ask(ask) => {
-                        serde_json::to_string(&$crate::worker::Ask::done_by(ask, worker).await)
+                    $(Self::$Request(request) => {
+                        serde_json::to_string(&$crate::worker::WorkerRequest::done_by(request, worker).await)
                     })+
                 }
             }
         }
     };
 }
-pub(crate) use orders;
+pub(crate) use worker_commands;
 
-/// A worker that has ended, or does not answer, in the middle of a run: what it had counted is lost.
+/// A worker exited or stopped responding during a run. Its metrics are lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the {who} is lost: {why}")]
-pub struct Lost {
-    who: String,
-    why: String,
+#[error("the {worker} is lost: {reason}")]
+pub struct WorkerLost {
+    worker: String,
+    reason: String,
 }
 
-impl Lost {
-    /// Somebody of a shard, who did not answer.
-    pub(crate) fn somebody_of(shard: usize, why: &str) -> Self {
+impl WorkerLost {
+    /// The error for an unresponsive worker of `shard`.
+    pub(crate) fn in_shard(shard: usize, reason: &str) -> Self {
         Self {
-            who: format!("shard {shard}"),
-            why: why.to_owned(),
+            worker: format!("shard {shard}"),
+            reason: reason.to_owned(),
         }
     }
 }
 
-/// How this program is called to be a worker.
+/// How to start this binary as a worker.
 #[derive(Debug, Clone)]
 pub struct Program {
-    /// The program itself.
+    /// The path of the binary.
     pub path: PathBuf,
-    /// What it is called.
+    /// The value of `argv[0]`.
     pub name: String,
-    /// What it is called with before the worker's name.
+    /// The arguments that precede the worker's name.
     pub arguments: Vec<String>,
-    /// Where lines go that it writes to its standard error.
+    /// Receives each line of the worker's standard error.
     pub tell: fn(&str),
 }
 
-/// Where a worker is asked.
+/// A handle for sending commands to a worker.
 #[derive(Debug)]
-pub enum Hand<W> {
-    /// In this process.
+pub enum WorkerHandle<W> {
+    /// The worker runs in this process.
     Here(W),
-    /// In one of its own.
+    /// The worker runs in a subprocess.
     There(Box<WorkerProcess>),
 }
 
 /// A worker's process.
 #[derive(Debug)]
 pub struct WorkerProcess {
-    who: String,
+    label: String,
     process: Child,
-    orders: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    commands: ChildStdin,
+    responses: Lines<BufReader<ChildStdout>>,
 }
 
-impl<W: Worker> Hand<W> {
-    /// A worker in this process.
-    ///
-    /// # Errors
-    /// Why it cannot be what it is to be.
-    pub async fn here(setup: W::Setup) -> Result<(Self, W::Ready), String> {
+impl<W: Worker> WorkerHandle<W> {
+    /// Starts a worker in this process.
+    pub async fn in_process(setup: W::Setup) -> Result<(Self, W::Ready), String> {
         let (worker, ready) = W::begin(setup).await?;
         Ok((Self::Here(worker), ready))
     }
 
-    /// A worker in a process of its own; `number` is its shard's.
-    ///
-    /// # Errors
-    /// When the process does not start, or cannot be what it is to be.
-    pub async fn there(
+    /// Starts a worker in a subprocess. `number` is the number of its shard.
+    pub async fn subprocess(
         program: &Program,
         number: usize,
         setup: &W::Setup,
     ) -> Result<(Self, W::Ready), String> {
-        Self::one_of(1, program, number, setup).await
+        Self::subprocess_among(1, program, number, setup).await
     }
 
-    /// Like [`Hand::there`], for one of `shards` processes that share this machine.
-    pub(crate) async fn one_of(
+    /// Like [`Self::subprocess`], for one of `shards` processes that share this machine.
+    pub(crate) async fn subprocess_among(
         shards: usize,
         program: &Program,
         number: usize,
         setup: &W::Setup,
     ) -> Result<(Self, W::Ready), String> {
-        let who = format!("{} of shard {number}", W::NAME);
-        let failed = |why: &dyn Display| format!("the {who}: {why}");
+        let label = format!("{} of shard {number}", W::NAME);
+        let failed = |reason: &dyn Display| format!("the {label}: {reason}");
         let environment = environment(shards, usage::runtime_threads());
-        let mut process = WorkerProcess::start(program, W::NAME, &who, environment)
+        let mut process = WorkerProcess::start(program, W::NAME, &label, environment)
             .map_err(|error| failed(&error))?;
-        let ready: Result<W::Ready, String> =
-            process.ask(setup).await.map_err(|lost| lost.to_string())?;
+        let ready: Result<W::Ready, String> = process
+            .request(setup)
+            .await
+            .map_err(|lost| lost.to_string())?;
         Ok((
             Self::There(Box::new(process)),
-            ready.map_err(|why| failed(&why))?,
+            ready.map_err(|reason| failed(&reason))?,
         ))
     }
 
-    /// Asks for something.
-    ///
-    /// # Errors
-    /// When the worker is lost.
-    pub async fn ask<A: Ask<W>>(&mut self, ask: A) -> Result<A::Answer, Lost> {
+    /// Sends a command, and waits for its response.
+    pub async fn request<A: WorkerRequest<W>>(
+        &mut self,
+        request: A,
+    ) -> Result<A::Answer, WorkerLost> {
         match self {
-            Self::Here(worker) => Ok(ask.done_by(worker).await),
-            Self::There(process) => process.ask(&Line::<W>::Order(ask.into())).await,
+            Self::Here(worker) => Ok(request.done_by(worker).await),
+            Self::There(process) => {
+                process
+                    .request(&InputLine::<W>::Order(request.into()))
+                    .await
+            }
         }
     }
 
     pub(crate) async fn run<C: InternalCommand<W>>(
         &mut self,
         command: C,
-    ) -> Result<C::Response, Lost> {
+    ) -> Result<C::Response, WorkerLost> {
         match self {
             Self::Here(worker) => Ok(command.run(worker).await),
             Self::There(process) => {
                 let arguments =
-                    serde_json::to_value(command).map_err(|error| process.lost(error))?;
+                    serde_json::to_value(command).map_err(|error| process.lost_error(error))?;
                 process
-                    .ask(&Line::<W>::Internal(C::NAME.to_owned(), arguments))
+                    .request(&InputLine::<W>::Internal(C::NAME.to_owned(), arguments))
                     .await
             }
         }
     }
 
-    /// What its own process takes of the machine; none where it has none.
-    ///
-    /// # Errors
-    /// When the worker is lost.
-    pub async fn process(&mut self, count_files: bool) -> Result<Option<Process>, Lost> {
+    /// The resource usage of the worker's subprocess, or `None` for an in-process worker.
+    pub async fn process(&mut self, count_files: bool) -> Result<Option<ProcessUsage>, WorkerLost> {
         match self {
             Self::Here(_) => Ok(None),
             Self::There(process) => process
-                .ask(&Line::<W>::Usage { count_files })
+                .request(&InputLine::<W>::Usage { count_files })
                 .await
                 .map(Some),
         }
     }
 }
 
-impl<W> Hand<W> {
-    /// Lets the worker go. One in a process of its own is waited for, so that whoever looks at the run from outside finds
-    /// what it took.
+impl<W> WorkerHandle<W> {
+    /// Stops the worker. A subprocess is waited for, so that external tools attribute its resource
+    /// usage to the run.
     pub async fn end(self) {
         if let Self::There(worker) = self {
             let WorkerProcess {
                 mut process,
-                orders,
+                commands,
                 ..
             } = *worker;
-            drop(orders);
-            // One that does not end is killed when it is dropped.
-            let _ = timeout(GONE_WITHIN, process.wait()).await;
+            drop(commands);
+            // A process that does not exit in time is killed when it is dropped.
+            let _ = timeout(EXIT_TIMEOUT, process.wait()).await;
         }
     }
 }
 
-/// What a worker's process reads after what it is to be.
+/// A line that a worker process reads after its setup.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-enum Line<W: Worker> {
-    /// Something for the worker.
+enum InputLine<W: Worker> {
+    /// A command for the worker.
     Order(W::Order),
     /// The name and arguments of an [`InternalCommand`].
     Internal(String, Value),
-    /// What does the process take?
+    /// A request for the process's resource usage.
     Usage {
-        /// Whether open files are to be counted, which takes a while.
+        /// Whether to count open files, which is slow.
         count_files: bool,
     },
 }
@@ -308,7 +302,7 @@ impl WorkerProcess {
     fn start(
         program: &Program,
         name: &str,
-        who: &str,
+        label: &str,
         environment: Vec<(&str, String)>,
     ) -> io::Result<Self> {
         let mut process = Command::new(&program.path)
@@ -316,135 +310,149 @@ impl WorkerProcess {
             .args(&program.arguments)
             .arg(name)
             .envs(environment)
-            // A terminal's Ctrl-C is for the run, which ends its workers when they have reported.
+            // Ctrl-C in a terminal must reach only the run, which stops its workers after they have
+            // reported.
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let gone = || io::Error::other("it has no standard streams");
-        let (orders, answers) = (process.stdin.take(), process.stdout.take());
-        let complaints = process.stderr.take().ok_or_else(gone)?;
-        let (tell, whose) = (program.tell, who.to_owned());
+        let no_streams = || io::Error::other("it has no standard streams");
+        let (commands, responses) = (process.stdin.take(), process.stdout.take());
+        let stderr = process.stderr.take().ok_or_else(no_streams)?;
+        let (log, prefix) = (program.tell, label.to_owned());
         tokio::spawn(async move {
-            let mut lines = BufReader::new(complaints).lines();
+            let mut lines = BufReader::new(stderr).lines();
             while let Ok(Some(line)) = lines.next_line().await {
-                tell(&format!("{whose}: {line}"));
+                log(&format!("{prefix}: {line}"));
             }
         });
         Ok(Self {
-            who: who.to_owned(),
+            label: label.to_owned(),
             process,
-            orders: orders.ok_or_else(gone)?,
-            answers: BufReader::new(answers.ok_or_else(gone)?).lines(),
+            commands: commands.ok_or_else(no_streams)?,
+            responses: BufReader::new(responses.ok_or_else(no_streams)?).lines(),
         })
     }
 
-    async fn ask<T: DeserializeOwned>(&mut self, line: &impl Serialize) -> Result<T, Lost> {
-        match timeout(ANSWERS_WITHIN, self.answer(line)).await {
-            Ok(Ok(answer)) => serde_json::from_str(&answer).map_err(|error| self.lost(error)),
-            Ok(Err(error)) => {
-                let why = self.ended().await.unwrap_or_else(|| error.to_string());
-                Err(self.lost(why))
+    async fn request<T: DeserializeOwned>(
+        &mut self,
+        line: &impl Serialize,
+    ) -> Result<T, WorkerLost> {
+        match timeout(RESPONSE_TIMEOUT, self.exchange(line)).await {
+            Ok(Ok(response)) => {
+                serde_json::from_str(&response).map_err(|error| self.lost_error(error))
             }
-            Err(_) => Err(self.lost(format!(
+            Ok(Err(error)) => {
+                let reason = self
+                    .wait_for_exit()
+                    .await
+                    .unwrap_or_else(|| error.to_string());
+                Err(self.lost_error(reason))
+            }
+            Err(_) => Err(self.lost_error(format!(
                 "it did not respond within {} s",
-                ANSWERS_WITHIN.as_secs()
+                RESPONSE_TIMEOUT.as_secs()
             ))),
         }
     }
 
-    async fn answer(&mut self, line: &impl Serialize) -> io::Result<String> {
+    async fn exchange(&mut self, line: &impl Serialize) -> io::Result<String> {
         let mut text = serde_json::to_string(line)?;
         text.push('\n');
-        self.orders.write_all(text.as_bytes()).await?;
-        let answer = self.answers.next_line().await?;
-        answer.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        self.commands.write_all(text.as_bytes()).await?;
+        let response = self.responses.next_line().await?;
+        response.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    fn lost(&self, why: impl Display) -> Lost {
-        Lost {
-            who: self.who.clone(),
-            why: why.to_string(),
+    fn lost_error(&self, reason: impl Display) -> WorkerLost {
+        WorkerLost {
+            worker: self.label.clone(),
+            reason: reason.to_string(),
         }
     }
 
-    /// How its process has ended; none if it has not.
-    async fn ended(&mut self) -> Option<String> {
-        let ended = timeout(GONE_WITHIN, self.process.wait()).await.ok()?.ok()?;
-        Some(format!("its process exited ({})", shown(ended)))
+    /// Describes how the process exited, or returns `None` if it is still running.
+    async fn wait_for_exit(&mut self) -> Option<String> {
+        let status = timeout(EXIT_TIMEOUT, self.process.wait())
+            .await
+            .ok()?
+            .ok()?;
+        Some(format!("its process exited ({})", describe_exit(status)))
     }
 }
 
-fn shown(ended: ExitStatus) -> String {
-    match ended.signal() {
+fn describe_exit(status: ExitStatus) -> String {
+    match status.signal() {
         Some(9) => "killed, possibly out of memory".to_owned(),
-        _ => ended.to_string(),
+        _ => status.to_string(),
     }
 }
 
-/// Is a worker's process, until its input ends: on threads of the worker's name, by which its processor time is found.
+/// Runs this process as a worker until its input closes. Its threads have the worker's name, which
+/// is how their CPU time is attributed.
 ///
 /// # Errors
-/// When the system gives no threads, what it reads is no order, or an answer cannot be written.
+/// If threads cannot be started, an input line is not a command, or a response cannot be written.
 pub fn serve<W: Worker>() -> io::Result<()> {
-    // What `ps` calls it, since it was started by another name than its own.
+    // Sets the name that `ps` shows, because the process was not started under its own name.
     if let Ok(name) = CString::new(format!("loadgen-{}", W::NAME)) {
         let _ = rustix::thread::set_name(&name);
     }
-    usage::room_for_threads(usage::runtime_threads() + 1)?;
-    // It panics where a thread is refused in spite of that, and then waits for those that it has.
-    let usual = std::panic::take_hook();
+    usage::check_thread_capacity(usage::runtime_threads() + 1)?;
+    // If a thread still cannot be started, tokio panics and then waits for its other threads. Exit
+    // instead.
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");
-        std::process::exit(WITHOUT_THREADS);
+        std::process::exit(EXIT_NO_THREADS);
     }));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name(W::NAME)
         .enable_all()
         .build()?;
-    std::panic::set_hook(usual);
+    std::panic::set_hook(default_hook);
     let named = std::thread::Builder::new().name(W::NAME.to_owned());
     let serving = named.spawn(move || {
-        let served = obey_lines::<W>(&runtime);
+        let result = serve_lines::<W>(&runtime);
         // Agents that still run end with the process.
         runtime.shutdown_background();
-        served
+        result
     })?;
     match serving.join() {
-        Ok(served) => served,
+        Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),
     }
 }
 
-fn obey_lines<W: Worker>(runtime: &Runtime) -> io::Result<()> {
+fn serve_lines<W: Worker>(runtime: &Runtime) -> io::Result<()> {
     let mut lines = io::stdin().lock().lines();
     let Some(setup) = lines.next() else {
         return Ok(());
     };
     let mut worker = match runtime.block_on(W::begin(serde_json::from_str(&setup?)?)) {
         Ok((worker, ready)) => {
-            say(&serde_json::to_string(&Ok::<_, String>(ready))?)?;
+            write_line(&serde_json::to_string(&Ok::<_, String>(ready))?)?;
             worker
         }
-        Err(why) => return say(&serde_json::to_string(&Err::<W::Ready, _>(why))?),
+        Err(reason) => return write_line(&serde_json::to_string(&Err::<W::Ready, _>(reason))?),
     };
     for line in lines {
-        let answer = match serde_json::from_str(&line?)? {
-            Line::<W>::Order(order) => runtime.block_on(worker.obey(order)),
-            Line::Internal(name, arguments) => {
+        let response = match serde_json::from_str(&line?)? {
+            InputLine::<W>::Order(command) => runtime.block_on(worker.obey(command)),
+            InputLine::Internal(name, arguments) => {
                 runtime.block_on(worker.run_internal(&name, arguments))
             }
-            Line::Usage { count_files } => serde_json::to_string(&usage::process(count_files)),
+            InputLine::Usage { count_files } => serde_json::to_string(&usage::process(count_files)),
         };
-        say(&answer?)?;
+        write_line(&response?)?;
     }
     Ok(())
 }
 
-fn say(answer: &str) -> io::Result<()> {
+fn write_line(response: &str) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
-    writeln!(stdout, "{answer}")?;
+    writeln!(stdout, "{response}")?;
     stdout.flush()
 }

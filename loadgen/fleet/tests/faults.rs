@@ -1,9 +1,9 @@
-//! The faults of the wire of the mock portal, met by the transport that every agent has: what an answer becomes for it, and
-//! whether it keeps the connection for the next request.
+//! Tests the agents' transport against the mock portal's wire faults: the outcome of each faulty
+//! response, and whether the next request on the connection succeeds.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "an unwrap in a test reports the failing line"
 )]
 
 use std::convert::Infallible;
@@ -26,37 +26,38 @@ use scenario::Fault;
 use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
 use tokio::sync::watch;
 
-type Struck = Arc<Mutex<Option<Fault>>>;
+type FaultSlot = Arc<Mutex<Option<Fault>>>;
 
-/// A portal that says `{}` to everything, and the fault that strikes its answers.
-fn portal(phase: watch::Receiver<Phase>) -> (Transport, Struck) {
+/// Starts a portal that responds with `{}` to every request. Also returns the slot for the fault
+/// that it applies.
+fn portal(phase: watch::Receiver<Phase>) -> (Transport, FaultSlot) {
     let listener = serve::listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let url = format!("http://{}/agent/v1", listener.local_addr().unwrap());
-    let face = ListenerConfig {
+    let listener_config = ListenerConfig {
         tls: None,
         patience: mock_portal::wire::ConnectionTimeouts::default(),
         connections: Arc::new(Connections::default()),
         faults: ConnectionFaults::default(),
     };
-    let fault = Struck::default();
-    let struck = Arc::clone(&fault);
+    let fault = FaultSlot::default();
+    let slot = Arc::clone(&fault);
     let service = move |progress: Arc<Progress>| {
-        let struck = Arc::clone(&struck);
+        let slot = Arc::clone(&slot);
         service_fn(move |request: Request<Incoming>| {
             progress.request_begins();
-            let (struck, progress) = (Arc::clone(&struck), Arc::clone(&progress));
+            let (slot, progress) = (Arc::clone(&slot), Arc::clone(&progress));
             async move {
                 request.into_body().collect().await.unwrap();
-                let mut answer = Response::new(Full::new(Bytes::from("{}")));
-                if let Some(script) = Script::of(&*struck.lock().unwrap()) {
-                    answer.extensions_mut().insert(script);
+                let mut response = Response::new(Full::new(Bytes::from("{}")));
+                if let Some(script) = Script::of(&*slot.lock().unwrap()) {
+                    response.extensions_mut().insert(script);
                 }
-                progress.request_answered(&mut answer);
-                Ok::<_, Infallible>(answer)
+                progress.request_answered(&mut response);
+                Ok::<_, Infallible>(response)
             }
         })
     };
-    tokio::spawn(serve::serve(listener, face, phase, service));
+    tokio::spawn(serve::serve(listener, listener_config, phase, service));
 
     let settings = Settings {
         time_outs: Timeouts {
@@ -70,7 +71,7 @@ fn portal(phase: watch::Receiver<Phase>) -> (Transport, Struck) {
     (Transport::new(base, &tls, settings).unwrap(), fault)
 }
 
-async fn ask(connection: &mut Connection) -> Outcome {
+async fn send_sync(connection: &mut Connection) -> Outcome {
     let exchange = Exchange {
         method: Method::POST,
         path: "/agent/v1/sync",
@@ -85,7 +86,7 @@ async fn ask(connection: &mut Connection) -> Outcome {
 }
 
 #[tokio::test]
-async fn an_agent_tells_the_faults_of_the_wire_apart_and_its_next_request_is_answered() {
+async fn transport_classifies_wire_faults_and_recovers() {
     let (_serving, phase) = watch::channel(Phase::Serving);
     let (transport, fault) = portal(phase);
     let slow = Slow {
@@ -103,12 +104,12 @@ async fn an_agent_tells_the_faults_of_the_wire_apart_and_its_next_request_is_ans
     ];
     rows.extend(Framing::ALL.iter().map(|framing| {
         let outcome = match framing {
-            // hyper says of a chunk only that reading it failed, as it does of a connection.
+            // hyper reports a malformed chunk only as a read error, like a broken connection.
             Framing::MalformedChunk => Outcome::Reset,
             Framing::TwoLengths => Outcome::BrokenAnswer,
             Framing::OversizedBody | Framing::EndlessBody => Outcome::AnswerTooLarge,
             Framing::NotModifiedWithBody => Outcome::of_status(304),
-            // What is packed is never unpacked; that it is no JSON is found by whoever reads it.
+            // The transport never decompresses a body. The parser later finds that it is not JSON.
             Framing::GzipBomb | Framing::Twice => Outcome::Ok,
         };
         (Fault::Framing(*framing), outcome)
@@ -118,11 +119,15 @@ async fn an_agent_tells_the_faults_of_the_wire_apart_and_its_next_request_is_ans
             .iter()
             .map(|http| (Fault::Http(*http), Outcome::Ok)),
     );
-    for (struck, outcome) in rows {
+    for (injected, outcome) in rows {
         let mut connection = transport.connection();
-        *fault.lock().unwrap() = Some(struck.clone());
-        assert_eq!(ask(&mut connection).await, outcome, "{struck:?}");
+        *fault.lock().unwrap() = Some(injected.clone());
+        assert_eq!(send_sync(&mut connection).await, outcome, "{injected:?}");
         *fault.lock().unwrap() = None;
-        assert_eq!(ask(&mut connection).await, Outcome::Ok, "after {struck:?}");
+        assert_eq!(
+            send_sync(&mut connection).await,
+            Outcome::Ok,
+            "after {injected:?}"
+        );
     }
 }

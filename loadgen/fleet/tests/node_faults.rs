@@ -1,15 +1,18 @@
-//! Faults of nodes, each seen in the trace of a run in virtual time, and not seen without its rule.
+//! Checks that each node fault appears in the trace of a virtual run, and does not appear without
+//! its rule.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "an unwrap in a test reports the failing line"
 )]
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
-use fleet::virtual_time::{Options, Processors, Progress, Simulated, Trace, Wire, simulate};
+use fleet::virtual_time::{
+    Options, Processors, Progress, SimulationOutcome, Trace, Wire, simulate,
+};
 use scenario::Scenario;
 use scenario::fault::kind::{Disk, Fetch, TaskPhase};
 
@@ -40,11 +43,11 @@ const CRASH: &str = r#"
     do.crash = { share = 1 }
 "#;
 
-/// What was written of a run.
+/// An in-memory trace.
 #[derive(Clone, Default)]
-struct Lines(Arc<Mutex<Vec<u8>>>);
+struct TraceBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Lines {
+impl Write for TraceBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().write(bytes)
     }
@@ -54,8 +57,8 @@ impl Write for Lines {
     }
 }
 
-/// A node's day of five minutes with these steps, and a rule from its 15th second on.
-fn run(rule: Option<&str>, steps: &str) -> (Simulated, String) {
+/// Simulates one node for five minutes with these steps. `rule` is injected after 15 s.
+fn run(rule: Option<&str>, steps: &str) -> (SimulationOutcome, String) {
     let rule = rule.map_or_else(String::new, |rule| {
         format!("[[timeline]]\nat = \"15s\"\ndo.inject = {{ name = \"it\", {rule} }}\n")
     });
@@ -68,9 +71,9 @@ fn run(rule: Option<&str>, steps: &str) -> (Simulated, String) {
         expect = [{{ enrolled = {{ exactly = "all" }} }}]
         {rule}{steps}"#
     );
-    let scenario = Scenario::parse("node.toml", &text).unwrap_or_else(|why| panic!("{why}"));
-    let lines = Lines::default();
-    let trace = Trace::to(lines.clone());
+    let scenario = Scenario::parse("node.toml", &text).unwrap_or_else(|error| panic!("{error}"));
+    let buffer = TraceBuffer::default();
+    let trace = Trace::to(buffer.clone());
     let options = Options {
         wire: Wire::Typed,
         processors: Processors::default(),
@@ -78,21 +81,21 @@ fn run(rule: Option<&str>, steps: &str) -> (Simulated, String) {
         versions: BTreeMap::new(),
         commit: None,
     };
-    let simulated = simulate(&scenario, &options, &Progress::default()).unwrap();
+    let outcome = simulate(&scenario, &options, &Progress::default()).unwrap();
     trace.finish().unwrap();
-    let written = lines.0.lock().unwrap().clone();
-    (simulated, String::from_utf8(written).unwrap())
+    let written = buffer.0.lock().unwrap().clone();
+    (outcome, String::from_utf8(written).unwrap())
 }
 
 #[test]
-fn each_fault_of_a_node_is_seen_in_the_trace_of_a_run() {
-    let rule = |key: &str, word: &str| format!(r#"fault.{key} = "{word}""#);
+fn each_node_fault_appears_in_trace() {
+    let rule = |key: &str, value: &str| format!(r#"fault.{key} = "{value}""#);
     let disks = Disk::ALL.iter().map(|disk| {
-        let seen = match disk {
+        let marker = match disk {
             Disk::Full => "No space left on device",
             Disk::ReadOnly => "Read-only file system",
         };
-        (rule("disk", disk.word()), SAVE, seen)
+        (rule("disk", disk.word()), SAVE, marker)
     });
     let fetches = Fetch::ALL.iter().map(|fetch| match fetch {
         Fetch::OtherHash => (
@@ -108,18 +111,21 @@ fn each_fault_of_a_node_is_seen_in_the_trace_of_a_run() {
         (r#"fault = "api_down""#, "", "api: Down"),
         ("fault.node_clock = { offset_ms = 90_000 }", "", "ClockSkew"),
     ];
-    let others = others.map(|(rule, steps, seen)| (rule.to_owned(), steps, seen));
-    for (rule, steps, seen) in disks.chain(fetches).chain(others) {
-        let (simulated, trace) = run(Some(&rule), steps);
-        let times = |trace: &str| trace.matches(seen).count();
-        assert!(simulated.result.fleet.struck["it"] > 0, "{rule}");
-        let (_, without) = run(None, steps);
-        // A node that starts has no API either, for a while.
-        assert!(times(&trace) > times(&without), "{rule}: no `{seen}` more");
+    let others = others.map(|(rule, steps, marker)| (rule.to_owned(), steps, marker));
+    for (rule, steps, marker) in disks.chain(fetches).chain(others) {
+        let (outcome, trace) = run(Some(&rule), steps);
+        let times = |trace: &str| trace.matches(marker).count();
+        assert!(outcome.result.fleet.struck["it"] > 0, "{rule}");
+        let (_, baseline) = run(None, steps);
+        // Compares counts, because the API of a booting node is also down for a while.
+        assert!(
+            times(&trace) > times(&baseline),
+            "{rule}: the fault did not add any `{marker}`"
+        );
     }
 }
 
-/// When an agent starts, in milliseconds.
+/// The times of the agent's starts, in milliseconds.
 fn starts(trace: &str) -> Vec<u64> {
     let lines = trace
         .lines()
@@ -132,39 +138,42 @@ fn starts(trace: &str) -> Vec<u64> {
 }
 
 #[test]
-fn a_node_loses_its_power_at_a_task_and_goes_on_with_its_operation() {
-    for moment in TaskPhase::ALL {
+fn operation_continues_after_power_cut_during_task() {
+    for crash_point in TaskPhase::ALL {
         let rule = format!(
             r#"fault.crash = "{}", when.step = "save", times = 1"#,
-            moment.word()
+            crash_point.word()
         );
-        let (simulated, trace) = run(Some(&rule), SAVE);
+        let (outcome, trace) = run(Some(&rule), SAVE);
         assert_eq!(starts(&trace).len(), 2, "{rule}");
-        assert_eq!(simulated.result.fleet.struck["it"], 1, "{rule}");
-        assert!(trace.contains("Succeeded"), "{rule}: the save goes on");
+        assert_eq!(outcome.result.fleet.struck["it"], 1, "{rule}");
+        assert!(
+            trace.contains("Succeeded"),
+            "{rule}: the save should continue"
+        );
     }
 }
 
 #[test]
-fn a_slow_start_is_longer_by_what_it_says() {
-    let after_the_crash = |rule| starts(&run(rule, CRASH).1)[1];
-    let usual = after_the_crash(None);
-    let slow = after_the_crash(Some(r#"fault.boot_delay = "90s""#));
+fn boot_delay_postpones_start_by_its_duration() {
+    let restart_time = |rule| starts(&run(rule, CRASH).1)[1];
+    let usual = restart_time(None);
+    let slow = restart_time(Some(r#"fault.boot_delay = "90s""#));
     assert_eq!(slow, usual + 90_000);
 }
 
-// What is done twice comes to the same, so only the rule's own count tells it from what is done once.
+// The task is idempotent, so only the rule's injection count shows that it was repeated.
 #[test]
-fn a_task_that_is_done_twice_comes_to_the_same() {
-    let (simulated, trace) = run(Some(r#"fault.task = "repeats", when.step = "save""#), SAVE);
-    assert_eq!(simulated.result.fleet.struck["it"], 1);
+fn repeated_task_has_same_result() {
+    let (outcome, trace) = run(Some(r#"fault.task = "repeats", when.step = "save""#), SAVE);
+    assert_eq!(outcome.result.fleet.struck["it"], 1);
     let (_, once) = run(None, SAVE);
-    let of_the_save = |trace: &str| trace.matches("Succeeded").count();
-    assert_eq!(of_the_save(&trace), of_the_save(&once));
+    let successes = |trace: &str| trace.matches("Succeeded").count();
+    assert_eq!(successes(&trace), successes(&once));
 }
 
 #[test]
-fn rules_pick_nodes_by_label_and_by_number() {
+fn rules_select_nodes_by_label_and_number() {
     for when in [r#"label = { site = "here" }"#, r##"node = "nodes-#""##] {
         let rule = format!("fault = \"partition\", when = {{ {when} }}");
         assert!(

@@ -1,5 +1,6 @@
-//! A week of a small fleet in virtual time, counted and judged as a run does it: memory is what it was after two days. A test
-//! program of its own, so that nothing else is in its memory.
+//! Simulates a small fleet for a week, with a run's metrics and invariant checks, and verifies that
+//! memory does not grow after the second day. This is a separate test binary, so that no other test
+//! affects its memory.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -25,34 +26,34 @@ use serde_json::value::to_raw_value;
 const AGENTS: u32 = 10;
 const DAYS: u64 = 7;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
-/// What memory may grow by from the second day to the last: less than ten bytes a request.
+/// The allowed memory growth from the second day to the last: less than ten bytes per request.
 const GROWTH_MAX: u64 = 1 << 20;
 
-/// What a run keeps of its agents.
-struct Kept {
+/// The state that a run accumulates about its agents.
+struct RunMetrics {
     recorder: Recorder,
-    referees: InvariantCheckers,
+    checkers: InvariantCheckers,
 }
 
-/// The eyes on one agent.
-struct Eyes {
-    kept: Rc<RefCell<Kept>>,
-    seat: AgentMonitor,
-    under_way: Option<(Endpoint, Micros)>,
+/// Records one agent's events.
+struct AgentObserver {
+    metrics: Rc<RefCell<RunMetrics>>,
+    checker_handle: AgentMonitor,
+    in_flight: Option<(Endpoint, Micros)>,
 }
 
-impl Watch<Agent> for Eyes {
+impl Watch<Agent> for AgentObserver {
     fn boot(&mut self, now: Now, durable: &Durable) {
-        let referees = &mut self.kept.borrow_mut().referees;
-        self.seat.boot(now, durable, referees);
+        let checkers = &mut self.metrics.borrow_mut().checkers;
+        self.checker_handle.boot(now, durable, checkers);
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
-        let kept = &mut *self.kept.borrow_mut();
+        let metrics = &mut *self.metrics.borrow_mut();
         if let Input::Reply(_, Ok(reply)) = input
-            && let Some((endpoint, started)) = self.under_way.take()
+            && let Some((endpoint, started)) = self.in_flight.take()
         {
-            kept.recorder.ended(&Sample {
+            metrics.recorder.ended(&Sample {
                 endpoint,
                 outcome: match reply {
                     Reply::Done(_) => Outcome::Ok,
@@ -61,37 +62,38 @@ impl Watch<Agent> for Eyes {
                 intended: started,
                 started,
                 first_byte_out: Some(started),
-                ended: moment(now),
+                ended: run_time(now),
                 connect: None,
             });
         }
-        self.seat.input(now, input, &mut kept.referees);
+        self.checker_handle.input(now, input, &mut metrics.checkers);
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
-        let kept = &mut *self.kept.borrow_mut();
+        let metrics = &mut *self.metrics.borrow_mut();
         if let Action::Call(_, call) = action {
-            let (endpoint, at) = (call.request.endpoint(), moment(now));
-            kept.recorder.planned(endpoint, at);
-            kept.recorder.started(endpoint, at);
-            self.under_way = Some((endpoint, at));
+            let (endpoint, at) = (call.request.endpoint(), run_time(now));
+            metrics.recorder.planned(endpoint, at);
+            metrics.recorder.started(endpoint, at);
+            self.in_flight = Some((endpoint, at));
         }
-        self.seat.action(now, action, &mut kept.referees);
+        self.checker_handle
+            .action(now, action, &mut metrics.checkers);
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {
-        let referees = &mut self.kept.borrow_mut().referees;
-        self.seat.wake(now, wake, referees);
+        let checkers = &mut self.metrics.borrow_mut().checkers;
+        self.checker_handle.wake(now, wake, checkers);
     }
 }
 
-fn moment(now: Now) -> Micros {
+fn run_time(now: Now) -> Micros {
     Micros::from_ms(now.monotonic.as_ms())
 }
 
-// case L28, L32: two hundred thousand requests, seven days, and no memory for them.
+// case L28, L32: 200,000 requests over seven days do not increase memory use.
 #[test]
-fn a_week_takes_no_more_memory_than_its_first_days() {
+fn memory_does_not_grow_over_a_week() {
     let settings = Settings::new(1);
     let portal = settings.portal();
     let mut simulation = Simulation::new(settings, portal);
@@ -103,27 +105,28 @@ fn a_week_takes_no_more_memory_than_its_first_days() {
         from: Micros::ZERO,
         until: Micros::from_seconds(DAYS * DAY_SECONDS),
     };
-    let kept = Rc::new(RefCell::new(Kept {
+    let metrics = Rc::new(RefCell::new(RunMetrics {
         recorder: Recorder::new(window),
-        referees: InvariantCheckers::new(context),
+        checkers: InvariantCheckers::new(context),
     }));
     let mut clusters = Vec::new();
     Nodes::new(AGENTS)
-        .join(&mut simulation, |number, member| {
-            let config = &member.facts.config;
+        .join(&mut simulation, |number, agent| {
+            let config = &agent.facts.config;
             clusters.push(config.cluster_id.clone());
-            let limits = Arc::clone(&member.facts.limits);
-            let referees = &mut kept.borrow_mut().referees;
-            let seat = AgentMonitor::new(referees.admit(config.node_name.clone(), number, limits));
-            let kept = Rc::clone(&kept);
-            Eyes {
-                kept,
-                seat,
-                under_way: None,
+            let limits = Arc::clone(&agent.facts.limits);
+            let checkers = &mut metrics.borrow_mut().checkers;
+            let checker_handle =
+                AgentMonitor::new(checkers.admit(config.node_name.clone(), number, limits));
+            let metrics = Rc::clone(&metrics);
+            AgentObserver {
+                metrics,
+                checker_handle,
+                in_flight: None,
             }
         })
         .unwrap();
-    let mut taken = Vec::new();
+    let mut daily_rss = Vec::new();
     for day in 1..=DAYS {
         for cluster in &clusters {
             let control = simulation.control();
@@ -140,19 +143,22 @@ fn a_week_takes_no_more_memory_than_its_first_days() {
         }
         let end = Monotonic::from_ms(day * DAY_SECONDS * 1_000);
         simulation.run_until(end).unwrap();
-        taken.push(rss_bytes());
+        daily_rss.push(rss_bytes());
     }
-    let kept = &mut *kept.borrow_mut();
-    let account = &kept.recorder.metrics().account;
-    let syncs = account.endpoint(Endpoint::Sync).ended[Outcome::Ok];
-    assert!(syncs > 190_000, "{syncs} syncs are no week");
-    let events = account.endpoint(Endpoint::Events).ended[Outcome::Ok];
+    let metrics = &mut *metrics.borrow_mut();
+    let counters = &metrics.recorder.metrics().account;
+    let syncs = counters.endpoint(Endpoint::Sync).ended[Outcome::Ok];
+    assert!(syncs > 190_000, "{syncs} syncs are too few for a week");
+    let events = counters.endpoint(Endpoint::Events).ended[Outcome::Ok];
     assert!(events >= DAYS * u64::from(AGENTS), "{events} events");
-    let growth = taken[6].saturating_sub(taken[1]);
-    assert!(growth <= GROWTH_MAX, "{growth} bytes more: {taken:?}");
+    let growth = daily_rss[6].saturating_sub(daily_rss[1]);
+    assert!(
+        growth <= GROWTH_MAX,
+        "memory grew by {growth} bytes: {daily_rss:?}"
+    );
 }
 
-/// Another document for each day.
+/// A different document for each day.
 fn document(day: u64) -> serde_json::Value {
     json!({
         "release": "2026.11.1",

@@ -6,15 +6,15 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use fleet::usage::Part;
+use fleet::usage::ThreadGroup;
 use protocol::endpoint::Endpoint;
 use record::{Outcome, RunResult};
 use toml::{Table, Value};
 
-use crate::machine::{Tree, pass, resident_kib, threads_of, uptime_seconds};
+use crate::machine::{ProcessTree, resident_kib, threads_of, uptime_seconds, wait};
 use crate::peers::{self, Peer};
-use crate::ten_thousand::failed;
-use crate::{Figures, example};
+use crate::ten_thousand::failed_requests;
+use crate::{Measurements, example};
 
 fn start(loadgen: &str, arguments: &[&str], out: &Path) -> Result<Child> {
     let log = fs::File::create(out.join("log"))?;
@@ -42,7 +42,7 @@ fn finish(mut process: Child, out: &Path, accepted: &[i32]) -> Result<RunResult>
 /// Runs a command, and returns its CPU seconds and its result.
 fn run(loadgen: &str, arguments: &[&str]) -> Result<(f64, RunResult)> {
     let out = tempfile::tempdir()?;
-    let cpu_seconds = || Tree::of(std::process::id()).map(|tree| tree.cpu_seconds);
+    let cpu_seconds = || ProcessTree::of(std::process::id()).map(|tree| tree.cpu_seconds);
     let before = cpu_seconds()?;
     let mut process = start(loadgen, arguments, out.path())?;
     process.wait()?;
@@ -54,7 +54,7 @@ fn syncs(result: &RunResult) -> f64 {
 }
 
 /// Shipped scenarios in virtual time, as they are.
-pub(crate) fn shipped(loadgen: &str) -> Result<Figures> {
+pub(crate) fn shipped(loadgen: &str) -> Result<Measurements> {
     let names = [
         "steady",
         "portal-outage",
@@ -62,17 +62,17 @@ pub(crate) fn shipped(loadgen: &str) -> Result<Figures> {
         "hostile-portal",
         "release-rollout",
     ];
-    let figures = names
+    let measurements = names
         .into_iter()
         .map(|name| Ok((name, run(loadgen, &["sim", name])?.0)));
-    let mut figures: Figures = figures.collect::<Result<_>>()?;
+    let mut measurements: Measurements = measurements.collect::<Result<_>>()?;
     let (signed, _) = run(loadgen, &["sim", "steady", "--wire=signed"])?;
-    figures.insert("typed_to_signed", figures["steady"] / signed);
-    Ok(figures)
+    measurements.insert("typed_to_signed", measurements["steady"] / signed);
+    Ok(measurements)
 }
 
 /// `steady` for long enough that syncs outweigh enrollments, on each wire.
-pub(crate) fn wires(loadgen: &str) -> Result<Figures> {
+pub(crate) fn wires(loadgen: &str) -> Result<Measurements> {
     let sync_us = |wire| {
         let (cpu_seconds, result) = run(loadgen, &["sim", "steady", "--duration=2h", wire])?;
         anyhow::Ok(cpu_seconds * 1e6 / syncs(&result))
@@ -92,7 +92,7 @@ pub(crate) fn wires(loadgen: &str) -> Result<Figures> {
 }
 
 /// A day of `steady`.
-pub(crate) fn day(loadgen: &str) -> Result<Figures> {
+pub(crate) fn day(loadgen: &str) -> Result<Measurements> {
     let (cpu_seconds, result) = run(
         loadgen,
         &["sim", "steady", "--agents=1000", "--duration=24h"],
@@ -105,7 +105,7 @@ pub(crate) fn day(loadgen: &str) -> Result<Figures> {
 }
 
 /// A live signed sync against an unsigned request of oha.
-pub(crate) fn live(loadgen: &str, oha: &str) -> Result<Figures> {
+pub(crate) fn live(loadgen: &str, oha: &str) -> Result<Measurements> {
     let mut scenario: Table = example::steady()?.text.parse()?;
     scenario.extend(CLOSED_LOOP.parse::<Table>()?);
     scenario.insert("timeline".to_owned(), Value::Array(Vec::new()));
@@ -136,18 +136,18 @@ expect = [{ enrolled = { exactly = "all" } }, { share = { endpoint = "sync", out
 "#;
 
 /// `large-fleet`, live.
-pub(crate) fn large_fleet(loadgen: &str) -> Result<Figures> {
+pub(crate) fn large_fleet(loadgen: &str) -> Result<Measurements> {
     let out = tempfile::tempdir()?;
     let mut process = start(loadgen, &["run", "large-fleet"], out.path())?;
     // The CPU seconds of the generator and of the portals, and the portals' memory, every second.
     let mut samples = Vec::new();
     while process.try_wait()?.is_none() {
         let (mut cpu_seconds, mut portal_kib) = ([0.0; 2], 0.0);
-        for id in Tree::of(process.id())?.processes {
+        for id in ProcessTree::of(process.id())?.processes {
             let threads = threads_of(id);
             let is_portal = threads
                 .iter()
-                .any(|it| it.name.starts_with(Part::Portal.thread_name()));
+                .any(|it| it.name.starts_with(ThreadGroup::Portal.thread_name()));
             cpu_seconds[usize::from(is_portal)] += threads
                 .iter()
                 .map(|it| it.on_cpu_ns as f64 / 1e9)
@@ -158,9 +158,9 @@ pub(crate) fn large_fleet(loadgen: &str) -> Result<Figures> {
                 .unwrap_or(0.0);
         }
         samples.push((uptime_seconds(), cpu_seconds, portal_kib));
-        pass(Duration::from_secs(1));
+        wait(Duration::from_secs(1));
     }
-    // A FAIL or OVERLOADED run has figures too, which then miss their limits.
+    // A FAIL or OVERLOADED run still yields measurements, which then miss their limits.
     let result = finish(process, out.path(), &[0, 1, 3])?;
     // The measurement window is the last two minutes, and the report takes less than half a minute.
     let [first, last] = [100, 30].map(|ago| samples[samples.len().saturating_sub(ago)]);
@@ -181,7 +181,10 @@ pub(crate) fn large_fleet(loadgen: &str) -> Result<Figures> {
         ("requests", result.account.total().started as f64),
         (
             "errors",
-            failed(&result).iter().map(|(_, count)| *count as f64).sum(),
+            failed_requests(&result)
+                .iter()
+                .map(|(_, count)| *count as f64)
+                .sum(),
         ),
         ("account_errors", result.counter_errors().len() as f64),
         ("response_p99_ms", response.p99.0 as f64 / 1e3),

@@ -1,5 +1,7 @@
-//! What it costs to open a connection with a full TLS handshake, either side: as many at once as a large fleet has, each
-//! with keys of its own and nothing that it could resume, from the addresses that a run would have them leave from.
+//! Measures the CPU time of a full TLS handshake on both sides.
+//!
+//! It opens as many connections as a large fleet has. Each uses fresh keys, no session resumption
+//! and the source address that it would have in a real run.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -15,44 +17,45 @@ use protocol::dialect::Dialect;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
-use crate::Figures;
+use crate::Measurements;
 use crate::machine::process_cpu_seconds;
-use crate::nothing::{CA, Nothing, REPORT, Seen};
+use crate::noop_server::{CA, NoopServer, REPORT, ServerStats};
 
 const CONNECTIONS: u64 = 10_000;
-/// So many are opened at once.
-const AT_ONCE: u64 = 100;
+/// The number of connections that are opened concurrently.
+const CONCURRENCY: u64 = 100;
 
-pub(crate) fn measure() -> Result<Figures> {
+pub(crate) fn measure() -> Result<Measurements> {
     let files = raise_files_limit();
     ensure!(
         files > CONNECTIONS + 100,
         "{CONNECTIONS} connections need more open files than {files}"
     );
 
-    let folder = tempfile::tempdir()?;
-    let mut nothing = Nothing::start(folder.path())?;
-    let port = nothing.seen()?.port;
-    let report = Bytes::from(fs::read(folder.path().join(REPORT))?);
-    let trust = Trust::only_pem(&fs::read(folder.path().join(CA))?)?;
+    let directory = tempfile::tempdir()?;
+    let mut server = NoopServer::start(directory.path())?;
+    let port = server.stats()?.port;
+    let report = Bytes::from(fs::read(directory.path().join(REPORT))?);
+    let trust = Trust::only_pem(&fs::read(directory.path().join(CA))?)?;
     let base = BaseUrl::parse(&format!("https://127.0.0.1:{port}"), &Dialect::default())?;
     let transport = Transport::new(base, &client_config(&trust)?, Settings::default())?;
     let runtime = Builder::new_multi_thread().enable_all().build()?;
 
-    let mut looks = vec![look(&mut nothing)?];
-    // Each from an address of its own, as the nodes of a run.
+    let mut samples = vec![sample(&mut server)?];
+    // Each connection has its own source address, like the nodes of a run.
     let connection = |number: u64| {
         let source = Ipv4Addr::from_bits((127 << 24) + number as u32);
         transport.with_source_address(source).connection()
     };
     let mut connections: Vec<Connection> = (1..=CONNECTIONS).map(connection).collect();
-    // The first exchange opens each; the second is without that, and what it takes is taken off.
+    // The first exchange includes the handshake. The cost of the second, which does not, is
+    // subtracted.
     for _ in 0..2 {
-        connections = runtime.block_on(post_over(connections, &report))?;
-        looks.push(look(&mut nothing)?);
+        connections = runtime.block_on(post_on_each(connections, &report))?;
+        samples.push(sample(&mut server)?);
     }
-    let [before, (open_cpu, open), (last_cpu, last)] = looks[..] else {
-        unreachable!("there were three looks")
+    let [before, (open_cpu, open), (last_cpu, last)] = samples[..] else {
+        unreachable!("three samples were taken")
     };
     let (before_cpu, before) = before;
     ensure!(
@@ -62,42 +65,42 @@ pub(crate) fn measure() -> Result<Figures> {
         last.accepted
     );
     drop(connections);
-    nothing.end()?;
-    let each = |first: f64, second: f64| (first - second) / CONNECTIONS as f64;
-    let server_us = |from: Seen, to: Seen| (to.cpu_us - from.cpu_us) as f64;
+    server.stop()?;
+    let per_connection = |first: f64, second: f64| (first - second) / CONNECTIONS as f64;
+    let server_us = |from: ServerStats, to: ServerStats| (to.cpu_us - from.cpu_us) as f64;
     Ok([
         (
             "generator_us",
-            each(open_cpu - before_cpu, last_cpu - open_cpu) * 1e6,
+            per_connection(open_cpu - before_cpu, last_cpu - open_cpu) * 1e6,
         ),
         (
             "portal_us",
-            each(server_us(before, open), server_us(open, last)),
+            per_connection(server_us(before, open), server_us(open, last)),
         ),
     ]
     .into())
 }
 
-/// This process's time, and how the route stands.
-fn look(nothing: &mut Nothing) -> Result<(f64, Seen)> {
-    Ok((process_cpu_seconds(), nothing.seen()?))
+/// Returns this process's CPU time and the server's statistics.
+fn sample(server: &mut NoopServer) -> Result<(f64, ServerStats)> {
+    Ok((process_cpu_seconds(), server.stats()?))
 }
 
-/// One exchange over each, some at once.
-async fn post_over(connections: Vec<Connection>, report: &Bytes) -> Result<Vec<Connection>> {
-    let mut waiting = connections.into_iter();
-    let mut posting = JoinSet::new();
-    let mut done = Vec::new();
+/// Makes one exchange on each connection, `CONCURRENCY` at a time.
+async fn post_on_each(connections: Vec<Connection>, report: &Bytes) -> Result<Vec<Connection>> {
+    let mut pending = connections.into_iter();
+    let mut tasks = JoinSet::new();
+    let mut finished = Vec::new();
     loop {
-        while (posting.len() as u64) < AT_ONCE
-            && let Some(connection) = waiting.next()
+        while (tasks.len() as u64) < CONCURRENCY
+            && let Some(connection) = pending.next()
         {
-            posting.spawn(post(connection, report.clone()));
+            tasks.spawn(post(connection, report.clone()));
         }
-        let Some(posted) = posting.join_next().await else {
-            return Ok(done);
+        let Some(posted) = tasks.join_next().await else {
+            return Ok(finished);
         };
-        done.push(posted??);
+        finished.push(posted??);
     }
 }
 

@@ -1,6 +1,8 @@
-//! What an agent's engine takes of memory: thousands of machines that are enrolled, have the same document in force and
-//! have synced, with their own identities and records, and nothing around them. The document itself is one for all, and so is
-//! at first what is recorded of the objects that were applied for it; what that takes is measured then.
+//! Measures the memory of the agent engine alone, using thousands of enrolled machines that have
+//! applied the same document and synced.
+//!
+//! Each machine has its own identity and persisted state, and all share the document. The record of
+//! applied add-on objects is first shared and then copied per machine; the difference is its size.
 
 use std::sync::Arc;
 
@@ -18,48 +20,52 @@ use anyhow::{Context as _, Result, bail, ensure};
 use protocol::id::{AgentId, ClusterId, NodeName};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 
-use crate::Figures;
-use crate::example::{Settled, settled};
+use crate::Measurements;
+use crate::example::{SettledNode, settled_node};
 use crate::machine::resident_kib;
 
 const ENGINES: usize = 20_000;
-/// Enough that a report and every queue has been there.
+/// Enough syncs to allocate a report and every queue.
 const SYNCS: u32 = 3;
 
-pub(crate) fn measure() -> Result<Figures> {
-    let template = settled()?;
+pub(crate) fn measure() -> Result<Measurements> {
+    let template = settled_node()?;
     let applied = serde_json::to_vec(&template.durable.addons)?;
-    let beside_all = grown(&template, || Ok(Arc::clone(&template.durable.addons)))?;
-    let with_its_own = grown(&template, || {
-        let read: Vec<AddonRecord> = serde_json::from_slice(&applied)?;
-        // As an agent keeps it, which leaves no room between.
-        let kept = read.iter().cloned();
-        Ok(Arc::new(kept.collect()))
+    let with_shared_addons =
+        kib_per_engine(&template, || Ok(Arc::clone(&template.durable.addons)))?;
+    let with_own_addons = kib_per_engine(&template, || {
+        let parsed: Vec<AddonRecord> = serde_json::from_slice(&applied)?;
+        // Clone to drop spare capacity, since an agent stores the record without any.
+        let addons = parsed.iter().cloned();
+        Ok(Arc::new(addons.collect()))
     })?;
     Ok([
-        ("engine_kib", beside_all),
-        ("addons_kib", with_its_own - beside_all),
+        ("engine_kib", with_shared_addons),
+        ("addons_kib", with_own_addons - with_shared_addons),
     ]
     .into())
 }
 
-/// What an engine takes, given what is kept of what was applied.
-fn grown(template: &Settled, applied: impl Fn() -> Result<Arc<Vec<AddonRecord>>>) -> Result<f64> {
+/// Returns the memory per engine in KiB. `applied` supplies each engine's add-on record.
+fn kib_per_engine(
+    template: &SettledNode,
+    applied: impl Fn() -> Result<Arc<Vec<AddonRecord>>>,
+) -> Result<f64> {
     let limits = Arc::new(Limits::REAL);
     let before = resident_kib("self")?;
     let mut engines = Vec::with_capacity(ENGINES);
     for number in 0..ENGINES {
-        // Its clock is the bench's.
+        // Only the machine is retained; its clock belongs to the benchmark.
         engines.push(Engine::start(template, &limits, number, applied()?)?.machine);
     }
     let after = resident_kib("self")?;
-    ensure!(engines.len() == ENGINES, "all of them are alive");
-    // What is freed is there for the next, whose growth would not be seen.
+    ensure!(engines.len() == ENGINES, "all engines are alive");
+    // Freed memory would be reused by the next measurement and hide its growth.
     std::mem::forget(engines);
     Ok((after - before) / ENGINES as f64)
 }
 
-/// One machine, and the clock that it was moved by.
+/// A machine and its simulated clock.
 struct Engine {
     machine: Agent,
     now: Now,
@@ -68,7 +74,7 @@ struct Engine {
 
 impl Engine {
     fn start(
-        template: &Settled,
+        template: &SettledNode,
         limits: &Arc<Limits>,
         number: usize,
         addons: Arc<Vec<AddonRecord>>,
@@ -93,7 +99,7 @@ impl Engine {
         };
         let now = Now {
             monotonic: Monotonic::from_ms(0),
-            wall: Wall::from_unix_ms(template.answer.portal_time.unix_ms()),
+            wall: Wall::from_unix_ms(template.response.portal_time.unix_ms()),
         };
         let mut engine = Self {
             machine: Agent::boot(Arc::new(durable), facts, Seed(number as u64), now),
@@ -103,9 +109,7 @@ impl Engine {
         engine.settle(template)?;
         while engine.syncs < SYNCS {
             let wake = engine.machine.poll_wake();
-            let at = wake
-                .context("an agent that is enrolled has a next sync")?
-                .at;
+            let at = wake.context("an enrolled agent has a next sync")?.at;
             engine.wait_until(at);
             engine.machine.handle(Input::Tick, engine.now);
             engine.settle(template)?;
@@ -114,39 +118,41 @@ impl Engine {
     }
 
     fn wait_until(&mut self, at: Monotonic) {
-        let passed_ms = at.as_ms().saturating_sub(self.now.monotonic.as_ms());
-        self.now.monotonic = self.now.monotonic.plus_ms(passed_ms);
-        let wall_ms = self.now.wall.unix_ms() + passed_ms.cast_signed();
+        let elapsed_ms = at.as_ms().saturating_sub(self.now.monotonic.as_ms());
+        self.now.monotonic = self.now.monotonic.plus_ms(elapsed_ms);
+        let wall_ms = self.now.wall.unix_ms() + elapsed_ms.cast_signed();
         self.now.wall = Wall::from_unix_ms(wall_ms);
     }
 
-    /// Answers what it asks for until it waits.
-    fn settle(&mut self, template: &Settled) -> Result<()> {
+    /// Responds to the machine's actions until it is idle.
+    fn settle(&mut self, template: &SettledNode) -> Result<()> {
         while let Some(action) = self.machine.poll_action() {
             let input = match action {
                 Action::Note(_) => continue,
-                Action::Observe(ticket) => Input::Observed(ticket, template.seen.clone()),
+                Action::Observe(ticket) => Input::Observed(ticket, template.observation.clone()),
                 Action::Store(ticket, _) => Input::Stored(ticket, Ok(())),
                 Action::Open(ticket, _) => Input::Opened(ticket, Ok(())),
                 Action::Perform(ticket, task, _) => {
-                    let done = match *task {
+                    let output = match *task {
                         Task::LookAtAddons(_) => TaskOutput::AddonsSeen(template.addons.clone()),
                         Task::WriteSecrets(_) => TaskOutput::Plain,
-                        _ => bail!("a settled agent does not {task:?}"),
+                        _ => bail!("unexpected task from a settled agent: {task:?}"),
                     };
-                    Input::Performed(ticket, Ok(done))
+                    Input::Performed(ticket, Ok(output))
                 }
                 Action::Call(ticket, call) => {
                     let Request::Sync(_) = call.request else {
                         bail!("a settled agent only syncs");
                     };
                     self.syncs += 1;
-                    let answer = ResponseBody::Sync(Arc::clone(&template.answer));
-                    Input::Reply(ticket, Ok(Reply::Done(answer)))
+                    let response = ResponseBody::Sync(Arc::clone(&template.response));
+                    Input::Reply(ticket, Ok(Reply::Done(response)))
                 }
-                Action::Lease(ticket, call, _) => Input::Leased(ticket, Ok(alone(call))),
-                Action::Exit => bail!("nothing was updated"),
-                Action::Probe(..) => bail!("nothing was interrupted"),
+                Action::Lease(ticket, call, _) => {
+                    Input::Leased(ticket, Ok(single_server_reply(call)))
+                }
+                Action::Exit => bail!("unexpected exit without an update"),
+                Action::Probe(..) => bail!("unexpected probe without an interruption"),
             };
             self.machine.handle(input, self.now);
         }
@@ -154,8 +160,8 @@ impl Engine {
     }
 }
 
-/// What the API of a cluster with one server says about the Lease.
-fn alone(call: LeaseCall) -> LeaseReply {
+/// Returns the Lease reply of a single-server cluster.
+fn single_server_reply(call: LeaseCall) -> LeaseReply {
     match call {
         LeaseCall::Read => LeaseReply::Read {
             lease: None,

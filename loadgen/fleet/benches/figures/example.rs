@@ -1,5 +1,7 @@
-//! The document of the benchmarks, and what a node that has it in force says and hears: from the shipped scenario
-//! `steady` (the example of the protocol with two more add-ons), by a real agent and a real portal in virtual time.
+//! Benchmark fixtures: a document, and the state and messages of a node that has applied it.
+//!
+//! They come from running the shipped scenario `steady` (the protocol's example plus two add-ons)
+//! with a real agent and portal in virtual time.
 
 use std::sync::Arc;
 
@@ -18,35 +20,35 @@ use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{SyncReport, SyncResponse};
 use scenario::{DocumentSpec, Scenario, shipped};
 
-/// The scenario whose fleet and document are measured.
+/// Returns the scenario whose fleet and document are measured.
 pub(crate) fn steady() -> Result<Scenario> {
     shipped("steady")
 }
 
-/// A shipped scenario.
+/// Parses a shipped scenario.
 pub(crate) fn shipped(name: &str) -> Result<Scenario> {
-    let shipped = shipped::find(name).map_err(|why| anyhow!(why))?;
-    Scenario::parse(shipped.name, shipped.text).map_err(|mistakes| anyhow!("{mistakes}"))
+    let shipped = shipped::find(name).map_err(|error| anyhow!(error))?;
+    Scenario::parse(shipped.name, shipped.text).map_err(|errors| anyhow!("{errors}"))
 }
 
-/// Its document.
+/// Returns the document of `steady`.
 pub(crate) fn document() -> Result<DocumentSpec> {
     let document = steady()?.portal.document;
     document.context("the scenario `steady` has a document")
 }
 
-/// A node that has the document in force.
-pub(crate) struct Settled {
+/// A node that has applied the document.
+pub(crate) struct SettledNode {
     pub(crate) facts: BootFacts,
     pub(crate) durable: Arc<Durable>,
-    pub(crate) seen: Observation,
+    pub(crate) observation: Observation,
     pub(crate) addons: Box<ObservedAddons>,
     pub(crate) report: Arc<SyncReport>,
-    pub(crate) answer: Arc<SyncResponse>,
+    pub(crate) response: Arc<SyncResponse>,
 }
 
-/// Lets a node come up, take the document, and look at its add-ons once more after they were applied.
-pub(crate) fn settled() -> Result<Settled> {
+/// Simulates a node until it has applied the document and checked its add-ons once more.
+pub(crate) fn settled_node() -> Result<SettledNode> {
     const MINUTES: u64 = 15;
     let settings = Settings::new(1);
     let portal = settings.portal();
@@ -54,7 +56,7 @@ pub(crate) fn settled() -> Result<Settled> {
     let mut facts = None;
     Nodes::new(1).join(&mut simulation, |_, member| {
         facts = Some(member.facts.clone());
-        Last::default()
+        LatestMessages::default()
     })?;
     let facts = facts.context("one node has joined")?;
     set_document(&simulation, &facts.config.cluster_id, &document()?)?;
@@ -62,25 +64,25 @@ pub(crate) fn settled() -> Result<Settled> {
     let durable = simulation.durable(0);
     ensure!(
         durable.in_force && durable.document.is_some(),
-        "after {MINUTES} minutes the document is not in force"
+        "the document was not applied within {MINUTES} minutes"
     );
-    let Last {
-        seen,
+    let LatestMessages {
+        observation,
         addons,
         report,
-        answer,
+        response,
     } = simulation.watch(0).clone();
-    Ok(Settled {
+    Ok(SettledNode {
         facts,
         durable,
-        seen: seen.context("the node was looked at")?,
-        addons: addons.context("the add-ons were looked at")?,
+        observation: observation.context("the node was observed")?,
+        addons: addons.context("the add-ons were observed")?,
         report: report.context("the agent has reported")?,
-        answer: answer.context("the portal responded")?,
+        response: response.context("the portal responded")?,
     })
 }
 
-/// Gives a cluster of a simulation a document.
+/// Sets the document of a cluster in a simulation.
 pub(crate) fn set_document<W>(
     simulation: &Simulation<W>,
     cluster: &ClusterId,
@@ -91,24 +93,24 @@ pub(crate) fn set_document<W>(
     Ok(())
 }
 
-/// What went through a machine last.
+/// Records a machine's latest inputs and report.
 #[derive(Debug, Clone, Default)]
-struct Last {
-    seen: Option<Observation>,
+struct LatestMessages {
+    observation: Option<Observation>,
     addons: Option<Box<ObservedAddons>>,
     report: Option<Arc<SyncReport>>,
-    answer: Option<Arc<SyncResponse>>,
+    response: Option<Arc<SyncResponse>>,
 }
 
-impl Watch<Agent> for Last {
+impl Watch<Agent> for LatestMessages {
     fn input(&mut self, _: Now, input: &Input<Agent>) {
         match input {
-            Input::Observed(_, seen) => self.seen = Some(seen.clone()),
-            Input::Performed(_, Ok(TaskOutput::AddonsSeen(seen))) => {
-                self.addons = Some(seen.clone())
+            Input::Observed(_, observation) => self.observation = Some(observation.clone()),
+            Input::Performed(_, Ok(TaskOutput::AddonsSeen(addons))) => {
+                self.addons = Some(addons.clone())
             }
-            Input::Reply(_, Ok(Reply::Done(ResponseBody::Sync(answer)))) => {
-                self.answer = Some(Arc::clone(answer));
+            Input::Reply(_, Ok(Reply::Done(ResponseBody::Sync(response)))) => {
+                self.response = Some(Arc::clone(response));
             }
             _ => {}
         }

@@ -1,4 +1,5 @@
-//! Ten thousand hosts that check in at their real pace, their Managers and all on this machine, by the program that people run.
+//! Runs the `loadgen` binary with 10,000 hosts that check in at real-time intervals, with their
+//! Managers on the same machine.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -8,22 +9,22 @@ use record::RunResult;
 use scenario::shipped;
 use toml::{Table, Value};
 
-use crate::Figures;
-use crate::ten_thousand::failed;
+use crate::Measurements;
+use crate::ten_thousand::failed_requests;
 
 const HOSTS: i64 = 10_000;
 
-pub(crate) fn measure(loadgen: &str) -> Result<Figures> {
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("hosts.toml");
+pub(crate) fn measure(loadgen: &str) -> Result<Measurements> {
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("hosts.toml");
     fs::write(&file, scenario()?)?;
     let run = Command::new(loadgen)
         .args(["run", "--screen", "off", "--out"])
-        .args([folder.path(), &file])
+        .args([directory.path(), &file])
         .stdout(Stdio::null())
         .output()
         .with_context(|| format!("start {loadgen}"))?;
-    let result = fs::read(folder.path().join("result.json"));
+    let result = fs::read(directory.path().join("result.json"));
     let result = result.with_context(|| String::from_utf8_lossy(&run.stderr).into_owned())?;
     let result = RunResult::read(&result)?;
     let errors = result.counter_errors();
@@ -31,14 +32,14 @@ pub(crate) fn measure(loadgen: &str) -> Result<Figures> {
         errors.is_empty(),
         "request counters are inconsistent: {errors:?}"
     );
-    let failed = failed(&result);
-    ensure!(failed.is_empty(), "calls failed: {failed:?}");
+    let failures = failed_requests(&result);
+    ensure!(failures.is_empty(), "requests failed: {failures:?}");
     ensure!(
         run.status.success(),
         "{}",
         String::from_utf8_lossy(&run.stderr)
     );
-    let lateness = result.figures.lateness.context("no call was made")?;
+    let lateness = result.figures.lateness.context("no request was measured")?;
     Ok([
         ("lateness_p99_ms", lateness.p99.0 as f64 / 1e3),
         ("lateness_p50_ms", lateness.p50.0 as f64 / 1e3),
@@ -46,9 +47,10 @@ pub(crate) fn measure(loadgen: &str) -> Result<Figures> {
     .into())
 }
 
-/// What `check-in-fleet` has, with more hosts and at the real pace. All have their configuration before anything is counted.
+/// Returns `check-in-fleet` with more hosts and in real time. The warm-up lasts until every host
+/// has its configuration.
 fn scenario() -> Result<String> {
-    let fleet = shipped::find("check-in-fleet").map_err(|why| anyhow!(why))?;
+    let fleet = shipped::find("check-in-fleet").map_err(|error| anyhow!(error))?;
     let mut scenario: Table = fleet.text.parse()?;
     let mut set = |name: &str, value: Value| scenario.insert(name.to_owned(), value);
     set("name", "ten-thousand-hosts".into());

@@ -1,26 +1,30 @@
-//! The measurements behind `docs/benchmarks.md` and `docs/component-benchmarks.md`: each call makes one of them once, in a process of its own, and prints its
-//! figures as one line of JSON. `cargo xtask bench` calls this, knows the bounds, takes medians and writes the page.
+//! The measurements behind `docs/benchmarks.md` and `docs/component-benchmarks.md`.
 //!
-//! What costs processor time is told by the kernel's clocks of threads, which other programs disturb little. A
-//! measurement that did not measure what it says (a request failed, an agent is missing) is an error, not a figure.
+//! Each invocation runs one measurement once, in its own process, and prints the results as one
+//! JSON line. `cargo xtask bench` runs this binary, takes medians, checks the limits and writes the
+//! pages.
 //!
-//! | Measurement | What it is |
+//! CPU time comes from the kernel's per-thread clocks, which other programs barely affect. An
+//! invalid run, such as one with a failed request or a missing agent, is an error and yields no
+//! result.
+//!
+//! | Module | Measures |
 //! |---|---|
-//! | [`commands`] | a `loadgen` binary with shipped scenarios |
-//! | [`signatures`] | peer: Ed25519 alone |
-//! | [`peers`] | what others take to post to a route that does nothing, and what our transport takes |
-//! | [`sync`] | what a signed sync over TLS costs either side, in a closed loop |
-//! | [`connect`] | what opening a connection with a full TLS handshake costs either side |
-//! | [`recording`] | what it takes to record a request |
-//! | [`requests`] | whether memory grows with requests |
-//! | [`pace`] | how late a fleet at its real pace calls |
-//! | [`ten_thousand`] | the program that people run, with ten thousand agents and its screen |
-//! | [`hosts`] | the same with ten thousand hosts that check in |
-//! | [`memory`] | what a connected agent takes of memory, and its connection at the portal |
-//! | [`engine`] | what the engine alone takes |
-//! | [`virtual_time`] | fleets in virtual time: an hour of many, two seeds at once; what referees and faults take of it |
-//! | [`storm`] | how late a fleet calls that is told to update itself |
-//! | [`manager`] | what a Manager takes for a 304, and a host for the largest file |
+//! | [`commands`] | A `loadgen` binary with shipped scenarios |
+//! | [`signatures`] | Ed25519 alone, as a baseline |
+//! | [`peers`] | Other load generators and our transport, posting to a no-op server |
+//! | [`sync`] | The cost of a signed sync over TLS on both sides, in a closed loop |
+//! | [`connect`] | The cost of a full TLS handshake on both sides |
+//! | [`recording`] | The cost of recording a request |
+//! | [`requests`] | Memory growth with the number of requests |
+//! | [`pace`] | Request lateness of a fleet in real time |
+//! | [`ten_thousand`] | The `loadgen` binary with 10,000 agents and its dashboard |
+//! | [`hosts`] | The `loadgen` binary with 10,000 hosts that check in |
+//! | [`memory`] | Memory per connected agent, and per connection at the portal |
+//! | [`engine`] | Memory of the engine alone |
+//! | [`virtual_time`] | A large fleet, parallel seeds and the overhead of invariant checkers and fault rules in virtual time |
+//! | [`storm`] | Request lateness while a whole fleet updates itself |
+//! | [`manager`] | The Manager's cost of a 304, and a host's cost of rendering its largest file |
 
 mod commands;
 mod connect;
@@ -30,7 +34,7 @@ mod hosts;
 mod machine;
 mod manager;
 mod memory;
-mod nothing;
+mod noop_server;
 mod pace;
 mod peers;
 mod recording;
@@ -50,13 +54,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
 
-use machine::Others;
+use machine::BackgroundLoad;
 use peers::Peer;
 
-/// Figures by name; the unit stands last in it.
-type Figures = BTreeMap<&'static str, f64>;
+/// Values by name. Each name ends with its unit.
+type Measurements = BTreeMap<&'static str, f64>;
 
-/// As in the programs that are measured.
+/// The same allocator as in the measured binaries.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -72,55 +76,55 @@ fn main() -> ExitCode {
 
 fn run() -> Result<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let figures = match words[..] {
-        ["signatures"] => beside_others(|| Ok(signatures::measure()))?,
-        ["unsigned"] => beside_others(|| peers::measure(Peer::Ours))?,
-        ["post", folder, port, connections] => {
-            return unsigned::post_for_ever(folder.as_ref(), port, connections);
+    let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let measurements = match args[..] {
+        ["signatures"] => with_background_load(|| Ok(signatures::measure()))?,
+        ["unsigned"] => with_background_load(|| peers::measure(Peer::Ours))?,
+        ["post", directory, port, connections] => {
+            return unsigned::run_client(directory.as_ref(), port, connections);
         }
-        ["nothing", folder] => return nothing::serve_nothing(folder.as_ref()),
+        ["nothing", directory] => return noop_server::run_server(directory.as_ref()),
         [
             peer @ ("wrk" | "oha" | "hey" | "k6" | "locust" | "goose"),
             program,
         ] => {
-            let peer = Peer::named(peer, program)?;
-            beside_others(|| peers::measure(peer))?
+            let peer = Peer::from_name(peer, program)?;
+            with_background_load(|| peers::measure(peer))?
         }
-        ["shipped", loadgen] => beside_others(|| commands::shipped(loadgen))?,
-        ["wires", loadgen] => beside_others(|| commands::wires(loadgen))?,
-        ["day", loadgen] => beside_others(|| commands::day(loadgen))?,
-        ["live", loadgen, oha] => beside_others(|| commands::live(loadgen, oha))?,
-        ["large-fleet", loadgen] => beside_others(|| commands::large_fleet(loadgen))?,
-        ["sync"] => beside_others(sync::measure)?,
-        ["connect"] => beside_others(connect::measure)?,
-        ["recording"] => beside_others(recording::measure)?,
-        ["requests"] => beside_others(requests::measure)?,
-        ["ten-thousand", loadgen] => beside_others(|| ten_thousand::measure(loadgen))?,
-        ["hosts", loadgen] => beside_others(|| hosts::measure(loadgen))?,
-        ["pace"] => beside_others(pace::measure)?,
-        ["memory"] => beside_others(memory::measure)?,
-        ["memory-portal", folder] => return memory::portal(folder.as_ref()),
-        ["memory-fleet", folder] => memory::fleet(folder.as_ref())?,
+        ["shipped", loadgen] => with_background_load(|| commands::shipped(loadgen))?,
+        ["wires", loadgen] => with_background_load(|| commands::wires(loadgen))?,
+        ["day", loadgen] => with_background_load(|| commands::day(loadgen))?,
+        ["live", loadgen, oha] => with_background_load(|| commands::live(loadgen, oha))?,
+        ["large-fleet", loadgen] => with_background_load(|| commands::large_fleet(loadgen))?,
+        ["sync"] => with_background_load(sync::measure)?,
+        ["connect"] => with_background_load(connect::measure)?,
+        ["recording"] => with_background_load(recording::measure)?,
+        ["requests"] => with_background_load(requests::measure)?,
+        ["ten-thousand", loadgen] => with_background_load(|| ten_thousand::measure(loadgen))?,
+        ["hosts", loadgen] => with_background_load(|| hosts::measure(loadgen))?,
+        ["pace"] => with_background_load(pace::measure)?,
+        ["memory"] => with_background_load(memory::measure)?,
+        ["memory-portal", directory] => return memory::portal(directory.as_ref()),
+        ["memory-fleet", directory] => memory::fleet(directory.as_ref())?,
         ["engine"] => engine::measure()?,
-        ["day-signed"] => beside_others(virtual_time::signed)?,
-        ["hour"] => beside_others(virtual_time::hour)?,
-        ["seeds", loadgen] => beside_others(|| virtual_time::seeds(loadgen))?,
-        ["referees"] => beside_others(virtual_time::referees)?,
-        ["faults"] => beside_others(virtual_time::faults)?,
-        ["storm"] => beside_others(storm::measure)?,
-        ["manager"] => beside_others(manager::measure)?,
+        ["day-signed"] => with_background_load(virtual_time::signed)?,
+        ["hour"] => with_background_load(virtual_time::hour)?,
+        ["seeds", loadgen] => with_background_load(|| virtual_time::seeds(loadgen))?,
+        ["referees"] => with_background_load(virtual_time::invariant_checkers)?,
+        ["faults"] => with_background_load(virtual_time::faults)?,
+        ["storm"] => with_background_load(storm::measure)?,
+        ["manager"] => with_background_load(manager::measure)?,
         _ => bail!("name one measurement; `cargo xtask bench` makes all of them"),
     };
-    let line = serde_json::to_string(&figures)?;
+    let line = serde_json::to_string(&measurements)?;
     writeln!(io::stdout(), "{line}").context("print the figures")
 }
 
-/// Measures, and tells how much of all processors other programs took meanwhile: they make what is measured late, and
-/// slower through caches and clock rates that are shared.
-fn beside_others(measure: impl FnOnce() -> Result<Figures>) -> Result<Figures> {
-    let others = Others::from_now()?;
-    let mut figures = measure()?;
-    figures.insert("others_percent", others.percent()?);
-    Ok(figures)
+/// Runs `measure` and adds the share of CPU that other programs used meanwhile. They cause
+/// scheduling delays, and slow the measured code through shared caches and clock rates.
+fn with_background_load(measure: impl FnOnce() -> Result<Measurements>) -> Result<Measurements> {
+    let background = BackgroundLoad::start()?;
+    let mut measurements = measure()?;
+    measurements.insert("others_percent", background.percent()?);
+    Ok(measurements)
 }

@@ -1,5 +1,5 @@
-//! What a Manager takes to say that nothing has changed, which is what it says nearly always; and what a host takes to make the
-//! largest file of a large site.
+//! Measures the Manager's cost of a 304, its most common response, and a host's cost of rendering
+//! the largest file of a large site.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::services::ManagedService;
 use agent_core::checkin::task::HostState;
 use anyhow::{Context as _, Result, ensure};
-use fleet::usage::{Part, cpu_us};
+use fleet::usage::{ThreadGroup, cpu_us};
 use mock_portal::{Config, Server};
 use portal_core::Settings;
 use portal_core::manager::KeyInput;
@@ -18,29 +18,30 @@ use serde_json::json;
 use serde_json::value::to_raw_value;
 use tokio::runtime::Builder;
 
-use crate::Figures;
+use crate::Measurements;
 use crate::machine::thread_cpu_seconds;
 
 const SITE: SiteId = SiteId(1);
-/// So many hosts ask at a time, each on its connection, where many do.
+/// The number of hosts in the concurrent measurement, each with its own connection.
 const HOSTS: usize = 50;
-const QUESTIONS: usize = 20_000;
+const REQUESTS: usize = 20_000;
 const SERVICES: u16 = 1_000;
 const RENDERINGS: usize = 51;
 
-pub(crate) fn measure() -> Result<Figures> {
+pub(crate) fn measure() -> Result<Measurements> {
     Ok([
-        ("answer_us", answer_us(HOSTS)?),
-        ("alone_us", answer_us(1)?),
+        ("answer_us", response_us(HOSTS)?),
+        ("alone_us", response_us(1)?),
         ("render_ms", render_ms()?),
     ]
     .into())
 }
 
-/// So many hosts ask over and over, and all wait for the last answer.
-fn answer_us(count: usize) -> Result<f64> {
+/// Returns the Manager's CPU time per response. In each round, all `count` hosts send a request and
+/// then read their responses.
+fn response_us(count: usize) -> Result<f64> {
     let runtime = Builder::new_multi_thread()
-        .thread_name(Part::Portal.thread_name())
+        .thread_name(ThreadGroup::Portal.thread_name())
         .enable_all()
         .build()?;
     let portal = runtime.block_on(Server::start(Config::new(Settings::of_seed(1))))?;
@@ -48,56 +49,56 @@ fn answer_us(count: usize) -> Result<f64> {
     let tag = portal.manager.put_site(SITE, site)?.tag;
     let key = portal.manager.make_key(KeyInput { admin: true }).key;
     let address = portal.manager_url.strip_prefix("http://");
-    let address = address.context("a Manager answers over plain HTTP")?;
+    let address = address.context("the Manager's URL uses plain HTTP")?;
 
     let connect = |number| -> Result<Host> {
         let connection = TcpStream::connect(address)?;
         connection.set_nodelay(true)?;
         Ok(Host {
-            question: question(number, address, &tag, &key),
+            request: check_in_request(number, address, &tag, &key),
             connection,
         })
     };
     let mut hosts = (1..=count).map(connect).collect::<Result<Vec<Host>>>()?;
-    let mut ask = || -> Result<()> {
+    let mut run_round = || -> Result<()> {
         for host in &mut hosts {
-            host.connection.write_all(host.question.as_bytes())?;
+            host.connection.write_all(host.request.as_bytes())?;
         }
-        hosts.iter_mut().try_for_each(Host::hear)
+        hosts.iter_mut().try_for_each(Host::read_response)
     };
-    ask()?;
-    let before = cpu_us(Part::Portal);
-    for _ in 0..QUESTIONS / count {
-        ask()?;
+    run_round()?;
+    let before = cpu_us(ThreadGroup::Portal);
+    for _ in 0..REQUESTS / count {
+        run_round()?;
     }
-    Ok((cpu_us(Part::Portal) - before) as f64 / QUESTIONS as f64)
+    Ok((cpu_us(ThreadGroup::Portal) - before) as f64 / REQUESTS as f64)
 }
 
-/// A host that knows its site's snapshot.
+/// A host that already has its site's current snapshot.
 struct Host {
-    question: String,
+    request: String,
     connection: TcpStream,
 }
 
 impl Host {
-    fn hear(&mut self) -> Result<()> {
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
-            let mut some = [0; 2048];
-            let count = self.connection.read(&mut some)?;
+    fn read_response(&mut self) -> Result<()> {
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\n") {
+            let mut buffer = [0; 2048];
+            let count = self.connection.read(&mut buffer)?;
             ensure!(count > 0, "the Manager has closed the connection");
-            answer.extend(&some[..count]);
+            response.extend(&buffer[..count]);
         }
         ensure!(
-            answer.starts_with(b"HTTP/1.1 304 "),
+            response.starts_with(b"HTTP/1.1 304 "),
             "{}",
-            answer.escape_ascii()
+            response.escape_ascii()
         );
         Ok(())
     }
 }
 
-fn question(host: usize, address: &str, tag: &str, key: &str) -> String {
+fn check_in_request(host: usize, address: &str, tag: &str, key: &str) -> String {
     let service = json!({"state": "active", "lastApply": "success"});
     let report = json!({
         "siteId": SITE, "hostname": format!("host-{host}"), "currentTime": 1_771_234_560,
@@ -112,12 +113,12 @@ fn question(host: usize, address: &str, tag: &str, key: &str) -> String {
     )
 }
 
-/// nginx's configuration, from the snapshot as it came.
+/// Returns the median time to render nginx's configuration from a raw snapshot.
 fn render_ms() -> Result<f64> {
     let services: Vec<_> = (0..SERVICES)
-        .map(|at| {
-            json!({"id": at, "internalPort": 3000, "container": {"ipv4Address": format!("10.0.{}.{}", at / 250, at % 250 + 1)},
-                "externalHostname": format!("host-{at}"), "backendProtocol": "http", "authRequired": false,
+        .map(|index| {
+            json!({"id": index, "internalPort": 3000, "container": {"ipv4Address": format!("10.0.{}.{}", index / 250, index % 250 + 1)},
+                "externalHostname": format!("host-{index}"), "backendProtocol": "http", "authRequired": false,
                 "externalDomain": {"name": "example.com", "authServer": null}})
         })
         .collect();
@@ -130,16 +131,16 @@ fn render_ms() -> Result<f64> {
         is_with_manager: false,
         mail: MailSettings::default(),
     };
-    let wants = ManagedService::of(Service::Nginx).wants;
+    let render = ManagedService::of(Service::Nginx).wants;
     let mut times = Vec::new();
     for _ in 0..RENDERINGS {
         let before = thread_cpu_seconds();
-        let wanted = wants(&snapshot, &facts, &HostState::default())?;
+        let rendered = render(&snapshot, &facts, &HostState::default())?;
         times.push((thread_cpu_seconds() - before) * 1e3);
         let last = format!("host-{}.example.com", SERVICES - 1);
         ensure!(
-            wanted.files[0].content.contains(&last),
-            "{last} is not in it"
+            rendered.files[0].content.contains(&last),
+            "{last} is missing from the rendered file"
         );
     }
     times.sort_by(f64::total_cmp);

@@ -1,6 +1,8 @@
-//! What a client costs that posts a report's bytes to a route that does nothing: ours, and programs that others make.
-//! All of them alike, from outside: the process and its children are looked at by the kernel's counts while they run, and
-//! the route says how many requests came. What a client says of itself counts for nothing.
+//! Measures the cost of posting a report to the no-op server, for our transport and for other load
+//! generators.
+//!
+//! All clients are measured in the same way, from outside: the kernel supplies the usage of the
+//! process tree, and the server counts the requests. A client's own statistics are ignored.
 
 use std::env;
 use std::fs;
@@ -15,26 +17,27 @@ use anyhow::{Context as _, Result, bail, ensure};
 use fleet::usage::raise_files_limit;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::Figures;
-use crate::machine::{Tree, pass};
-use crate::nothing::{Nothing, REPORT, Seen};
+use crate::Measurements;
+use crate::machine::{ProcessTree, wait};
+use crate::noop_server::{NoopServer, REPORT, ServerStats};
 
-/// Connections: the growth of memory is from the fewer to the more; processor time is measured with the more.
-const FEW: u64 = 100;
-const MANY: u64 = 1_000;
-/// Until all connections are open. Locust takes the longest: it warns of more than a hundred new users a second.
-const OPEN_WITHIN: Duration = Duration::from_secs(60);
+/// Connection counts. Memory per connection comes from the difference between them, and CPU time
+/// from the larger run.
+const FEW_CONNECTIONS: u64 = 100;
+const MANY_CONNECTIONS: u64 = 1_000;
+/// The timeout for opening all connections. Locust is the slowest, because it warns above 100 new
+/// users per second.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_secs(1);
 const MEASURE: Duration = Duration::from_secs(4);
-/// A client ends by itself after so long, should nobody end it.
-const LONGEST_SECONDS: u64 = 90;
+/// Clients exit after this time if they are not killed first.
+const CLIENT_SECONDS_MAX: u64 = 90;
 
-/// A client.
+/// A client to measure. External ones carry the path of their binary.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Peer<'a> {
     /// The agents' transport.
     Ours,
-    /// The program that the path names.
     Wrk(&'a str),
     Oha(&'a str),
     Hey(&'a str),
@@ -43,25 +46,40 @@ pub(crate) enum Peer<'a> {
     Goose(&'a str),
 }
 
-pub(crate) fn measure(peer: Peer<'_>) -> Result<Figures> {
+pub(crate) fn measure(peer: Peer<'_>) -> Result<Measurements> {
     let allowed = raise_files_limit();
     ensure!(
-        allowed > MANY + 100,
-        "{MANY} connections need more open files than {allowed}"
+        allowed > MANY_CONNECTIONS + 100,
+        "{MANY_CONNECTIONS} connections need more open files than {allowed}"
     );
-    let folder = tempfile::tempdir()?;
-    let mut nothing = Nothing::start(folder.path())?;
-    let few = run(peer, folder.path(), &mut nothing, FEW, Duration::ZERO)?;
-    let many = run(peer, folder.path(), &mut nothing, MANY, MEASURE)?;
-    nothing.end()?;
+    let directory = tempfile::tempdir()?;
+    let mut server = NoopServer::start(directory.path())?;
+    let few = run(
+        peer,
+        directory.path(),
+        &mut server,
+        FEW_CONNECTIONS,
+        Duration::ZERO,
+    )?;
+    let many = run(
+        peer,
+        directory.path(),
+        &mut server,
+        MANY_CONNECTIONS,
+        MEASURE,
+    )?;
+    server.stop()?;
     let requests = (many.last.requests - many.first.requests) as f64;
-    ensure!(requests > 0.0, "no request came");
+    ensure!(requests > 0.0, "the server received no requests");
     let server_us = many.last.cpu_us - many.first.cpu_us;
     let memory = many.resident_kib - few.resident_kib;
     Ok([
         ("client_us", many.client_us / requests),
         ("server_us", server_us as f64 / requests),
-        ("connection_kib", memory / (MANY - FEW) as f64),
+        (
+            "connection_kib",
+            memory / (MANY_CONNECTIONS - FEW_CONNECTIONS) as f64,
+        ),
         ("requests_per_second", requests / many.seconds),
         (
             "handshakes",
@@ -71,85 +89,86 @@ pub(crate) fn measure(peer: Peer<'_>) -> Result<Figures> {
     .into())
 }
 
-/// What was seen of one run.
-struct Run {
-    first: Seen,
-    last: Seen,
+/// The samples of one client run.
+struct ClientRun {
+    first: ServerStats,
+    last: ServerStats,
     client_us: f64,
     seconds: f64,
-    /// When the connections were open for a while.
+    /// Sampled after the connections have settled.
     resident_kib: f64,
 }
 
 fn run(
     peer: Peer<'_>,
-    folder: &Path,
-    nothing: &mut Nothing,
+    directory: &Path,
+    server: &mut NoopServer,
     connections: u64,
     measure: Duration,
-) -> Result<Run> {
+) -> Result<ClientRun> {
     let clock = SystemClock::start();
     let client = Client::start(
-        peer.command(folder, nothing.seen()?.port, connections)?,
-        folder,
+        peer.command(directory, server.stats()?.port, connections)?,
+        directory,
     )?;
-    let mut seen = nothing.seen()?;
-    // One that has opened all may be at their handshakes for seconds. When so many requests came since then, it posts.
-    let mut opened = None;
-    while opened.is_none_or(|requests| seen.requests < requests + 2 * connections) {
+    let mut stats = server.stats()?;
+    // Handshakes can continue for seconds after all connections are open. Wait for two requests per
+    // connection after that point.
+    let mut requests_when_open = None;
+    while requests_when_open.is_none_or(|requests| stats.requests < requests + 2 * connections) {
         ensure!(
             !client.tree()?.processes.is_empty(),
-            "it ended: {}",
-            client.said()
+            "the client exited: {}",
+            client.output_tail()
         );
         ensure!(
-            clock.now().monotonic.as_ms() < OPEN_WITHIN.as_millis() as u64,
+            clock.now().monotonic.as_ms() < OPEN_TIMEOUT.as_millis() as u64,
             "{} of {connections} connections are open: {}",
-            seen.open,
-            client.said()
+            stats.open,
+            client.output_tail()
         );
-        pass(Duration::from_millis(20));
-        seen = nothing.seen()?;
-        if seen.open >= connections {
-            opened.get_or_insert(seen.requests);
+        wait(Duration::from_millis(20));
+        stats = server.stats()?;
+        if stats.open >= connections {
+            requests_when_open.get_or_insert(stats.requests);
         }
     }
-    pass(SETTLE);
-    let (first, before, began) = (nothing.seen()?, client.tree()?, clock.now());
-    pass(measure);
-    let (last, after, ended) = (nothing.seen()?, client.tree()?, clock.now());
+    wait(SETTLE);
+    let (first, before, started_at) = (server.stats()?, client.tree()?, clock.now());
+    wait(measure);
+    let (last, after, ended_at) = (server.stats()?, client.tree()?, clock.now());
     ensure!(
         last.open >= connections,
         "{} of {connections} connections are open at the end: {}",
         last.open,
-        client.said()
+        client.output_tail()
     );
-    client.end()?;
-    while nothing.seen()?.open > 0 {
-        pass(Duration::from_millis(20));
+    client.stop()?;
+    while server.stats()?.open > 0 {
+        wait(Duration::from_millis(20));
     }
-    let passed_ms = ended.monotonic.as_ms() - began.monotonic.as_ms();
-    Ok(Run {
+    let elapsed_ms = ended_at.monotonic.as_ms() - started_at.monotonic.as_ms();
+    Ok(ClientRun {
         first,
         last,
         client_us: (after.cpu_seconds - before.cpu_seconds) * 1e6,
-        seconds: passed_ms as f64 / 1e3,
+        seconds: elapsed_ms as f64 / 1e3,
         resident_kib: before.resident_kib,
     })
 }
 
-/// A client's process and its children, a process group of their own.
+/// A client process and its children, in their own process group.
 struct Client {
     process: Child,
     output: std::path::PathBuf,
 }
 
 impl Client {
-    fn start(mut command: Command, folder: &Path) -> Result<Self> {
-        let output = folder.join("output");
+    fn start(mut command: Command, directory: &Path) -> Result<Self> {
+        let output = directory.join("output");
         let file = fs::File::create(&output)?;
         let process = command
-            .current_dir(folder)
+            .current_dir(directory)
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
@@ -159,12 +178,12 @@ impl Client {
         Ok(Self { process, output })
     }
 
-    fn tree(&self) -> Result<Tree> {
-        Tree::of(self.process.id())
+    fn tree(&self) -> Result<ProcessTree> {
+        ProcessTree::of(self.process.id())
     }
 
-    /// The end of what it printed.
-    fn said(&self) -> String {
+    /// Returns the last lines of the client's output.
+    fn output_tail(&self) -> String {
         let text = fs::read(&self.output).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text
@@ -174,7 +193,7 @@ impl Client {
         lines[lines.len().saturating_sub(4)..].join("; ")
     }
 
-    fn end(mut self) -> Result<()> {
+    fn stop(mut self) -> Result<()> {
         self.kill();
         self.process.wait()?;
         Ok(())
@@ -185,13 +204,13 @@ impl Client {
             .ok()
             .and_then(Pid::from_raw)
         {
-            // It may have ended by itself.
+            // The group may have exited already.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
 }
 
-/// However a measurement ends, its client ends with it.
+/// Kills the client even if the measurement fails.
 impl Drop for Client {
     fn drop(&mut self) {
         if matches!(self.process.try_wait(), Ok(None)) {
@@ -201,8 +220,7 @@ impl Drop for Client {
 }
 
 impl<'a> Peer<'a> {
-    /// The peer of that name, with its program.
-    pub(crate) fn named(name: &str, program: &'a str) -> Result<Self> {
+    pub(crate) fn from_name(name: &str, program: &'a str) -> Result<Self> {
         Ok(match name {
             "wrk" => Peer::Wrk(program),
             "oha" => Peer::Oha(program),
@@ -210,18 +228,19 @@ impl<'a> Peer<'a> {
             "k6" => Peer::K6(program),
             "locust" => Peer::Locust(program),
             "goose" => Peer::Goose(program),
-            _ => bail!("no peer is called {name}"),
+            _ => bail!("unknown peer {name}"),
         })
     }
 
-    /// Posts over so many connections, as fast as answers come, and does not mind the certificate.
-    fn command(self, folder: &Path, port: u16, connections: u64) -> Result<Command> {
+    /// Builds the command that posts in a closed loop over `connections` connections, without
+    /// requiring a trusted certificate.
+    fn command(self, directory: &Path, port: u16, connections: u64) -> Result<Command> {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/peers");
-        let body = folder.join(REPORT);
+        let body = directory.join(REPORT);
         let base = format!("https://127.0.0.1:{port}");
         let url = format!("{base}/sync");
         let connections = connections.to_string();
-        let longest = format!("{LONGEST_SECONDS}s");
+        let duration = format!("{CLIENT_SECONDS_MAX}s");
         let json = "application/json";
         let command = |program: &str, arguments: &[&str]| {
             let mut command = Command::new(program);
@@ -235,10 +254,10 @@ impl<'a> Peer<'a> {
         let (body, script) = (path(&body), |name: &str| path(&scripts.join(name)));
         Ok(match self {
             Peer::Ours => {
-                let own = env::current_exe()?;
-                let folder = path(folder);
+                let own_exe = env::current_exe()?;
+                let directory = path(directory);
                 let port = port.to_string();
-                command(&path(&own), &["post", &folder, &port, &connections])
+                command(&path(&own_exe), &["post", &directory, &port, &connections])
             }
             Peer::Wrk(program) => command(
                 program,
@@ -248,7 +267,7 @@ impl<'a> Peer<'a> {
                     "--connections",
                     &connections,
                     "--duration",
-                    &longest,
+                    &duration,
                     "--timeout",
                     "30s",
                     "--script",
@@ -264,7 +283,7 @@ impl<'a> Peer<'a> {
                     "-c",
                     &connections,
                     "-z",
-                    &longest,
+                    &duration,
                     "-m",
                     "POST",
                     "-T",
@@ -276,14 +295,15 @@ impl<'a> Peer<'a> {
                     &url,
                 ],
             ),
-            // It asks TLS for the name in `PortalKind`; for the address and port that stand there otherwise rustls ends the handshake.
+            // hey uses `PortalKind` as the TLS server name, and rustls rejects the default of
+            // address and port.
             Peer::Hey(program) => command(
                 program,
                 &[
                     "-c",
                     &connections,
                     "-z",
-                    &longest,
+                    &duration,
                     "-m",
                     "POST",
                     "-T",
@@ -311,7 +331,7 @@ impl<'a> Peer<'a> {
                     "--vus",
                     &connections,
                     "--duration",
-                    &longest,
+                    &duration,
                     &script("k6.js"),
                 ],
             ),
@@ -328,7 +348,7 @@ impl<'a> Peer<'a> {
                     "--spawn-rate",
                     "100",
                     "--run-time",
-                    &longest,
+                    &duration,
                     "--locustfile",
                     &script("locustfile.py"),
                 ],
@@ -343,7 +363,7 @@ impl<'a> Peer<'a> {
                     "--increase-rate",
                     &connections,
                     "--run-time",
-                    &longest,
+                    &duration,
                     "--accept-invalid-certs",
                     "--no-telnet",
                     "--no-print-metrics",

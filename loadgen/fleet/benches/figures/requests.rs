@@ -1,5 +1,5 @@
-//! Whether memory grows with requests: a fleet in virtual time whose calls are recorded as a run records them, looked at
-//! after one million and after ten.
+//! Measures whether memory grows with the number of requests. A fleet in virtual time records its
+//! requests as a real run does, and memory is sampled after one million and after ten million.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,16 +15,17 @@ use record::micros::Window;
 use record::{Micros, Outcome, Recorder, Sample};
 
 use crate::machine::resident_kib;
-use crate::{Figures, example};
+use crate::{Measurements, example};
 
-/// So few that a million requests are three days: what is kept of each agent up to a limit has reached it by then.
+/// With this few agents, a million requests take three days, by which time all bounded per-agent
+/// state has reached its limit.
 const AGENTS: u32 = 100;
-const FEW: u64 = 1_000_000;
-const MANY: u64 = 10_000_000;
-/// Ten million take 834 hours.
+const FEW_REQUESTS: u64 = 1_000_000;
+const MANY_REQUESTS: u64 = 10_000_000;
+/// Ten million requests take 834 hours.
 const HOURS_MAX: u64 = 1_000;
 
-pub(crate) fn measure() -> Result<Figures> {
+pub(crate) fn measure() -> Result<Measurements> {
     let document = example::document()?;
     let settings = Settings::new(1);
     let portal = settings.portal();
@@ -36,16 +37,16 @@ pub(crate) fn measure() -> Result<Figures> {
     let mut clusters = Vec::new();
     Nodes::new(AGENTS).join(&mut simulation, |_, member| {
         clusters.push(member.facts.config.cluster_id.clone());
-        Counting {
+        RequestRecorder {
             recorder: Arc::clone(&recorder),
-            underway: None,
+            in_flight: None,
         }
     })?;
     for cluster in &clusters {
         example::set_document(&simulation, cluster, &document)?;
     }
     let mut resident_at = |requests: u64| -> Result<f64> {
-        while ended(&recorder) < requests {
+        while completed_requests(&recorder) < requests {
             let next = simulation.now().plus_ms(60_000);
             ensure!(
                 next < Monotonic::from_ms(HOURS_MAX * 3_600_000),
@@ -56,8 +57,8 @@ pub(crate) fn measure() -> Result<Figures> {
         }
         resident_kib("self")
     };
-    let few = resident_at(FEW)?;
-    let many = resident_at(MANY)?;
+    let few = resident_at(FEW_REQUESTS)?;
+    let many = resident_at(MANY_REQUESTS)?;
     Ok([
         ("growth_mib", (many - few) / 1024.0),
         ("resident_mib", many / 1024.0),
@@ -65,13 +66,13 @@ pub(crate) fn measure() -> Result<Figures> {
     .into())
 }
 
-/// Records the calls of one agent.
-struct Counting {
+/// Records the requests of one agent.
+struct RequestRecorder {
     recorder: Arc<Mutex<Recorder>>,
-    underway: Option<(Ticket, Endpoint, Micros, Micros)>,
+    in_flight: Option<(Ticket, Endpoint, Micros, Micros)>,
 }
 
-impl Watch<Agent> for Counting {
+impl Watch<Agent> for RequestRecorder {
     fn action(&mut self, now: Now, action: &Action<Agent>) {
         if let Action::Call(ticket, call) = action {
             let endpoint = call.request.endpoint();
@@ -80,7 +81,7 @@ impl Watch<Agent> for Counting {
             let mut recorder = lock(&self.recorder);
             recorder.planned(endpoint, intended);
             recorder.started(endpoint, started);
-            self.underway = Some((*ticket, endpoint, intended, started));
+            self.in_flight = Some((*ticket, endpoint, intended, started));
         }
     }
 
@@ -88,8 +89,9 @@ impl Watch<Agent> for Counting {
         let Input::Reply(ticket, reply) = input else {
             return;
         };
-        let Some((_, endpoint, intended, started)) =
-            self.underway.take_if(|(underway, ..)| underway == ticket)
+        let Some((_, endpoint, intended, started)) = self
+            .in_flight
+            .take_if(|(in_flight, ..)| in_flight == ticket)
         else {
             return;
         };
@@ -110,7 +112,7 @@ impl Watch<Agent> for Counting {
     }
 }
 
-fn ended(recorder: &Mutex<Recorder>) -> u64 {
+fn completed_requests(recorder: &Mutex<Recorder>) -> u64 {
     let total = lock(recorder).metrics().account.total();
     total.ended.total()
 }

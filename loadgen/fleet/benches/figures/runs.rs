@@ -1,8 +1,8 @@
-//! A run as `loadgen` makes it, looked at once a second.
+//! Runs a scenario as `loadgen` does, and samples it once per second.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use fleet::run::{ForeignPortal, Interrupt, NotStarted, Options, prepare};
-use fleet::usage::{Part, cpu_us};
+use fleet::run::{ExternalPortal, Interrupt, NotStarted, Options, prepare};
+use fleet::usage::{ThreadGroup, cpu_us};
 use protocol::endpoint::Endpoint;
 use record::series::Gauge;
 use record::{Outcome, RunResult, Snapshot};
@@ -10,30 +10,30 @@ use scenario::{Arrival, Population, Scenario};
 
 use crate::example;
 
-/// A run at one of its seconds.
+/// The state of a run at one second.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Second {
-    /// From its start.
+pub(crate) struct RunSample {
+    /// The time since the start of the run.
     pub(crate) seconds: f64,
-    /// Processor time of the generator so far.
+    /// The generator's cumulative CPU time.
     pub(crate) generator_us: f64,
-    /// Processor time of the embedded portal so far.
+    /// The embedded portal's cumulative CPU time.
     pub(crate) portal_us: f64,
-    /// Syncs that got their 200 so far.
+    /// The cumulative number of successful syncs.
     pub(crate) syncs: f64,
     /// Agents with an open connection.
     pub(crate) connected: u64,
-    /// Agents that have their document in force.
+    /// Agents that have applied their document.
     pub(crate) converged: u64,
 }
 
-impl Second {
+impl RunSample {
     fn of(snapshot: &Snapshot) -> Self {
         let syncs = &snapshot.account.endpoint(Endpoint::Sync).ended;
         Self {
             seconds: snapshot.at.as_seconds(),
-            generator_us: cpu_us(Part::Agents) as f64,
-            portal_us: cpu_us(Part::Portal) as f64,
+            generator_us: cpu_us(ThreadGroup::Agents) as f64,
+            portal_us: cpu_us(ThreadGroup::Portal) as f64,
             syncs: syncs[Outcome::Ok] as f64,
             connected: snapshot.gauges[Gauge::Connected],
             converged: snapshot.gauges[Gauge::Converged],
@@ -41,15 +41,19 @@ impl Second {
     }
 }
 
-/// The fleet of the benchmarks at a tempo: its nodes boot in no time, it begins as `arrival` says, and nothing happens to
-/// it but syncs.
-pub(crate) fn calm(agents: u64, arrival: Arrival, tempo: f64) -> Result<Scenario> {
+/// Returns the benchmark fleet at the given time scale. Its nodes boot instantly, start according
+/// to `arrival` and only sync.
+pub(crate) fn sync_only_scenario(
+    agents: u64,
+    arrival: Arrival,
+    time_scale: f64,
+) -> Result<Scenario> {
     let mut scenario = example::steady()?;
     let steady = scenario.populations.pop();
     let mut population = Population {
         count: agents,
         arrival,
-        tempo,
+        tempo: time_scale,
         ..steady.context("the scenario `steady` has a population")?
     };
     population.node.boot_time = scenario::node::Cost::Fixed(std::time::Duration::ZERO);
@@ -58,16 +62,16 @@ pub(crate) fn calm(agents: u64, arrival: Arrival, tempo: f64) -> Result<Scenario
     Ok(scenario)
 }
 
-/// Runs a calm scenario, to its end or until `enough` says so at one of its seconds.
+/// Runs a scenario until it ends or `should_stop` returns true.
 ///
 /// # Errors
-/// When it did not start, or something went wrong in it.
+/// Fails if the run does not start, a sync fails or the request counters are inconsistent.
 pub(crate) fn run(
     scenario: Scenario,
-    portal: Option<ForeignPortal>,
-    enough: impl FnMut(Second) -> bool,
+    portal: Option<ExternalPortal>,
+    should_stop: impl FnMut(RunSample) -> bool,
 ) -> Result<RunResult> {
-    let result = run_a_bad_day(scenario, portal, enough)?;
+    let result = run_allowing_failures(scenario, portal, should_stop)?;
     let syncs = &result.account.endpoint(Endpoint::Sync).ended;
     let failed: Vec<_> = syncs
         .iter()
@@ -79,11 +83,11 @@ pub(crate) fn run(
     Ok(result)
 }
 
-/// The same for a scenario in which syncs are to fail.
-pub(crate) fn run_a_bad_day(
+/// Like [`run`], but allows failed syncs.
+pub(crate) fn run_allowing_failures(
     scenario: Scenario,
-    portal: Option<ForeignPortal>,
-    mut enough: impl FnMut(Second) -> bool,
+    portal: Option<ExternalPortal>,
+    mut should_stop: impl FnMut(RunSample) -> bool,
 ) -> Result<RunResult> {
     let options = Options {
         portal,
@@ -95,15 +99,15 @@ pub(crate) fn run_a_bad_day(
     };
     let run = prepare(scenario, options).and_then(|prepared| prepared.start());
     let run = run.map_err(|not_started| match not_started {
-        NotStarted::Usage(why) | NotStarted::Preflight(why) => anyhow!(why.join("; ")),
+        NotStarted::Usage(errors) | NotStarted::Preflight(errors) => anyhow!(errors.join("; ")),
     })?;
     let mut snapshots = run.snapshots();
     let interrupt = run.interrupt();
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     runtime.block_on(async {
         while snapshots.changed().await.is_ok() {
-            let second = Second::of(&snapshots.borrow_and_update());
-            if enough(second) {
+            let sample = RunSample::of(&snapshots.borrow_and_update());
+            if should_stop(sample) {
                 interrupt.send_replace(Interrupt::Gently);
                 break;
             }

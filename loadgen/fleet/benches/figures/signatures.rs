@@ -1,4 +1,4 @@
-//! Peer: what the signature of a request costs whoever makes it and whoever checks it, with nothing around it.
+//! Baseline: the cost of signing and verifying one request, in isolation.
 
 use std::hint::black_box;
 
@@ -9,12 +9,12 @@ use protocol::hash::Sha256Hex;
 use protocol::sign::canonical;
 use protocol::time::UnixSeconds;
 
-use crate::Figures;
+use crate::Measurements;
 use crate::machine::thread_cpu_seconds;
 
 const ROUNDS: u32 = 20_000;
 
-pub(crate) fn measure() -> Figures {
+pub(crate) fn measure() -> Measurements {
     let seed = [7; 32];
     let key = SigningKey::from_bytes(&seed);
     let (node_key, _) = NodeKey::from_seed(seed);
@@ -27,7 +27,7 @@ pub(crate) fn measure() -> Figures {
         &Sha256Hex::of(b"a report"),
     );
     let signature = key.sign(&signed);
-    let each_us = |work: &dyn Fn()| {
+    let per_call_us = |work: &dyn Fn()| {
         let before = thread_cpu_seconds();
         for _ in 0..ROUNDS {
             work();
@@ -37,21 +37,21 @@ pub(crate) fn measure() -> Figures {
     [
         (
             "fleet_sign_us",
-            each_us(&|| {
+            per_call_us(&|| {
                 black_box(node_key.sign(black_box(&signed)));
             }),
         ),
         (
             "sign_us",
-            each_us(&|| {
+            per_call_us(&|| {
                 black_box(key.sign(black_box(&signed)));
             }),
         ),
         (
             "verify_strict_us",
-            each_us(&|| {
+            per_call_us(&|| {
                 let verified = public.verify_strict(black_box(&signed), &signature);
-                assert!(black_box(verified).is_ok(), "its own signature");
+                assert!(black_box(verified).is_ok(), "the signature is valid");
             }),
         ),
     ]

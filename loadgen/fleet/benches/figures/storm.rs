@@ -1,5 +1,5 @@
-//! How late a thousand agents call while all of them are told that they are too old: they ask for manifests, fetch programs,
-//! start again and back off, all at once.
+//! Measures request lateness while the portal rejects all of 1,000 agents as too old. They all
+//! fetch manifests, download binaries, restart and back off at the same time.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use anyhow::{Context as _, Result, ensure};
 use protocol::problem::ProblemCode;
 use record::Outcome;
 
-use crate::runs::run_a_bad_day;
-use crate::{Figures, example};
+use crate::runs::run_allowing_failures;
+use crate::{Measurements, example};
 
-/// When the storm of the shipped scenario begins, and when it is over.
+/// The start and the end of the storm in the shipped scenario.
 const STORM: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(120)];
 
-pub(crate) fn measure() -> Result<Figures> {
+pub(crate) fn measure() -> Result<Measurements> {
     let mut scenario = example::shipped("storm-426")?;
     [scenario.warm_up, scenario.duration] = STORM;
-    let result = run_a_bad_day(scenario, None, |_| false)?;
+    let result = run_allowing_failures(scenario, None, |_| false)?;
     let too_old = Outcome::Problem(ProblemCode::ProtocolTooOld);
-    let told = result.account.total().ended[too_old];
+    let rejections = result.account.total().ended[too_old];
     ensure!(
-        told >= result.fleet.agents,
-        "{told} were told, which is no storm"
+        rejections >= result.fleet.agents,
+        "only {rejections} requests were rejected, too few for a storm"
     );
-    let lateness = result.figures.lateness.context("no call was made")?;
+    let lateness = result.figures.lateness.context("no request was measured")?;
     Ok([
         ("lateness_p99_ms", lateness.p99.0 as f64 / 1e3),
         ("lateness_p50_ms", lateness.p50.0 as f64 / 1e3),

@@ -1,36 +1,37 @@
-//! What a signed keep-alive sync over TLS costs the generator and the portal: a thousand agents, each of which syncs again
-//! as soon as its last one has ended, or nearly so.
+//! Measures the CPU cost of a signed sync over a kept-alive TLS connection, for the generator and
+//! the portal. 1,000 agents sync in a nearly closed loop.
 
 use anyhow::{Context as _, Result, ensure};
 use scenario::Arrival;
 
-use crate::Figures;
-use crate::runs::{Second, calm, run};
+use crate::Measurements;
+use crate::runs::{RunSample, run, sync_only_scenario};
 
 const AGENTS: u64 = 1_000;
-/// A sync is due 60 ms after the one before, which is about as long as two processors take for a thousand of them. Less
-/// would make the cluster's configuration, which is due every 20 syncs at any tempo, due at every one.
-const TEMPO: f64 = 0.002;
-/// Until everything that is grown on demand is there.
+/// Makes a sync due 60 ms after the previous one, about the time that two CPUs need for 1,000
+/// syncs. With a smaller value, the cluster configuration, which is due every 20 sync intervals,
+/// would be due at every sync.
+const TIME_SCALE: f64 = 0.002;
+/// Time for all on-demand allocations to finish.
 const SETTLE_SECONDS: f64 = 2.0;
 const MEASURE_SECONDS: f64 = 6.0;
-/// The run ends when enough was measured; this is for one that never gets there.
-const LONGEST_SECONDS: u64 = 60;
+/// A limit for a run that never settles. Normally the run stops after the measurement.
+const RUN_SECONDS_MAX: u64 = 60;
 
-pub(crate) fn measure() -> Result<Figures> {
-    let mut scenario = calm(AGENTS, Arrival::AllAtOnce, TEMPO)?;
-    scenario.duration = std::time::Duration::from_secs(LONGEST_SECONDS);
+pub(crate) fn measure() -> Result<Measurements> {
+    let mut scenario = sync_only_scenario(AGENTS, Arrival::AllAtOnce, TIME_SCALE)?;
+    scenario.duration = std::time::Duration::from_secs(RUN_SECONDS_MAX);
     scenario.warm_up = std::time::Duration::ZERO;
-    let mut settled: Option<Second> = None;
-    let mut first: Option<Second> = None;
-    let mut last: Option<Second> = None;
-    run(scenario, None, |second| {
-        if second.converged == AGENTS {
-            let settled = settled.get_or_insert(second);
-            if second.seconds >= settled.seconds + SETTLE_SECONDS {
-                let first = first.get_or_insert(second);
-                last = Some(second);
-                return second.seconds >= first.seconds + MEASURE_SECONDS;
+    let mut settled: Option<RunSample> = None;
+    let mut first: Option<RunSample> = None;
+    let mut last: Option<RunSample> = None;
+    run(scenario, None, |sample| {
+        if sample.converged == AGENTS {
+            let settled = settled.get_or_insert(sample);
+            if sample.seconds >= settled.seconds + SETTLE_SECONDS {
+                let first = first.get_or_insert(sample);
+                last = Some(sample);
+                return sample.seconds >= first.seconds + MEASURE_SECONDS;
             }
         }
         false

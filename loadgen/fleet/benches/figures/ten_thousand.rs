@@ -1,5 +1,6 @@
-//! Ten thousand agents at their real pace, portal and all on this machine, by the program that people run, with its screen
-//! on a terminal of 200 columns and 60 rows: what its result says, and what its processes take while it runs.
+//! Runs the `loadgen` binary with 10,000 agents in real time, with the portal on the same machine
+//! and the dashboard on a 200 × 60 terminal. Reports values from the result and the resource usage
+//! of the processes.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use anyhow::{Context as _, Result, anyhow, ensure};
-use fleet::usage::{Part, raise_files_limit};
+use fleet::usage::{ThreadGroup, raise_files_limit};
 use record::{Outcome, RunResult};
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -19,67 +20,79 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use scenario::shipped;
 use toml::{Table, Value};
 
-use crate::Figures;
-use crate::machine::{Tree, pass, resident_kib, threads_of};
+use crate::Measurements;
+use crate::machine::{ProcessTree, resident_kib, threads_of, wait};
 
 const AGENTS: u64 = 10_000;
-/// So few that what is made for them is nothing; every process has some.
-const FEW: u64 = 16;
-/// One comes before, and no more: what the processes take then is there without agents.
-const BEGIN: Duration = Duration::from_secs(10);
+/// The size of the baseline fleet: small enough to use negligible memory, but with some agents in
+/// every process.
+const BASELINE_AGENTS: u64 = 16;
+/// Only one agent starts before this time, so that the memory without running agents can be
+/// sampled.
+const ARRIVAL_START: Duration = Duration::from_secs(10);
 const ARRIVAL: Duration = Duration::from_secs(40);
-/// All have begun and their nodes are set up.
+/// Long enough for all agents to start and set up their nodes.
 const WARM_UP: Duration = Duration::from_secs(90);
 const DURATION: Duration = Duration::from_secs(140);
-/// Keys are made before the run and sums after it.
-const LONGEST: Duration = Duration::from_secs(240);
+/// Includes key generation before the run and aggregation after it.
+const TIMEOUT: Duration = Duration::from_secs(240);
 const SECOND: Duration = Duration::from_secs(1);
-const BEFORE_THE_SECOND: Duration = Duration::from_secs(BEGIN.as_secs() - 2);
-const LOOK: Duration = Duration::from_millis(100);
-/// The thread of the screen.
-const SCREEN: &str = "screen";
+const IDLE_SAMPLE_AT: Duration = Duration::from_secs(ARRIVAL_START.as_secs() - 2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The name of the dashboard thread.
+const SCREEN_THREAD: &str = "screen";
 
-pub(crate) fn measure(loadgen: &str) -> Result<Figures> {
+pub(crate) fn measure(loadgen: &str) -> Result<Measurements> {
     raise_files_limit();
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("ten-thousand.toml");
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("ten-thousand.toml");
     fs::write(&file, scenario(AGENTS)?)?;
-    let mut running = Running::start(loadgen, &file, folder.path(), None)?;
-    let (_, empty) = running.look_after(BEFORE_THE_SECOND)?;
-    let (from, warm) = running.look_after(WARM_UP)?;
-    let (until, last) = running.look_after(DURATION - 2 * SECOND)?;
-    while !running.has_ended()? {
-        ensure!(running.passed() < LONGEST, "it does not end");
-        pass(LOOK);
+    let mut loadgen_process = LoadgenProcess::start(loadgen, &file, directory.path(), None)?;
+    let (_, idle) = loadgen_process.sample_at(IDLE_SAMPLE_AT)?;
+    let (from, warm) = loadgen_process.sample_at(WARM_UP)?;
+    let (until, last) = loadgen_process.sample_at(DURATION - 2 * SECOND)?;
+    while !loadgen_process.has_exited()? {
+        ensure!(
+            loadgen_process.elapsed() < TIMEOUT,
+            "loadgen did not exit in time"
+        );
+        wait(POLL_INTERVAL);
     }
-    let as_many = last.processes.saturating_sub(1);
-    let few = few(loadgen, folder.path(), (as_many > 0).then_some(as_many))?;
-    let result = fs::read(folder.path().join("result.json")).context("there is no result")?;
+    let worker_count = last.processes.saturating_sub(1);
+    let baseline = sample_baseline(
+        loadgen,
+        directory.path(),
+        (worker_count > 0).then_some(worker_count),
+    )?;
+    let result = fs::read(directory.path().join("result.json")).context("there is no result")?;
     let result = RunResult::read(&result)?;
     ensure!(
         result.fleet.enrolled == AGENTS,
-        "{} of {AGENTS} agents are enrolled; calls failed: {:?}",
+        "{} of {AGENTS} agents are enrolled; failed requests: {:?}",
         result.fleet.enrolled,
-        failed(&result)
+        failed_requests(&result)
     );
-    let breaches: u64 = result.referees.iter().map(|r| r.breaches).sum();
-    ensure!(breaches == 0, "{breaches} rules were broken");
-    let errors: u64 = failed(&result).iter().map(|(_, count)| count).sum();
-    let lateness = result.figures.lateness.context("no call was made")?;
+    let violations: u64 = result.referees.iter().map(|r| r.breaches).sum();
+    ensure!(violations == 0, "{violations} invariant violations");
+    let errors: u64 = failed_requests(&result)
+        .iter()
+        .map(|(_, count)| count)
+        .sum();
+    let lateness = result.figures.lateness.context("no request was measured")?;
     let seconds = (until - from).as_secs_f64();
     Ok([
         ("lateness_p99_ms", lateness.p99.0 as f64 / 1e3),
         (
             "agent_kib",
-            (last.fleet_kib - empty.fleet_kib) / AGENTS as f64,
+            (last.fleet_kib - idle.fleet_kib) / AGENTS as f64,
         ),
         (
             "waiting_kib",
-            (empty.fleet_kib - few.fleet_kib) / AGENTS as f64,
+            (idle.fleet_kib - baseline.fleet_kib) / AGENTS as f64,
         ),
         (
             "portal_kib",
-            (last.portal_kib - empty.portal_kib) / AGENTS as f64,
+            (last.portal_kib - idle.portal_kib) / AGENTS as f64,
         ),
         ("errors", errors as f64),
         ("account_errors", result.counter_errors().len() as f64),
@@ -93,17 +106,19 @@ pub(crate) fn measure(loadgen: &str) -> Result<Figures> {
     .into())
 }
 
-/// What as many processes take that have a few agents, of which one has come.
-fn few(loadgen: &str, folder: &Path, shards: Option<u64>) -> Result<Look> {
-    let file = folder.join("few.toml");
-    fs::write(&file, scenario(FEW)?)?;
-    let mut running = Running::start(loadgen, &file, &folder.join("few"), shards)?;
-    Ok(running.look_after(BEFORE_THE_SECOND)?.1)
+/// Samples a baseline run with the same number of processes and a small fleet, of which one agent
+/// has started.
+fn sample_baseline(loadgen: &str, directory: &Path, shards: Option<u64>) -> Result<UsageSample> {
+    let file = directory.join("few.toml");
+    fs::write(&file, scenario(BASELINE_AGENTS)?)?;
+    let mut loadgen_process =
+        LoadgenProcess::start(loadgen, &file, &directory.join("few"), shards)?;
+    Ok(loadgen_process.sample_at(IDLE_SAMPLE_AT)?.1)
 }
 
-/// Calm: what `steady` has, without its operations and at the real pace.
+/// Returns `steady` in real time and without its operations.
 fn scenario(agents: u64) -> Result<String> {
-    let steady = shipped::find("steady").map_err(|why| anyhow!(why))?;
+    let steady = shipped::find("steady").map_err(|error| anyhow!(error))?;
     let mut scenario: Table = steady.text.parse()?;
     let mut set = |name: &str, value: Value| scenario.insert(name.to_owned(), value);
     let seconds = |time: Duration| Value::from(format!("{}s", time.as_secs()));
@@ -120,7 +135,7 @@ fn scenario(agents: u64) -> Result<String> {
     population.insert("tempo".to_owned(), Value::Float(1.0));
     let arrival: Table = format!(
         "stages = [{{ count = 1, over = \"{}s\" }}, {{ count = {}, over = \"{}s\" }}]",
-        BEGIN.as_secs(),
+        ARRIVAL_START.as_secs(),
         agents - 1,
         ARRIVAL.as_secs()
     )
@@ -129,8 +144,8 @@ fn scenario(agents: u64) -> Result<String> {
     Ok(toml::to_string(&scenario)?)
 }
 
-/// Calls that ended with something else than what they asked for, by outcome; the end of the run cuts some off.
-pub(crate) fn failed(result: &RunResult) -> Vec<(Outcome, u64)> {
+/// Counts failed requests by outcome, except those that the end of the run aborted.
+pub(crate) fn failed_requests(result: &RunResult) -> Vec<(Outcome, u64)> {
     let total = result.account.total();
     let ended = total.ended.iter().map(|(outcome, count)| (outcome, *count));
     ended
@@ -140,47 +155,47 @@ pub(crate) fn failed(result: &RunResult) -> Vec<(Outcome, u64)> {
         .collect()
 }
 
-/// The program, and the terminal that it has its screen on.
-struct Running {
+/// A `loadgen` process and the pseudo-terminal of its dashboard.
+struct LoadgenProcess {
     process: Child,
     _terminal: File,
     clock: SystemClock,
-    /// When its screen was seen first, since its start.
-    began: Option<Duration>,
+    /// When the dashboard thread first appeared, relative to the start of the process.
+    run_started_at: Option<Duration>,
 }
 
-/// What its processes take.
+/// The resource usage of the process tree.
 #[derive(Debug, Clone, Copy, Default)]
-struct Look {
+struct UsageSample {
     processes: u64,
-    /// Of all of them, since they began.
+    /// The cumulative CPU time of all processes.
     cpu_seconds: f64,
-    /// Of the thread that draws the screen, since it began.
+    /// The cumulative CPU time of the dashboard thread.
     screen_ns: u64,
-    /// Resident memory of those in which a portal serves.
+    /// The resident memory of the processes that run a portal.
     portal_kib: f64,
-    /// Resident memory of the others.
+    /// The resident memory of the other processes.
     fleet_kib: f64,
 }
 
-impl Running {
+impl LoadgenProcess {
     fn start(loadgen: &str, scenario: &Path, out: &Path, shards: Option<u64>) -> Result<Self> {
-        let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?;
-        grantpt(&ours)?;
-        unlockpt(&ours)?;
+        let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?;
+        grantpt(&master)?;
+        unlockpt(&master)?;
         let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-        let end = rustix::fs::open(ptsname(&ours, Vec::new())?, flags, Mode::empty())?;
+        let slave = rustix::fs::open(ptsname(&master, Vec::new())?, flags, Mode::empty())?;
         let size = Winsize {
             ws_col: 200,
             ws_row: 60,
             ws_xpixel: 0,
             ws_ypixel: 0,
         };
-        tcsetwinsize(&end, size)?;
-        let terminal = File::from(ours);
-        let mut shown = terminal.try_clone()?;
-        // What is drawn must be taken, or the screen waits. The other end being gone is an error to read from.
-        thread::spawn(move || io::copy(&mut shown, &mut io::sink()));
+        tcsetwinsize(&slave, size)?;
+        let terminal = File::from(master);
+        let mut screen_output = terminal.try_clone()?;
+        // Drain the terminal, or the dashboard blocks. The read fails once the other end is closed.
+        thread::spawn(move || io::copy(&mut screen_output, &mut io::sink()));
         let process = Command::new(loadgen)
             .args(["run", "--screen", "on", "--out"])
             .args([out, scenario])
@@ -188,79 +203,80 @@ impl Running {
             .env("TERM", "xterm-256color")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::from(end))
+            .stderr(Stdio::from(slave))
             .spawn()
             .with_context(|| format!("start {loadgen}"))?;
         Ok(Self {
             process,
             _terminal: terminal,
             clock: SystemClock::start(),
-            began: None,
+            run_started_at: None,
         })
     }
 
-    fn passed(&self) -> Duration {
+    fn elapsed(&self) -> Duration {
         Duration::from_millis(self.clock.now().monotonic.as_ms())
     }
 
-    /// What it takes so long after its run has begun, and when that was looked at.
-    fn look_after(&mut self, moment: Duration) -> Result<(Duration, Look)> {
-        let began = match self.began {
-            Some(began) => began,
+    /// Waits until `offset` after the start of the run. Returns the time of the sample and the
+    /// sample.
+    fn sample_at(&mut self, offset: Duration) -> Result<(Duration, UsageSample)> {
+        let run_started_at = match self.run_started_at {
+            Some(run_started_at) => run_started_at,
             None => {
-                while self.looked_at()?.screen_ns == 0 {
-                    self.still_runs()?;
-                    pass(LOOK);
+                while self.sample()?.screen_ns == 0 {
+                    self.ensure_running()?;
+                    wait(POLL_INTERVAL);
                 }
-                *self.began.insert(self.passed())
+                *self.run_started_at.insert(self.elapsed())
             }
         };
-        while self.passed() < began + moment {
-            self.still_runs()?;
-            pass(LOOK);
+        while self.elapsed() < run_started_at + offset {
+            self.ensure_running()?;
+            wait(POLL_INTERVAL);
         }
-        Ok((self.passed(), self.looked_at()?))
+        Ok((self.elapsed(), self.sample()?))
     }
 
-    fn looked_at(&self) -> Result<Look> {
-        let tree = Tree::of(self.process.id())?;
-        let mut look = Look {
+    fn sample(&self) -> Result<UsageSample> {
+        let tree = ProcessTree::of(self.process.id())?;
+        let mut usage = UsageSample {
             processes: tree.processes.len() as u64,
             cpu_seconds: tree.cpu_seconds,
-            ..Look::default()
+            ..UsageSample::default()
         };
         for process in tree.processes {
             let threads = threads_of(process);
-            let of_screen = threads.iter().filter(|thread| thread.name == SCREEN);
-            look.screen_ns += of_screen.map(|thread| thread.on_cpu_ns).sum::<u64>();
-            let portal = Part::Portal.thread_name();
+            let screen_threads = threads.iter().filter(|thread| thread.name == SCREEN_THREAD);
+            usage.screen_ns += screen_threads.map(|thread| thread.on_cpu_ns).sum::<u64>();
+            let portal = ThreadGroup::Portal.thread_name();
             let resident = resident_kib(&process.to_string()).unwrap_or(0.0);
             match threads.iter().any(|t| t.name.starts_with(portal)) {
-                true => look.portal_kib += resident,
-                false => look.fleet_kib += resident,
+                true => usage.portal_kib += resident,
+                false => usage.fleet_kib += resident,
             }
         }
-        Ok(look)
+        Ok(usage)
     }
 
-    fn has_ended(&mut self) -> Result<bool> {
+    fn has_exited(&mut self) -> Result<bool> {
         Ok(self.process.try_wait()?.is_some())
     }
 
-    /// It has not taken too long.
-    fn still_runs(&mut self) -> Result<()> {
+    /// Fails if the process has exited or exceeded its time limit.
+    fn ensure_running(&mut self) -> Result<()> {
         ensure!(
-            self.passed() < LONGEST,
-            "it still runs after {} seconds",
-            LONGEST.as_secs()
+            self.elapsed() < TIMEOUT,
+            "loadgen is still running after {} seconds",
+            TIMEOUT.as_secs()
         );
-        ensure!(!self.has_ended()?, "it ended before its time");
+        ensure!(!self.has_exited()?, "loadgen exited early");
         Ok(())
     }
 }
 
-/// However the measurement ends, the program ends with it, and its children with their input.
-impl Drop for Running {
+/// Kills the process even if the measurement fails. Its children exit when their stdin closes.
+impl Drop for LoadgenProcess {
     fn drop(&mut self) {
         if matches!(self.process.try_wait(), Ok(None)) {
             let _ = self.process.kill();

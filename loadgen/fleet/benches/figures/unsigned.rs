@@ -1,4 +1,5 @@
-//! Ours among the peers: the agents' transport, which posts the same bytes as they do, unsigned, in a closed loop.
+//! Our entry in the comparison of peers: the agents' transport posts the same unsigned bytes as the
+//! other clients, in a closed loop.
 
 use std::fs;
 use std::path::Path;
@@ -14,33 +15,31 @@ use protocol::dialect::Dialect;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
-use crate::nothing::{ANSWER, CA, REPORT};
+use crate::noop_server::{CA, REPORT, RESPONSE};
 
-/// The process: posts over so many connections until it is ended, or something is wrong.
-///
-/// # Errors
-/// When something is wrong.
-pub(crate) fn post_for_ever(folder: &Path, port: &str, connections: &str) -> Result<()> {
+/// The entry point of the client process. Posts over `connections` connections until it is killed
+/// or a request fails.
+pub(crate) fn run_client(directory: &Path, port: &str, connections: &str) -> Result<()> {
     let connections: u64 = connections.parse()?;
-    let report = Bytes::from(fs::read(folder.join(REPORT))?);
-    let answer = fs::metadata(folder.join(ANSWER))?.len() as usize;
+    let report = Bytes::from(fs::read(directory.join(REPORT))?);
+    let response_bytes = fs::metadata(directory.join(RESPONSE))?.len() as usize;
     raise_files_limit();
-    let trust = Trust::only_pem(&fs::read(folder.join(CA))?)?;
+    let trust = Trust::only_pem(&fs::read(directory.join(CA))?)?;
     let base = BaseUrl::parse(&format!("https://127.0.0.1:{port}"), &Dialect::default())?;
     let transport = Transport::new(base, &client_config(&trust)?, Settings::default())?;
     let runtime = Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut posting = JoinSet::new();
+        let mut tasks = JoinSet::new();
         for _ in 0..connections {
-            posting.spawn(post(transport.clone(), report.clone(), answer));
+            tasks.spawn(post(transport.clone(), report.clone(), response_bytes));
         }
-        let ended = posting.join_next().await.context("no connection")?;
-        ended?.context("it posts for ever")
+        let result = tasks.join_next().await.context("no connection")?;
+        result?.context("a request failed")
     })
 }
 
-/// Posts again and again; ends only when something is wrong.
-async fn post(transport: Transport, report: Bytes, answer_bytes: usize) -> Result<()> {
+/// Posts in a loop. Returns only on an error.
+async fn post(transport: Transport, report: Bytes, response_bytes: usize) -> Result<()> {
     let json = HeaderValue::from_static("application/json");
     let headers: HeaderMap = [(ACCEPT, json.clone()), (CONTENT_TYPE, json)]
         .into_iter()
@@ -56,7 +55,7 @@ async fn post(transport: Transport, report: Bytes, answer_bytes: usize) -> Resul
         };
         let raw = connection.exchange(exchange, &mut ()).await?;
         ensure!(
-            raw.status == 200 && raw.body.len() == answer_bytes,
+            raw.status == 200 && raw.body.len() == response_bytes,
             "{} with {} bytes",
             raw.status,
             raw.body.len()

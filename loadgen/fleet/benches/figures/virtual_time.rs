@@ -1,7 +1,9 @@
-//! Fleets in virtual time, as `loadgen sim` runs them: counted, refereed and judged, on one thread.
+//! Measures fleets in virtual time on one thread, with metrics, invariant checks and evaluation as
+//! in `loadgen sim`.
 //!
-//! What the referees take is told by two simulations with nothing else around them, one with and one without; what it takes to
-//! decide about faults by a single one, in which there are rules and none in turns.
+//! The cost of the invariant checkers is the difference between two bare simulations, with and
+//! without them. The cost of fault rules is measured in one simulation that alternates between
+//! having rules and having none.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,7 +21,7 @@ use agent_core::time::Now;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use fleet::run::NotStarted;
 use fleet::usage::rss_bytes_peak;
-use fleet::virtual_time::{Options, Processors, Progress, Simulated, Wire, simulate};
+use fleet::virtual_time::{Options, Processors, Progress, SimulationOutcome, Wire, simulate};
 use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use fleet_sim::simulation::{NodeSpec, Nodes, Settings, Simulation, release_keys};
 use protocol::endpoint::Endpoint;
@@ -27,24 +29,24 @@ use record::counters::RequestCounters;
 use record::{Exit, Outcome};
 use scenario::expect::Expected;
 use scenario::fault::Injection;
-use scenario::{Arrival, InvariantSet as Owed};
+use scenario::{Arrival, InvariantSet as RequiredInvariants};
 
-use crate::machine::{Tree, process_cpu_seconds, uptime_seconds};
-use crate::runs::calm;
-use crate::{Figures, example, signatures};
+use crate::machine::{ProcessTree, process_cpu_seconds, uptime_seconds};
+use crate::runs::sync_only_scenario;
+use crate::{Measurements, example, signatures};
 
 const AGENTS: u64 = 1_000;
 const HOUR: Duration = Duration::from_hours(1);
-/// How long those simulations are.
-const WATCHED: Duration = Duration::from_hours(4);
-/// A portal's rules in a bad hour.
+/// The length of the simulations that measure the invariant checkers.
+const CHECKER_RUN_DURATION: Duration = Duration::from_hours(4);
+/// The number of fault rules, as in a scenario with many faults.
 const RULES: usize = 20;
-/// How often there are rules and none.
-const TURNS: usize = 16;
-const TURN: Duration = Duration::from_mins(15);
+/// The number of alternations between rules and no rules.
+const ROUNDS: usize = 16;
+const PHASE_DURATION: Duration = Duration::from_mins(15);
 
 /// Six hours of a thousand agents on the signed wire, compared with the signatures alone.
-pub(crate) fn signed() -> Result<Figures> {
+pub(crate) fn signed() -> Result<Measurements> {
     let before = signatures::measure();
     let run = run(AGENTS, 6 * HOUR, Wire::Signed)?;
     let after = signatures::measure();
@@ -54,35 +56,35 @@ pub(crate) fn signed() -> Result<Figures> {
     Ok([("times_signatures", sync_us / both_us)].into())
 }
 
-/// An hour of a hundred thousand agents.
-pub(crate) fn hour() -> Result<Figures> {
+/// Measures the peak memory for one simulated hour of 100,000 agents.
+pub(crate) fn hour() -> Result<Measurements> {
     run(100 * AGENTS, HOUR, Wire::Typed)?;
     let resident_mib = rss_bytes_peak() as f64 / f64::from(1 << 20);
     Ok([("resident_mib", resident_mib)].into())
 }
 
-/// A run that is over.
-struct Run {
+/// The measurements of a finished run.
+struct RunCost {
     cpu_seconds: f64,
-    account: RequestCounters,
+    counters: RequestCounters,
 }
 
-impl Run {
+impl RunCost {
     fn syncs(&self) -> f64 {
-        self.account.endpoint(Endpoint::Sync).ended[Outcome::Ok] as f64
+        self.counters.endpoint(Endpoint::Sync).ended[Outcome::Ok] as f64
     }
 }
 
-/// A fleet at its own pace, to which nothing happens but syncs.
-fn run(agents: u64, duration: Duration, wire: Wire) -> Result<Run> {
+/// Simulates a fleet that only syncs, at the normal interval.
+fn run(agents: u64, duration: Duration, wire: Wire) -> Result<RunCost> {
     let over = Duration::from_secs(30);
-    let mut scenario = calm(agents, Arrival::Ramp { over }, 1.0)?;
+    let mut scenario = sync_only_scenario(agents, Arrival::Ramp { over }, 1.0)?;
     (scenario.duration, scenario.warm_up) = (duration, 2 * over);
-    scenario.referees = Owed::Default;
-    let is_of_calm = |expected: &Expected| {
+    scenario.referees = RequiredInvariants::Default;
+    let applies = |expected: &Expected| {
         matches!(expected, Expected::Enrolled { .. } | Expected::Share { .. })
     };
-    scenario.expect.retain(|it| is_of_calm(&it.expected));
+    scenario.expect.retain(|it| applies(&it.expected));
     let options = Options {
         wire,
         processors: Processors::default(),
@@ -93,111 +95,117 @@ fn run(agents: u64, duration: Duration, wire: Wire) -> Result<Run> {
     let before = process_cpu_seconds();
     let simulated = simulate(&scenario, &options, &Progress::default());
     let cpu_seconds = process_cpu_seconds() - before;
-    let Simulated {
+    let SimulationOutcome {
         result, decision, ..
     } = simulated.map_err(|not_started| match not_started {
-        NotStarted::Usage(why) | NotStarted::Preflight(why) => anyhow!(why.join("; ")),
+        NotStarted::Usage(errors) | NotStarted::Preflight(errors) => anyhow!(errors.join("; ")),
     })?;
     ensure!(decision.exit == Exit::Held, "{}", decision.reason);
-    let run = Run {
+    let run = RunCost {
         cpu_seconds,
-        account: result.account,
+        counters: result.account,
     };
-    // One every 30 s, but for the first minutes.
-    let due = agents * (duration.as_secs() / 30 - 4);
+    // Expect one sync per agent every 30 s, except in the first two minutes.
+    let expected_syncs = agents * (duration.as_secs() / 30 - 4);
     ensure!(
-        run.syncs() >= due as f64,
+        run.syncs() >= expected_syncs as f64,
         "{} syncs are too few",
         run.syncs()
     );
     Ok(run)
 }
 
-/// Two seeds of a shipped scenario at once, by the program: how much of two processors they leave idle.
-pub(crate) fn seeds(loadgen: &str) -> Result<Figures> {
-    let cpu_seconds = || Tree::of(std::process::id()).map(|tree| tree.cpu_seconds);
-    let (before, began) = (cpu_seconds()?, uptime_seconds());
-    let words = ["sim", "steady", "--seeds", "1..2", "--duration", "1h"];
+/// Runs `loadgen sim` with two seeds in parallel, and measures the idle share of two CPUs.
+pub(crate) fn seeds(loadgen: &str) -> Result<Measurements> {
+    let cpu_seconds = || ProcessTree::of(std::process::id()).map(|tree| tree.cpu_seconds);
+    let (before, started_at) = (cpu_seconds()?, uptime_seconds());
+    let arguments = ["sim", "steady", "--seeds", "1..2", "--duration", "1h"];
     let status = Command::new(Path::new(loadgen))
-        .args(words)
+        .args(arguments)
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status()
         .with_context(|| format!("start {loadgen}"))?;
-    ensure!(status.success(), "`loadgen {}`: {status}", words.join(" "));
-    let both = 2.0 * (uptime_seconds() - began);
-    let idle = 1.0 - (cpu_seconds()? - before) / both;
+    ensure!(
+        status.success(),
+        "`loadgen {}`: {status}",
+        arguments.join(" ")
+    );
+    let available_seconds = 2.0 * (uptime_seconds() - started_at);
+    let idle = 1.0 - (cpu_seconds()? - before) / available_seconds;
     Ok([("idle_percent", 100.0 * idle)].into())
 }
 
-/// What the referees take of a typed run.
-pub(crate) fn referees() -> Result<Figures> {
-    let without = spend(&mut fleet(|_, _| Unwatched)?, WATCHED)?;
+/// Measures the invariant checkers' share of a run on the typed wire.
+pub(crate) fn invariant_checkers() -> Result<Measurements> {
+    let without = advance(&mut fleet(|_, _| Unwatched)?, CHECKER_RUN_DURATION)?;
     let settings = Settings::new(1);
     let context = Context {
         release_keys: Arc::new(release_keys(&settings.portal())),
         canaries: Arc::from(["a secret that is in no text".to_owned()]),
     };
-    let referees = Rc::new(RefCell::new(InvariantCheckers::new(context)));
-    let mut watched = fleet(|cluster, member| {
+    let checkers = Rc::new(RefCell::new(InvariantCheckers::new(context)));
+    let mut checked = fleet(|cluster, member| {
         let (node, limits) = (&member.facts.config.node_name, &member.facts.limits);
-        let seat = (referees.borrow_mut()).admit(node.clone(), cluster, Arc::clone(limits));
-        Watched {
-            seat: AgentMonitor::new(seat),
-            referees: Rc::clone(&referees),
+        let agent_checker =
+            (checkers.borrow_mut()).admit(node.clone(), cluster, Arc::clone(limits));
+        CheckerObserver {
+            agent_checker: AgentMonitor::new(agent_checker),
+            checkers: Rc::clone(&checkers),
         }
     })?;
-    let with = spend(&mut watched, WATCHED)?;
-    let taken = with.cpu_seconds - without.cpu_seconds;
+    let with = advance(&mut checked, CHECKER_RUN_DURATION)?;
+    let overhead = with.cpu_seconds - without.cpu_seconds;
     Ok([
-        ("share_percent", 100.0 * taken / with.cpu_seconds),
-        ("sync_us", taken * 1e6 / with.requests),
+        ("share_percent", 100.0 * overhead / with.cpu_seconds),
+        ("sync_us", overhead * 1e6 / with.requests),
     ]
     .into())
 }
 
-/// What it takes to decide about faults: each of the rules is meant for every request, and strikes none.
-pub(crate) fn faults() -> Result<Figures> {
+/// Measures the cost of evaluating fault rules. Every rule matches every request but never
+/// triggers.
+pub(crate) fn faults() -> Result<Measurements> {
     let rules: Result<Vec<Injection>> = (0..RULES)
         .map(|number| {
             let text = format!(
                 "name = \"rule-{number}\"\nfault.reset = \"after\"\nlasts = \"until_cleared\"\n\
                  when = {{ endpoint = \"sync\", node = \"sim-*\", probability = 1e-12 }}"
             );
-            Injection::parse("rule", &text).map_err(|mistakes| anyhow!("{mistakes}"))
+            Injection::parse("rule", &text).map_err(|errors| anyhow!("{errors}"))
         })
         .collect();
     let rules = rules?;
     let mut simulation = fleet(|_, _| Unwatched)?;
-    // All have come by then.
-    spend(&mut simulation, HOUR)?;
-    let mut taken_us = Vec::new();
-    for _ in 0..TURNS {
-        let without = spend(&mut simulation, TURN)?;
+    // Wait until all agents have started.
+    advance(&mut simulation, HOUR)?;
+    let mut overhead_us = Vec::new();
+    for _ in 0..ROUNDS {
+        let without = advance(&mut simulation, PHASE_DURATION)?;
         for rule in &rules {
             simulation.control().add_fault(&rule.written)?;
         }
-        let with = spend(&mut simulation, TURN)?;
+        let with = advance(&mut simulation, PHASE_DURATION)?;
         simulation.control().clear_faults();
-        taken_us.push(with.request_us() - without.request_us());
+        overhead_us.push(with.request_us() - without.request_us());
     }
-    taken_us.sort_by(f64::total_cmp);
-    Ok([("request_us", taken_us[TURNS / 2])].into())
+    overhead_us.sort_by(f64::total_cmp);
+    Ok([("request_us", overhead_us[ROUNDS / 2])].into())
 }
 
-/// What a while of a simulation has taken.
-struct Spent {
+/// The CPU time and the requests of one period of a simulation.
+struct PeriodCost {
     cpu_seconds: f64,
     requests: f64,
 }
 
-impl Spent {
+impl PeriodCost {
     fn request_us(&self) -> f64 {
         self.cpu_seconds * 1e6 / self.requests
     }
 }
 
-/// A thousand agents with nothing around their simulation but who watches them.
+/// Builds a simulation of 1,000 agents with only the given observers attached.
 fn fleet<W: Watch<Agent>>(
     mut watch: impl FnMut(usize, &NodeSpec) -> W,
 ) -> Result<Simulation<Vec<W>>> {
@@ -216,48 +224,56 @@ fn fleet<W: Watch<Agent>>(
     Ok(simulation)
 }
 
-/// Lets so much time pass.
-fn spend<W: Watch<Agent>>(simulation: &mut Simulation<Vec<W>>, time: Duration) -> Result<Spent> {
+/// Advances the simulation by `time` and returns the cost.
+fn advance<W: Watch<Agent>>(
+    simulation: &mut Simulation<Vec<W>>,
+    time: Duration,
+) -> Result<PeriodCost> {
     let requests = |simulation: &Simulation<Vec<W>>| {
-        let answers = simulation.control().counters().answers;
+        let counter_lines = simulation.control().counters().answers;
         ensure!(
-            answers.iter().all(|line| line.code.is_none()),
-            "something was refused"
+            counter_lines.iter().all(|line| line.code.is_none()),
+            "a request was rejected"
         );
-        Ok(answers.iter().map(|line| line.count as f64).sum::<f64>())
+        Ok(counter_lines
+            .iter()
+            .map(|line| line.count as f64)
+            .sum::<f64>())
     };
     let (requests_before, cpu_before) = (requests(simulation)?, process_cpu_seconds());
     let until = simulation.now().plus_ms(u64::try_from(time.as_millis())?);
     simulation.run_until(until)?;
     let cpu_seconds = process_cpu_seconds() - cpu_before;
-    Ok(Spent {
+    Ok(PeriodCost {
         cpu_seconds,
         requests: requests(simulation)? - requests_before,
     })
 }
 
-/// An agent's way to its referees.
-struct Watched {
-    seat: AgentMonitor,
-    referees: Rc<RefCell<InvariantCheckers>>,
+/// Forwards an agent's events to the invariant checkers.
+struct CheckerObserver {
+    agent_checker: AgentMonitor,
+    checkers: Rc<RefCell<InvariantCheckers>>,
 }
 
-impl Watch<Agent> for Watched {
+impl Watch<Agent> for CheckerObserver {
     fn boot(&mut self, now: Now, durable: &Durable) {
-        self.seat
-            .boot(now, durable, &mut self.referees.borrow_mut());
+        self.agent_checker
+            .boot(now, durable, &mut self.checkers.borrow_mut());
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
-        self.seat.input(now, input, &mut self.referees.borrow_mut());
+        self.agent_checker
+            .input(now, input, &mut self.checkers.borrow_mut());
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
-        self.seat
-            .action(now, action, &mut self.referees.borrow_mut());
+        self.agent_checker
+            .action(now, action, &mut self.checkers.borrow_mut());
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {
-        self.seat.wake(now, wake, &mut self.referees.borrow_mut());
+        self.agent_checker
+            .wake(now, wake, &mut self.checkers.borrow_mut());
     }
 }

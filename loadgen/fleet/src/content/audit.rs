@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use super::compare::difference;
 use super::operations::{SentEvent, condense};
-use super::{Collected, Findings, Invariant, Receipt, Unchecked};
+use super::{CheckResults, Findings, Invariant, Receipt, Unchecked};
 
-/// What the portal shows of an operation's events and result.
+/// An operation's events and result, as the portal reports them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredOperation {
     /// None if the adapter has no such field.
     events: Option<Vec<StoredEvent>>,
     /// The condensed result as JSON, which may be `null`; none if the adapter has no such field.
@@ -28,7 +28,7 @@ struct StoredEvent {
     state: Option<String>,
 }
 
-impl Stored {
+impl StoredOperation {
     /// Reads the body of `GET /operations/{id}`.
     pub(crate) fn read(body: &Value) -> Self {
         let events = body["events"].as_array();
@@ -53,7 +53,7 @@ impl Stored {
 /// Whether the portal has the result that it acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoredResult {
-    /// It has it, or there is none.
+    /// The portal has the result, or the operation has none.
     Intact,
     Lost,
     NotShown,
@@ -74,15 +74,15 @@ pub(crate) struct OperationAudit<'a> {
 }
 
 impl Audit {
-    pub(crate) fn new(collected: Collected) -> Self {
+    pub(crate) fn new(results: CheckResults) -> Self {
         let mut receipts = BTreeMap::<_, Vec<_>>::new();
-        for receipt in collected.receipts {
+        for receipt in results.receipts {
             let operation = receipt.operation.clone();
             receipts.entry(operation).or_default().push(receipt);
         }
         Self {
             receipts,
-            findings: collected.findings,
+            findings: results.findings,
         }
     }
 
@@ -147,8 +147,10 @@ impl OperationAudit<'_> {
     }
 
     /// Records that the portal no longer knows the operation, which was meant for `node`.
-    pub(crate) fn forgotten(&mut self, node: &NodeName) {
-        let node = self.own().map_or(node, |receipt| &receipt.agent.node);
+    pub(crate) fn record_forgotten(&mut self, node: &NodeName) {
+        let node = self
+            .best_receipt()
+            .map_or(node, |receipt| &receipt.agent.node);
         let text = format!(
             "{node} of cluster {}: the portal accepted operation {}, but no longer knows it (GET /operations/{{id}} is 404)",
             self.cluster, self.id
@@ -157,8 +159,15 @@ impl OperationAudit<'_> {
     }
 
     /// Compares the portal's record with the events that it acknowledged.
-    pub(crate) fn check_stored(&mut self, end: OperationEnd, stored: &Stored) -> StoredResult {
-        let Some(receipt) = self.own().filter(|it| it.accepted > 0 && !it.is_ambiguous) else {
+    pub(crate) fn check_stored(
+        &mut self,
+        end: OperationEnd,
+        stored: &StoredOperation,
+    ) -> StoredResult {
+        let Some(receipt) = self
+            .best_receipt()
+            .filter(|it| it.accepted > 0 && !it.is_ambiguous)
+        else {
             return StoredResult::Intact;
         };
         let (result, result_violation) = check_result(receipt, end, stored);
@@ -179,8 +188,9 @@ impl OperationAudit<'_> {
         result
     }
 
-    /// The receipt of the agent in the operation's cluster whose events were acknowledged furthest.
-    fn own(&self) -> Option<&Receipt> {
+    /// The receipt with the highest acknowledged sequence number among the agents of the
+    /// operation's cluster.
+    fn best_receipt(&self) -> Option<&Receipt> {
         let receipts = self.receipts.iter();
         receipts
             .filter(|it| it.agent.cluster == *self.cluster)
@@ -205,12 +215,12 @@ fn misdelivery(receipt: &Receipt, offer: &Value, first: &NodeName) -> Option<Str
 fn check_result(
     receipt: &Receipt,
     end: OperationEnd,
-    stored: &Stored,
+    stored: &StoredOperation,
 ) -> (StoredResult, Option<String>) {
     let Some(last) = receipt.acknowledged_final() else {
         return (StoredResult::Intact, None);
     };
-    if end != end_of(last.state) {
+    if end != operation_end(last.state) {
         let text = format!(
             "the portal acknowledged the final state `{}`, but its state is `{end}`",
             last.state
@@ -237,8 +247,9 @@ fn check_result(
 fn check_event(sent: &SentEvent, events: &[StoredEvent]) -> Option<String> {
     // An adapter that shows no sequence numbers lists the events in order.
     let mut numbered = (1..).zip(events);
-    let found = numbered.find(|(position, it)| it.sequence.unwrap_or(*position) == sent.sequence);
-    let problem = match found {
+    let matching =
+        numbered.find(|(position, it)| it.sequence.unwrap_or(*position) == sent.sequence);
+    let problem = match matching {
         None => "has not stored it",
         Some((_, it)) if it.state.as_deref() != Some(sent.state.as_str()) => "stored another state",
         Some((_, it)) if it.step.as_deref() != sent.step.map(|step| step.as_str()) => {
@@ -252,7 +263,7 @@ fn check_event(sent: &SentEvent, events: &[StoredEvent]) -> Option<String> {
     ))
 }
 
-fn end_of(state: EventState) -> OperationEnd {
+fn operation_end(state: EventState) -> OperationEnd {
     match state {
         EventState::Started => OperationEnd::Unfinished,
         EventState::Succeeded => OperationEnd::Succeeded,

@@ -28,9 +28,9 @@ fn compare(path: &str, expected: &Value, actual: &Value) -> Option<String> {
         (Value::Null, _) => None,
         (Value::Object(fields), Value::Null) if fields.is_empty() => None,
         (_, Value::Null) => Some(format!("{path} is missing")),
-        (Value::Object(expected), Value::Object(actual)) => fields(path, expected, actual),
-        (Value::Array(expected), Value::Array(actual)) => items(path, expected, actual),
-        // A secret that does not open is reported as such.
+        (Value::Object(expected), Value::Object(actual)) => compare_fields(path, expected, actual),
+        (Value::Array(expected), Value::Array(actual)) => compare_items(path, expected, actual),
+        // A secret that cannot be decrypted is reported separately.
         (Value::String(_), Value::Object(sealed)) if sealed.contains_key("sealed") => None,
         (Value::String(expected), Value::String(actual)) if is_same_time(expected, actual) => None,
         // JavaScript writes 2.0 as 2.
@@ -46,7 +46,7 @@ fn compare(path: &str, expected: &Value, actual: &Value) -> Option<String> {
     }
 }
 
-fn fields(
+fn compare_fields(
     path: &str,
     expected: &Map<String, Value>,
     actual: &Map<String, Value>,
@@ -57,12 +57,12 @@ fn fields(
     })
 }
 
-fn items(path: &str, expected: &[Value], actual: &[Value]) -> Option<String> {
+fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Option<String> {
     match path {
         "addons" => expected.iter().find_map(|addon| {
-            let found = actual.iter().find(|it| it["name"] == addon["name"]);
+            let matching = actual.iter().find(|it| it["name"] == addon["name"]);
             let path = field_path(path, addon["name"].as_str().unwrap_or_default());
-            compare(&path, addon, found.unwrap_or(&Value::Null))
+            compare(&path, addon, matching.unwrap_or(&Value::Null))
         }),
         "maintenance_window.days" => {
             let is_subset = |a: &[Value], b: &[Value]| a.iter().all(|day| b.contains(day));

@@ -11,7 +11,7 @@ use protocol::seal::Sealed;
 use serde_json::{Value, json};
 
 use super::compare::{difference, field_path};
-use super::secrets::{OpenedDocument, Secrets, foreign_canary, unseal};
+use super::secrets::{DecryptedDocument, Secrets, foreign_canary, unseal};
 use super::{Findings, Invariant, Recipient, Template, Unchecked};
 
 /// How many of a cluster's latest generations are remembered.
@@ -33,7 +33,7 @@ struct LastDocument {
     /// Shares its memory with the agent's copy.
     raw: RawJson,
     generation: Generation,
-    /// None if a secret did not open.
+    /// `None` if a secret could not be decrypted.
     secrets_hash: Option<NonZeroU64>,
 }
 
@@ -90,11 +90,11 @@ impl DocumentHistory {
         self.check_pending(name, templates, findings);
     }
 
-    pub(super) fn received<'a>(
+    pub(super) fn check_received<'a>(
         &mut self,
         context: &Context<'_>,
         peers: impl Iterator<Item = (&'a Recipient, &'a Self)>,
-        document: OpenedDocument,
+        document: DecryptedDocument,
         findings: &mut Findings,
     ) {
         let (name, generation) = (context.name, document.generation);
@@ -137,7 +137,7 @@ impl DocumentHistory {
             return findings.check(Invariant::DocumentContent, Some(text));
         }
         if is_repeated {
-            // Only sealed again or reformatted.
+            // The portal only re-sealed or reformatted the document.
             return;
         }
         self.check_pending(name, context.templates, findings);
@@ -171,7 +171,8 @@ impl DocumentHistory {
 
     /// Compares a document with the one that was set for its generation.
     ///
-    /// A portal may also raise the generation by itself. Such a document is wrong only if it reverts to earlier content.
+    /// A portal may also raise the generation without a control call. Such a document is wrong only
+    /// if it reverts to earlier content.
     fn check(
         &self,
         name: &Recipient,
@@ -212,14 +213,14 @@ impl DocumentHistory {
 }
 
 impl LastDocument {
-    /// How `other` differs, if it has the same generation.
+    /// Describes how `other` differs, if it has the same generation.
     fn change_within_generation(&self, other: &Self) -> Option<String> {
         if self.generation != other.generation {
             return None;
         }
-        let (mine, theirs) = (without_secrets(&self.raw)?, without_secrets(&other.raw)?);
-        difference(&mine, &theirs)
-            .or_else(|| difference(&theirs, &mine).map(|it| it.replace("is missing", "is new")))
+        let (old, new) = (without_secrets(&self.raw)?, without_secrets(&other.raw)?);
+        difference(&old, &new)
+            .or_else(|| difference(&new, &old).map(|it| it.replace("is missing", "is new")))
             .or_else(|| {
                 (self.secrets_hash? != other.secrets_hash?)
                     .then(|| "a value in secrets or secret_options".to_owned())
@@ -237,7 +238,7 @@ fn without_secrets(raw: &RawJson) -> Option<Value> {
     Some(document)
 }
 
-/// Does not depend on the order of the add-ons.
+/// Hashes the secrets, independently of the order of the add-ons.
 fn hash(secrets: &Secrets) -> Option<NonZeroU64> {
     let sum = secrets.iter().try_fold(0_u64, |sum, (path, text)| {
         let mut hasher = DefaultHasher::new();

@@ -81,7 +81,7 @@ impl Unchecked {
 struct Counts {
     checks: u64,
     violations: u64,
-    /// Those that sort first, so that the order of merging does not matter.
+    /// The examples that sort first, so that the merge order does not matter.
     examples: BTreeSet<String>,
 }
 

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::compare::difference;
-use super::secrets::{OpenedOffer, foreign_canary};
+use super::secrets::{DecryptedOffer, foreign_canary};
 use super::{Findings, Invariant, Recipient};
 
 /// Longer strings in a result, such as a diagnostics bundle, are kept as a hash.
 const STRING_BYTES_MAX: usize = 80;
 
-/// One operation as one agent saw it.
+/// One agent's record of one operation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Receipt {
     pub(super) operation: OperationId,
@@ -93,10 +93,10 @@ impl OperationHistory {
         offer.is_some()
     }
 
-    pub(super) fn offered(
+    pub(super) fn record_offer(
         &mut self,
         agent: &Recipient,
-        offer: OpenedOffer,
+        offer: DecryptedOffer,
         findings: &mut Findings,
     ) {
         let operations = self.0.get_or_insert_default();
@@ -124,7 +124,7 @@ impl OperationHistory {
             .get_or_insert_with(|| offer.content.to_string());
     }
 
-    pub(super) fn sent(
+    pub(super) fn record_events(
         &mut self,
         agent: &Recipient,
         operation: &OperationId,
@@ -165,13 +165,13 @@ impl OperationHistory {
     }
 
     /// Records the response to the latest events request.
-    pub(super) fn acknowledged(&mut self, accepted: u64) {
+    pub(super) fn record_acknowledgement(&mut self, accepted: u64) {
         let Some(operations) = &mut self.0 else {
             return;
         };
         if let Some(index) = operations.reporting.take() {
             let receipt = &mut operations.receipts[index];
-            // A number beyond what was sent does not acknowledge events that follow later.
+            // A sequence number beyond the last sent event does not acknowledge later events.
             let sent = receipt.events.iter().map(|event| event.sequence).max();
             receipt.accepted = receipt.accepted.max(accepted.min(sent.unwrap_or(0)));
             if receipt.acknowledged_final().is_some() {
@@ -185,7 +185,7 @@ impl OperationHistory {
     }
 }
 
-/// A result in the form in which it is kept and compared.
+/// Converts a result to the compact form that is stored and compared.
 pub(super) fn condense(value: Value) -> Value {
     match value {
         Value::String(text) => {

@@ -18,18 +18,18 @@ use super::template::canary_owner;
 /// Opens sealed values with an agent's keys. A value that is sealed to another key gives none.
 pub(crate) type Opener<'a> = &'a mut dyn FnMut(&[Sealed]) -> Vec<Option<Arc<Secret>>>;
 
-/// The paths and plain texts of a message's secrets; none for one that does not open.
+/// The paths and plain texts of a message's secrets. The text is `None` if decryption failed.
 pub(crate) type Secrets = Vec<(String, Option<String>)>;
 
 /// The decrypted new content of a response.
 #[derive(Default)]
-pub(crate) struct Opened {
+pub(crate) struct DecryptedContent {
     pub(super) enrollment: Option<Secrets>,
-    pub(super) document: Option<OpenedDocument>,
-    pub(super) operation: Option<OpenedOffer>,
+    pub(super) document: Option<DecryptedDocument>,
+    pub(super) operation: Option<DecryptedOffer>,
 }
 
-pub(super) struct OpenedDocument {
+pub(super) struct DecryptedDocument {
     pub(super) raw: RawJson,
     pub(super) generation: Generation,
     /// The fields that the protocol defines, with secrets as plain text.
@@ -37,7 +37,7 @@ pub(super) struct OpenedDocument {
     pub(super) secrets: Secrets,
 }
 
-pub(super) struct OpenedOffer {
+pub(super) struct DecryptedOffer {
     pub(super) id: OperationId,
     /// Its kind, target, consent and parameters, with secrets as plain text.
     pub(super) content: Value,
@@ -46,30 +46,30 @@ pub(super) struct OpenedOffer {
 
 impl NewContent {
     /// Decrypts these parts of `body`. It is separate from the check so that it can run outside the collector's lock.
-    pub(crate) fn open(self, body: &ResponseBody, opener: Opener<'_>) -> Opened {
+    pub(crate) fn open(self, body: &ResponseBody, opener: Opener<'_>) -> DecryptedContent {
         match body {
-            ResponseBody::Enroll(answer) => {
-                let values = answer.sealed_values().into_iter();
+            ResponseBody::Enroll(response) => {
+                let values = response.sealed_values().into_iter();
                 let (paths, sealed): (Vec<_>, Vec<_>) =
                     values.map(|(path, sealed)| (path, sealed.clone())).unzip();
-                Opened {
+                DecryptedContent {
                     enrollment: Some(paths.into_iter().zip(texts(&sealed, opener)).collect()),
-                    ..Opened::default()
+                    ..DecryptedContent::default()
                 }
             }
-            ResponseBody::Sync(sync) => Opened {
+            ResponseBody::Sync(sync) => DecryptedContent {
                 enrollment: None,
                 document: (sync.desired.as_ref().filter(|_| self.document))
                     .and_then(|raw| document(raw, opener)),
                 operation: (sync.operation.as_ref().filter(|_| self.operation))
                     .map(|offer| operation(offer, opener)),
             },
-            _ => Opened::default(),
+            _ => DecryptedContent::default(),
         }
     }
 }
 
-impl Opened {
+impl DecryptedContent {
     /// The first field of the document that is sealed to another key.
     pub(crate) fn unopenable(&self) -> Option<&str> {
         let mut secrets = self.document.iter().flat_map(|it| &it.secrets);
@@ -78,11 +78,12 @@ impl Opened {
     }
 }
 
-/// None for a document that agents cannot read, which is a protocol violation of its own.
-fn document(raw: &RawJson, opener: Opener<'_>) -> Option<OpenedDocument> {
+/// Returns `None` for a document that agents cannot parse, which is reported as a separate protocol
+/// violation.
+fn document(raw: &RawJson, opener: Opener<'_>) -> Option<DecryptedDocument> {
     let desired = DesiredState::read(raw).ok()?;
     let mut content = json!(desired);
-    Some(OpenedDocument {
+    Some(DecryptedDocument {
         secrets: unseal(&mut content, opener),
         raw: raw.clone(),
         generation: desired.generation,
@@ -90,25 +91,25 @@ fn document(raw: &RawJson, opener: Opener<'_>) -> Option<OpenedDocument> {
     })
 }
 
-fn operation(offer: &OperationOffer, opener: Opener<'_>) -> OpenedOffer {
+fn operation(offer: &OperationOffer, opener: Opener<'_>) -> DecryptedOffer {
     let params: Value = serde_json::from_str(offer.params.get()).unwrap_or_default();
     let mut content = json!({
         "kind": offer.kind, "target": offer.target, "params": params, "consent": offer.consent,
     });
-    OpenedOffer {
+    DecryptedOffer {
         secrets: unseal(&mut content, opener),
         id: offer.id.clone(),
         content,
     }
 }
 
-/// Replaces each sealed value by its plain text. One that does not open stays sealed.
+/// Replaces each sealed value with its plain text. A value that cannot be decrypted stays sealed.
 pub(crate) fn unseal(message: &mut Value, opener: Opener<'_>) -> Secrets {
-    let mut found = Vec::new();
-    find_sealed(message, "", &mut found);
-    let sealed: Vec<Sealed> = found.iter().map(|(_, sealed, _)| sealed.clone()).collect();
-    let opened = found.into_iter().zip(texts(&sealed, opener));
-    opened
+    let mut boxes = Vec::new();
+    find_sealed(message, "", &mut boxes);
+    let sealed: Vec<Sealed> = boxes.iter().map(|(_, sealed, _)| sealed.clone()).collect();
+    let decrypted = boxes.into_iter().zip(texts(&sealed, opener));
+    decrypted
         .map(|((path, _, value), text)| {
             if let Some(text) = &text {
                 *value = text.as_str().into();
@@ -121,25 +122,25 @@ pub(crate) fn unseal(message: &mut Value, opener: Opener<'_>) -> Secrets {
 fn find_sealed<'a>(
     value: &'a mut Value,
     path: &str,
-    found: &mut Vec<(String, Sealed, &'a mut Value)>,
+    boxes: &mut Vec<(String, Sealed, &'a mut Value)>,
 ) {
     if value.get("sealed").is_some()
         && let Ok(sealed) = Sealed::deserialize(&*value)
     {
-        return found.push((path.to_owned(), sealed, value));
+        return boxes.push((path.to_owned(), sealed, value));
     }
     match value {
-        // An add-on's options are the user's data, whatever they look like.
+        // An add-on's options are user data, even if they resemble a sealed box.
         Value::Object(fields) => {
             for (name, value) in fields {
                 if name != "options" && (value.is_object() || value.is_array()) {
-                    find_sealed(value, &field_path(path, name), found);
+                    find_sealed(value, &field_path(path, name), boxes);
                 }
             }
         }
         Value::Array(items) => {
             for (index, item) in items.iter_mut().enumerate() {
-                find_sealed(item, &format!("{path}[{index}]"), found);
+                find_sealed(item, &format!("{path}[{index}]"), boxes);
             }
         }
         _ => {}
@@ -151,7 +152,7 @@ fn texts(sealed: &[Sealed], opener: Opener<'_>) -> impl Iterator<Item = Option<S
     opener(sealed).into_iter().map(move |it| it.map(text))
 }
 
-/// The first secret that was generated for another cluster than `own`, with that cluster.
+/// The first secret that was generated for a cluster other than `own`, with that cluster.
 pub(crate) fn foreign_canary(secrets: &Secrets, own: &ClusterId) -> Option<(String, ClusterId)> {
     secrets.iter().find_map(|(field, text)| {
         let owner = canary_owner(text.as_deref()?).filter(|owner| owner != own)?;

@@ -1,4 +1,4 @@
-//! Feeds the checks with the responses of correct and wrong portals.
+//! Tests of the content checks, with responses of correct and faulty portals.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use record::fleet::OperationEnd;
 use scenario::Scenario;
 use serde_json::{Value, json};
 
-use super::audit::{Audit, Stored, StoredResult};
+use super::audit::{Audit, StoredOperation, StoredResult};
 use super::*;
 
 const SPELLED_OUT: &str = r#"secrets = { hcloud_token = "t", s3 = { endpoint = "e", region = "r", bucket = "b", folder = "f", access_key = "a", secret_key = "s" } }"#;
@@ -32,7 +32,7 @@ agent_version = "1.4.0"
     Scenario::parse("s.toml", &text).unwrap()
 }
 
-/// A box that holds its secret in clear.
+/// A fake sealed box that contains its secret as plain text.
 fn seal(secret: &Value) -> Value {
     let sealed: Sealed = Sealed::from_bytes(secret.as_str().unwrap().as_bytes());
     json!(sealed)
@@ -45,7 +45,7 @@ impl Fleet {
     fn new() -> Self {
         let mut checker = Checker::new(&scenario(""));
         for (cluster, node) in [("a", "a1"), ("a", "a2"), ("b", "b1")] {
-            checker.admit(cluster.parse().unwrap(), node.parse().unwrap());
+            checker.register(cluster.parse().unwrap(), node.parse().unwrap());
         }
         Self(checker)
     }
@@ -86,8 +86,8 @@ impl Fleet {
         let body = ResponseBody::Sync(serde_json::from_str(&body.to_string()).unwrap());
         if let Some(new) = self.0.response(agent, &body) {
             let open = |it: &Sealed| Some(Arc::new(it.as_bytes().to_vec().into()));
-            let opened = new.open(&body, &mut |sealed| sealed.iter().map(open).collect());
-            self.0.check(agent, opened);
+            let decrypted = new.open(&body, &mut |sealed| sealed.iter().map(open).collect());
+            self.0.check(agent, decrypted);
         }
     }
 
@@ -105,9 +105,9 @@ impl Fleet {
     }
 
     fn audit(mut self) -> Audit {
-        let mut collected = Collected::default();
-        self.0.finish(&mut collected);
-        Audit::new(collected)
+        let mut results = CheckResults::default();
+        self.0.finish(&mut results);
+        Audit::new(results)
     }
 
     fn violations(self) -> Vec<String> {
@@ -152,7 +152,7 @@ fn default_secrets_differ_by_cluster_and_document() {
 }
 
 #[test]
-fn spelled_out_secrets_are_sent_as_written_even_if_they_equal_the_defaults() {
+fn explicit_secrets_are_sent_as_written_even_if_equal_to_defaults() {
     let defaults = r#"secrets = { hcloud_token = "canary-hcloud-token", s3 = { endpoint = "https://fsn1.example", region = "fsn1", bucket = "snapshots", folder = "made-up", access_key = "canary-s3-access-key", secret_key = "canary-s3-secret-key" } }"#;
     let mut fleet = Fleet::new();
     assert_eq!(
@@ -166,9 +166,9 @@ fn spelled_out_secrets_are_sent_as_written_even_if_they_equal_the_defaults() {
     );
 }
 
-// referee 14
+// Invariant 14.
 #[test]
-fn added_and_reordered_values_are_no_violation() {
+fn accepts_added_and_reordered_values() {
     let mut fleet = Fleet::new();
     let mut document = fleet.set(
         1,
@@ -190,9 +190,9 @@ maintenance_window = { days = ["sun", "mon"], start = "02:00", duration_minutes 
     assert_eq!(findings.reports().next().unwrap().judged, 2);
 }
 
-// referee 14
+// Invariant 14.
 #[test]
-fn a_changed_value_is_named_without_its_text() {
+fn reports_changed_field_without_quoting_strings() {
     for (pointer, value, expected) in [
         (
             "/host/snapshot_retention",
@@ -246,7 +246,7 @@ fn a_changed_value_is_named_without_its_text() {
 }
 
 #[test]
-fn another_clusters_document_names_both_clusters() {
+fn misdelivered_document_violation_names_both_clusters() {
     let mut fleet = Fleet::new();
     let document = fleet.set(1, "");
     fleet.receive(2, 1, document);
@@ -257,7 +257,7 @@ fn another_clusters_document_names_both_clusters() {
 }
 
 #[test]
-fn a_document_may_arrive_before_the_control_call_returns() {
+fn document_may_arrive_before_control_call_returns() {
     for is_old in [false, true] {
         let mut fleet = Fleet::new();
         let old = fleet.set(1, "");
@@ -270,7 +270,7 @@ fn a_document_may_arrive_before_the_control_call_returns() {
 }
 
 #[test]
-fn a_removed_addon_must_not_stay_enabled() {
+fn removed_addon_must_not_stay_enabled() {
     for is_enabled in [false, true] {
         let mut fleet = Fleet::new();
         let mut old = fleet.set(1, &format!("{SPELLED_OUT}\naddons = [{{ name = \"x\" }}]"));
@@ -283,7 +283,7 @@ fn a_removed_addon_must_not_stay_enabled() {
 }
 
 #[test]
-fn a_portal_may_raise_the_generation_itself_but_not_revert() {
+fn portal_may_raise_generation_but_not_revert_content() {
     let mut fleet = Fleet::new();
     let (old, mut current) = (fleet.set(1, ""), fleet.set(2, ""));
     fleet.receive(0, 3, current.clone());
@@ -300,12 +300,12 @@ fn a_portal_may_raise_the_generation_itself_but_not_revert() {
     assert!(findings.notes().any(|it| it.contains("changed by itself")));
 }
 
-// referee 15
+// Invariant 15.
 #[test]
 fn generations_must_increase() {
     let mut fleet = Fleet::new();
     let (first, second) = (fleet.set(1, ""), fleet.set(2, ""));
-    // A replica may lag, as long as no agent sees a step back.
+    // A replica may lag, as long as no agent's generation decreases.
     fleet.receive(1, 1, first.clone());
     fleet.receive(0, 2, second);
     fleet.receive(0, 1, first);
@@ -323,7 +323,7 @@ fn generations_must_increase() {
 }
 
 #[test]
-fn without_control_a_generation_must_keep_its_content() {
+fn content_must_not_change_within_generation_without_control() {
     let mut fleet = Fleet::new();
     let mut document = json!(scenario(SPELLED_OUT).portal.document);
     fleet.receive(0, 7, document.clone());
@@ -343,9 +343,9 @@ fn without_control_a_generation_must_keep_its_content() {
     assert!(findings.notes().any(|it| it.contains("needs --control")));
 }
 
-// referee 16
+// Invariant 16.
 #[test]
-fn an_operation_reaches_only_its_target_unchanged() {
+fn operation_must_reach_only_its_target_unchanged() {
     type Offer = (usize, &'static str, &'static str);
     let rows: [(Option<&str>, &[Offer], &str); 7] = [
         (None, &[(1, "a2", "nightly"), (1, "a2", "nightly")], ""),
@@ -399,9 +399,9 @@ fn an_operation_reaches_only_its_target_unchanged() {
     }
 }
 
-// referee 17
+// Invariant 17.
 #[test]
-fn the_portal_must_show_what_it_acknowledged() {
+fn portal_must_store_acknowledged_events_and_results() {
     use OperationEnd::{Succeeded, Unfinished};
     use StoredResult::{Intact, Lost, NotShown};
     let mut changed = result();
@@ -465,7 +465,7 @@ fn the_portal_must_show_what_it_acknowledged() {
         let mut audit = fleet.audit();
         let stored = audit
             .operation(&id(), &"a".parse().unwrap())
-            .check_stored(end, &Stored::read(&body));
+            .check_stored(end, &StoredOperation::read(&body));
         let findings = audit.finish();
         let text = violations(&findings).concat();
         let text =
@@ -478,7 +478,7 @@ fn the_portal_must_show_what_it_acknowledged() {
 }
 
 #[test]
-fn a_finished_operation_is_offered_only_until_its_final_event_is_acknowledged() {
+fn operation_must_not_be_offered_after_final_acknowledgement() {
     for accepted in [1, 2] {
         let mut fleet = Fleet::new();
         fleet.offer(0, "a1", "nightly");

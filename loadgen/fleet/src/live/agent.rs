@@ -1,7 +1,7 @@
-//! The life of one member: it begins when its arrival says so, runs its agent over its simulated node, crashes if it is to
-//! crash, boots again, and ends with the run.
+//! The lifecycle of one simulated agent: it starts at its arrival time, runs on a simulated node,
+//! crashes and reboots as the scenario requires, and stops when the run ends.
 //!
-//! The agent is the engine that runs on nodes, the way to the portal the one transport. Only the node is a model.
+//! The engine and the transport are the ones that real nodes use. Only the node is a model.
 
 mod content_watch;
 mod host;
@@ -30,34 +30,34 @@ use tracing::Instrument as _;
 use self::content_watch::ContentWatch;
 use self::presence::Presence;
 pub(super) use self::presence::Size;
+use crate::live::manifest_cache::{CachingPortal, ManifestCache};
 use crate::live::node::Node;
-use crate::live::shelf::{Shelf, Shelved};
-use crate::metrics::tally::{Place, Tally};
-use crate::plan::population::{Kind, Member, Purpose, crash_leaves};
+use crate::metrics::collector::{AgentRecorder, MetricsCollector};
+use crate::plan::population::{AgentSpec, PopulationConfig, Purpose, crash_remnants};
 use crate::target::external::interceptor::{AgentInterceptor, Interception};
 
-/// How far a run is.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// Agents live.
     Running,
-    /// Nothing new is begun; calls under way end.
+    /// Agents start no new requests, but finish those in flight.
     Ending,
 }
 
-/// Whether arrivals go on, and by how much they are later than planned.
+/// The pause state of agent arrivals, and the resulting delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Arrivals {
-    /// Since when they are held, from the start of the run; none while they go on.
+    /// The start of the current pause, relative to the start of the run. `None` unless arrivals are
+    /// paused.
     pub held_since: Option<Duration>,
-    /// How long they were held before.
+    /// The total length of earlier pauses.
     pub shift: Duration,
 }
 
 impl Arrivals {
-    /// They are held from a moment on, or go on where they stood.
-    pub fn hold(&mut self, are_held: bool, at: Duration) {
-        match (are_held, self.held_since) {
+    /// Pauses or resumes arrivals at the time `at`.
+    pub fn set_paused(&mut self, paused: bool, at: Duration) {
+        match (paused, self.held_since) {
             (true, None) => self.held_since = Some(at),
             (false, Some(since)) => {
                 self.shift += at.saturating_sub(since);
@@ -67,7 +67,7 @@ impl Arrivals {
         }
     }
 
-    /// Waits for an arrival, for which time stands still while arrivals do; tells when it was due.
+    /// Waits for an arrival, which every pause postpones, and returns the time at which it was due.
     async fn wait(
         mut arrivals: watch::Receiver<Self>,
         clock: SystemClock,
@@ -78,25 +78,24 @@ impl Arrivals {
             tokio::select! {
                 biased;
                 Ok(()) = arrivals.changed() => {}
-                () = at(clock, planned + shift), if held_since.is_none() => return planned + shift,
+                () = sleep_until_offset(clock, planned + shift), if held_since.is_none() => return planned + shift,
                 else => pending().await,
             }
         }
     }
 }
 
-/// A cut of the power of some nodes of a population.
+/// A power cut that affects some nodes of a population.
 #[derive(Debug, Clone, Default)]
 pub struct Outage {
-    /// Their indices, in order.
+    /// The indices of the affected nodes, sorted.
     pub indices: Vec<u64>,
-    /// How long it lasts.
     pub lasts: Duration,
 }
 
 impl Outage {
-    /// Waits for the next one that a member is in; tells how long it lasts.
-    async fn of(outages: &mut watch::Receiver<Self>, index: u64) -> Duration {
+    /// Waits for the next outage that affects the agent `index`, and returns its duration.
+    async fn wait_for_next(outages: &mut watch::Receiver<Self>, index: u64) -> Duration {
         loop {
             if outages.changed().await.is_err() {
                 pending::<()>().await;
@@ -109,59 +108,52 @@ impl Outage {
     }
 }
 
-/// Waits for a moment, from the start of the run.
-async fn at(clock: SystemClock, moment: Duration) {
-    let ms = u64::try_from(moment.as_millis()).unwrap_or(u64::MAX);
+/// Sleeps until `offset` after the start of the run.
+async fn sleep_until_offset(clock: SystemClock, offset: Duration) {
+    let ms = u64::try_from(offset.as_millis()).unwrap_or(u64::MAX);
     clock.sleep_until(Monotonic::from_ms(ms)).await;
 }
 
-/// What the members of a population share.
+/// The state that the live agents of a population share.
 #[derive(Debug, Clone)]
-pub struct Home {
-    /// What they have in common wherever they live.
-    pub kind: Kind,
-    /// The way to the portal.
+pub struct PopulationContext {
+    /// The settings that live and virtual runs have in common.
+    pub kind: PopulationConfig,
     pub transport: Transport,
-    /// The names that it speaks by.
+    /// The dialect and its header names.
     pub spoken: DialectHeaders,
-    /// What is shown to a Manager.
+    /// The API key for a Manager.
     pub api_key: Option<String>,
-    /// The run's clock.
     pub clock: SystemClock,
-    /// The manifests that its agents hold.
-    pub shelf: Shelf,
-    /// How far the run is.
+    /// The cache that deduplicates the agents' manifests.
+    pub shelf: ManifestCache,
     pub stage: watch::Receiver<Stage>,
-    /// Whether arrivals go on.
     pub arrivals: watch::Receiver<Arrivals>,
-    /// The last cut of their power.
+    /// The population's most recent power cut.
     pub outages: watch::Receiver<Outage>,
 }
 
-/// The simulated clusters, each made when its first server comes.
+/// The simulated clusters. Each is created when its first server starts.
 #[derive(Debug, Default)]
 pub struct Clusters(HashMap<ClusterId, Arc<Mutex<SimCluster>>>);
 
 impl Clusters {
-    /// A cluster.
-    pub fn of(&mut self, id: &ClusterId) -> Arc<Mutex<SimCluster>> {
+    pub fn get_or_create(&mut self, id: &ClusterId) -> Arc<Mutex<SimCluster>> {
         Arc::clone(self.0.entry(id.clone()).or_default())
     }
 }
 
-impl Home {
-    /// A clock as wrong as this member's node has it.
-    fn clock_of(&self, member: &Member) -> SystemClock {
-        let (offset_ms, drift_ppm) = self.kind.clock(&member.lineage);
+impl PopulationContext {
+    /// The node's clock, with its offset and drift.
+    fn clock_for(&self, spec: &AgentSpec) -> SystemClock {
+        let (offset_ms, drift_ppm) = self.kind.clock(&spec.lineage);
         self.clock.with_wall(offset_ms, drift_ppm)
     }
 
-    /// A node's way to the portal.
-    fn way(&self, member: &Member) -> Transport {
+    /// The node's transport. For a loopback portal, each node has its own source address.
+    fn transport_for(&self, spec: &AgentSpec) -> Transport {
         match self.transport.base().is_loopback() {
-            true => self
-                .transport
-                .with_source_address(self.kind.address(member)),
+            true => self.transport.with_source_address(self.kind.address(spec)),
             false => self.transport.clone(),
         }
     }
@@ -169,32 +161,33 @@ impl Home {
     fn interceptor(
         &self,
         external: Option<&Arc<Interception>>,
-        member: &Arc<Member>,
+        spec: &Arc<AgentSpec>,
         signer: Option<&Node>,
-        place: &Place,
+        recorder: &AgentRecorder,
     ) -> Option<Box<dyn Interceptor>> {
         Some(Box::new(AgentInterceptor::new(
             external?,
-            member,
-            self.kind.address(member),
+            spec,
+            self.kind.address(spec),
             signer.cloned(),
-            place,
+            recorder,
             self.clock,
         )))
     }
 
-    fn node(&self, member: &Arc<Member>, cluster: Arc<Mutex<SimCluster>>) -> Node {
-        let clock = self.clock_of(member);
-        let mut host = SimHost::new(self.kind.server(member), cluster);
-        if let Some(kept) = &member.kept {
-            kept.furnish(&mut host, clock.now().monotonic)
-                .expect("it was tried on another node before the run");
+    fn node(&self, spec: &Arc<AgentSpec>, cluster: Arc<Mutex<SimCluster>>) -> Node {
+        let clock = self.clock_for(spec);
+        let mut host = SimHost::new(self.kind.server(spec), cluster);
+        if let Some(stored) = &spec.kept {
+            stored
+                .restore(&mut host, clock.now().monotonic)
+                .expect("the stored agent was validated during preflight");
         }
-        Node::new(host, Arc::clone(member), clock, self.kind.costs.file_ms)
+        Node::new(host, Arc::clone(spec), clock, self.kind.costs.file_ms)
     }
 
-    fn facts(&self, member: &Member, node: &Node) -> BootFacts {
-        let mut facts = self.kind.facts(member);
+    fn facts(&self, spec: &AgentSpec, node: &Node) -> BootFacts {
+        let mut facts = self.kind.facts(spec);
         facts.agent_version = node.agent_version();
         facts.rolled_back_from = node.rolled_back_from();
         if node.has_dropped_token() {
@@ -203,21 +196,22 @@ impl Home {
         facts
     }
 
-    async fn ending(&self) {
+    async fn wait_for_end(&self) {
         let mut stage = self.stage.clone();
         // A closed channel also ends the run.
         let _ = stage.wait_for(|stage| *stage == Stage::Ending).await;
     }
 
-    async fn at(&self, moment: Duration) {
-        at(self.clock, moment).await;
+    async fn sleep_until(&self, offset: Duration) {
+        sleep_until_offset(self.clock, offset).await;
     }
 
-    /// Waits for a member's arrival; tells when it was due, and nothing if the run has ended before.
-    async fn arrives(&self, planned: Duration) -> Option<Duration> {
+    /// Waits for an agent's arrival and returns the time at which it was due, or `None` if the run
+    /// ends first.
+    async fn wait_for_arrival(&self, planned: Duration) -> Option<Duration> {
         tokio::select! {
             biased;
-            () = self.ending() => None,
+            () = self.wait_for_end() => None,
             due = Arrivals::wait(self.arrivals.clone(), self.clock, planned) => Some(due),
         }
     }
@@ -228,23 +222,23 @@ impl Home {
 }
 
 /// Runs an agent that checks in, from its arrival to the end of the run.
-pub fn live_on_host(
-    home: Arc<Home>,
-    member: Arc<Member>,
+pub fn run_check_in_agent(
+    context: Arc<PopulationContext>,
+    spec: Arc<AgentSpec>,
     site: SiteId,
-    place: Place,
+    recorder: AgentRecorder,
 ) -> impl Future<Output = ()> {
-    run_agent(home, member, Role::Host(site), place, None, None)
+    run_agent(context, spec, Role::Host(site), recorder, None, None)
 }
 
 /// Runs a pbx agent from its arrival to the end of the run.
-pub fn live(
-    home: Arc<Home>,
-    member: Arc<Member>,
+pub fn run_pbx_agent(
+    context: Arc<PopulationContext>,
+    spec: Arc<AgentSpec>,
     cluster: Arc<Mutex<SimCluster>>,
-    place: Place,
+    recorder: AgentRecorder,
 ) -> impl Future<Output = ()> {
-    run_agent(home, member, Role::Server(cluster), place, None, None)
+    run_agent(context, spec, Role::Server(cluster), recorder, None, None)
 }
 
 /// The machine that an agent runs on.
@@ -259,28 +253,34 @@ pub(super) enum Role {
     reason = "an `async fn` stores its arguments twice for as long as it runs"
 )]
 pub(super) fn run_agent(
-    home: Arc<Home>,
-    member: Arc<Member>,
+    context: Arc<PopulationContext>,
+    spec: Arc<AgentSpec>,
     role: Role,
-    place: Place,
+    recorder: AgentRecorder,
     external: Option<Arc<Interception>>,
     size: Option<watch::Receiver<Size>>,
 ) -> impl Future<Output = ()> {
     async move {
-        let presence = Presence::new(&home, member.index, size.as_ref());
+        let presence = Presence::new(&context, spec.index, size.as_ref());
         let mut server = None;
         // Each phase is boxed, so that an agent needs memory only for its current one.
         while let Some(at) = Box::pin(presence.start()).await {
-            place.began();
+            recorder.agent_started();
             let external = external.as_ref();
             match &role {
                 Role::Server(cluster) => {
                     let (node, boots) =
-                        server.get_or_insert_with(|| (home.node(&member, Arc::clone(cluster)), 0));
-                    Box::pin(life(&presence, &member, node, boots, &place, at, external)).await;
+                        server.get_or_insert_with(|| (context.node(&spec, Arc::clone(cluster)), 0));
+                    Box::pin(run_boots(
+                        &presence, &spec, node, boots, &recorder, at, external,
+                    ))
+                    .await;
                 }
                 Role::Host(site) => {
-                    Box::pin(host::life(&presence, &member, *site, &place, at, external)).await;
+                    Box::pin(host::run_check_ins(
+                        &presence, &spec, *site, &recorder, at, external,
+                    ))
+                    .await;
                 }
             }
             if presence.has_run_ended() {
@@ -289,32 +289,33 @@ pub(super) fn run_agent(
             if let Some((node, _)) = &server {
                 node.stop_agent();
             }
-            place.record(Tally::pause);
+            recorder.record(MetricsCollector::pause);
         }
     }
 }
 
-/// Boots an agent again and again, until it is paused or the run ends. `boots` counts the boots across pauses.
-async fn life(
+/// Runs and reboots an agent until it is paused or the run ends. `boots` counts the boots across
+/// pauses.
+async fn run_boots(
     presence: &Presence<'_>,
-    member: &Arc<Member>,
+    spec: &Arc<AgentSpec>,
     node: &Node,
     boots: &mut u32,
-    place: &Place,
+    recorder: &AgentRecorder,
     arrived_at: Duration,
     external: Option<&Arc<Interception>>,
 ) {
-    let home = presence.home;
+    let context = presence.context;
     let mut down_at = arrived_at;
-    let mut crash = home.kind.crash_moment(member).filter(|_| *boots == 0);
-    // Whether the agent alone has ended, and not its node.
+    let mut crash_at = context.kind.crash_time(spec).filter(|_| *boots == 0);
+    // Set if only the agent process exited and the node stayed up.
     let mut is_restart = *boots > 0;
     loop {
         let boot = *boots;
         *boots += 1;
-        let mut outages = home.outages.clone();
+        let mut outages = context.outages.clone();
         outages.mark_unchanged();
-        let boot_time = home.kind.boot_time(&member.lineage, boot);
+        let boot_time = context.kind.boot_time(&spec.lineage, boot);
         let mut up_at = match std::mem::take(&mut is_restart) {
             true => down_at + node.restart_time(),
             false => down_at + boot_time + node.boot_delay(),
@@ -322,95 +323,95 @@ async fn life(
         loop {
             tokio::select! {
                 biased;
-                is_alive = presence.lasts_until(up_at) => match is_alive {
+                is_alive = presence.sleep_unless_stopped(up_at) => match is_alive {
                     true => break,
                     false => return,
                 },
-                // The start that is under way ends with the power, and another one begins.
-                lasts = Outage::of(&mut outages, member.index) => {
-                    let now = home.since_start();
-                    // One that ends before the one that it is in changes nothing.
-                    down_at = down_at.max(now + lasts);
-                    node.crash(crash_leaves(member), down_at - now);
+                // A power cut aborts the boot in progress, and the node boots again afterwards.
+                duration = Outage::wait_for_next(&mut outages, spec.index) => {
+                    let now = context.since_start();
+                    // An outage that ends before the current one has no effect.
+                    down_at = down_at.max(now + duration);
+                    node.crash(crash_remnants(spec), down_at - now);
                     up_at = down_at + boot_time;
                 }
             }
         }
         if node.dies_at_start() {
-            // It is started again and again, until the timer puts back the one before.
+            // The agent crash-loops until the rollback timer restores the previous binary.
             tokio::select! {
                 biased;
                 () = presence.end() => return,
-                () = node.rolls_back() => {}
+                () = node.wait_for_rollback() => {}
             }
-            down_at = home.since_start();
+            down_at = context.since_start();
             is_restart = true;
             continue;
         }
-        let place = place.begun_late(home.since_start().saturating_sub(up_at));
+        let recorder = recorder.with_start_delay(context.since_start().saturating_sub(up_at));
         let world = World {
-            portal: Shelved {
+            portal: CachingPortal {
                 portal: HttpPortal::new(
-                    &home.way(member),
-                    home.spoken.clone(),
+                    &context.transport_for(spec),
+                    context.spoken.clone(),
                     node.clone(),
-                    place.clone(),
+                    recorder.clone(),
                 )
                 .with_reply_cache()
-                .intercepted_by(home.interceptor(
+                .intercepted_by(context.interceptor(
                     external,
-                    member,
+                    spec,
                     Some(node),
-                    &place,
+                    &recorder,
                 )),
                 node: node.clone(),
-                shelf: home.shelf.clone(),
+                shelf: context.shelf.clone(),
             },
             host: node.clone(),
             store: node.clone(),
             clock: node.clone(),
             watch: ContentWatch {
-                place: place.clone(),
+                recorder: recorder.clone(),
                 node: node.clone(),
             },
         };
-        let seed = Seed(member.lineage.derive(Purpose::Boot(boot)).number());
+        let seed = Seed(spec.lineage.derive(Purpose::Boot(boot)).number());
         let driver = Driver::<Agent, _, _, _, _, _>::boot(
             node.durable(),
-            home.facts(member, node),
+            context.facts(spec, node),
             seed,
             world,
         );
-        // What it notes is seen with its name, where it is logged at all.
-        let span = tracing::error_span!(target: "agent_drive", "agent", node = %member.node);
+        // The span adds the node name to the agent's log events.
+        let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
         let running = Box::pin(driver.run(presence.end()).instrument(span));
         let crashes = async {
-            match crash {
-                Some(moment) => home.at(moment).await,
+            match crash_at {
+                Some(offset) => context.sleep_until(offset).await,
                 None => pending().await,
             }
         };
-        let mut without_power = Duration::ZERO;
-        // Dropping what runs is the crash.
+        let mut outage_duration = Duration::ZERO;
+        // Dropping the `running` future simulates the crash.
         tokio::select! {
             biased;
-            ended = running => match ended {
+            exit = running => match exit {
                 ExitReason::Stopped => return,
                 ExitReason::Exited => is_restart = true,
             },
             () = crashes => {
-                crash = None;
-                node.crash(crash_leaves(member), Duration::ZERO);
+                crash_at = None;
+                node.crash(crash_remnants(spec), Duration::ZERO);
             }
-            lasts = Outage::of(&mut outages, member.index) => {
-                without_power = lasts;
-                node.crash(crash_leaves(member), lasts);
+            duration = Outage::wait_for_next(&mut outages, spec.index) => {
+                outage_duration = duration;
+                node.crash(crash_remnants(spec), duration);
             }
-            () = node.goes_down() => {}
-            () = node.rolls_back() => is_restart = true,
+            () = node.wait_for_reboot() => {}
+            () = node.wait_for_rollback() => is_restart = true,
         }
-        place.moved(Gauge::Down);
-        down_at = home.since_start() + without_power;
+        recorder.set_state(Gauge::Down);
+        down_at = context.since_start() + outage_duration;
     }
 }
 
@@ -419,14 +420,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn arrivals_that_were_held_go_on_where_they_stood() {
+    async fn paused_arrivals_resume_with_a_delay() {
         let seconds = Duration::from_secs;
         let clock = SystemClock::start();
         let (arrivals, _) = watch::channel(Arrivals::default());
-        let holds = async {
-            for (moment, are_held) in [(2, true), (3, true), (5, false), (20, true)] {
-                at(clock, seconds(moment)).await;
-                arrivals.send_modify(|arrivals| arrivals.hold(are_held, seconds(moment)));
+        let pauses = async {
+            for (offset, paused) in [(2, true), (3, true), (5, false), (20, true)] {
+                sleep_until_offset(clock, seconds(offset)).await;
+                arrivals.send_modify(|arrivals| arrivals.set_paused(paused, seconds(offset)));
             }
         };
         let arrived = |planned| {
@@ -437,10 +438,10 @@ mod tests {
                 due.as_secs()
             }
         };
-        // Held from 2 to 5: the agent due at 1 arrived; the others arrive 3 seconds later.
-        let (_, first, second, third) = tokio::join!(holds, arrived(1), arrived(3), arrived(10));
+        // Paused from 2 s to 5 s: the agent due at 1 s has arrived, and the others arrive 3 s late.
+        let (_, first, second, third) = tokio::join!(pauses, arrived(1), arrived(3), arrived(10));
         assert_eq!((first, second, third), (1, 6, 13));
         let never = tokio::time::timeout(seconds(1_000), arrived(18));
-        assert!(never.await.is_err(), "they are held");
+        assert!(never.await.is_err(), "arrivals should stay paused");
     }
 }

@@ -10,16 +10,16 @@ use record::shard::ShardId;
 use scenario::Scenario;
 
 use super::backend::External;
-use super::external::{Checked, Connected};
-use super::pair::{Pair, Target};
-use super::shard::{Roster, ShardSetup, UseExternal, Way};
+use super::external::{ConnectedTarget, ValidatedTarget};
+use super::shard::{Roster, ShardSetup, TargetAddress, UseExternal};
+use super::shard_handle::{ShardHandle, Target};
 use crate::plan::population::split;
-use crate::plan::preflight::{Fit, SHARDS_MAX};
+use crate::plan::preflight::{ResourcePlan, SHARDS_MAX};
 use crate::plan::{NotStarted, preflight_failed};
-use crate::target::embedded::{Embedded, MakeTokens, PortalSetup};
+use crate::target::embedded::{EmbeddedPortal, MakeTokens, PortalSetup};
 use crate::timeline::interpreter::Interpreter;
 use crate::timeline::selection::Selection;
-use crate::worker::{Hand, Program, Worker};
+use crate::worker::{Program, Worker, WorkerHandle};
 
 /// The inputs from which a run's local shards are built.
 pub(super) struct Assembly<'a> {
@@ -28,29 +28,29 @@ pub(super) struct Assembly<'a> {
     pub(super) scenario: &'a Arc<Scenario>,
     pub(super) program: Option<&'a Program>,
     pub(super) canaries: Vec<String>,
-    pub(super) fit: Fit,
+    pub(super) resources: ResourcePlan,
 }
 
 impl Assembly<'_> {
-    /// Shards that each have a portal of their own.
+    /// Builds shards that each have their own embedded portal.
     pub(super) async fn with_portals(
         self,
-        told: &mut Vec<String>,
-    ) -> Result<Vec<Pair>, NotStarted> {
+        messages: &mut Vec<String>,
+    ) -> Result<Vec<ShardHandle>, NotStarted> {
         let mut shards = Vec::new();
-        for number in 0..self.fit.parts() {
+        for number in 0..self.resources.parts() {
             let tempos = self.scenario.populations.iter().map(|it| it.tempo);
             let setup = PortalSetup {
                 tempo: tempos.fold(1.0, f64::min),
                 ..PortalSetup::of(
                     &self.scenario.portal,
                     self.scenario.seed,
-                    self.global(number),
+                    self.global_shard_number(number),
                 )
             };
-            let (mut portal, ready) = self.hand::<Embedded>(number, setup).await?;
-            told.push(format!("portal: embedded, {}", ready.base_url));
-            told.push(format!(
+            let (mut portal, ready) = self.start_worker::<EmbeddedPortal>(number, setup).await?;
+            messages.push(format!("portal: embedded, {}", ready.base_url));
+            messages.push(format!(
                 "to clear its faults: mock-portal fault clear --lab-url {}",
                 ready.lab_url
             ));
@@ -60,7 +60,7 @@ impl Assembly<'_> {
                     (0, _) => Vec::new(),
                     (count, Protocol::CheckIn) => vec![None; count as usize],
                     (_, Protocol::Pbx) => portal
-                        .ask(MakeTokens::of(population, agents))
+                        .request(MakeTokens::of(population, agents))
                         .await
                         .map_err(preflight_failed)?
                         .map_err(preflight_failed)?
@@ -73,7 +73,7 @@ impl Assembly<'_> {
                     tokens,
                 });
             }
-            let way = Way {
+            let address = TargetAddress {
                 url: ready.base_url,
                 is_manager: false,
                 ca_pem: Some(ready.ca_pem),
@@ -81,9 +81,9 @@ impl Assembly<'_> {
                 api_key: Some(ready.api_key),
             };
             shards.push(
-                self.pair(
+                self.build_shard(
                     number,
-                    way,
+                    address,
                     rosters,
                     None,
                     Target::Embedded(Box::new(portal)),
@@ -94,19 +94,19 @@ impl Assembly<'_> {
         Ok(shards)
     }
 
-    /// Shards that share an external target.
-    pub(super) async fn at_external(
+    /// Builds shards that share an external target.
+    pub(super) async fn with_external_target(
         self,
-        checked: &Checked,
-        connected: &Connected,
-    ) -> Result<Vec<Pair>, NotStarted> {
-        keep_clusters_whole((0..self.fit.parts()).map(|number| {
-            let here = self.ranges(number).into_iter().zip(&connected.tokens);
-            here.flat_map(|(agents, tokens)| within(tokens, agents).iter().flatten())
+        validated: &ValidatedTarget,
+        connected: &ConnectedTarget,
+    ) -> Result<Vec<ShardHandle>, NotStarted> {
+        keep_clusters_whole((0..self.resources.parts()).map(|number| {
+            let shard_tokens = self.ranges(number).into_iter().zip(&connected.tokens);
+            shard_tokens.flat_map(|(agents, tokens)| within(tokens, agents).iter().flatten())
         }))?;
         self.check_images(&connected.tokens)?;
         let mut shards = Vec::new();
-        for number in 0..self.fit.parts() {
+        for number in 0..self.resources.parts() {
             let rosters = self.ranges(number).into_iter().zip(&connected.tokens);
             let rosters = rosters.map(|(agents, tokens)| Roster {
                 first: agents.first,
@@ -114,40 +114,41 @@ impl Assembly<'_> {
             });
             let target = Target::External(External::new(
                 connected.control.clone(),
-                self.global(number),
+                self.global_shard_number(number),
             ));
-            let mut pair = self
-                .pair(
+            let mut shard = self
+                .build_shard(
                     number,
-                    checked.way.clone(),
+                    validated.address.clone(),
                     rosters.collect(),
-                    checked.folder.clone(),
+                    validated.identities_dir.clone(),
                     target,
                 )
                 .await?;
-            let prepared = pair
+            let prepared = shard
                 .agents
-                .ask(UseExternal(Box::new(checked.client.clone())))
+                .request(UseExternal(Box::new(validated.client.clone())))
                 .await;
             prepared
                 .map_err(preflight_failed)?
                 .map_err(preflight_failed)?;
-            shards.push(pair);
+            shards.push(shard);
         }
         Ok(shards)
     }
 
-    /// Rejects `wrong_images` with tokens that name no image, for which no image is wrong.
+    /// Rejects `wrong_images` if the tokens are not bound to an image, because the portal would
+    /// then accept any image.
     fn check_images(&self, tokens: &[Vec<Option<TokenLine>>]) -> Result<(), NotStarted> {
         for (population, tokens) in self.scenario.populations.iter().zip(tokens) {
             let mut tokens = (0..).zip(tokens);
-            let is_for_any = |(index, token): (u64, &Option<TokenLine>)| {
+            let accepts_any_image = |(index, token): (u64, &Option<TokenLine>)| {
                 let token = token
                     .as_ref()
                     .filter(|_| population.wrong_images.selects(index));
                 token.is_some_and(|token| token.boot_image_sha256.is_none())
             };
-            if tokens.any(is_for_any) {
+            if tokens.any(accepts_any_image) {
                 return Err(preflight_failed(format!(
                     "--tokens: `wrong_images` of population {} needs tokens that are bound to an image; create them with \
                      `boot_image_sha256`, or remove `wrong_images`",
@@ -158,9 +159,10 @@ impl Assembly<'_> {
         Ok(())
     }
 
-    /// The agents of a local shard, by population. However many there are, they add up to the machine's part.
+    /// The agents of a local shard, by population. For any number of local shards, their ranges add
+    /// up to this machine's part.
     fn ranges(&self, number: usize) -> Vec<IndexRange> {
-        let parts = self.fit.parts() as u64;
+        let parts = self.resources.parts() as u64;
         split(
             &self.scenario.populations,
             self.part.index * parts + number as u64,
@@ -169,18 +171,18 @@ impl Assembly<'_> {
     }
 
     /// A local shard's number among those of all machines. Shard 0 performs the steps that must happen once.
-    fn global(&self, number: usize) -> usize {
+    fn global_shard_number(&self, number: usize) -> usize {
         (self.part.index * SHARDS_MAX) as usize + number
     }
 
-    async fn pair(
+    async fn build_shard(
         &self,
         number: usize,
-        portal: Way,
+        portal: TargetAddress,
         rosters: Vec<Roster>,
         identities: Option<PathBuf>,
         target: Target,
-    ) -> Result<Pair, NotStarted> {
+    ) -> Result<ShardHandle, NotStarted> {
         let ranges = rosters.iter().map(Roster::range).collect();
         let setup = ShardSetup {
             scenario: Arc::clone(self.scenario),
@@ -189,34 +191,37 @@ impl Assembly<'_> {
             rosters,
             identities,
         };
-        let (agents, clusters) = self.hand(number, setup).await?;
+        let (agents, clusters) = self.start_worker(number, setup).await?;
         // Hosts that check in have no cluster.
-        let known = self.scenario.populations.iter().zip(clusters);
-        let known = known.map(|(population, clusters)| match population.protocol {
+        let by_population = self.scenario.populations.iter().zip(clusters);
+        let by_population = by_population.map(|(population, clusters)| match population.protocol {
             Protocol::Pbx => clusters,
             Protocol::CheckIn => Vec::new(),
         });
-        Ok(Pair {
+        Ok(ShardHandle {
             agents,
             target,
             interpreter: Interpreter::new(
-                Selection::new(ranges, known.collect()),
-                self.global(number),
+                Selection::new(ranges, by_population.collect()),
+                self.global_shard_number(number),
             ),
         })
     }
 
     /// Starts a worker, in a process of its own if the run is split.
-    async fn hand<W: Worker>(
+    async fn start_worker<W: Worker>(
         &self,
         number: usize,
         setup: W::Setup,
-    ) -> Result<(Hand<W>, W::Ready), NotStarted> {
-        let hand = match (self.fit.shards, self.program) {
-            (1.., Some(program)) => Hand::one_of(self.fit.parts(), program, number, &setup).await,
-            (0, _) | (_, None) => Hand::here(setup).await,
+    ) -> Result<(WorkerHandle<W>, W::Ready), NotStarted> {
+        let handle = match (self.resources.shards, self.program) {
+            (1.., Some(program)) => {
+                WorkerHandle::subprocess_among(self.resources.parts(), program, number, &setup)
+                    .await
+            }
+            (0, _) | (_, None) => WorkerHandle::in_process(setup).await,
         };
-        hand.map_err(preflight_failed)
+        handle.map_err(preflight_failed)
     }
 }
 

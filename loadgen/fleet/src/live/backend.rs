@@ -17,19 +17,19 @@ use super::shard::{
 };
 use crate::content::Template;
 use crate::target::control::{
-    Applied, DescribeSites, Lookup, NewOperation, PortalControl, PortalRefused, Publish,
+    ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalControl, Publish,
     SetClusterDocuments,
 };
 use crate::target::embedded::{
-    Clear, Embedded, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
+    Clear, EmbeddedPortal, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
 };
 use crate::target::external::calls::ControlClient;
 use crate::timeline::interpreter::FleetControl;
-use crate::worker::{Hand, Lost};
+use crate::worker::{WorkerHandle, WorkerLost};
 
 /// A shard's agents and their portal.
 pub(super) struct Backend<'a, P> {
-    pub(super) agents: &'a mut Hand<Shard>,
+    pub(super) agents: &'a mut WorkerHandle<Shard>,
     pub(super) portal: &'a mut P,
     pub(super) clock: SystemClock,
 }
@@ -72,91 +72,113 @@ impl<P> FleetControl for Backend<'_, P> {
         &mut self,
         template: Arc<Template>,
         generations: Vec<Vec<Option<Generation>>>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), WorkerLost> {
         let (at, _) = self.now();
         let content = ExpectContent {
             template,
             generations: generations.clone(),
         };
         self.agents.run(content).await?;
-        self.agents.ask(DocumentsSet { generations, at }).await
+        self.agents.request(DocumentsSet { generations, at }).await
     }
 
-    async fn expect_snapshots(&mut self, tags: Vec<Vec<Option<EntityTag>>>) -> Result<(), Lost> {
+    async fn expect_snapshots(
+        &mut self,
+        tags: Vec<Vec<Option<EntityTag>>>,
+    ) -> Result<(), WorkerLost> {
         let (at, _) = self.now();
-        self.agents.ask(SitesDescribed { tags, at }).await
+        self.agents.request(SitesDescribed { tags, at }).await
     }
 
-    async fn expect_revocation(&mut self, agents: Vec<Vec<u64>>) -> Result<Vec<AgentId>, Lost> {
-        self.agents.ask(ExpectRevocation(Identify { agents })).await
+    async fn expect_revocation(
+        &mut self,
+        agents: Vec<Vec<u64>>,
+    ) -> Result<Vec<AgentId>, WorkerLost> {
+        self.agents
+            .request(ExpectRevocation(Identify { agents }))
+            .await
     }
 
-    async fn cut_power(&mut self, agents: Vec<Vec<u64>>, lasts: Duration) -> Result<u64, Lost> {
-        self.agents.ask(CutPower { agents, lasts }).await
+    async fn cut_power(
+        &mut self,
+        agents: Vec<Vec<u64>>,
+        duration: Duration,
+    ) -> Result<u64, WorkerLost> {
+        self.agents
+            .request(CutPower {
+                agents,
+                lasts: duration,
+            })
+            .await
     }
 
-    async fn inject_at_nodes(&mut self, injection: Injection) -> Result<Applied, Lost> {
-        let added = self.agents.ask(InjectAtNodes(injection.written)).await?;
-        Ok(added.map_err(PortalRefused::of))
+    async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
+        let added = self
+            .agents
+            .request(InjectAtNodes(injection.written))
+            .await?;
+        Ok(added.map_err(ControlError::embedded))
     }
 
-    async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, Lost> {
-        self.agents.ask(ClearAtNodes(name.map(str::to_owned))).await
+    async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, WorkerLost> {
+        self.agents
+            .request(ClearAtNodes(name.map(str::to_owned)))
+            .await
     }
 }
 
-impl PortalControl for Backend<'_, Hand<Embedded>> {
+impl PortalControl for Backend<'_, WorkerHandle<EmbeddedPortal>> {
     async fn set_documents(
         &mut self,
         request: SetClusterDocuments,
-    ) -> Result<Vec<Applied<Generation>>, Lost> {
+    ) -> Result<Vec<ControlResult<Generation>>, WorkerLost> {
         self.portal.run(request).await
     }
 
     async fn describe_sites(
         &mut self,
         request: DescribeSites,
-    ) -> Result<Vec<Applied<EntityTag>>, Lost> {
-        self.portal.ask(request).await
+    ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost> {
+        self.portal.request(request).await
     }
 
     async fn post_operations(
         &mut self,
         operations: Vec<NewOperation>,
-    ) -> Result<Vec<Applied<OperationId>>, Lost> {
-        self.portal.ask(PostOperations(operations)).await
+    ) -> Result<Vec<ControlResult<OperationId>>, WorkerLost> {
+        self.portal.request(PostOperations(operations)).await
     }
 
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
-    ) -> Result<Vec<Applied<Lookup>>, Lost> {
-        let seen = self.portal.run(InspectOperations(ids)).await?;
-        Ok(seen.into_iter().map(Ok).collect())
+    ) -> Result<Vec<ControlResult<Lookup>>, WorkerLost> {
+        let lookups = self.portal.run(InspectOperations(ids)).await?;
+        Ok(lookups.into_iter().map(Ok).collect())
     }
 
-    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<PortalRefused>, Lost> {
-        self.portal.ask(Revoke(agents)).await
+    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<ControlError>, WorkerLost> {
+        self.portal.request(Revoke(agents)).await
     }
 
-    async fn publish(&mut self, release: Publish) -> Result<Applied, Lost> {
-        self.portal.ask(release).await
+    async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost> {
+        self.portal.request(release).await
     }
 
-    async fn reset(&mut self) -> Result<Applied, Lost> {
-        self.portal.ask(Reset).await.map(Ok)
+    async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
+        self.portal.request(Reset).await.map(Ok)
     }
 
-    async fn restart(&mut self, with_data: bool) -> Result<Applied, Lost> {
-        self.portal.ask(Restart { with_data }).await
+    async fn restart(&mut self, with_data: bool) -> Result<ControlResult, WorkerLost> {
+        self.portal.request(Restart { with_data }).await
     }
 
-    async fn inject(&mut self, injection: Injection) -> Result<Applied, Lost> {
-        self.portal.ask(Inject(injection.written)).await
+    async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
+        self.portal.request(Inject(injection.written)).await
     }
 
-    async fn clear(&mut self, name: Option<&str>) -> Result<Applied, Lost> {
-        self.portal.ask(Clear(name.map(str::to_owned))).await
+    async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost> {
+        self.portal.request(Clear(name.map(str::to_owned))).await
     }
 }
 
@@ -164,36 +186,36 @@ impl PortalControl for Backend<'_, External> {
     async fn set_documents(
         &mut self,
         request: SetClusterDocuments,
-    ) -> Result<Vec<Applied<Generation>>, Lost> {
+    ) -> Result<Vec<ControlResult<Generation>>, WorkerLost> {
         Ok(self.portal.control().set_documents(request).await)
     }
 
     async fn describe_sites(
         &mut self,
         request: DescribeSites,
-    ) -> Result<Vec<Applied<EntityTag>>, Lost> {
+    ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost> {
         Ok(self.portal.control().describe_sites(request).await)
     }
 
     async fn post_operations(
         &mut self,
         operations: Vec<NewOperation>,
-    ) -> Result<Vec<Applied<OperationId>>, Lost> {
+    ) -> Result<Vec<ControlResult<OperationId>>, WorkerLost> {
         Ok(self.portal.control().post_operations(operations).await)
     }
 
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
-    ) -> Result<Vec<Applied<Lookup>>, Lost> {
+    ) -> Result<Vec<ControlResult<Lookup>>, WorkerLost> {
         Ok(self.portal.control().look_up_operations(ids).await)
     }
 
-    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<PortalRefused>, Lost> {
+    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<ControlError>, WorkerLost> {
         Ok(self.portal.control().revoke(agents).await)
     }
 
-    async fn publish(&mut self, release: Publish) -> Result<Applied, Lost> {
+    async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost> {
         let mut manifest = release.manifest.clone();
         if release.keeps_floor {
             manifest.floor = self.portal.floor;
@@ -201,7 +223,7 @@ impl PortalControl for Backend<'_, External> {
         self.portal.floor = self.portal.floor.max(manifest.floor);
         let at_relay = self
             .agents
-            .ask(UpdateRelay::Publish(Box::new(release)))
+            .request(UpdateRelay::Publish(Box::new(release)))
             .await?;
         Ok(match self.portal.publishes {
             true => self.portal.control().publish(&manifest).await,
@@ -209,27 +231,27 @@ impl PortalControl for Backend<'_, External> {
         })
     }
 
-    async fn reset(&mut self) -> Result<Applied, Lost> {
-        Ok(Err(PortalRefused::external(
+    async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
+        Ok(Err(ControlError::external(
             "an external target cannot be reset",
         )))
     }
 
-    async fn restart(&mut self, _: bool) -> Result<Applied, Lost> {
-        Ok(Err(PortalRefused::external(
+    async fn restart(&mut self, _: bool) -> Result<ControlResult, WorkerLost> {
+        Ok(Err(ControlError::external(
             "an external target cannot be restarted",
         )))
     }
 
-    async fn inject(&mut self, injection: Injection) -> Result<Applied, Lost> {
+    async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
         self.agents
-            .ask(UpdateRelay::Inject(Inject(injection.written)))
+            .request(UpdateRelay::Inject(Inject(injection.written)))
             .await
     }
 
-    async fn clear(&mut self, name: Option<&str>) -> Result<Applied, Lost> {
+    async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost> {
         self.agents
-            .ask(UpdateRelay::Clear(Clear(name.map(str::to_owned))))
+            .request(UpdateRelay::Clear(Clear(name.map(str::to_owned))))
             .await
     }
 }

@@ -1,4 +1,4 @@
-//! Plans a capacity search. [`Prepared::search`](super::run::Prepared::search) runs it.
+//! Plans a capacity search. [`PreparedRun::search`](super::run::PreparedRun::search) runs it.
 
 use std::time::Duration;
 
@@ -61,26 +61,30 @@ impl Plan {
         let interval = intervals.max().unwrap_or_default();
         let whole_seconds = |it: Duration| (it.as_secs_f64().ceil() as u64).max(1);
         let seconds = |option: &str,
-                       given: Option<Duration>,
-                       least: Duration,
-                       default: Duration| match given.unwrap_or(default) {
+                       value: Option<Duration>,
+                       minimum: Duration,
+                       default: Duration| match value.unwrap_or(default) {
             it if it > DURATION_MAX => Err(format!("{option}: at most 24h is allowed")),
-            it if it < least => Err(format!(
+            it if it < minimum => Err(format!(
                 "{option}: at least {} is needed, because agents sync every {}",
-                record::Micros::from(least),
+                record::Micros::from(minimum),
                 record::Micros::from(interval)
             )),
             it => Ok(whole_seconds(it)),
         };
         let outage = match settings.outage {
             None => None,
-            Some(lasts) => {
-                let lasts =
-                    Duration::from_secs(seconds("--outage", Some(lasts), interval / 30, lasts)?);
+            Some(duration) => {
+                let duration = Duration::from_secs(seconds(
+                    "--outage",
+                    Some(duration),
+                    interval / 30,
+                    duration,
+                )?);
                 // A correct agent waits this long at most before it tries again.
                 let backoff =
                     Limits::REAL.backoff_ms_max as f64 / Limits::REAL.sync_interval_ms as f64;
-                Some(scenario.outage(lasts, interval.mul_f64(backoff + 1.0)))
+                Some(scenario.outage(duration, interval.mul_f64(backoff + 1.0)))
             }
         };
         let plan = Self {
@@ -102,8 +106,8 @@ impl Plan {
                 .map(|it| format!("expected at each size: {}", it.text())),
         );
         lines.extend(outage.map(|it| {
-            let [lasts, within] = [it.lasts, it.within].map(record::Micros::from);
-            format!("expected at each size: {} of the agents recover within {within} of a {lasts} outage", it.share)
+            let [duration, within] = [it.lasts, it.within].map(record::Micros::from);
+            format!("expected at each size: {} of the agents recover within {within} of a {duration} outage", it.share)
         }));
         if scenario.populations.iter().any(|it| it.tempo != 1.0) {
             lines.push(
@@ -164,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn populations_keep_their_proportions_and_never_shrink_in_a_growing_fleet() {
+    fn apportion_is_proportional_and_monotonic() {
         let counts = [70, 1, 29];
         assert_eq!(apportion(&counts, 10), [7, 1, 2]);
         let mut previous = vec![0; 3];

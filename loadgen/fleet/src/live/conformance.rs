@@ -119,8 +119,8 @@ fn untested(reason: impl ToString) -> Finding {
     }
 }
 
-fn ensure(holds: bool, expected: impl ToString, received: impl ToString) -> Check {
-    if holds {
+fn ensure(condition: bool, expected: impl ToString, received: impl ToString) -> Check {
+    if condition {
         Ok(())
     } else {
         Err(failed(expected, received))

@@ -22,52 +22,50 @@ use scenario::{Action, Scenario};
 use tokio::sync::watch;
 
 use super::distributed::{Membership, unevaluated};
-use super::options::{Interrupt, Options, Wanted};
-use super::pair::Pair;
+use super::options::{DashboardRequest, Interrupt, Options};
 use super::shard::{Begin, End, Living, SharedInstant, Stop};
+use super::shard_handle::ShardHandle;
 use crate::metrics::GRACE;
 use crate::metrics::headroom::Headroom;
-use crate::metrics::report::{ENDED_EVERY_MS, timeline, unanswered};
-use crate::plan::forecast::longest;
-use crate::timeline::agenda::{Agenda, Due};
+use crate::metrics::report::{STOP_POLL_INTERVAL_MS, no_response_note, timeline};
+use crate::plan::forecast::arrival_duration;
+use crate::timeline::agenda::{Agenda, DueStep};
 use crate::timeline::interpreter::{StepResult, initial_actions};
 use crate::usage;
-use crate::worker::{Hand, Lost};
+use crate::worker::{WorkerHandle, WorkerLost};
 
-/// How long a shard may take for what it is asked where the run is to end at once.
-const AT_ONCE_MS: u64 = 5_000;
-/// How long the start lies ahead where processes must be told of it.
+/// How long a shard may take to respond after an immediate interrupt.
+const INTERRUPT_TIMEOUT_MS: u64 = 5_000;
+/// How far ahead the start is scheduled, so that worker processes learn of it in time.
 const START_AHEAD: Duration = Duration::from_millis(200);
 
 /// A step that takes longer, usually because of a slow control adapter, is mentioned in the notes.
 const SLOW_STEP: Micros = Micros::from_seconds(3);
 
-/// A run under way.
+/// Drives a live run.
 pub(super) struct Coordinator {
     scenario: Arc<Scenario>,
     options: Options,
     clock: SystemClock,
     window: record::micros::Window,
-    shards: Vec<Pair>,
+    shards: Vec<ShardHandle>,
     is_split: bool,
-    /// Shards that are lost.
-    lost: usize,
+    /// The number of shards that have been lost.
+    lost_shards: usize,
     notes: Vec<String>,
-    /// The open files of the process that has most, when they were last counted.
+    /// The highest number of open files among the processes, at the last count.
     files: u64,
     headroom: Headroom,
-    wanted: Wanted,
-    /// Whether it is to end before its time.
+    dashboard_request: DashboardRequest,
     interrupted: watch::Receiver<Interrupt>,
-    /// Since when arrivals are held.
-    held_since: Option<Micros>,
-    /// By when everybody has arrived if nobody is held any more.
-    arrived_at: Micros,
-    /// What happens when.
+    /// The start of the current pause in arrivals.
+    paused_since: Option<Micros>,
+    /// The time at which the last agent arrives, unless arrivals are paused again.
+    last_arrival_at: Micros,
     timeline: Arc<[Step]>,
     unavailable: Unavailable,
-    /// When the processor time was last looked at, and what it was.
-    cpu: (Micros, u64),
+    /// The time of the previous CPU sample, and the CPU time in microseconds at that point.
+    last_cpu_sample: (Micros, u64),
     /// Updated every second while it has a subscriber.
     pub(super) metrics: watch::Sender<Exposition>,
     /// Present if this is one shard of a distributed run.
@@ -76,8 +74,8 @@ pub(super) struct Coordinator {
     pub(super) aborts_on_failure: bool,
     /// Whether this is a capacity search.
     is_searching: bool,
-    /// Why the run is to stop before its duration.
-    stopped: Option<String>,
+    /// The reason for stopping the run early.
+    stop_reason: Option<String>,
 }
 
 impl Coordinator {
@@ -85,7 +83,7 @@ impl Coordinator {
         scenario: Arc<Scenario>,
         options: Options,
         unavailable: Unavailable,
-        shards: Vec<Pair>,
+        shards: Vec<ShardHandle>,
         interrupted: watch::Receiver<Interrupt>,
     ) -> Self {
         Self {
@@ -93,24 +91,24 @@ impl Coordinator {
             clock: SystemClock::start(),
             is_split: shards
                 .iter()
-                .any(|pair| matches!(pair.agents, Hand::There(_))),
+                .any(|shard| matches!(shard.agents, WorkerHandle::There(_))),
             shards,
-            lost: 0,
+            lost_shards: 0,
             metrics: watch::Sender::default(),
             membership: None,
             aborts_on_failure: false,
             is_searching: false,
-            stopped: None,
+            stop_reason: None,
             notes: Vec::new(),
             files: 0,
             headroom: headroom(&scenario),
-            wanted: Wanted::default(),
+            dashboard_request: DashboardRequest::default(),
             interrupted,
-            held_since: None,
-            arrived_at: longest(&scenario).into(),
+            paused_since: None,
+            last_arrival_at: arrival_duration(&scenario).into(),
             timeline: timeline(&scenario, &unavailable).into(),
             unavailable,
-            cpu: (Micros::ZERO, usage::process_cpu_us()),
+            last_cpu_sample: (Micros::ZERO, usage::process_cpu_us()),
             scenario,
             options,
         }
@@ -124,7 +122,7 @@ impl Coordinator {
                 .capability()
                 .is_some_and(|it| !self.unavailable.contains_key(&it))
             {
-                error = error.or(self.act(&action).await.why.pop_first());
+                error = error.or(self.perform(&action).await.why.pop_first());
             }
         }
         error
@@ -133,7 +131,7 @@ impl Coordinator {
     pub(super) async fn run(
         mut self,
         snapshot: &watch::Sender<Snapshot>,
-        mut wants: watch::Receiver<Wanted>,
+        mut dashboard_requests: watch::Receiver<DashboardRequest>,
     ) -> (RunResult, Decision) {
         let started_at = self.begin().await;
         snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
@@ -141,45 +139,45 @@ impl Coordinator {
         let duration = self.scenario.duration;
         let mut interrupted = self.interrupted.clone();
         let scenario = Arc::clone(&self.scenario);
-        let mut agenda = Agenda::of(&scenario);
+        let mut agenda = Agenda::new(&scenario);
         let mut second = 1;
         let mut due = VecDeque::new();
-        while self.lost == 0 && self.stopped.is_none() {
+        while self.lost_shards == 0 && self.stop_reason.is_none() {
             let next_step = agenda.next_at().unwrap_or(duration);
             let next = Duration::from_secs(second).min(next_step).min(duration);
             tokio::select! {
                 biased;
                 _ = interrupted.wait_for(|interrupt| *interrupt != Interrupt::No) => break,
-                () = self.at(next) => {}
-                Ok(()) = wants.changed() => {
-                    let wanted = wants.borrow_and_update().clone();
-                    self.want(wanted, snapshot).await;
+                () = self.sleep_until(next) => {}
+                Ok(()) = dashboard_requests.changed() => {
+                    let dashboard_request = dashboard_requests.borrow_and_update().clone();
+                    self.apply_dashboard_request(dashboard_request, snapshot).await;
                     continue;
                 }
             }
             if next >= duration {
                 break;
             }
-            due.extend(agenda.by(next));
+            due.extend(agenda.take_due(next));
             if !due.is_empty() {
-                self.go_through(&mut due, snapshot).await;
+                self.perform_due_steps(&mut due, snapshot).await;
                 // Seconds that passed during slow control calls cannot be sampled any more.
                 second = second.max(Duration::from(self.now()).as_secs());
             }
             if next >= Duration::from_secs(second) {
-                self.look(second, snapshot).await;
+                self.publish_snapshot(second, snapshot).await;
                 second += 1;
                 match self.membership.as_ref().and_then(Membership::peers) {
                     None => {
-                        let seen = snapshot.borrow();
-                        due.extend(agenda.once(&seen.gauges, &seen.account));
+                        let latest = snapshot.borrow();
+                        due.extend(agenda.take_satisfied(&latest.gauges, &latest.account));
                     }
                     Some(peers) => {
-                        due.extend(agenda.among(&peers.met));
-                        self.stopped = peers.stop;
+                        due.extend(agenda.take_selected(&peers.met));
+                        self.stop_reason = peers.stop;
                     }
                 }
-                self.go_through(&mut due, snapshot).await;
+                self.perform_due_steps(&mut due, snapshot).await;
             }
         }
 
@@ -194,9 +192,9 @@ impl Coordinator {
     }
 
     /// Performs the due steps in order, up to one that must wait for another shard.
-    async fn go_through(
+    async fn perform_due_steps(
         &mut self,
-        due: &mut VecDeque<Due<'_>>,
+        due: &mut VecDeque<DueStep<'_>>,
         snapshot: &watch::Sender<Snapshot>,
     ) {
         while let Some((number, action)) = due.pop_front() {
@@ -210,21 +208,21 @@ impl Coordinator {
             {
                 return due.push_front((number, action));
             }
-            let began = self.now();
-            let done = self.act(action).await;
-            if done.at.since(began) > SLOW_STEP {
+            let started_at = self.now();
+            let outcome = self.perform(action).await;
+            if outcome.at.since(started_at) > SLOW_STEP {
                 self.notes.push(format!(
                     "this step took {}, and later steps waited for it: {}",
-                    done.at.since(began),
+                    outcome.at.since(started_at),
                     action.text()
                 ));
             }
-            Arc::make_mut(&mut self.timeline)[number].became = StepStatus::Done(done);
+            Arc::make_mut(&mut self.timeline)[number].became = StepStatus::Done(outcome);
             snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
         }
     }
 
-    /// All shards begin at one instant.
+    /// Starts all shards at the same instant.
     async fn begin(&mut self) -> Timestamp {
         let ahead = match (&self.membership, self.is_split) {
             (Some(membership), _) => membership.time_to_start().unwrap_or_default(),
@@ -233,52 +231,56 @@ impl Coordinator {
         };
         let at = SharedInstant::after(ahead);
         self.clock = SystemClock::starting_at(at.instant());
-        self.each(async |pair| pair.agents.ask(Begin { at }).await)
+        self.broadcast(async |shard| shard.agents.request(Begin { at }).await)
             .await;
-        wall(self.clock)
+        wall_time(self.clock)
     }
 
-    /// Asks every shard at once. One that is lost is a shard no more.
-    async fn each<T>(&mut self, ask: impl AsyncFn(&mut Pair) -> Result<T, Lost>) -> Vec<T> {
-        let mut answers = Vec::new();
-        let asked = self.shards.iter_mut().enumerate().map(|(number, pair)| {
+    /// Sends a request to all shards concurrently, and removes the shards that are lost.
+    async fn broadcast<T>(
+        &mut self,
+        request: impl AsyncFn(&mut ShardHandle) -> Result<T, WorkerLost>,
+    ) -> Vec<T> {
+        let mut responses = Vec::new();
+        let results = self.shards.iter_mut().enumerate().map(|(number, shard)| {
             let (mut interrupted, clock) = (self.interrupted.clone(), self.clock);
-            let too_late = async move {
-                match interrupted.wait_for(|how| *how == Interrupt::AtOnce).await {
+            let deadline = async move {
+                match interrupted.wait_for(|interrupt| *interrupt == Interrupt::AtOnce).await {
                     Ok(_) => {
-                        let until = clock.now().monotonic.plus_ms(AT_ONCE_MS);
+                        let until = clock.now().monotonic.plus_ms(INTERRUPT_TIMEOUT_MS);
                         clock.sleep_until(until).await;
                     }
                     Err(_) => std::future::pending().await,
                 }
             };
-            let ask = ask(pair);
+            let pending = request(shard);
             async move {
                 tokio::select! {
                     biased;
-                    answer = ask => answer,
-                    () = too_late => Err(Lost::somebody_of(number, "it did not respond immediately")),
+                    response = pending => response,
+                    () = deadline => Err(WorkerLost::in_shard(number, "it did not respond immediately")),
                 }
             }
         });
-        let asked = join_all(asked).await;
-        let mut asked = asked.into_iter();
-        self.shards.retain(|_| match asked.next() {
-            Some(Ok(answer)) => {
-                answers.push(answer);
+        let results = join_all(results).await;
+        let mut results = results.into_iter();
+        self.shards.retain(|_| match results.next() {
+            Some(Ok(response)) => {
+                responses.push(response);
                 true
             }
             Some(Err(lost)) => {
                 self.notes.push(lost.to_string());
-                self.lost += 1;
+                self.lost_shards += 1;
                 false
             }
             None => true,
         });
-        answers
+        responses
     }
 
-    /// What is judged where nothing is begun after `at`: what did not come to be due has no part in a rate.
+    /// The measurement window, cut off at `at`, so that rates exclude time in which no request was
+    /// due.
     fn window_so_far(&self, at: Micros) -> record::micros::Window {
         record::micros::Window {
             until: at.max(self.window.from).min(self.window.until),
@@ -286,8 +288,8 @@ impl Coordinator {
         }
     }
 
-    async fn at(&self, moment: Duration) {
-        let ms = u64::try_from(moment.as_millis()).unwrap_or(u64::MAX);
+    async fn sleep_until(&self, offset: Duration) {
+        let ms = u64::try_from(offset.as_millis()).unwrap_or(u64::MAX);
         self.clock.sleep_until(Monotonic::from_ms(ms)).await;
     }
 
@@ -296,57 +298,65 @@ impl Coordinator {
     }
 
     /// Performs an action in every shard.
-    async fn act(&mut self, action: &Action) -> StepOutcome {
+    async fn perform(&mut self, action: &Action) -> StepOutcome {
         let (scenario, clock) = (Arc::clone(&self.scenario), self.clock);
         let results = self
-            .each(async |pair| pair.perform(&scenario, action, clock).await)
+            .broadcast(async |shard| shard.perform(&scenario, action, clock).await)
             .await;
-        let done = StepResult::combine(self.now(), &results);
-        self.notes
-            .extend(done.why.first().map(|why| format!("timeline: {why}")));
-        done
+        let outcome = StepResult::combine(self.now(), &results);
+        self.notes.extend(
+            outcome
+                .why
+                .first()
+                .map(|reason| format!("timeline: {reason}")),
+        );
+        outcome
     }
 
-    /// Lets the calls under way end, for a while.
+    /// Stops the agents, after a grace period for the requests in flight.
     async fn end(&mut self) {
         let mut interrupted = self.interrupted.clone();
-        self.each(async |pair| pair.agents.ask(End).await).await;
+        self.broadcast(async |shard| shard.agents.request(End).await)
+            .await;
         let grace_ms = u64::try_from(GRACE.as_millis()).unwrap_or(0);
-        let given_up = self.clock.now().monotonic.plus_ms(grace_ms);
+        let deadline = self.clock.now().monotonic.plus_ms(grace_ms);
         loop {
-            let ended = self.each(async |pair| pair.agents.ask(Living).await).await;
-            let living: u64 = ended.iter().map(|(living, _)| living).sum();
+            let statuses = self
+                .broadcast(async |shard| shard.agents.request(Living).await)
+                .await;
+            let running: u64 = statuses.iter().map(|(running, _)| running).sum();
             self.notes
-                .extend(ended.into_iter().flat_map(|(_, panics)| panics));
+                .extend(statuses.into_iter().flat_map(|(_, panics)| panics));
             let now = self.clock.now().monotonic;
-            if living == 0 {
+            if running == 0 {
                 break;
             }
-            if now >= given_up {
-                self.notes.push(unanswered(living));
+            if now >= deadline {
+                self.notes.push(no_response_note(running));
                 break;
             }
             tokio::select! {
                 biased;
                 _ = interrupted.wait_for(|interrupt| *interrupt == Interrupt::AtOnce) => break,
-                () = self.clock.sleep_until(now.plus_ms(ENDED_EVERY_MS)) => {}
+                () = self.clock.sleep_until(now.plus_ms(STOP_POLL_INTERVAL_MS)) => {}
             }
         }
-        self.each(async |pair| pair.agents.ask(Stop).await).await;
+        self.broadcast(async |shard| shard.agents.request(Stop).await)
+            .await;
     }
 }
 
-/// What there is of everything that limits a generator.
+/// The generator's resource limits, with no usage recorded yet.
 fn headroom(scenario: &Scenario) -> Headroom {
     let host = usage::host_info();
     let mut headroom = Headroom::default();
-    headroom.cores.of = host.cpus.into();
-    headroom.files.of = usage::files_limit();
-    headroom.memory_bytes.of = host.memory_bytes;
-    headroom.lateness.of = Some(scenario.generator.lateness_p99_at_most.into());
+    headroom.cores.limit = host.cpus.into();
+    headroom.files.limit = usage::files_limit();
+    headroom.memory_bytes.limit = host.memory_bytes;
+    headroom.lateness.limit = Some(scenario.generator.lateness_p99_at_most.into());
     headroom
 }
 
-fn wall(clock: SystemClock) -> Timestamp {
+fn wall_time(clock: SystemClock) -> Timestamp {
     Timestamp::from_unix_ms(clock.now().wall.unix_ms())
 }

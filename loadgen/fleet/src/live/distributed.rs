@@ -24,12 +24,12 @@ pub use self::merge::merge;
 pub use self::peers::{Peers, Progress};
 use super::assembly::keep_clusters_whole;
 pub use super::external::run_id;
-use super::external::{Checked, Portable};
+use super::external::{PortableTarget, ValidatedTarget};
 use super::run::{
-    ExternalOptions, ForeignPortal, NotStarted, Options, Prepared, Run, prepare_part,
+    ExternalOptions, ExternalPortal, NotStarted, Options, PreparedRun, Run, prepare_part,
 };
 use crate::plan::population::split;
-use crate::plan::preflight::{AGENTS_A_SHARD, Need};
+use crate::plan::preflight::{AGENTS_PER_SHARD, Requirements};
 use crate::plan::preflight_failed;
 
 /// Everything that a shard needs to run on another machine. It contains tokens and other credentials.
@@ -43,18 +43,18 @@ pub struct Assignment {
     /// The scenario's text, including its secrets.
     source: String,
     overrides: Overrides,
-    target: Option<Portable>,
+    target: Option<PortableTarget>,
 }
 
 /// A shard that is ready to start.
 #[derive(Debug)]
 pub struct PreparedShard {
-    prepared: Prepared,
+    prepared: PreparedRun,
     id: ShardId,
     agents: u64,
 }
 
-/// When a shard starts, and its news from the other shards.
+/// A shard's start time, and its channel for updates from the other shards.
 #[derive(Debug)]
 pub struct Start {
     /// The start time of all shards.
@@ -63,11 +63,9 @@ pub struct Start {
     pub peers: Option<watch::Receiver<Peers>>,
 }
 
-/// Validates the target options, and divides the fleet and its tokens into `count` assignments. It makes no request to the
-/// target, which may be reachable only from the shards. `source` is the text from which `scenario` was parsed.
-///
-/// # Errors
-/// See [`NotStarted`].
+/// Validates the target options, and divides the fleet and its tokens into `count` assignments. It
+/// makes no request to the target, which may be reachable only from the shards. `source` is the
+/// text from which `scenario` was parsed.
 pub fn assign(
     scenario: &Scenario,
     source: &str,
@@ -75,19 +73,19 @@ pub fn assign(
     external: &ExternalOptions,
     count: u64,
 ) -> Result<Vec<Assignment>, NotStarted> {
-    let target = Checked::if_any(options, external, scenario)?;
+    let target = ValidatedTarget::from_options(options, external, scenario)?;
     let tokens = divide(scenario, target.as_ref(), count)?;
     let assignments = (0..).zip(tokens).map(|(index, tokens)| {
-        let need = Need {
+        let requirements = Requirements {
             embedded: target.is_none(),
-            ..Need::of(
+            ..Requirements::for_ranges(
                 &scenario.populations,
                 &split(&scenario.populations, index, count),
             )
         };
         Assignment {
             id: ShardId { index, count },
-            memory_bytes: need.memory_bytes(need.agents.div_ceil(AGENTS_A_SHARD)),
+            memory_bytes: requirements.memory_bytes(requirements.agents.div_ceil(AGENTS_PER_SHARD)),
             name: scenario.name.clone(),
             source: source.to_owned(),
             overrides: scenario.overrides.clone(),
@@ -103,22 +101,16 @@ impl Assignment {
         self.target.as_ref().is_some_and(|it| it.is_loopback)
     }
 
-    /// The scenario.
-    ///
-    /// # Errors
-    /// If this version cannot parse it.
+    /// Parses the assignment's scenario. Fails if this version does not support it.
     pub fn scenario(&self) -> Result<Scenario, String> {
         Scenario::parse_with(&self.name, &self.source, self.overrides.clone())
             .map_err(|it| it.to_string())
     }
 
     /// Prepares the shard on this machine. The assignment's target replaces that of `options`.
-    ///
-    /// # Errors
-    /// See [`NotStarted`].
     pub fn prepare(self, mut options: Options) -> Result<PreparedShard, NotStarted> {
         let scenario = self.scenario().map_err(preflight_failed)?;
-        options.portal = self.target.as_ref().map(|it| ForeignPortal {
+        options.portal = self.target.as_ref().map(|it| ExternalPortal {
             url: it.way.url.clone(),
             is_manager: it.way.is_manager,
             api_key: None,
@@ -127,7 +119,7 @@ impl Assignment {
             identities: None,
             release_key: None,
         });
-        let target = self.target.map(Portable::unpack).transpose();
+        let target = self.target.map(PortableTarget::unpack).transpose();
         PreparedShard::new(
             scenario,
             options,
@@ -137,10 +129,8 @@ impl Assignment {
     }
 }
 
-/// Prepares a shard that has no contact with the others. All shards get the same options and tokens.
-///
-/// # Errors
-/// See [`NotStarted`].
+/// Prepares a shard that has no contact with the others. All shards get the same options and
+/// tokens.
 pub fn prepare_shard(
     scenario: Scenario,
     options: Options,
@@ -153,7 +143,7 @@ pub fn prepare_shard(
             step.text()
         )]));
     }
-    let mut target = Checked::if_any(&options, external, &scenario)?;
+    let mut target = ValidatedTarget::from_options(&options, external, &scenario)?;
     let mut tokens = divide(&scenario, target.as_ref(), id.count)?;
     if let Some(target) = &mut target {
         target.tokens = tokens.swap_remove(id.index as usize);
@@ -164,7 +154,7 @@ pub fn prepare_shard(
 /// The target's tokens, by shard.
 fn divide(
     scenario: &Scenario,
-    target: Option<&Checked>,
+    target: Option<&ValidatedTarget>,
     count: u64,
 ) -> Result<Vec<Vec<TokenLine>>, NotStarted> {
     let populations = &scenario.populations;
@@ -207,7 +197,7 @@ impl PreparedShard {
     fn new(
         scenario: Scenario,
         options: Options,
-        target: Option<Checked>,
+        target: Option<ValidatedTarget>,
         id: ShardId,
     ) -> Result<Self, NotStarted> {
         let ranges = split(&scenario.populations, id.index, id.count);
@@ -220,10 +210,10 @@ impl PreparedShard {
 
     /// The lines to print before it starts.
     pub fn preflight(&self) -> &[String] {
-        self.prepared.told()
+        self.prepared.preflight_messages()
     }
 
-    /// Runs it from the start time on. Its result is not evaluated.
+    /// Runs the shard from the start time. Its result is not evaluated.
     ///
     /// # Errors
     /// If the start time has passed.
@@ -264,7 +254,7 @@ impl Membership {
     }
 }
 
-/// How a shard's own run ends. It never passes, because only the merged result can.
+/// The verdict of a single shard. It never passes, because only the merged result can.
 pub(super) fn unevaluated(result: &RunResult) -> Decision {
     let mut findings = Findings::default();
     match result.interrupted {

@@ -18,42 +18,43 @@ use record::timeline::{Capability, Unavailable};
 use scenario::{Action, Scenario};
 use serde::{Deserialize, Serialize};
 
-use super::options::{ExternalOptions, ForeignPortal, Options};
+use super::options::{ExternalOptions, ExternalPortal, Options};
 use crate::plan::credentials::read_release_keys;
 use crate::plan::identities::Identities;
-use crate::plan::population::Lineage;
+use crate::plan::population::AgentSeed;
 use crate::plan::secrets::canaries;
 use crate::plan::{NotStarted, preflight_failed};
-use crate::target::address::Way;
+use crate::target::address::TargetAddress;
 use crate::target::external::adapter::{Adapter, ControlSource};
 use crate::target::external::calls::ControlClient;
 
 /// An external target whose options and files are valid.
-pub(super) struct Checked {
-    pub(super) way: Way,
+pub(super) struct ValidatedTarget {
+    pub(super) address: TargetAddress,
     pub(super) is_loopback: bool,
     pub(super) client: Client,
     control: Option<(ControlSource, http::HeaderMap)>,
     /// Empty without `--tokens`.
     pub(super) tokens: Vec<TokenLine>,
     identities: Option<Identities>,
-    pub(super) folder: Option<PathBuf>,
-    /// The lock on `folder`.
-    pub(super) held: Option<File>,
+    pub(super) identities_dir: Option<PathBuf>,
+    /// The lock on `identities_dir`.
+    pub(super) directory_lock: Option<File>,
 }
 
 /// An external target that responds.
-pub(super) struct Connected {
+pub(super) struct ConnectedTarget {
     pub(super) control: Option<Arc<ControlClient>>,
     pub(super) unavailable: Unavailable,
     /// By population and agent; none for an agent that needs no token.
     pub(super) tokens: Vec<Vec<Option<TokenLine>>>,
 }
 
-/// The part of a [`Checked`] target that a shard on another machine needs. It contains credentials.
+/// The part of a [`ValidatedTarget`] that a shard on another machine needs. It contains
+/// credentials.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Portable {
-    pub(super) way: Way,
+pub(super) struct PortableTarget {
+    pub(super) way: TargetAddress,
     pub(super) is_loopback: bool,
     client: Client,
     /// The value of `--control`, and its header lines.
@@ -61,42 +62,42 @@ pub(super) struct Portable {
     tokens: Vec<TokenLine>,
 }
 
-impl Portable {
-    pub(super) fn unpack(self) -> Result<Checked, String> {
+impl PortableTarget {
+    pub(super) fn unpack(self) -> Result<ValidatedTarget, String> {
         let control = match self.control {
             None => None,
             Some((source, lines)) => {
                 Some((source.parse()?, read_headers("--control-header", &lines)?))
             }
         };
-        Ok(Checked {
-            way: self.way,
+        Ok(ValidatedTarget {
+            address: self.way,
             is_loopback: self.is_loopback,
             client: self.client,
             control,
             tokens: self.tokens,
             identities: None,
-            folder: None,
-            held: None,
+            identities_dir: None,
+            directory_lock: None,
         })
     }
 }
 
-impl Checked {
+impl ValidatedTarget {
     /// Validates the external target, if the options name one.
-    pub(super) fn if_any(
+    pub(super) fn from_options(
         options: &Options,
         external: &ExternalOptions,
         scenario: &Scenario,
     ) -> Result<Option<Self>, NotStarted> {
         let portal = options.portal.as_ref();
         portal
-            .map(|it| Self::of(it, options, external, scenario))
+            .map(|it| Self::validate(it, options, external, scenario))
             .transpose()
     }
 
     /// A copy for a shard that enrolls with `tokens`.
-    pub(super) fn pack(&self, tokens: Vec<TokenLine>) -> Portable {
+    pub(super) fn pack(&self, tokens: Vec<TokenLine>) -> PortableTarget {
         let control = self.control.as_ref().map(|(source, headers)| {
             let source = match source {
                 ControlSource::Url(url) => url.to_string(),
@@ -107,8 +108,8 @@ impl Checked {
             });
             (source, lines.collect())
         });
-        Portable {
-            way: self.way.clone(),
+        PortableTarget {
+            way: self.address.clone(),
             is_loopback: self.is_loopback,
             client: self.client.clone(),
             control,
@@ -116,18 +117,18 @@ impl Checked {
         }
     }
 
-    pub(super) fn of(
-        portal: &ForeignPortal,
+    pub(super) fn validate(
+        portal: &ExternalPortal,
         options: &Options,
         external: &ExternalOptions,
         scenario: &Scenario,
     ) -> Result<Self, NotStarted> {
-        let usage = |why: String| NotStarted::Usage(vec![why]);
+        let usage = |error: String| NotStarted::Usage(vec![error]);
         let agents = scenario.agents();
         let client = external.client.load().map_err(usage)?;
         let control_headers =
             read_headers("--control-header", &external.control_headers).map_err(usage)?;
-        let (option, wanted, base) = match portal.is_manager {
+        let (option, protocol, base) = match portal.is_manager {
             true => (
                 "--manager",
                 Protocol::CheckIn,
@@ -139,9 +140,9 @@ impl Checked {
                 BaseUrl::parse(&portal.url, client.dialect()),
             ),
         };
-        let base = base.map_err(|refused| usage(format!("{option}: {refused}")))?;
+        let base = base.map_err(|error| usage(format!("{option}: {error}")))?;
         let mut populations = scenario.populations.iter();
-        if let Some(other) = populations.find(|it| it.protocol != wanted) {
+        if let Some(other) = populations.find(|it| it.protocol != protocol) {
             return Err(usage(format!(
                 "{option}: population `{}` uses `{}`, which this target does not serve; run it separately, or against the \
                  embedded portal",
@@ -181,23 +182,23 @@ impl Checked {
         }
         let identities = match &portal.identities {
             None => Ok(None),
-            Some(folder) => Identities::open(folder)
-                .and_then(|identities| Ok(Some((identities, Identities::hold(folder)?))))
-                .map_err(|why| format!("--identities: {why}")),
+            Some(identities_dir) => Identities::open(identities_dir)
+                .and_then(|identities| Ok(Some((identities, Identities::lock(identities_dir)?))))
+                .map_err(|error| format!("--identities: {error}")),
         };
         let api_key = match &portal.api_key {
             None => None,
             Some(file) => {
-                let text = std::fs::read_to_string(file).map_err(|why| {
-                    preflight_failed(format!("--api-key-file: {}: {why}", file.display()))
+                let text = std::fs::read_to_string(file).map_err(|error| {
+                    preflight_failed(format!("--api-key-file: {}: {error}", file.display()))
                 })?;
                 let key = text.trim().to_owned();
                 if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
-                    let why = format!(
+                    let error = format!(
                         "--api-key-file: {}: the file contains no key",
                         file.display()
                     );
-                    return Err(preflight_failed(why));
+                    return Err(preflight_failed(error));
                 }
                 Some(key)
             }
@@ -206,18 +207,20 @@ impl Checked {
             None => Ok(Vec::new()),
             Some(tokens) => tokens
                 .read_with(agents, &portal.token_command, &client)
-                .map_err(|why| format!("--tokens: {why}")),
+                .map_err(|error| format!("--tokens: {error}")),
         };
         let release_keys = match &portal.release_key {
             None => Ok(Vec::new()),
-            Some(file) => read_release_keys(file).map_err(|why| format!("--release-key: {why}")),
+            Some(file) => {
+                read_release_keys(file).map_err(|error| format!("--release-key: {error}"))
+            }
         };
         match (tokens, identities, release_keys) {
             (Ok(tokens), Ok(identities), Ok(release_keys)) => {
-                let (identities, held) = identities.unzip();
+                let (identities, directory_lock) = identities.unzip();
                 Ok(Self {
-                    held,
-                    way: Way {
+                    directory_lock,
+                    address: TargetAddress {
                         url: base.to_string(),
                         is_manager: portal.is_manager,
                         ca_pem: client.ca_pem().map(str::to_owned),
@@ -232,7 +235,7 @@ impl Checked {
                         .map(|source| (source, control_headers)),
                     tokens,
                     identities,
-                    folder: portal.identities.clone(),
+                    identities_dir: portal.identities.clone(),
                 })
             }
             (tokens, identities, release_keys) => {
@@ -245,16 +248,16 @@ impl Checked {
     }
 }
 
-impl Checked {
+impl ValidatedTarget {
     /// Reaches the target and its adapter.
     pub(super) async fn probe(
         &mut self,
         scenario: &Scenario,
         within: Duration,
     ) -> Result<(Option<ControlClient>, Unavailable), NotStarted> {
-        reach(
+        wait_until_reachable(
             &self
-                .way
+                .address
                 .transport_with(&self.client)
                 .map_err(preflight_failed)?,
             within,
@@ -265,7 +268,7 @@ impl Checked {
             Some(control) => control.capabilities().await.map_err(preflight_failed)?,
             None => None,
         };
-        let unavailable = unavailable(&self.way, control.is_some(), declared.as_deref());
+        let unavailable = unavailable(&self.address, control.is_some(), declared.as_deref());
         Ok((control, unavailable))
     }
 
@@ -275,7 +278,7 @@ impl Checked {
         scenario: &Scenario,
         ranges: &[IndexRange],
         within: Duration,
-    ) -> Result<Connected, NotStarted> {
+    ) -> Result<ConnectedTarget, NotStarted> {
         let (control, unavailable) = self.probe(scenario, within).await?;
         let issuer = control.as_ref().filter(|_| self.tokens.is_empty());
         let tokens = assign_tokens(
@@ -288,7 +291,7 @@ impl Checked {
         .await?;
         // Scenarios rely on the sample release that a mock portal starts with.
         let sample = portal_core::first_release();
-        let later = scenario
+        let later_documents = scenario
             .timeline
             .iter()
             .filter_map(|step| match &step.action {
@@ -301,12 +304,12 @@ impl Checked {
                 .portal
                 .document
                 .iter()
-                .chain(later)
+                .chain(later_documents)
                 .any(|document| document.release == sample.version)
         {
             control.publish(&sample).await.map_err(preflight_failed)?;
         }
-        Ok(Connected {
+        Ok(ConnectedTarget {
             control: control.map(Arc::new),
             unavailable,
             tokens,
@@ -321,17 +324,21 @@ impl Checked {
         let values = headers.values().filter_map(|value| value.to_str().ok());
         secrets.extend(values.flat_map(str::split_whitespace).map(str::to_owned));
         let adapter = Adapter::open(&source, headers, &self.client)
-            .map_err(|why| preflight_failed(format!("--control: {why}")))?;
+            .map_err(|error| preflight_failed(format!("--control: {error}")))?;
         Ok(Some(ControlClient { adapter, secrets }))
     }
 }
 
 /// The capabilities that the target lacks. An adapter that declares nothing is assumed to implement every call.
-fn unavailable(way: &Way, has_control: bool, declared: Option<&[Capability]>) -> Unavailable {
+fn unavailable(
+    address: &TargetAddress,
+    has_control: bool,
+    declared: Option<&[Capability]>,
+) -> Unavailable {
     let remedy = |capability: Capability| {
         match capability {
 Capability::Restart => Some("only the embedded portal can be restarted or reset; use the `refuse` fault for an outage".to_owned()),
-Capability::ReleaseKey => (!way.is_manager && way.release_keys.is_empty()).then(|| "needs --release-key".to_owned()),
+Capability::ReleaseKey => (!address.is_manager && address.release_keys.is_empty()).then(|| "needs --release-key".to_owned()),
 _ if !has_control => Some("needs --control".to_owned()),
 _ => declared.filter(|it| !it.contains(&capability)).map(|_| format!("needs the `{capability}` capability in the control adapter")),
 }
@@ -342,7 +349,7 @@ _ => declared.filter(|it| !it.contains(&capability)).map(|_| format!("needs the 
         .collect()
 }
 
-/// A short ID that differs between runs, whatever their seed.
+/// A short ID that differs between runs, even if they have the same seed.
 pub fn run_id() -> String {
     let unique = format!(
         "{} {}",
@@ -352,8 +359,8 @@ pub fn run_id() -> String {
     Sha256Hex::of(unique.as_bytes()).to_string()[..8].to_owned()
 }
 
-/// A failure, and what to look at where it does not say so itself.
-fn explained(failure: &Failure) -> String {
+/// Describes a failure, with a hint if it is a TLS error.
+fn describe_failure(failure: &Failure) -> String {
     match failure {
         Failure::Tls(_) => format!(
             "{failure}; it must speak TLS with a trusted certificate; name a private CA or a self-signed certificate with \
@@ -363,38 +370,38 @@ fn explained(failure: &Failure) -> String {
     }
 }
 
-/// Asks the portal for anything, again and again, until it answers anything.
-async fn reach(transport: &Transport, within: Duration) -> Result<(), NotStarted> {
+/// Retries `GET /` until the portal sends any response, or `within` has elapsed.
+async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result<(), NotStarted> {
     let clock = SystemClock::start();
-    let given_up = Monotonic::from_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
-    let mut last = String::new();
-    let asking = async {
+    let deadline = Monotonic::from_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
+    let mut last_error = String::new();
+    let attempts = async {
         loop {
-            let anything = Exchange {
+            let request = Exchange {
                 method: http::Method::GET,
                 path: "/",
                 headers: http::HeaderMap::new(),
                 body: Default::default(),
                 patience: TimeoutMode::Whole,
             };
-            // What is under way at the end says more than how it was before.
-            last = "it did not respond".to_owned();
-            match transport.connection().exchange(anything, &mut ()).await {
+            // If the deadline interrupts this attempt, report that instead of an earlier error.
+            last_error = "it did not respond".to_owned();
+            match transport.connection().exchange(request, &mut ()).await {
                 Ok(_) => return,
-                Err(failure) => last = explained(&failure),
+                Err(failure) => last_error = describe_failure(&failure),
             }
             clock.sleep_until(clock.now().monotonic.plus_ms(500)).await;
         }
     };
     let reached = tokio::select! {
         biased;
-        () = asking => true,
-        () = clock.sleep_until(given_up) => false,
+        () = attempts => true,
+        () = clock.sleep_until(deadline) => false,
     };
     match reached {
         true => Ok(()),
         false => Err(preflight_failed(format!(
-            "the portal at {} did not respond within {} s: {last}",
+            "the portal at {} did not respond within {} s: {last_error}",
             transport.base(),
             within.as_secs()
         ))),
@@ -409,31 +416,31 @@ async fn assign_tokens(
     identities: Option<&Identities>,
     issuer: Option<&ControlClient>,
 ) -> Result<Vec<Vec<Option<TokenLine>>>, NotStarted> {
-    let mut known = Vec::new();
+    let mut stored_agents = Vec::new();
     for (population, range) in scenario.populations.iter().zip(ranges) {
-        let member = |index| match identities {
+        let load = |index| match identities {
             Some(identities) if population.protocol == Protocol::Pbx => {
-                let member = identities.member(scenario.seed, population, index);
-                member.map_err(|why| preflight_failed(format!("--identities: {why}")))
+                let loaded = identities.load(scenario.seed, population, index);
+                loaded.map_err(|error| preflight_failed(format!("--identities: {error}")))
             }
             _ => Ok(None),
         };
-        let members = (range.first..range.end()).map(member);
-        known.push(members.collect::<Result<Vec<_>, _>>()?);
+        let specs = (range.first..range.end()).map(load);
+        stored_agents.push(specs.collect::<Result<Vec<_>, _>>()?);
     }
     if let Some(issuer) = issuer {
         let mut new = Vec::new();
-        for ((population, range), known) in scenario
+        for ((population, range), stored_agents) in scenario
             .populations
             .iter()
             .zip(ranges)
-            .zip(&known)
+            .zip(&stored_agents)
             .filter(|((it, _), _)| it.protocol == Protocol::Pbx)
         {
             new.extend(
                 (range.first..)
-                    .zip(known)
-                    .filter(|(_, kept)| kept.is_none())
+                    .zip(stored_agents)
+                    .filter(|(_, stored)| stored.is_none())
                     .map(|(index, _)| (population, index)),
             );
         }
@@ -445,39 +452,44 @@ async fn assign_tokens(
     // Like the keys, an unspecified server ID follows the token, so that it is new exactly when the token is.
     for line in &mut tokens {
         line.server_id
-            .get_or_insert_with(|| Lineage::of_token(scenario.seed, &line.token).server_id());
+            .get_or_insert_with(|| AgentSeed::from_token(scenario.seed, &line.token).server_id());
     }
-    let kept = known.iter().flatten().flatten();
-    let kept: BTreeSet<_> = kept.map(|member| (&member.cluster, &member.node)).collect();
-    // Those of nodes that are known have been used by them.
-    let is_unused = |token: &TokenLine| !kept.contains(&(&token.cluster_id, &token.node_name));
+    let stored_nodes = stored_agents.iter().flatten().flatten();
+    let stored_nodes: BTreeSet<_> = stored_nodes
+        .map(|spec| (&spec.cluster, &spec.node))
+        .collect();
+    // Agents with a stored identity have already used their tokens.
+    let is_unused =
+        |token: &TokenLine| !stored_nodes.contains(&(&token.cluster_id, &token.node_name));
     let tokens: Vec<TokenLine> = tokens.into_iter().filter(is_unused).collect();
-    let have = tokens.len();
-    let (mut tokens, mut without) = (tokens.into_iter(), 0);
+    let available = tokens.len();
+    let (mut tokens, mut shortfall) = (tokens.into_iter(), 0);
     let mut populations = Vec::new();
-    for ((population, range), known) in scenario.populations.iter().zip(ranges).zip(&known) {
-        let mut of_agents = vec![None; range.first as usize];
-        for member in known {
-            if member.is_some() || population.protocol == Protocol::CheckIn {
-                of_agents.push(None);
+    for ((population, range), stored_agents) in
+        scenario.populations.iter().zip(ranges).zip(&stored_agents)
+    {
+        let mut agent_tokens = vec![None; range.first as usize];
+        for spec in stored_agents {
+            if spec.is_some() || population.protocol == Protocol::CheckIn {
+                agent_tokens.push(None);
             } else if let Some(token) = tokens.next() {
-                of_agents.push(Some(token));
+                agent_tokens.push(Some(token));
             } else {
-                without += 1;
+                shortfall += 1;
             }
         }
-        populations.push(of_agents);
+        populations.push(agent_tokens);
     }
-    if without == 0 {
+    if shortfall == 0 {
         return Ok(populations);
     }
     let agents: u64 = ranges.iter().map(|it| it.count).sum();
-    let most = scenario.agents() - without;
+    let max_agents = scenario.agents() - shortfall;
     Err(preflight_failed(format!(
-        "{have} tokens{} for {agents} agents: make more, or run fewer (--agents {most})",
+        "{available} tokens{} for {agents} agents: make more, or run fewer (--agents {max_agents})",
         match identities {
             None => String::new(),
-            Some(_) => format!(" and {} identities", kept.len()),
+            Some(_) => format!(" and {} identities", stored_nodes.len()),
         },
     )))
 }

@@ -1,7 +1,8 @@
-//! A simulated node in real time: what a task costs is waited for, what it comes to is the model's answer.
+//! A simulated node in real time: it sleeps for each task's modelled duration, and returns the
+//! model's result.
 //!
-//! The model ([`SimHost`]) never waits; this is the only thing that does. A crash is dropping what waits, and telling the
-//! model what was under way.
+//! The model ([`SimHost`]) never waits. A crash drops the waiting futures, and passes the
+//! interrupted task to the model.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,62 +28,64 @@ use protocol::seal::{Sealed, Secret};
 use protocol::sign::Signature;
 use tokio::sync::Notify;
 
-pub use crate::plan::population::CrashLeaves;
-use crate::plan::population::Member;
+use crate::plan::population::AgentSpec;
+pub use crate::plan::population::CrashRemnants;
 
-/// A node and its disk. A clone is another handle to the same ones.
+/// A simulated node and its disk. Clones share the same state.
 #[derive(Debug, Clone)]
-pub struct Node(Arc<Parts>);
+pub struct Node(Arc<NodeState>);
 
 #[derive(Debug)]
-struct Parts {
+struct NodeState {
     host: Mutex<SimHost>,
     disk: Mutex<SimDisk<Durable>>,
-    /// The task that runs; none between two.
+    /// The task in progress, if any.
     running: Mutex<Option<Box<(StepRecord, Task)>>>,
     clock: SystemClock,
     write_ms: u64,
-    member: Arc<Member>,
-    /// The node has gone down, as a task of it was to do.
+    spec: Arc<AgentSpec>,
+    /// Notified when a task shuts the node down.
     went_down: Notify,
-    /// The rollback timer was armed or disarmed.
+    /// Notified when the rollback timer is armed or disarmed.
     armed: Notify,
 }
 
 impl Node {
-    /// A member's node, with what is kept of it on its disk. A durable write takes `write_ms`.
-    pub fn new(host: SimHost, member: Arc<Member>, clock: SystemClock, write_ms: u64) -> Self {
-        let kept = member.kept.as_ref();
-        let durable = kept.map_or_else(Durable::default, |kept| kept.durable());
-        Self(Arc::new(Parts {
+    /// Creates an agent's node, with any stored state on its disk. A durable write takes
+    /// `write_ms`.
+    pub fn new(host: SimHost, spec: Arc<AgentSpec>, clock: SystemClock, write_ms: u64) -> Self {
+        let stored = spec.kept.as_ref();
+        let durable = stored.map_or_else(Durable::default, |stored| stored.durable());
+        Self(Arc::new(NodeState {
             host: Mutex::new(host),
             disk: Mutex::new(SimDisk::new(durable)),
             running: Mutex::new(None),
             clock,
             write_ms,
-            member,
+            spec,
             went_down: Notify::new(),
             armed: Notify::new(),
         }))
     }
 
-    /// The durable record: what the next boot begins with.
+    /// The persisted state, which the next boot starts from.
     pub fn durable(&self) -> Arc<Durable> {
         lock(&self.0.disk).read()
     }
 
-    /// The agent program that is started next, or runs.
+    /// The version of the agent binary that is running or will start next.
     pub fn agent_version(&self) -> AgentVersion {
         self.host().agent_version().clone()
     }
 
-    /// The version that the rollback timer has put back (UPD-3).
+    /// The version that the rollback timer rolled back from (UPD-3).
     pub fn rolled_back_from(&self) -> Option<AgentVersion> {
         self.host().rolled_back_from()
     }
 
-    /// Waits until the rollback timer has put the previous program back; what runs is to be dropped (UPD-2).
-    pub async fn rolls_back(&self) {
+    /// Waits until the rollback timer has restored the previous binary. The caller must then drop
+    /// the running agent (UPD-2).
+    pub async fn wait_for_rollback(&self) {
         loop {
             let armed = self.0.armed.notified();
             let fires_at = self.host().rolls_back_at();
@@ -105,22 +108,22 @@ impl Node {
         *lock(&self.0.running) = None;
     }
 
-    /// Whether its agent's program ends as soon as it is started.
+    /// Whether the agent binary exits immediately after it starts.
     pub fn dies_at_start(&self) -> bool {
         self.host().defect() == Some(Defect::DiesAtStart)
     }
 
-    /// How long its agent is away that has ended by itself.
+    /// The delay before an agent that exited is restarted.
     pub fn restart_time(&self) -> Duration {
         Duration::from_millis(self.host().restart_ms())
     }
 
-    /// By how much longer than usual its next start takes.
+    /// The delay that faults add to the next boot.
     pub fn boot_delay(&self) -> Duration {
         Duration::from_millis(self.host().boot_delay_ms(self.now()))
     }
 
-    /// Whether a request gets out to the portal.
+    /// Whether a request to `endpoint` can reach the portal.
     pub fn reaches_portal(&self, endpoint: Endpoint) -> bool {
         self.host().reaches_portal(endpoint, self.now())
     }
@@ -130,28 +133,28 @@ impl Node {
         self.host().token_dropped()
     }
 
-    /// The node has crashed, and its power comes back after so long.
-    pub fn crash(&self, leaves: CrashLeaves, lasts: Duration) {
-        lock(&self.0.disk).crash(leaves.write);
-        let under_way = lock(&self.0.running).take();
-        let lasts_ms = u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX);
-        let now = self.now().plus_ms(lasts_ms);
-        match under_way.map(|boxed| *boxed) {
+    /// Crashes the node. Its power returns after `downtime`.
+    pub fn crash(&self, remnants: CrashRemnants, downtime: Duration) {
+        lock(&self.0.disk).crash(remnants.write);
+        let interrupted = lock(&self.0.running).take();
+        let downtime_ms = u64::try_from(downtime.as_millis()).unwrap_or(u64::MAX);
+        let now = self.now().plus_ms(downtime_ms);
+        match interrupted.map(|boxed| *boxed) {
             Some((record, task)) => {
-                self.host().interrupt(&record, &task, leaves.task, now);
+                self.host().interrupt(&record, &task, remnants.task, now);
             }
-            None => self.host().crash(leaves.task.fall, now),
+            None => self.host().crash(remnants.task.fall, now),
         }
     }
 
-    /// The agent's process has stopped, and the node keeps running.
+    /// Stops the agent's process. The node keeps running.
     pub(super) fn stop_agent(&self) {
         let task = Interruption {
             effects: 0,
             fall: CrashScope::Program,
         };
         self.crash(
-            CrashLeaves {
+            CrashRemnants {
                 task,
                 write: InFlight::Lost,
             },
@@ -159,10 +162,11 @@ impl Node {
         );
     }
 
-    /// Waits until the node goes down by itself: as a task of it is to do, or on its way back from an upgrade that nobody
-    /// has kept (OP-6). Its power has come back then; what ran on it is to be dropped.
-    pub async fn goes_down(&self) {
-        let goes_back = async {
+    /// Waits until the node reboots, either because a task requested it or to roll back an
+    /// uncommitted upgrade (OP-6). The power is back on return, and the caller must drop the
+    /// running agent.
+    pub async fn wait_for_reboot(&self) {
+        let image_rollback = async {
             let at = self.host().image_rollback_at();
             match at {
                 Some(at) => self.0.clock.sleep_until(at).await,
@@ -178,7 +182,7 @@ impl Node {
         };
         tokio::select! {
             () = self.0.went_down.notified() => {}
-            is_due = goes_back => if !is_due {
+            is_due = image_rollback => if !is_due {
                 self.0.went_down.notified().await;
             }
         }
@@ -199,8 +203,8 @@ impl Node {
         self.0.clock.now().monotonic
     }
 
-    /// What costs nothing takes no turn of the timer either.
-    async fn pass(&self, ms: u64) {
+    /// Sleeps for `ms`. A zero duration does not wait for a timer tick.
+    async fn sleep_ms(&self, ms: u64) {
         if ms == 0 {
             return;
         }
@@ -208,7 +212,7 @@ impl Node {
     }
 }
 
-/// Nothing here panics while it holds a lock; if it did, the member's task has ended and nobody reads on.
+/// Ignores poisoning: a panic under the lock would end the agent's task, which is the only reader.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -229,28 +233,28 @@ impl Host<Agent> for Node {
     ) -> Result<TaskOutput, TaskFailure> {
         let cost_ms = self.host().begin(task.record(), task, self.now());
         *lock(&self.0.running) = Some(Box::new((task.record().clone(), Task::clone(task))));
-        self.pass(cost_ms).await;
+        self.sleep_ms(cost_ms).await;
         *lock(&self.0.running) = None;
-        let ended = self.host().finish(task.record(), task, self.now());
+        let outcome = self.host().finish(task.record(), task, self.now());
         if matches!(**task, Task::ArmRollback { .. } | Task::CommitProgram) {
             self.0.armed.notify_one();
         }
-        let done = match ended {
-            TaskOutcome::Told(told) => told?,
+        let output = match outcome {
+            TaskOutcome::Told(result) => result?,
             TaskOutcome::WentDown => {
                 self.0.went_down.notify_one();
                 pending().await
             }
         };
-        if let (Task::StoreBootstrap(answer), Some(kept)) = (&**task, &self.0.member.kept) {
-            kept.bootstrapped(answer);
+        if let (Task::StoreBootstrap(response), Some(stored)) = (&**task, &self.0.spec.kept) {
+            stored.set_bootstrap(response);
         }
-        Ok(done)
+        Ok(output)
     }
 
     async fn lease(&self, call: LeaseCall) -> Result<LeaseReply, LeaseFailure> {
         let cost_ms = self.host().lease_cost_ms();
-        self.pass(cost_ms).await;
+        self.sleep_ms(cost_ms).await;
         self.host().lease(&call, self.now())
     }
 
@@ -261,30 +265,31 @@ impl Host<Agent> for Node {
 
 impl Store<Agent> for Node {
     async fn store(&mut self, durable: Arc<Durable>) -> Result<(), StoreFailure> {
-        let taken = self.host().check_writable(self.now());
+        let writable = self.host().check_writable(self.now());
         lock(&self.0.disk).begin(durable);
-        self.pass(self.0.write_ms).await;
-        if let Err(why) = taken {
+        self.sleep_ms(self.0.write_ms).await;
+        if let Err(error) = writable {
             lock(&self.0.disk).fail();
-            let message = format!("state.json: {why}");
+            let message = format!("state.json: {error}");
             return Err(StoreFailure { message });
         }
         lock(&self.0.disk).finish();
-        let member = &self.0.member;
-        if let Some(kept) = &member.kept {
-            kept.write(member, &self.durable());
+        let spec = &self.0.spec;
+        if let Some(stored) = &spec.kept {
+            stored.write(spec, &self.durable());
         }
         Ok(())
     }
 }
 
-/// The node's own clocks, which may be wrong. Unlike what the node does here, its agent sees them.
+/// The node's own clock, including injected errors. The agent sees these errors, but the node's
+/// internal timing does not.
 impl Clock for Node {
     fn now(&self) -> Now {
         let now = self.0.clock.now();
-        let off_ms = self.host().clock_off_ms(now.monotonic);
+        let offset_ms = self.host().clock_off_ms(now.monotonic);
         Now {
-            wall: Wall::from_unix_ms(now.wall.unix_ms().saturating_add(off_ms)),
+            wall: Wall::from_unix_ms(now.wall.unix_ms().saturating_add(offset_ms)),
             ..now
         }
     }

@@ -11,46 +11,46 @@ use crate::plan::credentials::{TokenCommand, TokenSource};
 use crate::target::external::adapter::ControlSource;
 use crate::worker::Program;
 
-/// What a run is given beside its scenario.
+/// The options of a live run that are not part of its scenario.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The portal to run against; none for the embedded one.
-    pub portal: Option<ForeignPortal>,
+    pub portal: Option<ExternalPortal>,
     /// Whether the user confirmed that they own a target on another machine.
     pub owns_target: bool,
-    /// How long the portal may take to answer at all before the run starts.
+    /// How long to wait for the portal's first response before the run starts.
     pub reach_within: Duration,
-    /// Versions by program, for the result.
+    /// The version of each binary, for the result.
     pub versions: BTreeMap<String, String>,
-    /// The commit that the program was built from, for the result.
+    /// The commit that the binary was built from, for the result.
     pub commit: Option<String>,
-    /// How processes are started that the fleet can be split into; none if it is never split.
+    /// How to start worker processes. With `None`, the fleet always runs in this process.
     pub shards: Option<Sharding>,
 }
 
 /// How a fleet is split into processes.
 #[derive(Debug, Clone)]
 pub struct Sharding {
-    /// Into how many; without, as the connections need.
+    /// The number of shards. With `None`, it is derived from the number of connections.
     pub count: Option<u64>,
-    /// What they are.
+    /// The binary to run as a worker.
     pub program: Program,
 }
 
-/// A portal that somebody else runs.
+/// A portal or Manager that the run does not start itself.
 #[derive(Debug, Clone)]
-pub struct ForeignPortal {
-    /// Its base URL.
+pub struct ExternalPortal {
+    /// The base URL.
     pub url: String,
-    /// Whether it is a Manager, whose agents check in.
+    /// Whether the target is a Manager, which serves check-in agents.
     pub is_manager: bool,
-    /// A file with the key that these show.
+    /// A file with the API key for the Manager.
     pub api_key: Option<PathBuf>,
     /// Tokens to enroll with.
     pub tokens: Option<TokenSource>,
     /// The running token command, if any. Canceling the run during preflight stops it.
     pub token_command: TokenCommand,
-    /// A folder of identities: those in it are taken up again, those that are new are put there.
+    /// A directory of stored identities. Existing ones are reused, and new ones are saved there.
     pub identities: Option<PathBuf>,
     /// A file with the public keys that its releases are signed with.
     pub release_key: Option<PathBuf>,
@@ -67,22 +67,22 @@ pub struct ExternalOptions {
     pub control_headers: Vec<String>,
 }
 
-/// How a run is ended from outside.
+/// A request to end a run early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interrupt {
-    /// It is not.
+    /// The run has not been interrupted.
     No,
-    /// Calls under way may end; then it reports.
+    /// The run lets the requests in flight finish, and then reports.
     Gently,
-    /// It reports at once.
+    /// The run reports immediately.
     AtOnce,
 }
 
 /// A request from the dashboard or console to a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Wanted {
-    /// Single agents that its snapshots are to show.
+pub struct DashboardRequest {
+    /// The agent rows to include in snapshots.
     pub agents: Option<AgentQuery>,
-    /// Whether arrivals are to be held: agents that have arrived go on.
+    /// Whether arrivals are paused. Agents that have already started keep running.
     pub held: bool,
 }

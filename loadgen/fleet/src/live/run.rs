@@ -1,8 +1,9 @@
-//! One run, from its preflight to its result.
+//! A live run, from its preflight checks to its result.
 //!
-//! [`prepare`] finds out whether the run can be had, says what it will need, and starts what it is made of; [`Prepared::start`]
-//! lets it run on threads of its own; [`Run`] is how a face looks on and ends it. A run always ends: its duration, or an
-//! interruption, and a grace for the calls under way.
+//! [`prepare`] checks that the run can start, reports the resources that it needs, and starts its
+//! workers. [`PreparedRun::start`] runs it on its own threads. A front end observes and interrupts
+//! it through [`Run`]. A run always ends: after its duration or an interrupt, plus a grace period
+//! for the requests in flight.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -20,47 +21,44 @@ use super::assembly::Assembly;
 use super::capacity::{Event, Plan};
 use super::coordinator::Coordinator;
 use super::distributed::{Membership, Start};
-use super::external::Checked;
-pub use super::options::{ExternalOptions, ForeignPortal, Interrupt, Options, Sharding, Wanted};
+use super::external::ValidatedTarget;
+pub use super::options::{
+    DashboardRequest, ExternalOptions, ExternalPortal, Interrupt, Options, Sharding,
+};
 pub use crate::plan::NotStarted;
 use crate::plan::population::split;
-use crate::plan::preflight::{self, Need, Split, fit};
+use crate::plan::preflight::{self, Requirements, Split, fit};
 use crate::plan::preflight_failed;
 use crate::plan::secrets::canaries;
 pub use crate::target::external::adapter::ControlSource;
-use crate::usage::{Part, room_for_threads, runtime_threads};
+use crate::usage::{ThreadGroup, check_thread_capacity, runtime_threads};
 
 /// A run that passed its preflight checks and is ready to start.
-pub struct Prepared {
+pub struct PreparedRun {
     /// Present if this is a capacity search.
     search: Option<(Plan, fn(Event<'_>))>,
     runtime: Runtime,
     coordinator: Coordinator,
     interrupt: watch::Sender<Interrupt>,
-    told: Vec<String>,
-    /// A folder that no other run is to use.
-    held: Option<File>,
+    messages: Vec<String>,
+    /// The lock that keeps other runs out of the identities directory.
+    directory_lock: Option<File>,
 }
 
-/// Finds out whether a run can be had, and starts what it is made of: the embedded portal, processes of its own where the
-/// fleet is split. Waits for the portal; not to be called on a runtime's threads.
+/// Runs the preflight checks, and starts the embedded portal and any worker processes.
 ///
-/// # Errors
-/// See [`NotStarted`].
-pub fn prepare(scenario: Scenario, options: Options) -> Result<Prepared, NotStarted> {
+/// Blocks until the portal is ready, so it must not be called from an async runtime.
+pub fn prepare(scenario: Scenario, options: Options) -> Result<PreparedRun, NotStarted> {
     prepare_with(scenario, options, &ExternalOptions::default())
 }
 
 /// Like [`prepare`], with options for an external target.
-///
-/// # Errors
-/// See [`NotStarted`].
 pub fn prepare_with(
     scenario: Scenario,
     options: Options,
     external: &ExternalOptions,
-) -> Result<Prepared, NotStarted> {
-    let target = Checked::if_any(&options, external, &scenario)?;
+) -> Result<PreparedRun, NotStarted> {
+    let target = ValidatedTarget::from_options(&options, external, &scenario)?;
     prepare_part(scenario, options, target, ShardId::WHOLE)
 }
 
@@ -68,57 +66,57 @@ pub fn prepare_with(
 pub(super) fn prepare_part(
     scenario: Scenario,
     options: Options,
-    foreign: Option<Checked>,
+    target: Option<ValidatedTarget>,
     part: ShardId,
-) -> Result<Prepared, NotStarted> {
+) -> Result<PreparedRun, NotStarted> {
     let ranges = split(&scenario.populations, part.index, part.count);
-    let need = Need {
-        embedded: foreign.is_none(),
-        loopback: foreign.as_ref().is_none_or(|foreign| foreign.is_loopback),
+    let requirements = Requirements {
+        embedded: target.is_none(),
+        loopback: target.as_ref().is_none_or(|target| target.is_loopback),
         split: match &options.shards {
             None => Split::Never,
             Some(Sharding { count, .. }) => count.map_or(Split::AsNeeded, Split::Into),
         },
-        ..Need::of(&scenario.populations, &ranges)
+        ..Requirements::for_ranges(&scenario.populations, &ranges)
     };
-    let fit = fit(need, preflight::offer());
-    if !fit.missing.is_empty() {
-        return Err(NotStarted::Preflight(fit.missing));
+    let resources = fit(requirements, preflight::available_resources());
+    if !resources.missing.is_empty() {
+        return Err(NotStarted::Preflight(resources.missing));
     }
-    room_for_threads(runtime_threads()).map_err(preflight_failed)?;
+    check_thread_capacity(runtime_threads()).map_err(preflight_failed)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .thread_name(Part::Agents.thread_name())
+        .thread_name(ThreadGroup::Agents.thread_name())
         .enable_all()
         .build()
         .map_err(preflight_failed)?;
-    let mut told = fit.told.clone();
+    let mut messages = resources.told.clone();
     let scenario = Arc::new(scenario);
-    let making = Assembly {
+    let assembly = Assembly {
         part,
         scenario: &scenario,
         program: options.shards.as_ref().map(|shards| &shards.program),
         canaries: canaries(&scenario),
-        fit,
+        resources,
     };
-    let mut held = None;
-    let (shards, unavailable) = match foreign {
-        Some(mut foreign) => {
-            held = foreign.held.take();
+    let mut directory_lock = None;
+    let (shards, unavailable) = match target {
+        Some(mut target) => {
+            directory_lock = target.directory_lock.take();
             let connected =
-                runtime.block_on(foreign.connect(&scenario, &ranges, options.reach_within))?;
+                runtime.block_on(target.connect(&scenario, &ranges, options.reach_within))?;
             if connected.unavailable.contains_key(&Capability::ReleaseKey) {
-                told.push("release keys: none given, so every document will be manifest_rejected (--release-key)".to_owned());
+                messages.push("release keys: none given, so every document will be manifest_rejected (--release-key)".to_owned());
             }
-            told.extend(scenario.skips(&connected.unavailable).preflight());
+            messages.extend(scenario.skips(&connected.unavailable).preflight());
             (
-                runtime.block_on(making.at_external(&foreign, &connected))?,
+                runtime.block_on(assembly.with_external_target(&target, &connected))?,
                 connected.unavailable,
             )
         }
         None => {
-            told.extend(scenario.no_data_warnings(PortalKind::Embedded));
+            messages.extend(scenario.no_data_warnings(PortalKind::Embedded));
             (
-                runtime.block_on(making.with_portals(&mut told))?,
+                runtime.block_on(assembly.with_portals(&mut messages))?,
                 Unavailable::new(),
             )
         }
@@ -132,22 +130,22 @@ pub(super) fn prepare_part(
     {
         return Err(preflight_failed(error));
     }
-    Ok(Prepared {
+    Ok(PreparedRun {
         search: None,
         coordinator,
         interrupt,
         runtime,
-        told,
-        held,
+        messages,
+        directory_lock,
     })
 }
 
-/// A run that is on its way.
+/// A handle to a run in progress.
 #[derive(Debug)]
 pub struct Run {
     snapshots: watch::Receiver<Snapshot>,
     metrics: watch::Sender<Exposition>,
-    wanted: watch::Sender<Wanted>,
+    dashboard_requests: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
     thread: JoinHandle<(RunResult, Decision)>,
 }
@@ -158,45 +156,45 @@ impl Run {
         self.metrics.subscribe()
     }
 
-    /// The run at its last second.
+    /// The latest snapshot, updated every second.
     pub fn snapshots(&self) -> watch::Receiver<Snapshot> {
         self.snapshots.clone()
     }
 
-    /// How to say what is wanted of it.
-    pub fn wanted(&self) -> watch::Sender<Wanted> {
-        self.wanted.clone()
+    /// The channel for requests from the dashboard or console.
+    pub fn dashboard_requests(&self) -> watch::Sender<DashboardRequest> {
+        self.dashboard_requests.clone()
     }
 
-    /// How to end it.
+    /// The channel for ending the run early.
     pub fn interrupt(&self) -> watch::Sender<Interrupt> {
         self.interrupt.clone()
     }
 
-    /// Waits for its end.
+    /// Blocks until the run has ended.
     ///
     /// # Panics
-    /// With the panic of the run's own thread.
+    /// If the run's thread panicked.
     pub fn wait(self) -> (RunResult, Decision) {
         match self.thread.join() {
-            Ok(ended) => ended,
+            Ok(outcome) => outcome,
             Err(panic) => std::panic::resume_unwind(panic),
         }
     }
 }
 
-impl std::fmt::Debug for Prepared {
+impl std::fmt::Debug for PreparedRun {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Prepared")
-            .field("told", &self.told)
+        f.debug_struct("PreparedRun")
+            .field("messages", &self.messages)
             .finish_non_exhaustive()
     }
 }
 
-impl Prepared {
-    /// What should be known before it starts, a line each.
-    pub fn told(&self) -> &[String] {
-        &self.told
+impl PreparedRun {
+    /// The lines to print before the run starts.
+    pub fn preflight_messages(&self) -> &[String] {
+        &self.messages
     }
 
     /// Makes the run stop as soon as it can no longer pass.
@@ -226,28 +224,28 @@ impl Prepared {
         self.start()
     }
 
-    /// Runs it.
+    /// Starts the run on its own thread.
     ///
     /// # Errors
-    /// When the system gives no threads.
+    /// If the thread cannot be created.
     pub fn start(self) -> Result<Run, NotStarted> {
         let (snapshot, snapshots) = watch::channel(Snapshot::default());
-        let (wanted, wants) = watch::channel(Wanted::default());
+        let (dashboard_requests, request_receiver) = watch::channel(DashboardRequest::default());
         let Self {
             runtime,
             coordinator,
             interrupt,
-            held,
+            directory_lock,
             search,
             ..
         } = self;
         let metrics = coordinator.metrics.clone();
         let thread = std::thread::Builder::new()
-            .name(Part::Agents.thread_name().to_owned())
+            .name(ThreadGroup::Agents.thread_name().to_owned())
             .spawn(move || {
-                let _until_its_end = held;
+                let _directory_lock = directory_lock;
                 match search {
-                    None => runtime.block_on(coordinator.run(&snapshot, wants)),
+                    None => runtime.block_on(coordinator.run(&snapshot, request_receiver)),
                     Some((plan, notify)) => {
                         runtime.block_on(coordinator.search(&snapshot, &plan, notify))
                     }
@@ -257,7 +255,7 @@ impl Prepared {
         Ok(Run {
             metrics,
             snapshots,
-            wanted,
+            dashboard_requests,
             interrupt,
             thread,
         })

@@ -33,36 +33,36 @@ pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, Unfinishe
 pub(super) use self::content::{CollectContent, ExpectContent};
 pub use self::external::{UpdateRelay, UseExternal};
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
-pub use self::progress::{Look, Scrape, Seen, Show, Violations, Weigh, Weighed};
+pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
 };
-use crate::live::agent::{Arrivals, Home, Outage, Size, Stage};
-use crate::live::shelf::Shelf;
-pub use crate::metrics::sum::{Report, Reported};
-use crate::metrics::tally::{Tally, lock};
+use crate::live::agent::{Arrivals, Outage, PopulationContext, Size, Stage};
+use crate::live::manifest_cache::ManifestCache;
+use crate::metrics::collector::{MetricsCollector, lock};
+pub use crate::metrics::sum::{Report, ShardReport};
 use crate::plan::identities::Identities;
-use crate::plan::population::{Kind, Member, is_meant_to_be_rejected, site_of};
-pub use crate::plan::roster::{Roster, Servers};
-pub use crate::target::address::Way;
+use crate::plan::population::{AgentSpec, PopulationConfig, expects_rejection, site_of};
+pub use crate::plan::roster::{ClusterServers, Roster};
+pub use crate::target::address::TargetAddress;
 use crate::target::external::interceptor::Interception;
-use crate::usage::{self, Part};
-use crate::worker::{InternalCommand as _, Worker, orders, unknown_command};
+use crate::usage::{self, ThreadGroup};
+use crate::worker::{InternalCommand as _, Worker, unknown_command, worker_commands};
 
-/// What a shard is to be.
+/// The configuration of a shard.
 #[derive(Serialize, Deserialize)]
 pub struct ShardSetup {
-    /// What the whole fleet is to do.
+    /// The scenario of the whole fleet.
     #[serde(with = "as_text")]
     pub scenario: Arc<Scenario>,
-    /// Every secret that the portal is handed in clear, to be found in no text.
+    /// The secrets that the portal receives as plain text. They must not appear in any output.
     pub canaries: Vec<String>,
-    /// The way to its portal.
-    pub portal: Way,
-    /// Who of each population is in it, in the order of the scenario.
+    /// The address of the shard's portal.
+    pub portal: TargetAddress,
+    /// The shard's agents for each population, in scenario order.
     pub rosters: Vec<Roster>,
-    /// Where identities are kept; none where they end with the run.
+    /// The directory of stored identities. With `None`, identities are not saved.
     pub identities: Option<PathBuf>,
 }
 
@@ -72,59 +72,59 @@ pub struct Shard {
     rosters: Vec<IndexRange>,
     transport: Transport,
     release_keys: Arc<ReleaseKeys>,
-    way: Way,
-    /// Present at an external target.
+    address: TargetAddress,
+    /// Present if the target is external.
     external: Option<Arc<Interception>>,
     /// Its clusters, by population.
-    clusters: Vec<Vec<Servers>>,
-    tallies: Vec<Arc<Mutex<Tally>>>,
-    /// By population, by the index in its roster.
-    seats: Vec<Vec<Seat>>,
-    /// Until they begin.
-    waiting: Vec<Waiting>,
+    clusters: Vec<Vec<ClusterServers>>,
+    collectors: Vec<Arc<Mutex<MetricsCollector>>>,
+    /// Indexed by population, then by position in its roster.
+    slots: Vec<Vec<AgentSlot>>,
+    /// The agents that [`Begin`] will spawn.
+    pending: Vec<PendingAgent>,
     agents: JoinSet<()>,
     stage: watch::Sender<Stage>,
     arrivals: watch::Sender<Arrivals>,
-    /// The last cut of power, by population.
+    /// The most recent power cut, by population.
     outages: Vec<watch::Sender<Outage>>,
     /// The running part of each population; empty except in a capacity search.
     sizes: Vec<watch::Sender<Size>>,
-    /// What goes wrong at its nodes.
+    /// The fault rules that apply to the nodes.
     faults: NodeFaults,
     clock: SystemClock,
     files_peak: u64,
 }
 
-/// Where a member is counted.
+/// An agent's collector, and its index in that collector.
 #[derive(Debug, Clone, Copy)]
-struct Seat {
-    tally: usize,
-    member: usize,
+struct AgentSlot {
+    collector: usize,
+    index: usize,
 }
 
-/// A member that has not begun.
-struct Waiting {
-    /// The site, if it checks in.
+/// An agent that has not been spawned yet.
+struct PendingAgent {
+    /// Used only by check-in agents.
     site: SiteId,
     population: usize,
-    member: Arc<Member>,
-    seat: Seat,
+    spec: Arc<AgentSpec>,
+    slot: AgentSlot,
 }
 
 impl Worker for Shard {
-    const NAME: &'static str = Part::Agents.thread_name();
+    const NAME: &'static str = ThreadGroup::Agents.thread_name();
     type Setup = ShardSetup;
     /// Its clusters, by population.
-    type Ready = Vec<Vec<Servers>>;
+    type Ready = Vec<Vec<ClusterServers>>;
     type Order = ShardOrder;
 
     async fn begin(setup: ShardSetup) -> Result<(Self, Self::Ready), String> {
         usage::raise_files_limit();
-        Self::of(setup)
+        Self::new(setup)
     }
 
-    async fn obey(&mut self, order: ShardOrder) -> serde_json::Result<String> {
-        order.done_by(self).await
+    async fn obey(&mut self, command: ShardOrder) -> serde_json::Result<String> {
+        command.done_by(self).await
     }
 
     async fn run_internal(&mut self, name: &str, arguments: Value) -> serde_json::Result<String> {
@@ -137,7 +137,7 @@ impl Worker for Shard {
 }
 
 impl Shard {
-    fn of(setup: ShardSetup) -> Result<(Self, Vec<Vec<Servers>>), String> {
+    fn new(setup: ShardSetup) -> Result<(Self, Vec<Vec<ClusterServers>>), String> {
         let release_keys = Arc::new(setup.portal.release_keys()?);
         let context = Context {
             release_keys: Arc::clone(&release_keys),
@@ -145,19 +145,21 @@ impl Shard {
         };
         let identities = match &setup.identities {
             None => None,
-            Some(folder) => Some(Identities::open(folder).map_err(|why| why.to_string())?),
+            Some(directory) => {
+                Some(Identities::open(directory).map_err(|error| error.to_string())?)
+            }
         };
         let mut shard = Self {
             rosters: setup.rosters.iter().map(Roster::range).collect(),
             transport: setup.portal.transport()?,
 
             release_keys,
-            tallies: Vec::new(),
+            collectors: Vec::new(),
             clusters: Vec::new(),
             external: None,
-            way: setup.portal.clone(),
-            seats: Vec::new(),
-            waiting: Vec::new(),
+            address: setup.portal.clone(),
+            slots: Vec::new(),
+            pending: Vec::new(),
             agents: JoinSet::new(),
             stage: watch::channel(Stage::Running).0,
             arrivals: watch::channel(Arrivals::default()).0,
@@ -171,125 +173,144 @@ impl Shard {
             scenario: setup.scenario,
         };
         let scenario = Arc::clone(&shard.scenario);
-        let mut tally_of = BTreeMap::new();
+        let mut collector_by_cluster = BTreeMap::new();
         // One collector per worker thread and scope: more would cost memory without reducing contention.
         let workers = tokio::runtime::Handle::current().metrics().num_workers();
-        let mut first_tally_of = BTreeMap::new();
-        for (at, (population, roster)) in scenario.populations.iter().zip(setup.rosters).enumerate()
+        let mut first_collector_by_scope = BTreeMap::new();
+        for (population_index, (population, roster)) in
+            scenario.populations.iter().zip(setup.rosters).enumerate()
         {
             let scope = scenario.metrics_scope(population);
-            let first_tally = *first_tally_of.entry(scope).or_insert_with(|| {
-                let tally = |_| {
+            let first_collector = *first_collector_by_scope.entry(scope).or_insert_with(|| {
+                let new_collector = |_| {
                     Arc::new(Mutex::new(
-                        Tally::for_scenario(&scenario, scope, context.clone()).exporting(),
+                        MetricsCollector::for_scenario(&scenario, scope, context.clone())
+                            .with_prometheus_export(),
                     ))
                 };
-                shard.tallies.extend((0..workers).map(tally));
-                shard.tallies.len() - workers
+                shard.collectors.extend((0..workers).map(new_collector));
+                shard.collectors.len() - workers
             });
             let limits = Arc::new(Limits::REAL.scaled(population.tempo));
-            let (mut seats, mut clusters) = (Vec::new(), Vec::new());
+            let (mut slots, mut clusters) = (Vec::new(), Vec::new());
             for (index, token) in (roster.first..).zip(roster.tokens) {
-                let site = site_of(&scenario.populations, at, index);
-                let member = match population.protocol {
+                let site = site_of(&scenario.populations, population_index, index);
+                let spec = match population.protocol {
                     Protocol::Pbx => {
-                        member(scenario.seed, population, index, token, identities.as_ref())?
+                        agent_spec(scenario.seed, population, index, token, identities.as_ref())?
                     }
-                    Protocol::CheckIn => Member::on_site(scenario.seed, population, index, site)?,
+                    Protocol::CheckIn => {
+                        AgentSpec::on_site(scenario.seed, population, index, site)?
+                    }
                 };
-                // A cluster is counted in one place, so that a referee sees all of it.
-                let number = tally_of.len();
-                let cluster = member.cluster.clone();
-                let (tally, cluster) = *tally_of
+                // All agents of a cluster share a collector, so that the invariant checkers see the
+                // whole cluster.
+                let number = collector_by_cluster.len();
+                let cluster = spec.cluster.clone();
+                let (collector, cluster) = *collector_by_cluster
                     .entry((scope, cluster))
-                    .or_insert((first_tally + number % workers, number));
-                Servers::count(&mut clusters, &member);
-                let seat = shard.admit(&limits, &member, tally, cluster);
-                if is_meant_to_be_rejected(population, index) {
-                    lock(&shard.tallies[tally]).expect_rejection(seat.member);
+                    .or_insert((first_collector + number % workers, number));
+                ClusterServers::add_agent(&mut clusters, &spec);
+                let slot = shard.register(&limits, &spec, collector, cluster);
+                if expects_rejection(population, index) {
+                    lock(&shard.collectors[collector]).expect_rejection(slot.index);
                 }
-                seats.push(seat);
-                shard.waiting.push(Waiting {
+                slots.push(slot);
+                shard.pending.push(PendingAgent {
                     site,
-                    population: at,
-                    member: Arc::new(member),
-                    seat,
+                    population: population_index,
+                    spec: Arc::new(spec),
+                    slot,
                 });
             }
-            shard.seats.push(seats);
+            shard.slots.push(slots);
             shard.clusters.push(clusters);
         }
         let ready = shard.clusters.clone();
         Ok((shard, ready))
     }
 
-    fn admit(&self, limits: &Arc<Limits>, member: &Member, tally: usize, cluster: usize) -> Seat {
-        Seat {
-            tally,
-            member: lock(&self.tallies[tally]).admit(
-                member.cluster.clone(),
-                member.node.clone(),
+    fn register(
+        &self,
+        limits: &Arc<Limits>,
+        spec: &AgentSpec,
+        collector: usize,
+        cluster: usize,
+    ) -> AgentSlot {
+        AgentSlot {
+            collector,
+            index: lock(&self.collectors[collector]).register(
+                spec.cluster.clone(),
+                spec.node.clone(),
                 cluster,
                 limits,
             ),
         }
     }
 
-    /// The home of each population's agents.
-    fn homes(&self) -> Vec<Arc<Home>> {
-        let shelf = Shelf::default();
-        let home = |(population, outages): (&Population, &watch::Sender<Outage>)| Home {
-            kind: Kind::new(&self.scenario, population, &self.release_keys, &self.faults),
-            transport: self.transport.clone(),
-            spoken: self
-                .external
-                .as_ref()
-                .map(|it| it.spoken.clone())
-                .unwrap_or_default(),
-            api_key: self.way.api_key.clone(),
-            clock: self.clock,
-            shelf: shelf.clone(),
-            stage: self.stage.subscribe(),
-            arrivals: self.arrivals.subscribe(),
-            outages: outages.subscribe(),
-        };
+    /// Builds the shared context of each population.
+    fn population_contexts(&self) -> Vec<Arc<PopulationContext>> {
+        let manifest_cache = ManifestCache::default();
+        let build_context =
+            |(population, outages): (&Population, &watch::Sender<Outage>)| PopulationContext {
+                kind: PopulationConfig::new(
+                    &self.scenario,
+                    population,
+                    &self.release_keys,
+                    &self.faults,
+                ),
+                transport: self.transport.clone(),
+                spoken: self
+                    .external
+                    .as_ref()
+                    .map(|it| it.dialect_headers.clone())
+                    .unwrap_or_default(),
+                api_key: self.address.api_key.clone(),
+                clock: self.clock,
+                shelf: manifest_cache.clone(),
+                stage: self.stage.subscribe(),
+                arrivals: self.arrivals.subscribe(),
+                outages: outages.subscribe(),
+            };
         let populations = self.scenario.populations.iter().zip(&self.outages);
-        populations.map(home).map(Arc::new).collect()
+        populations.map(build_context).map(Arc::new).collect()
     }
 }
 
-/// One member, from its token or from what an earlier run has kept.
-fn member(
+/// Builds an agent's spec from its token, or from the identity that an earlier run stored.
+fn agent_spec(
     seed: u64,
     population: &Population,
     index: u64,
     token: Option<TokenLine>,
     identities: Option<&Identities>,
-) -> Result<Member, String> {
+) -> Result<AgentSpec, String> {
     match (token, identities) {
-        (Some(token), None) => Ok(Member::new(seed, population, index, token)),
+        (Some(token), None) => Ok(AgentSpec::new(seed, population, index, token)),
         (Some(token), Some(identities)) => {
-            let member = Member::new(seed, population, index, token);
-            Ok(identities.keep(member, population))
+            let spec = AgentSpec::new(seed, population, index, token);
+            Ok(identities.persist(spec, population))
         }
         (None, identities) => {
-            let kept = match identities {
-                Some(identities) => identities.member(seed, population, index),
+            let stored = match identities {
+                Some(identities) => identities.load(seed, population, index),
                 None => Ok(None),
             };
-            let nothing = || {
+            let missing = || {
                 format!(
                     "agent {index} of `{}` has neither a token nor an identity",
                     population.name
                 )
             };
-            kept.map_err(|why| why.to_string())?.ok_or_else(nothing)
+            stored
+                .map_err(|error| error.to_string())?
+                .ok_or_else(missing)
         }
     }
 }
 
-orders! {
-    /// What a shard can be asked.
+worker_commands! {
+    /// A command for a shard.
     pub enum ShardOrder of Shard {
         Begin,
         DocumentsSet,
@@ -323,14 +344,15 @@ orders! {
     }
 }
 
-/// A scenario as another process reads it: its text, which has no secrets in it, and the command line.
+/// Serializes a scenario for a worker process, as its text (which contains no secrets) and its
+/// command-line overrides.
 mod as_text {
     use serde::de::Error as _;
 
     use super::{Arc, Deserialize, Deserializer, Overrides, Scenario, Serialize, Serializer};
 
     #[derive(Serialize, Deserialize)]
-    struct Form {
+    struct SerializedScenario {
         name: String,
         text: String,
         overrides: Overrides,
@@ -340,19 +362,19 @@ mod as_text {
         scenario: &Arc<Scenario>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        let form = Form {
+        let serialized = SerializedScenario {
             name: scenario.name.clone(),
             text: scenario.text.clone(),
             overrides: scenario.overrides.clone(),
         };
-        form.serialize(serializer)
+        serialized.serialize(serializer)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Arc<Scenario>, D::Error> {
-        let form = Form::deserialize(deserializer)?;
-        Scenario::parse_with(&form.name, &form.text, form.overrides)
+        let serialized = SerializedScenario::deserialize(deserializer)?;
+        Scenario::parse_with(&serialized.name, &serialized.text, serialized.overrides)
             .map(Arc::new)
             .map_err(D::Error::custom)
     }

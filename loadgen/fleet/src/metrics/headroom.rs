@@ -1,41 +1,43 @@
-//! How near a run came to what limits its generator: whoever pushes a fleet further wants to know what gives way first.
+//! How close a run came to the generator's resource limits, and which limit a larger fleet would
+//! reach first.
 
 use std::fmt;
 
 use record::Micros;
 
-/// The most that a run has taken, beside what there is.
+/// The peak use and the limit of each resource.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct Headroom {
-    /// Processor time of all processes, the embedded portal's too, in the busiest second, as a share of one core.
-    pub(crate) cores: Used<f64>,
-    /// Open files of the process that had most.
-    pub(crate) files: Used<u64>,
+    /// CPU use of all processes in the busiest second, in cores. Includes the embedded portal.
+    pub(crate) cores: ResourceUse<f64>,
+    /// The highest number of open files in any one process.
+    pub(crate) files: ResourceUse<u64>,
     /// Resident memory of all processes.
-    pub(crate) memory_bytes: Used<u64>,
-    /// How late 99 % of the judged requests were at most; none where none was judged.
-    pub(crate) lateness: Used<Option<Micros>>,
+    pub(crate) memory_bytes: ResourceUse<u64>,
+    /// The 99th percentile of lateness in the measurement window. `None` if the window had no
+    /// requests.
+    pub(crate) lateness: ResourceUse<Option<Micros>>,
 }
 
-/// How much of something was taken.
+/// The peak use of a resource, and its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub(crate) struct Used<T> {
-    pub(crate) most: T,
-    pub(crate) of: T,
+pub(crate) struct ResourceUse<T> {
+    pub(crate) peak: T,
+    pub(crate) limit: T,
 }
 
-impl<T: Copy + PartialOrd> Used<T> {
-    /// So much is taken now.
-    pub(crate) fn see(&mut self, now: T) {
-        if now > self.most {
-            self.most = now;
+impl<T: Copy + PartialOrd> ResourceUse<T> {
+    /// Updates the peak with a new sample.
+    pub(crate) fn observe(&mut self, sample: T) {
+        if sample > self.peak {
+            self.peak = sample;
         }
     }
 }
 
-fn percent(most: f64, of: f64) -> f64 {
-    match of > 0.0 {
-        true => 100.0 * most / of,
+fn percent(peak: f64, limit: f64) -> f64 {
+    match limit > 0.0 {
+        true => 100.0 * peak / limit,
         false => 0.0,
     }
 }
@@ -49,29 +51,30 @@ impl fmt::Display for Headroom {
             lateness,
         } = self;
         let us = |time: Option<Micros>| time.map_or(0.0, |time| time.0 as f64);
-        let said = |time: Option<Micros>| time.map_or_else(|| "-".to_owned(), |t| t.to_string());
+        let format_time =
+            |time: Option<Micros>| time.map_or_else(|| "-".to_owned(), |t| t.to_string());
         let limits = [
-            ("processors", percent(cores.most, cores.of)),
-            ("open files", percent(files.most as f64, files.of as f64)),
+            ("processors", percent(cores.peak, cores.limit)),
+            ("open files", percent(files.peak as f64, files.limit as f64)),
             (
                 "memory",
-                percent(memory_bytes.most as f64, memory_bytes.of as f64),
+                percent(memory_bytes.peak as f64, memory_bytes.limit as f64),
             ),
-            ("lateness", percent(us(lateness.most), us(lateness.of))),
+            ("lateness", percent(us(lateness.peak), us(lateness.limit))),
         ];
         let nearest = limits
             .iter()
             .max_by(|one, other| one.1.total_cmp(&other.1))
-            .map_or("", |(what, _)| what);
+            .map_or("", |(name, _)| name);
         write!(f, "peak use of the generator's limits: ")?;
-        for (what, percent) in limits {
-            write!(f, "{what} {percent:.0} %, ")?;
+        for (name, percent) in limits {
+            write!(f, "{name} {percent:.0} %, ")?;
         }
         write!(
             f,
             "so {nearest} would be the first limit (lateness: 99 % within {}, {} allowed)",
-            said(lateness.most),
-            said(lateness.of)
+            format_time(lateness.peak),
+            format_time(lateness.limit)
         )
     }
 }
@@ -81,24 +84,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_limit_is_named() {
+    fn names_nearest_limit() {
         let mut headroom = Headroom {
-            cores: Used { most: 0.0, of: 2.0 },
-            files: Used {
-                most: 10_100,
-                of: 20_000,
+            cores: ResourceUse {
+                peak: 0.0,
+                limit: 2.0,
             },
-            memory_bytes: Used {
-                most: 1 << 30,
-                of: 8 << 30,
+            files: ResourceUse {
+                peak: 10_100,
+                limit: 20_000,
             },
-            lateness: Used {
-                most: Some(Micros::from_ms(2)),
-                of: Some(Micros::from_ms(10)),
+            memory_bytes: ResourceUse {
+                peak: 1 << 30,
+                limit: 8 << 30,
+            },
+            lateness: ResourceUse {
+                peak: Some(Micros::from_ms(2)),
+                limit: Some(Micros::from_ms(10)),
             },
         };
-        for seen in [0.4, 1.5, 0.3] {
-            headroom.cores.see(seen);
+        for sample in [0.4, 1.5, 0.3] {
+            headroom.cores.observe(sample);
         }
         assert_eq!(
             headroom.to_string(),
@@ -107,18 +113,18 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_judged_nothing_was_not_punctual() {
+    fn lateness_without_samples_is_shown_as_missing() {
         let mut headroom = Headroom::default();
-        headroom.lateness.of = Some(Micros::from_ms(100));
-        let said = headroom.to_string();
+        headroom.lateness.limit = Some(Micros::from_ms(100));
+        let text = headroom.to_string();
         assert!(
-            said.ends_with("(lateness: 99 % within -, 100 ms allowed)"),
-            "{said}"
+            text.ends_with("(lateness: 99 % within -, 100 ms allowed)"),
+            "{text}"
         );
     }
 
     #[test]
-    fn a_run_that_took_nothing_divides_by_nothing() {
+    fn zero_limits_do_not_divide_by_zero() {
         assert!(Headroom::default().to_string().contains("memory 0 %"));
     }
 }

@@ -1,5 +1,5 @@
-//! The ways in which a scenario means to stop its agents. An agent that stops for any other reason counts against every
-//! fleet statistic.
+//! The reasons for which a scenario intends its agents to stop. An agent that stops for any other
+//! reason counts against every fleet statistic.
 
 use protocol::problem::ProblemCode;
 use record::Outcome;
@@ -14,7 +14,7 @@ pub(super) struct Intent {
 }
 
 impl Intent {
-    pub(super) fn of(scenario: &Scenario) -> Self {
+    pub(super) fn from_scenario(scenario: &Scenario) -> Self {
         use ProblemCode::{
             ImageMismatch, InvalidToken, Revoked, ServerMismatch, TokenExpired, TokenUsed,
             TooManyRequests,
@@ -26,7 +26,8 @@ impl Intent {
                 Fault::Problem(problem) => {
                     intent.waits |=
                         problem.code == TooManyRequests || problem.retry_after.is_some();
-                    // These codes exist to turn an agent away. Others, such as `bad_signature`, model a malfunction.
+                    // These codes deliberately reject an agent. Others, such as `bad_signature`,
+                    // model a malfunction.
                     if matches!(
                         problem.code,
                         Revoked

@@ -1,4 +1,4 @@
-//! What the parts of a run come to: one result, in which each thing that was counted in a part is counted once.
+//! Merges the reports of a run's parts into one result, counting everything exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,37 +20,37 @@ use record::{
 use scenario::Scenario;
 
 use crate::metrics::GRACE;
-use crate::metrics::complaint::Complaints;
-use crate::metrics::sum::Reported;
+use crate::metrics::agent_problems::AgentProblems;
+use crate::metrics::sum::ShardReport;
 use crate::usage;
 
-/// What is left of a part of a fleet and its portal.
-pub(crate) struct PartReported {
-    pub(crate) shard: Reported,
-    /// The operations that the time line gave it.
+/// The final report of one part of a fleet and its portal.
+pub(crate) struct PartReport {
+    pub(crate) shard: ShardReport,
+    /// Statistics of the operations that the timeline queued for this part.
     pub(crate) operations: Fleet,
-    /// What its own portal has counted.
+    /// The counters of the part's embedded portal.
     pub(crate) portal: Option<PortalCounters>,
-    /// Processor time of that portal, where it has threads of its own, in microseconds.
+    /// The CPU time of that portal in microseconds, if it has its own threads.
     pub(crate) portal_cpu_us: Option<u64>,
-    /// What became of the time line there; empty where all parts have one in common.
+    /// The status of each timeline step in this part. Empty if all parts share one timeline.
     pub(crate) timeline: Vec<Step>,
-    /// What no figure says.
     pub(crate) notes: Vec<String>,
 }
 
-/// How often it is looked whether all have ended.
-pub(crate) const ENDED_EVERY_MS: u64 = 20;
+/// How often to check whether all agents have stopped.
+pub(crate) const STOP_POLL_INTERVAL_MS: u64 = 20;
 
-/// What a result says of agents whose last call has not ended in time.
-pub(crate) fn unanswered(agents: u64) -> String {
+/// The note about agents whose last request did not finish within the grace period.
+pub(crate) fn no_response_note(agents: u64) -> String {
     format!(
         "no response {} s after the end for {agents} agents; their requests count as `timed_out_answer`",
         GRACE.as_secs(),
     )
 }
 
-/// What is to happen when, before anything has. Steps that need an unavailable capability are marked as skipped.
+/// The timeline before any step has run. Steps that need an unavailable capability are marked as
+/// skipped.
 pub(crate) fn timeline(scenario: &Scenario, unavailable: &Unavailable) -> Vec<Step> {
     let steps = scenario.timeline.iter().map(|entry| Step {
         due: entry.at.into(),
@@ -63,7 +63,7 @@ pub(crate) fn timeline(scenario: &Scenario, unavailable: &Unavailable) -> Vec<St
     steps.collect()
 }
 
-/// What ran and when, here and at the run's own portal.
+/// The metadata of a run on this machine against the embedded portal.
 pub(crate) fn run_info(
     scenario: &Scenario,
     window: Window,
@@ -86,32 +86,31 @@ pub(crate) fn run_info(
     }
 }
 
-/// The result of a run, to which its parts are added as they come, in any order.
-pub(crate) struct Merged {
-    /// It has no figures yet, and nothing that they follow from.
+/// Builds the result of a run from its parts, which may be added in any order.
+pub(crate) struct ResultMerger {
+    /// Has no metrics or statistics until [`Self::finish`] fills them in.
     pub(crate) result: RunResult,
     recorded: RequestMetrics,
     fleet: Fleet,
-    complaints: Complaints,
-    /// The identities that agents of the parts hold so far.
+    problems: AgentProblems,
+    /// The agent IDs in the parts that were added so far.
     identities: BTreeSet<AgentId>,
 }
 
-impl Merged {
-    /// Into a result that has no part yet.
-    pub(crate) fn into(result: RunResult) -> Self {
+impl ResultMerger {
+    /// Starts from a result that has no parts yet.
+    pub(crate) fn new(result: RunResult) -> Self {
         Self {
             result,
             recorded: RequestMetrics::default(),
             fleet: Fleet::default(),
-            complaints: Complaints::default(),
+            problems: AgentProblems::default(),
             identities: BTreeSet::new(),
         }
     }
 
-    /// Adds another part.
-    pub(crate) fn add(&mut self, part: PartReported) {
-        let PartReported {
+    pub(crate) fn add(&mut self, part: PartReport) {
+        let PartReport {
             shard,
             operations,
             portal,
@@ -122,7 +121,7 @@ impl Merged {
         let mut part = RunResult::new(self.result.run.clone(), shard.populations);
         let mut fleet = shard.fleet;
         fleet.add(&operations);
-        // Those that several agents of one part hold, it has counted itself.
+        // A part has already counted the duplicates among its own agents.
         for identity in shard.identities.into_iter().collect::<BTreeSet<_>>() {
             fleet.duplicate_identities += u64::from(!self.identities.insert(identity));
         }
@@ -133,23 +132,23 @@ impl Merged {
         part.portal = portal;
         part.timeline = timeline;
         part.notes.extend(notes);
-        self.complaints.add(shard.complaints);
+        self.problems.add(shard.complaints);
         self.result
             .merge(part)
             .expect("they are disjoint parts of one run");
     }
 
-    /// The result, once all parts are in it.
-    pub(crate) fn whole(mut self) -> RunResult {
+    /// Completes the result, after all parts have been added.
+    pub(crate) fn finish(mut self) -> RunResult {
         self.result.fill(self.recorded, self.fleet);
         let notes = &mut self.result.notes;
-        notes.extend(suspect(&self.result.figures));
-        notes.extend(self.complaints.lines());
-        notes.extend(known_from_before(&self.result.account));
-        notes.extend(not_known(&self.result.account));
+        notes.extend(unreliable_run_note(&self.result.figures));
+        notes.extend(self.problems.lines());
+        notes.extend(enrollment_conflict_note(&self.result.account));
+        notes.extend(unknown_agent_note(&self.result.account));
         let responses = &self.result.fleet.responses;
         if self.result.run.portal.is_some() {
-            notes.extend(idle_timeout(responses));
+            notes.extend(idle_timeout_note(responses));
         }
         if self.result.run.portal.is_some() && responses.agents_with_document == 0 {
             notes.insert(
@@ -172,9 +171,10 @@ impl Merged {
     }
 }
 
-/// What all other figures are to be read with.
-fn suspect(figures: &Statistics) -> Option<String> {
-    figures.suspect.then(|| {
+/// A warning if so many requests failed to connect or timed out that the other statistics are
+/// unreliable.
+fn unreliable_run_note(statistics: &Statistics) -> Option<String> {
+    statistics.suspect.then(|| {
         format!(
             "this run may be unreliable: more than {} of its requests failed to connect or timed out",
             Quantity::Share(SUSPECT_SHARE)
@@ -183,7 +183,7 @@ fn suspect(figures: &Statistics) -> Option<String> {
 }
 
 /// Explains `stale_connection` errors of an external target that announces no idle timeout.
-fn idle_timeout(responses: &Responses) -> Option<String> {
+fn idle_timeout_note(responses: &Responses) -> Option<String> {
     let errors = responses.errors.iter().map(|error| &error.occurrences);
     let count: u64 = errors
         .filter(|it| (it.example.as_ref()).is_some_and(|text| text.ends_with(NO_KEEP_ALIVE)))
@@ -197,10 +197,10 @@ fn idle_timeout(responses: &Responses) -> Option<String> {
     })
 }
 
-/// What is behind `unknown_agent`: nobody has revoked these.
-fn not_known(account: &RequestCounters) -> Option<String> {
+/// Explains `unknown_agent` responses, which are not caused by a revocation.
+fn unknown_agent_note(counters: &RequestCounters) -> Option<String> {
     let unknown = Outcome::Problem(ProblemCode::UnknownAgent);
-    let count = account.total().ended[unknown];
+    let count = counters.total().ended[unknown];
     (count > 0).then(|| {
         format!(
             "{count} requests were refused with `unknown_agent`: the portal has forgotten these agents, or those of --identities are \
@@ -210,9 +210,9 @@ fn not_known(account: &RequestCounters) -> Option<String> {
 }
 
 /// Explains `conflict` responses to enrollments.
-fn known_from_before(account: &RequestCounters) -> Option<String> {
+fn enrollment_conflict_note(counters: &RequestCounters) -> Option<String> {
     let conflict = Outcome::Problem(ProblemCode::Conflict);
-    let count = account.endpoint(Endpoint::Enroll).ended[conflict];
+    let count = counters.endpoint(Endpoint::Enroll).ended[conflict];
     (count > 0).then(|| {
         format!(
             "{count} enrollments were refused with `conflict`: the portal may already know these nodes or keys; use fresh \

@@ -11,112 +11,120 @@ use record::worst::WorstAgents;
 use record::{Fleet, Micros, RequestMetrics};
 use serde::{Deserialize, Serialize};
 
-use crate::metrics::complaint::Complaints;
-use crate::metrics::tally::Tally;
+use crate::metrics::agent_problems::AgentProblems;
+use crate::metrics::collector::MetricsCollector;
 
-/// Everything that it has counted, once nobody runs any more.
+/// Requests a shard's final metrics, after all of its agents have stopped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Report {
-    /// When the run ended, from its start.
+    /// The end of the run, relative to its start.
     pub at: Micros,
-    /// Operations that have ended at their agents, with how many final results the portal has.
+    /// For each operation that its agent finished, the number of final results that the portal
+    /// stored.
     pub finals: Vec<(OperationId, u64)>,
 }
 
-/// What is left of a shard.
+/// The final metrics of a shard.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Reported {
-    /// Who was in it.
+pub struct ShardReport {
+    /// The agents that the shard ran.
     pub populations: Vec<PopulationPart>,
-    /// Requests.
+    /// Request counters and histograms.
     pub recorded: RequestMetrics,
-    /// What its agents went through, but for operations.
+    /// Fleet statistics, except those of operations.
     pub fleet: Fleet,
-    /// The rules that hold in every run, judged on its agents.
+    /// The results of the invariant checks on the shard's agents.
     pub referees: Vec<InvariantReport>,
-    /// What its agents complained of.
-    pub complaints: Complaints,
-    /// The identities that they hold.
+    /// The problems that the agents reported.
+    pub complaints: AgentProblems,
+    /// The IDs of the enrolled agents.
     pub identities: Vec<AgentId>,
-    /// What its process took.
+    /// The resource usage of the shard's process.
     pub generator: Generator,
 }
 
 impl Report {
-    /// What these tallies come to.
-    pub(crate) fn of(
+    /// Builds the final report from `collectors`.
+    pub(crate) fn build(
         &self,
-        tallies: Vec<Tally>,
+        collectors: Vec<MetricsCollector>,
         now: Now,
         populations: Vec<PopulationPart>,
         generator: Generator,
-    ) -> Reported {
-        let identities = tallies.iter().flat_map(Tally::identities).cloned();
+    ) -> ShardReport {
+        let identities = collectors
+            .iter()
+            .flat_map(MetricsCollector::identities)
+            .cloned();
         let identities = identities.collect();
         let operations = self.finals.iter().filter(|(_, results)| *results != 1);
-        let takers: BTreeSet<AgentName> = operations
-            .filter_map(|(operation, _)| tallies.iter().find_map(|tally| tally.taker(operation)))
+        let agents: BTreeSet<AgentName> = operations
+            .filter_map(|(operation, _)| {
+                collectors
+                    .iter()
+                    .find_map(|collector| collector.accepting_agent(operation))
+            })
             .collect();
         let mut not_once = WorstAgents::default();
-        for taker in takers {
-            not_once.record(Micros::ZERO, || taker);
+        for agent in agents {
+            not_once.record(Micros::ZERO, || agent);
         }
-        let mut sum = Sum::of(tallies, self.at);
+        let mut sum = CollectorTotals::new(collectors, self.at);
         sum.fleet.not_once = not_once;
         for (operation, results) in &self.finals {
-            sum.referees.stored_at_portal(now, operation, *results);
+            sum.invariants.stored_at_portal(now, operation, *results);
         }
-        Reported {
+        ShardReport {
             populations,
             recorded: sum.recorded,
             fleet: sum.fleet,
             // The final evaluation decides which are required.
-            referees: sum.referees.reports(&BTreeSet::new()),
-            complaints: sum.complaints,
+            referees: sum.invariants.reports(&BTreeSet::new()),
+            complaints: sum.problems,
             identities,
             generator,
         }
     }
 }
 
-/// All tallies together.
-pub(crate) struct Sum {
+/// The sum of several collectors.
+pub(crate) struct CollectorTotals {
     pub(crate) recorded: RequestMetrics,
     pub(crate) fleet: Fleet,
-    complaints: Complaints,
-    referees: InvariantCheckers,
+    problems: AgentProblems,
+    invariants: InvariantCheckers,
 }
 
-impl Sum {
-    pub(crate) fn of(tallies: impl IntoIterator<Item = Tally>, at: Micros) -> Self {
+impl CollectorTotals {
+    pub(crate) fn new(collectors: impl IntoIterator<Item = MetricsCollector>, at: Micros) -> Self {
         let mut sum = Self {
             recorded: RequestMetrics::default(),
             fleet: Fleet::default(),
 
-            complaints: Complaints::default(),
-            referees: InvariantCheckers::new(Context::empty()),
+            problems: AgentProblems::default(),
+            invariants: InvariantCheckers::new(Context::empty()),
         };
-        let mut held = BTreeSet::new();
-        for mut tally in tallies {
-            tally.close(at);
-            for (identity, member) in tally.holders() {
-                if !held.insert(identity.clone()) {
-                    sum.fleet.count_for(tally.scope.as_deref(), |fleet| {
+        let mut unique_ids = BTreeSet::new();
+        for mut collector in collectors {
+            collector.close(at);
+            for (identity, index) in collector.indexed_identities() {
+                if !unique_ids.insert(identity.clone()) {
+                    sum.fleet.count_for(collector.scope.as_deref(), |fleet| {
                         fleet.duplicate_identities += 1;
                     });
-                    let name = || tally.name(member);
+                    let name = || collector.name(index);
                     sum.fleet.doubled.record(Micros::ZERO, name);
                 }
             }
-            sum.recorded.add(tally.recorder.metrics());
-            sum.fleet.add(&tally.fleet);
-            if let Some(name) = &tally.scope {
+            sum.recorded.add(collector.recorder.metrics());
+            sum.fleet.add(&collector.fleet);
+            if let Some(name) = &collector.scope {
                 let population = sum.fleet.populations.entry(name.clone()).or_default();
-                population.requests.add(tally.recorder.metrics());
-                population.fleet.add(&tally.fleet);
+                population.requests.add(collector.recorder.metrics());
+                population.fleet.add(&collector.fleet);
             }
-            sum.complaints.add(tally.complaints);
-            sum.referees.append(tally.referees);
+            sum.problems.add(collector.complaints);
+            sum.invariants.append(collector.referees);
         }
         sum
     }

@@ -24,39 +24,40 @@ use portal_core::control::TokenLine;
 
 use crate::plan::token_file::{decode, parse_tokens};
 
-/// How long an HTTP endpoint may take to answer with tokens.
+/// The timeout for fetching tokens over HTTP.
 const HTTP_SECONDS_MAX: u64 = 10;
-/// What tokens may take for a fleet of any size, since there may be more of them than agents.
-const TOKENS_BYTES: usize = 64 << 20;
-/// What the token of one agent takes at most: a line has fewer bytes.
+/// The base size limit for any fleet, since a source may have more tokens than there are agents.
+const TOKENS_BASE_BYTES_MAX: usize = 64 << 20;
+/// The additional size limit per agent, which exceeds the length of a token line.
 const TOKEN_BYTES_MAX: usize = 512;
-/// Two keys and whatever is said about them.
+/// The size limit for a file with two keys and their comments.
 const KEYS_BYTES_MAX: usize = 64 << 10;
 
-/// Where tokens come from.
+/// A source of enrollment tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenSource {
     /// `FILE`.
     File(PathBuf),
-    /// `cmd:…`: what this command writes to its standard output.
+    /// `cmd:…`: the standard output of this command.
     Command(String),
-    /// `http:…` or `https:…`: what this URL answers.
+    /// `http:…` or `https:…`: the response body of this URL.
     Url(String),
 }
 
-/// Tokens, keys or identities that cannot be had; says where, why and what is expected.
+/// An error in loading tokens, keys or identities. It names the source, the cause and the expected
+/// format.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {why}", mask_urls(source_of))]
-pub struct Unusable {
-    source_of: String,
-    why: String,
+#[error("{}: {reason}", mask_urls(origin))]
+pub struct CredentialError {
+    origin: String,
+    reason: String,
 }
 
-impl Unusable {
-    pub(crate) fn new(source_of: impl Display, why: impl Display) -> Self {
+impl CredentialError {
+    pub(crate) fn new(origin: impl Display, reason: impl Display) -> Self {
         Self {
-            source_of: source_of.to_string(),
-            why: why.to_string(),
+            origin: origin.to_string(),
+            reason: reason.to_string(),
         }
     }
 }
@@ -81,12 +82,18 @@ impl FromStr for TokenSource {
 }
 
 impl TokenSource {
-    /// Reads all tokens, for so many agents; a command is in `running` meanwhile. To be called outside of a runtime's
-    /// threads: it waits.
+    /// Reads all tokens. `agents` determines the size limit, and `running` lets another thread kill
+    /// a token command.
+    ///
+    /// Blocks, so it must not be called from an async runtime.
     ///
     /// # Errors
-    /// When they cannot be read, or a line is no token.
-    pub fn read(&self, agents: u64, running: &TokenCommand) -> Result<Vec<TokenLine>, Unusable> {
+    /// If the source cannot be read, or a line is not a valid token.
+    pub fn read(
+        &self,
+        agents: u64,
+        running: &TokenCommand,
+    ) -> Result<Vec<TokenLine>, CredentialError> {
         self.read_with(agents, running, &Client::default())
     }
 
@@ -96,24 +103,24 @@ impl TokenSource {
         agents: u64,
         running: &TokenCommand,
         client: &Client,
-    ) -> Result<Vec<TokenLine>, Unusable> {
+    ) -> Result<Vec<TokenLine>, CredentialError> {
         let agents = usize::try_from(agents).unwrap_or(usize::MAX);
         let bytes_max = agents
             .saturating_mul(TOKEN_BYTES_MAX)
-            .saturating_add(TOKENS_BYTES);
-        let (source_of, text) = match self {
+            .saturating_add(TOKENS_BASE_BYTES_MAX);
+        let (origin, text) = match self {
             Self::File(path) => (path.display().to_string(), read_file(path, bytes_max)?),
             Self::Command(command) => (
                 format!("cmd:{command}"),
-                running.output_of(command, bytes_max)?,
+                running.run_command(command, bytes_max)?,
             ),
-            Self::Url(url) => (mask_url(url), body_of(url, bytes_max, client)?),
+            Self::Url(url) => (mask_url(url), fetch_text(url, bytes_max, client)?),
         };
-        parse_tokens(&text).map_err(|why| Unusable { source_of, why })
+        parse_tokens(&text).map_err(|reason| CredentialError { origin, reason })
     }
 }
 
-/// Reads to the end, which may never come: an error once there are more than `bytes_max`.
+/// Reads a source that may be endless, and fails once it exceeds `bytes_max`.
 pub(crate) fn read_at_most(source: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
@@ -127,65 +134,66 @@ fn too_large(bytes_max: usize) -> String {
     format!("it is larger than {} KiB", bytes_max / 1024)
 }
 
-fn read_file(path: &Path, bytes_max: usize) -> Result<String, Unusable> {
-    let unusable = |why: String| Unusable::new(path.display(), why);
+fn read_file(path: &Path, bytes_max: usize) -> Result<String, CredentialError> {
+    let to_error = |reason: String| CredentialError::new(path.display(), reason);
     let bytes = File::open(path)
         .and_then(|file| read_at_most(file, bytes_max))
-        .map_err(|error| unusable(error.to_string()))?;
-    decode(&bytes).ok_or_else(|| unusable("it is not UTF-8".to_owned()))
+        .map_err(|error| to_error(error.to_string()))?;
+    decode(&bytes).ok_or_else(|| to_error("it is not UTF-8".to_owned()))
 }
 
-/// The command that makes tokens, while it runs: nobody waits for it any more once the run is ended.
+/// A handle to the running token command, so that cancelling the run can kill it.
 ///
-/// It has a process group of its own, so that whatever it has started ends with it.
+/// The command has its own process group, so its child processes are killed with it.
 #[derive(Debug, Clone, Default)]
-pub struct TokenCommand(Arc<Mutex<Running>>);
+pub struct TokenCommand(Arc<Mutex<CommandState>>);
 
 #[derive(Debug, Default)]
-enum Running {
+enum CommandState {
     #[default]
-    Nothing,
-    /// The group of this process, which nobody has reaped yet.
+    Idle,
+    /// The process group of a command that has not been reaped yet.
     Group(Pid),
-    /// Nothing is to run any more.
-    Ended,
+    /// The run was cancelled, and no command may start.
+    Cancelled,
 }
 
 impl TokenCommand {
-    /// Ends it with all that it has started, if it runs; from now on none begins.
+    /// Kills the running command and its children, and prevents any further command from starting.
     pub fn end(&self) {
-        if let Running::Group(leader) = std::mem::replace(&mut *self.lock(), Running::Ended) {
-            end_group(leader);
+        if let CommandState::Group(leader) =
+            std::mem::replace(&mut *self.lock(), CommandState::Cancelled)
+        {
+            kill_group(leader);
         }
     }
 
-    /// Whether it is waited for.
     pub fn is_running(&self) -> bool {
-        matches!(*self.lock(), Running::Group(_))
+        matches!(*self.lock(), CommandState::Group(_))
     }
 
-    fn output_of(&self, command: &str, bytes_max: usize) -> Result<String, Unusable> {
-        let unusable = |why: String| Unusable::new(format!("cmd:{command}"), why);
-        let failed = |error: io::Error| unusable(error.to_string());
+    fn run_command(&self, command: &str, bytes_max: usize) -> Result<String, CredentialError> {
+        let to_error = |reason: String| CredentialError::new(format!("cmd:{command}"), reason);
+        let failed = |error: io::Error| to_error(error.to_string());
         let (mut child, leader) = self.start(command).map_err(failed)?;
-        let stdout = child.stdout.take().expect("it was asked for");
+        let stdout = child.stdout.take().expect("stdout is piped");
         let output = read_at_most(stdout, bytes_max);
         if output.is_err() {
-            // It would write for ever.
-            end_group(leader);
+            // The command might never stop writing.
+            kill_group(leader);
         }
         let status = self.wait(&mut child, leader).map_err(failed)?;
         let output = output.map_err(failed)?;
         if !status.success() {
-            return Err(unusable(format!("it ended with {status}")));
+            return Err(to_error(format!("it ended with {status}")));
         }
-        decode(&output).ok_or_else(|| unusable("its output is not UTF-8".to_owned()))
+        decode(&output).ok_or_else(|| to_error("its output is not UTF-8".to_owned()))
     }
 
     fn start(&self, command: &str) -> io::Result<(Child, Pid)> {
-        // Held until the group is known: a run that is ended meanwhile would miss it.
+        // The lock is held until the group is recorded, or a concurrent cancellation would miss it.
         let mut running = self.lock();
-        if let Running::Ended = *running {
+        if let CommandState::Cancelled = *running {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let child = Command::new("sh")
@@ -196,33 +204,34 @@ impl TokenCommand {
             .process_group(0)
             .spawn()?;
         let leader = Pid::from_child(&child);
-        *running = Running::Group(leader);
+        *running = CommandState::Group(leader);
         Ok((child, leader))
     }
 
-    /// Waits for its end. The number may be another process's once it is reaped, so it is forgotten before.
+    /// Waits for the command to exit. Its PID can be reused once it is reaped, so the group is
+    /// cleared first.
     fn wait(&self, child: &mut Child, leader: Pid) -> io::Result<ExitStatus> {
         let unreaped = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         rustix::io::retry_on_intr(|| waitid(WaitId::Pid(leader), unreaped))?;
         let mut running = self.lock();
-        if let Running::Group(_) = *running {
-            *running = Running::Nothing;
+        if let CommandState::Group(_) = *running {
+            *running = CommandState::Idle;
         }
         child.wait()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Running> {
+    fn lock(&self) -> MutexGuard<'_, CommandState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Gone already is as good.
-pub(crate) fn end_group(leader: Pid) {
+/// Kills a process group. It is not an error if the group has already exited.
+pub(crate) fn kill_group(leader: Pid) {
     let _ = kill_process_group(leader, Signal::KILL);
 }
 
-/// What went wrong, down to the cause that helps: the outer ones say no more than that something did.
-fn causes(error: reqwest::Error) -> String {
+/// Joins the error's chain of causes, because the outer errors are too general to help.
+fn error_chain(error: reqwest::Error) -> String {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
     let causes: Vec<String> = causes.map(|cause| cause.to_string()).collect();
@@ -235,16 +244,16 @@ fn http_client(client: &Client, timeout: Duration) -> Result<reqwest::Client, St
         .tls_backend_preconfigured(client.tls()?)
         .timeout(timeout);
     if let Some(proxy) = client.proxy()? {
-        let proxy = reqwest::Proxy::https(proxy.to_string()).map_err(causes)?;
+        let proxy = reqwest::Proxy::https(proxy.to_string()).map_err(error_chain)?;
         builder = builder
             .proxy(proxy.no_proxy(reqwest::NoProxy::from_string("localhost,127.0.0.0/8,::1")));
     }
-    builder.build().map_err(causes)
+    builder.build().map_err(error_chain)
 }
 
 /// Sends a request and returns the body of a 200 response.
 async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, String> {
-    let mut response = request.send().await.map_err(causes)?;
+    let mut response = request.send().await.map_err(error_chain)?;
     let status = response.status().as_u16();
     let headers: Vec<(&str, &[u8])> = (response.headers().iter())
         .map(|(name, value)| (name.as_str(), value.as_bytes()))
@@ -258,7 +267,7 @@ async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec
     }
     let compression = describe_compression(&headers);
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(causes)? {
+    while let Some(chunk) = response.chunk().await.map_err(error_chain)? {
         body.extend_from_slice(&chunk);
         if body.len() > bytes_max {
             return Err(too_large(bytes_max));
@@ -270,34 +279,33 @@ async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec
     }
 }
 
-fn body_of(url: &str, bytes_max: usize, client: &Client) -> Result<String, Unusable> {
-    let unusable = |why: String| Unusable {
-        source_of: mask_url(url),
-        why,
+fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> Result<String, CredentialError> {
+    let to_error = |reason: String| CredentialError {
+        origin: mask_url(url),
+        reason,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| unusable(error.to_string()))?;
-    let client = http_client(client, Duration::from_secs(HTTP_SECONDS_MAX)).map_err(unusable)?;
+        .map_err(|error| to_error(error.to_string()))?;
+    let client = http_client(client, Duration::from_secs(HTTP_SECONDS_MAX)).map_err(to_error)?;
     let body = runtime
         .block_on(fetch(client.get(url), bytes_max))
-        .map_err(unusable)?;
-    decode(&body).ok_or_else(|| unusable("its response is not UTF-8".to_owned()))
+        .map_err(to_error)?;
+    decode(&body).ok_or_else(|| to_error("its response is not UTF-8".to_owned()))
 }
 
-/// Reads a file of release keys: one or two public keys in base64, one a line, where lines that begin with `#` say what
-/// they are; or what the mock portal says about its own, its ready line and the `release.json` of `keys make`.
+/// Reads one or two release keys from a file.
 ///
-/// # Errors
-/// When the file cannot be read, or holds something else.
-pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Unusable> {
-    let unusable = |why: String| Unusable {
-        source_of: path.display().to_string(),
-        why,
+/// The file has one base64 public key per line, and `#` starts a comment line. The mock portal's
+/// ready line and the `release.json` of `keys make` are also accepted.
+pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, CredentialError> {
+    let to_error = |reason: String| CredentialError {
+        origin: path.display().to_string(),
+        reason,
     };
     #[derive(Deserialize)]
-    struct Said {
+    struct KeyList {
         release_keys: Vec<Key>,
     }
     #[derive(Deserialize)]
@@ -305,8 +313,8 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Unusable>
         public: String,
     }
     let mut text = read_file(path, KEYS_BYTES_MAX)?;
-    if let Ok(said) = serde_json::from_str::<Said>(&text) {
-        let keys = said.release_keys.into_iter().map(|key| key.public);
+    if let Ok(key_list) = serde_json::from_str::<KeyList>(&text) {
+        let keys = key_list.release_keys.into_iter().map(|key| key.public);
         text = keys.collect::<Vec<_>>().join("\n");
     }
     let lines = text
@@ -319,19 +327,20 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Unusable>
         let expected = "expected the 32 bytes of an Ed25519 public key in base64";
         let public: SigningPublicKey = line
             .parse()
-            .map_err(|_| unusable(format!("line {number} is not a key: {expected}")))?;
-        let key = VerifyingKey::parse(&public)
-            .map_err(|why| unusable(format!("line {number} is not a key: {why}; {expected}")))?;
+            .map_err(|_| to_error(format!("line {number} is not a key: {expected}")))?;
+        let key = VerifyingKey::parse(&public).map_err(|reason| {
+            to_error(format!("line {number} is not a key: {reason}; {expected}"))
+        })?;
         keys.push(key);
     }
     if keys.is_empty() {
-        return Err(unusable(
+        return Err(to_error(
             "no key found: expected one or two public keys in base64".to_owned(),
         ));
     }
     let public = keys.iter().map(VerifyingKey::public).collect();
-    // An agent has so many and no more.
-    ReleaseKeys::new(keys).map_err(|why| unusable(why.to_string()))?;
+    // Enforces the agent's limit on the number of keys.
+    ReleaseKeys::new(keys).map_err(|reason| to_error(reason.to_string()))?;
     Ok(public)
 }
 
@@ -344,7 +353,7 @@ mod tests {
     const LINE: &str = r#"{"token":"pbxe_secret","cluster_id":"c","node_name":"n","server_id":7,"boot_image_sha256":null}"#;
 
     #[test]
-    fn a_source_is_told_by_how_it_begins() {
+    fn parses_source_by_prefix() {
         for (text, source) in [
             ("tokens.jsonl", TokenSource::File("tokens.jsonl".into())),
             (
@@ -366,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_lines_or_the_answer_of_the_control_api() {
+    fn parses_json_lines_and_control_api_response() {
         let other = LINE
             .replace("secret", "other")
             .replace("\"n\"", "\"m\"")
@@ -386,23 +395,23 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_none_is_named_and_not_quoted() {
-        for (text, says) in [
+    fn invalid_line_is_numbered_but_not_quoted() {
+        for (text, expected) in [
             ("", "no token"),
             ("pbxe_secret", "line 1"),
             (&format!("{LINE}\n{{\"token\":\"pbxe_secret\"}}"), "line 2"),
             (&LINE.replace("\"c\"", "7"), "line 1"),
         ] {
-            let why = parse_tokens(text).unwrap_err();
+            let error = parse_tokens(text).unwrap_err();
             assert!(
-                why.contains(says) && !why.contains("secret"),
-                "{text}: {why}"
+                error.contains(expected) && !error.contains("secret"),
+                "{text}: {error}"
             );
         }
     }
 
     #[test]
-    fn a_commands_output_and_its_failure_are_seen() {
+    fn reads_command_output_and_reports_failures() {
         let printed = TokenSource::Command(format!("echo '{LINE}'"))
             .read(1, &TokenCommand::default())
             .unwrap();
@@ -418,20 +427,20 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_end_is_not_read_to_it() {
-        let output_of = |command| TokenCommand::default().output_of(command, 4096);
+    fn endless_source_fails_at_size_limit() {
+        let run_command = |command| TokenCommand::default().run_command(command, 4096);
         for command in ["yes", "cat /dev/zero", "yes; exit 3"] {
-            let why = output_of(command).unwrap_err().to_string();
-            assert_eq!(why, format!("cmd:{command}: it is larger than 4 KiB"));
+            let error = run_command(command).unwrap_err().to_string();
+            assert_eq!(error, format!("cmd:{command}: it is larger than 4 KiB"));
         }
-        assert_eq!(output_of("printf %4096d 7").unwrap().len(), 4096);
-        let why = read_file(Path::new("/dev/zero"), 4096).unwrap_err();
-        assert_eq!(why.to_string(), "/dev/zero: it is larger than 4 KiB");
+        assert_eq!(run_command("printf %4096d 7").unwrap().len(), 4096);
+        let error = read_file(Path::new("/dev/zero"), 4096).unwrap_err();
+        assert_eq!(error.to_string(), "/dev/zero: it is larger than 4 KiB");
     }
 
     #[test]
-    fn a_url_is_told_without_what_may_be_secret() {
-        for (url, told) in [
+    fn masks_credentials_and_query_in_url() {
+        for (url, expected) in [
             ("https://t.example/tokens", "https://t.example/tokens"),
             (
                 "https://me:pw@t.example/a@b?key=pw",
@@ -440,7 +449,7 @@ mod tests {
             ("http:pw@t.example?pw", "…@t.example?…"),
             ("https://a@pw@t.example", "https://…@t.example"),
         ] {
-            assert_eq!(mask_url(url), told);
+            assert_eq!(mask_url(url), expected);
         }
     }
 
@@ -448,8 +457,8 @@ mod tests {
     fn release_keys_are_one_or_two_public_keys() {
         let key = |seed| SigningKey::from_seed([seed; 32]).public().to_string();
         let check = |text: &str| {
-            let folder = tempfile::tempdir().unwrap();
-            let file = folder.path().join("keys");
+            let directory = tempfile::tempdir().unwrap();
+            let file = directory.path().join("keys");
             std::fs::write(&file, text).unwrap();
             read_release_keys(&file)
                 .map(|keys| keys.len())
@@ -457,12 +466,12 @@ mod tests {
         };
         assert_eq!(check(&format!("# ours\n{}\n", key(1))), Ok(1));
         assert_eq!(check(&format!("{}\n{}\n", key(1), key(2))), Ok(2));
-        let said = format!(
+        let ready_line = format!(
             r#"{{"agents_url": "…", "release_keys": [{{"id": "…", "public": "{}"}}]}}"#,
             key(1)
         );
-        assert_eq!(check(&said), Ok(1));
-        for (text, says) in [
+        assert_eq!(check(&ready_line), Ok(1));
+        for (text, expected) in [
             ("# none\n".to_owned(), "no key"),
             ("AAAA\n".to_owned(), "line 1"),
             (format!("{}\n{}\n{}\n", key(1), key(2), key(3)), "3"),
@@ -471,8 +480,8 @@ mod tests {
                 "line 1",
             ),
         ] {
-            let why = check(&text).unwrap_err();
-            assert!(why.contains(says), "{why}");
+            let error = check(&text).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

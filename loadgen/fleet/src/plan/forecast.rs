@@ -1,8 +1,8 @@
-//! What a scenario is going to do, before anything runs: who comes when, and how many calls that makes. What it takes of
-//! its machine is for [`preflight`](crate::plan::preflight) to say.
+//! Predicts a scenario's arrivals and request rates before it runs.
+//! [`preflight`](crate::plan::preflight) estimates its resource needs.
 //!
-//! Everything here follows from the scenario and from the numbers of the agents' behaviour. What depends on the portal is
-//! left out: how long its answers take, and the calls that operations bring as their steps come.
+//! The forecast depends only on the scenario and the agents' limits. It omits everything that
+//! depends on the portal: response times, and the requests that report an operation's steps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,68 +11,62 @@ use agent_core::limits::Limits;
 use scenario::{Population, Scenario};
 use serde::Serialize;
 
-/// The referees, by number: what each watches over.
+/// The description of each invariant, by number.
 pub use fleet_sim::invariants::NAMES as REFEREES;
 
-/// Calls of an agent that begins: it enrolls and syncs.
+/// The requests of a starting agent: an enrollment and a sync.
 const FIRST_CALLS: f64 = 2.0;
-/// A document has a manifest, which each agent asks for once.
+/// Each agent fetches a document's manifest once.
 const MANIFEST_CALLS: f64 = 1.0;
 
-/// What a scenario is going to do.
+/// The predicted load of a scenario.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Forecast {
-    /// Agents, all populations together.
+    /// The total number of agents.
     pub agents: u64,
-    /// Clusters that they are in.
+    /// The total number of clusters.
     pub clusters: u64,
-    /// Each population.
     pub populations: Vec<PopulationForecast>,
-    /// How they begin.
     pub arrival: ArrivalForecast,
-    /// Syncs a second once all have begun and nothing goes wrong.
+    /// Syncs per second once all agents have started, in the absence of faults.
     pub syncs_per_second: f64,
-    /// Calls a second in the busiest second of the arrival, if agents are up as they begin: who syncs already, and the
-    /// first calls of whoever begins.
+    /// Requests in the busiest second of the arrival phase, ignoring boot time: the syncs of
+    /// running agents plus the first requests of starting ones.
     pub arrival_calls_per_second: f64,
 }
 
-/// One population.
+/// The forecast for one population.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct PopulationForecast {
-    /// Its name.
     pub name: String,
-    /// Its agents.
     pub agents: u64,
     /// Servers in a cluster; the last one may have fewer.
     pub servers_per_cluster: u64,
-    /// Its clusters.
     pub clusters: u64,
     /// The mean time between two syncs of an agent, in seconds.
     pub sync_interval_seconds: f64,
-    /// How long until all of its agents have begun, in seconds.
+    /// The time until all of its agents have started, in seconds.
     pub arrival_seconds: f64,
 }
 
-/// How agents begin: all populations together, second by second.
+/// The arrival pattern of all populations together.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ArrivalForecast {
-    /// How long until all have begun, in seconds.
+    /// The time until all agents have started, in seconds.
     pub seconds: f64,
-    /// The most that begin in one second.
+    /// The largest number of agents that start in one second.
     pub peak_per_second: u64,
-    /// The first second in which so many do.
+    /// The first second with that number of starts.
     pub peak_at_second: u64,
 }
 
 impl Forecast {
-    /// What this scenario is going to do.
     pub fn of(scenario: &Scenario) -> Self {
-        let mut begins: BTreeMap<u64, Second> = BTreeMap::new();
+        let mut starts: BTreeMap<u64, StartsInSecond> = BTreeMap::new();
         for population in &scenario.populations {
-            let syncs = rate(population, 1);
+            let syncs = sync_rate(population, 1);
             for index in 0..population.count {
-                let second = begins
+                let second = starts
                     .entry(population.start_of(index).as_secs())
                     .or_default();
                 second.agents += 1;
@@ -85,12 +79,12 @@ impl Forecast {
         };
         let mut syncing = 0.0;
         let mut arrival = ArrivalForecast {
-            seconds: longest(scenario).as_secs_f64(),
+            seconds: arrival_duration(scenario).as_secs_f64(),
             peak_per_second: 0,
             peak_at_second: 0,
         };
         let mut arrival_calls_per_second = 0.0;
-        for (at, second) in &begins {
+        for (at, second) in &starts {
             if second.agents > arrival.peak_per_second {
                 arrival.peak_per_second = second.agents;
                 arrival.peak_at_second = *at;
@@ -102,7 +96,11 @@ impl Forecast {
         Forecast {
             agents: scenario.agents(),
             clusters: scenario.populations.iter().map(Population::clusters).sum(),
-            populations: scenario.populations.iter().map(of_population).collect(),
+            populations: scenario
+                .populations
+                .iter()
+                .map(population_forecast)
+                .collect(),
             arrival,
             syncs_per_second: syncing,
             arrival_calls_per_second,
@@ -110,15 +108,15 @@ impl Forecast {
     }
 }
 
-/// What begins in a second.
+/// The agents that start in one second.
 #[derive(Debug, Default)]
-struct Second {
+struct StartsInSecond {
     agents: u64,
-    /// Syncs a second that these will make.
+    /// The syncs per second that these agents add.
     syncs: f64,
 }
 
-fn of_population(population: &Population) -> PopulationForecast {
+fn population_forecast(population: &Population) -> PopulationForecast {
     PopulationForecast {
         name: population.name.clone(),
         agents: population.count,
@@ -129,7 +127,7 @@ fn of_population(population: &Population) -> PopulationForecast {
     }
 }
 
-/// The jitter goes to either side, so it is not in the mean.
+/// The mean sync interval. The jitter is symmetric, so it does not affect the mean.
 pub(crate) fn sync_interval(population: &Population) -> Duration {
     let limits = Limits::REAL.scaled(population.tempo);
     Duration::from_millis(limits.sync_interval_ms)
@@ -137,16 +135,16 @@ pub(crate) fn sync_interval(population: &Population) -> Duration {
 
 /// Syncs per second of these populations, once all agents have started.
 pub(crate) fn syncs_per_second(populations: &[Population]) -> f64 {
-    populations.iter().map(|it| rate(it, it.count)).sum()
+    populations.iter().map(|it| sync_rate(it, it.count)).sum()
 }
 
-pub(crate) fn rate(population: &Population, agents: u64) -> f64 {
+pub(crate) fn sync_rate(population: &Population, agents: u64) -> f64 {
     let interval = sync_interval(population).max(Duration::from_millis(1));
     agents as f64 / interval.as_secs_f64()
 }
 
-/// How long until everybody has begun.
-pub(crate) fn longest(scenario: &Scenario) -> Duration {
+/// The time until all agents have started.
+pub(crate) fn arrival_duration(scenario: &Scenario) -> Duration {
     let lengths = scenario.populations.iter().map(|p| p.arrival.length());
     lengths.max().unwrap_or_default()
 }
@@ -174,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn syncs_follow_from_agents_and_their_intervals() {
+    fn sync_rate_follows_from_agents_and_intervals() {
         let forecast = forecast("", false);
         assert_eq!((forecast.agents, forecast.clusters), (360, 150 + 60));
         // 300 every 3 s, 60 every 30 s.
@@ -183,8 +181,9 @@ mod tests {
     }
 
     #[test]
-    fn the_busiest_second_of_an_arrival_is_found() {
-        // The arrival of the first population; how many begin when, at most; calls in that second.
+    fn finds_busiest_second_of_arrivals() {
+        // Columns: the first population's arrival, the peak starts per second, the second of that
+        // peak, and the peak request rate.
         let rows = [
             ("", 360, 0, 720.0),
             ("arrival = { ramp = { over = \"30s\" } }", 70, 0, 140.0),
@@ -192,15 +191,16 @@ mod tests {
                 "arrival = { stages = [{ count = 100, over = \"10s\" }, { count = 200, over = \"2s\" }] }",
                 100,
                 10,
-                // In the second after it, when the first 200 sync already.
+                // The request rate peaks one second later, when the first 200 agents are already
+                // syncing.
                 269.0,
             ),
         ];
         for (arrival, peak, at, calls) in rows {
             let forecast = forecast(arrival, false);
-            let seen = &forecast.arrival;
+            let actual = &forecast.arrival;
             assert_eq!(
-                (seen.peak_per_second, seen.peak_at_second),
+                (actual.peak_per_second, actual.peak_at_second),
                 (peak, at),
                 "{arrival}"
             );

@@ -1,12 +1,13 @@
-//! Identities that outlive a run: a folder with a file an agent, so that a later run has the same agents, whatever its
-//! seed, and without tokens.
+//! Identities that outlive a run: a directory with one file per agent, so that a later run has the
+//! same agents, with any seed and without tokens.
 //!
-//! A file has what a node would still have: who it is, what its keys are made from, the answer to its enrollment and the
-//! agent's durable record. It is written whenever that record is, as a whole, and read at the start of a run. What a node
-//! has of its cluster (snapshots, Secrets, data) is not in it: that is as new as the run.
+//! A file contains the state that a real node would retain: its names, its key seed, its enrollment
+//! response and the agent's persisted state. It is replaced whenever that state is written, and
+//! read at the start of a run. Cluster state (snapshots, Secrets, data) is not included, and starts
+//! fresh in each run.
 //!
-//! Whoever has such a file is that agent, so folder and files are readable by their owner alone. An error never quotes
-//! one: it may hold a token.
+//! A file is enough to impersonate its agent, so only the owner can read the directory and its
+//! files. Errors never quote a file, because it may contain a token.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
@@ -28,23 +29,24 @@ use scenario::Population;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::plan::credentials::{Unusable, read_at_most};
-use crate::plan::population::{Lineage, Member};
-use crate::plan::stored_agent::Before;
-pub use crate::plan::stored_agent::Kept;
+use crate::plan::credentials::{CredentialError, read_at_most};
+use crate::plan::population::{AgentSeed, AgentSpec};
+use crate::plan::stored_agent::PreviousState;
+pub use crate::plan::stored_agent::StoredAgent;
 
-/// The shape of a file.
+/// The version of the file format.
 const SCHEMA: u32 = 1;
-/// No agent's file is larger: the answer to its enrollment and its record are a few hundred KiB at most.
+/// The size limit of a file. An enrollment response and the persisted state take a few hundred KiB
+/// at most.
 const BYTES_MAX: usize = 4 << 20;
 
-/// A folder of identities.
+/// A directory of stored identities.
 #[derive(Debug, Clone)]
 pub struct Identities(Root);
 
-/// A file of the folder.
+/// The contents of one agent's file.
 #[derive(Serialize, Deserialize)]
-struct Form {
+struct IdentityFile {
     schema: u32,
     cluster_id: ClusterId,
     node_name: NodeName,
@@ -57,112 +59,112 @@ struct Form {
 }
 
 impl Identities {
-    /// Opens a folder, and makes it where there is none.
-    ///
-    /// # Errors
-    /// When it cannot be made, or nothing can be written to it.
-    pub fn open(folder: &Path) -> Result<Self, Unusable> {
-        let unusable = |error: io::Error| Unusable::new(folder.display(), error);
+    /// Opens the directory, creating it if necessary, and checks that it is writable.
+    pub fn open(directory: &Path) -> Result<Self, CredentialError> {
+        let to_error = |error: io::Error| CredentialError::new(directory.display(), error);
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(folder)
-            .map_err(unusable)?;
-        let probe = folder.join(".probe");
+            .create(directory)
+            .map_err(to_error)?;
+        let probe = directory.join(".probe");
         File::create(&probe)
             .and_then(|_| fs::remove_file(&probe))
-            .map_err(unusable)?;
-        Ok(Self(Root::new(folder)))
+            .map_err(to_error)?;
+        Ok(Self(Root::new(directory)))
     }
 
-    /// Keeps other runs out of a folder, for as long as the file is open: two would be the same agents.
+    /// Locks the directory until the returned file is closed. Two runs that shared it would act as
+    /// the same agents.
     ///
     /// # Errors
-    /// When another run has it.
-    pub fn hold(folder: &Path) -> Result<File, Unusable> {
-        let unusable = |error: io::Error| Unusable::new(folder.display(), error);
-        let held = File::open(folder).map_err(unusable)?;
-        match held.try_lock() {
-            Ok(()) => Ok(held),
+    /// If another run holds the lock.
+    pub fn lock(directory: &Path) -> Result<File, CredentialError> {
+        let to_error = |error: io::Error| CredentialError::new(directory.display(), error);
+        let lock_file = File::open(directory).map_err(to_error)?;
+        match lock_file.try_lock() {
+            Ok(()) => Ok(lock_file),
             Err(TryLockError::WouldBlock) => {
-                let why = "another run is using these identities; wait for it, or choose another directory";
-                Err(Unusable::new(folder.display(), why))
+                let reason = "another run is using these identities; wait for it, or choose another directory";
+                Err(CredentialError::new(directory.display(), reason))
             }
-            Err(TryLockError::Error(error)) => Err(unusable(error)),
+            Err(TryLockError::Error(error)) => Err(to_error(error)),
         }
     }
 
-    /// The member that an earlier run has kept; none if there is none, or it has given up its enrollment.
+    /// Loads the agent that an earlier run stored. Returns `None` if there is none, or if it gave
+    /// up enrolling.
     ///
     /// # Errors
-    /// When its file cannot be read, or is not what this program has written.
-    pub fn member(
+    /// If the file is unreadable or invalid.
+    pub fn load(
         &self,
         seed: u64,
         population: &Population,
         index: u64,
-    ) -> Result<Option<Member>, Unusable> {
+    ) -> Result<Option<AgentSpec>, CredentialError> {
         let file = self.file(population, index);
-        let unusable = |why: String| Unusable::new(file.display(), why);
+        let to_error = |reason: String| CredentialError::new(file.display(), reason);
         let bytes = match File::open(&file).and_then(|file| read_at_most(file, BYTES_MAX)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| unusable(error.to_string()))?,
+            read => read.map_err(|error| to_error(error.to_string()))?,
         };
-        let form: Form = serde_json::from_slice(&bytes).map_err(|error| {
-            // Not serde's text, which may quote what it has read.
-            unusable(format!(
+        let contents: IdentityFile = serde_json::from_slice(&bytes).map_err(|error| {
+            // serde's message is not used, because it may quote the input.
+            to_error(format!(
                 "line {}, column {}: not a stored identity",
                 error.line(),
                 error.column()
             ))
         })?;
-        if form.schema > SCHEMA {
-            return Err(unusable(format!(
+        if contents.schema > SCHEMA {
+            return Err(to_error(format!(
                 "it has schema {}, but this version reads up to {SCHEMA}; use the version that wrote it",
-                form.schema
+                contents.schema
             )));
         }
-        let durable = Durable::read(form.durable.get().as_bytes())
-            .map_err(|refused| unusable(refused.to_string()))?;
+        let durable = Durable::read(contents.durable.get().as_bytes())
+            .map_err(|error| to_error(error.to_string()))?;
         if durable.identity.is_none() && durable.idle.is_some() {
-            // It never became anybody, and its token is of no use: it begins anew.
+            // The agent never enrolled and its token is useless, so it starts over.
             return Ok(None);
         }
-        let kept = Kept {
+        let stored = StoredAgent {
             file: file.clone(),
-            bootstrap: Mutex::new(form.bootstrap.clone()),
-            before: Some(Before {
+            bootstrap: Mutex::new(contents.bootstrap.clone()),
+            previous: Some(PreviousState {
                 durable: Arc::new(durable),
-                bootstrap: form.bootstrap.clone(),
+                bootstrap: contents.bootstrap.clone(),
             }),
         };
-        // Tried on a node that nobody needs, so that a spoiled file is told before the run.
-        kept.furnish(&mut form.trial(), Monotonic::from_ms(0))
-            .map_err(unusable)?;
-        Ok(Some(Member {
-            lineage: Lineage::new(seed, &population.name, index),
+        // A trial restore on a scratch node reports a corrupt file before the run starts.
+        stored
+            .restore(&mut contents.scratch_node(), Monotonic::from_ms(0))
+            .map_err(to_error)?;
+        Ok(Some(AgentSpec {
+            lineage: AgentSeed::new(seed, &population.name, index),
             index,
-            cluster: form.cluster_id,
-            node: form.node_name,
-            server_id: form.server_id,
-            boot_image: form.boot_image_sha256,
-            token: form.token,
-            key_seed: form.key_seed,
-            kept: Some(Arc::new(kept)),
+            cluster: contents.cluster_id,
+            node: contents.node_name,
+            server_id: contents.server_id,
+            boot_image: contents.boot_image_sha256,
+            token: contents.token,
+            key_seed: contents.key_seed,
+            kept: Some(Arc::new(stored)),
         }))
     }
 
-    /// Keeps a member that is new here, from its first record on.
+    /// Makes a new agent save its identity here, starting with its first state write.
     #[must_use]
-    pub fn keep(&self, member: Member, population: &Population) -> Member {
-        let kept = Kept {
-            file: self.file(population, member.index),
-            before: None,
+    pub fn persist(&self, spec: AgentSpec, population: &Population) -> AgentSpec {
+        let stored = StoredAgent {
+            file: self.file(population, spec.index),
+            previous: None,
             bootstrap: Mutex::default(),
         };
-        Member {
-            kept: Some(Arc::new(kept)),
-            ..member
+        AgentSpec {
+            kept: Some(Arc::new(stored)),
+            ..spec
         }
     }
 
@@ -171,41 +173,43 @@ impl Identities {
     }
 }
 
-impl Kept {
-    /// Writes what is on the member's disk now. Small and not synced, so that it is quick enough for a thread that others
-    /// share; what the system loses with its power is one run's progress.
-    pub(crate) fn write(&self, member: &Member, durable: &Durable) {
+impl StoredAgent {
+    /// Saves the agent's current state. The file is small and not synced, so the write is fast
+    /// enough for a shared runtime thread. A power failure loses at most one run's progress.
+    pub(crate) fn write(&self, spec: &AgentSpec, durable: &Durable) {
         let bootstrap = self
             .bootstrap
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let form = Form {
+        let contents = IdentityFile {
             schema: SCHEMA,
-            cluster_id: member.cluster.clone(),
-            node_name: member.node.clone(),
-            server_id: member.server_id,
-            boot_image_sha256: member.boot_image,
+            cluster_id: spec.cluster.clone(),
+            node_name: spec.node.clone(),
+            server_id: spec.server_id,
+            boot_image_sha256: spec.boot_image,
             token: match durable.identity {
                 Some(_) => None,
-                None => member.token.clone(),
+                None => spec.token.clone(),
             },
-            key_seed: member.key_seed,
+            key_seed: spec.key_seed,
             bootstrap: bootstrap.clone(),
             durable: to_raw_value(durable)
-                .expect("a durable record has string keys and raw JSON only"),
+                .expect("persisted state has only string keys and raw JSON"),
         };
-        let written = serde_json::to_vec(&form)
+        let written = serde_json::to_vec(&contents)
             .map_err(io::Error::from)
-            .and_then(|form| files::replace(&self.file, 0o600, &form, Durability::ProgramEnd));
+            .and_then(|contents| {
+                files::replace(&self.file, 0o600, &contents, Durability::ProgramEnd)
+            });
         if let Err(error) = written {
             tracing::error!(file = %self.file.display(), %error, "an identity could not be saved");
         }
     }
 }
 
-impl Form {
-    /// A node to try a file on.
-    fn trial(&self) -> SimHost {
+impl IdentityFile {
+    /// A scratch node for validating this file.
+    fn scratch_node(&self) -> SimHost {
         let server = Server {
             node: self.node_name.clone(),
             cluster: self.cluster_id.clone(),
@@ -213,12 +217,12 @@ impl Form {
             id: self.server_id,
             boot: BootReport {
                 image_sha256: self.boot_image_sha256,
-                entry: EntryName::new("trial.efi").expect("a name of plain letters"),
+                entry: EntryName::new("trial.efi").expect("the entry name is valid"),
             },
             k3s_version: crate::plan::population::K3S_VERSION.to_owned(),
             costs: Arc::default(),
             key_seed: self.key_seed,
-            agent_version: AgentVersion::new("1.4.0").expect("digits and dots are a version"),
+            agent_version: AgentVersion::new("1.4.0").expect("the version is valid"),
             quirks: Arc::default(),
         };
         SimHost::new(server, Arc::default())
@@ -233,23 +237,23 @@ mod tests {
     use protocol::time::Timestamp;
 
     use super::*;
-    use crate::plan::stored_agent::Furnished;
+    use crate::plan::stored_agent::NodeRestorer;
 
     #[test]
-    fn two_runs_are_not_the_same_agents() {
-        let folder = tempfile::tempdir().unwrap();
-        let held = Identities::hold(folder.path()).unwrap();
-        let refused = Identities::hold(folder.path()).unwrap_err().to_string();
+    fn second_run_cannot_lock_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_file = Identities::lock(directory.path()).unwrap();
+        let error = Identities::lock(directory.path()).unwrap_err().to_string();
         assert!(
-            refused.contains("another run is using these identities"),
-            "{refused}"
+            error.contains("another run is using these identities"),
+            "{error}"
         );
-        drop(held);
-        Identities::hold(folder.path()).unwrap();
+        drop(lock_file);
+        Identities::lock(directory.path()).unwrap();
     }
 
     fn node() -> SimHost {
-        let form = Form {
+        let contents = IdentityFile {
             schema: SCHEMA,
             cluster_id: "clu_1".parse().unwrap(),
             node_name: "n-1".parse().unwrap(),
@@ -260,25 +264,29 @@ mod tests {
             bootstrap: None,
             durable: to_raw_value(&Durable::default()).unwrap(),
         };
-        form.trial()
+        contents.scratch_node()
     }
 
-    /// The first four keys that a node of this seed makes.
+    /// The first four keys that a node with this seed generates.
     fn keys() -> [KeyHandle; 4] {
         let mut host = node();
-        let mut node = Furnished {
+        let mut node = NodeRestorer {
             host: &mut host,
             now: Monotonic::from_ms(0),
         };
-        let mut last = node.keys(KeySlot::First).unwrap();
+        let mut last = node.generate_keys(KeySlot::First).unwrap();
         std::array::from_fn(|_| {
-            let made = last;
-            last = node.keys(KeySlot::Next { old: made.signing }).unwrap();
-            made
+            let current = last;
+            last = node
+                .generate_keys(KeySlot::Next {
+                    old: current.signing,
+                })
+                .unwrap();
+            current
         })
     }
 
-    fn furnished(active: KeyHandle, other: Option<KeyHandle>) -> Result<SimHost, String> {
+    fn restore_node(active: KeyHandle, other: Option<KeyHandle>) -> Result<SimHost, String> {
         let pairs = |handle| KeyPairs {
             handle,
             created_at: Timestamp::from_unix_ms(0),
@@ -298,24 +306,25 @@ mod tests {
             })),
             ..Durable::default()
         };
-        let kept = Kept {
+        let stored = StoredAgent {
             file: PathBuf::new(),
             bootstrap: Mutex::default(),
-            before: Some(Before {
+            previous: Some(PreviousState {
                 durable: Arc::new(durable),
                 bootstrap: None,
             }),
         };
         let mut host = node();
-        kept.furnish(&mut host, Monotonic::from_ms(0))
+        stored
+            .restore(&mut host, Monotonic::from_ms(0))
             .map(|()| host)
     }
 
     #[test]
-    fn a_node_gets_the_keys_back_that_its_record_names_and_no_others() {
+    fn restores_exactly_the_keys_in_persisted_state() {
         let keys = keys();
-        // Which is active, which other one is there: before a rotation, inside one, after one, and after one that was
-        // begun several times.
+        // The active key and the other key: before, during and after a rotation, and after a
+        // rotation that was started several times.
         for (active, other) in [
             (0, None),
             (0, Some(1)),
@@ -326,23 +335,23 @@ mod tests {
             (1, Some(3)),
             (3, None),
         ] {
-            let host = furnished(keys[active], other.map(|at: usize| keys[at])).unwrap();
+            let host = restore_node(keys[active], other.map(|at: usize| keys[at])).unwrap();
             for (at, key) in keys.iter().enumerate() {
                 let expected = at == active || Some(at) == other;
-                let held = host.sign(key, b"x").is_some();
-                assert_eq!(held, expected, "{active} {other:?}: key {at}");
+                let has_key = host.sign(key, b"x").is_some();
+                assert_eq!(has_key, expected, "{active} {other:?}: key {at}");
             }
         }
     }
 
     #[test]
-    fn keys_of_another_seed_are_found_out() {
-        let stranger = protocol::sign::SigningKey::from_seed([9; 32]).public();
-        let spoiled = KeyHandle {
-            signing: stranger,
+    fn rejects_keys_from_another_seed() {
+        let unrelated_key = protocol::sign::SigningKey::from_seed([9; 32]).public();
+        let corrupt = KeyHandle {
+            signing: unrelated_key,
             ..keys()[0]
         };
-        let why = furnished(spoiled, None).map(drop).unwrap_err();
-        assert!(why.contains("do not match the stored seed"), "{why}");
+        let error = restore_node(corrupt, None).map(drop).unwrap_err();
+        assert!(error.contains("do not match the stored seed"), "{error}");
     }
 }

@@ -1,8 +1,8 @@
-//! Who the agents are: everything about a member that comes from the seed, its population and its index.
+//! The properties of each simulated agent that derive from the seed, its population and its index.
 //!
-//! The same seed and index give the same keys, numbers and draws in every run and in every shard, so
-//! a part of a fleet is the same part wherever it runs, live or in
-//! virtual time. At an external portal, keys come from the seed and the enrollment token.
+//! The same seed and index give the same keys, IDs and random values in every run and every shard,
+//! live or in virtual time. For an external portal, keys derive from the seed and the enrollment
+//! token.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -25,56 +25,54 @@ use protocol::verified::ReleaseKeys;
 use record::result::IndexRange;
 use scenario::{Action, Population, Scenario};
 
-use crate::plan::names::stem;
-use crate::plan::stored_agent::Kept;
+use crate::plan::names::name_prefix;
+use crate::plan::stored_agent::StoredAgent;
 
-/// The first loopback address of a simulated node, and how many there are.
+/// The first loopback address of a simulated node.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-const ADDRESSES: u64 = (1 << 24) - 3;
-/// The k3s on simulated nodes.
+const ADDRESS_COUNT: u64 = (1 << 24) - 3;
+/// The k3s version of simulated nodes.
 pub(crate) const K3S_VERSION: &str = "v1.34.1+k3s1";
 
-/// Where the chance of one member comes from.
+/// The source of one agent's deterministic random values.
 #[derive(Debug, Clone)]
-pub struct Lineage {
+pub struct AgentSeed {
     seed: u64,
     population: Arc<str>,
     index: u64,
 }
 
-/// What is derived; each purpose has its own value, so that one more of them changes no other.
+/// The use of a derived value. Each purpose has an independent value, so adding a purpose changes
+/// no other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// The engine's seed at its so many-th start, from 0.
+    /// The engine's seed for the boot with this number, from 0.
     Boot(u32),
-    /// What the node's keys are made from.
+    /// The seed of the node's keys.
     Keys,
-    /// The server's number at its provider.
+    /// The server's ID at its provider.
     ServerId,
     /// The hash of the boot image.
     BootImage,
-    /// Which steps fail, and what they cost.
+    /// The failures and durations of the node's steps.
     Node,
-    /// How far the clock is off.
     ClockOffset,
-    /// How fast it drifts.
     ClockDrift,
-    /// How long it takes from power on to the agent's so many-th start.
+    /// The time from power-on to the agent's start, for the boot with this number.
     BootTime(u32),
-    /// When it crashes.
+    /// The time of the agent's crash.
     CrashMoment,
-    /// What a crash leaves of what was under way.
+    /// The effects of the interrupted task and write that survive a crash.
     CrashLeaves,
-    /// How late a timer starts the so many-th run.
+    /// The timer's delay for the check-in run with this number.
     Timer(u32),
 }
 
-/// 32 derived bytes.
+/// 32 bytes derived from an [`AgentSeed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Derived(Sha256Hex);
+pub struct DerivedValue(Sha256Hex);
 
-impl Lineage {
-    /// Of member `index` of a population.
+impl AgentSeed {
     pub fn new(seed: u64, population: &str, index: u64) -> Self {
         Self {
             seed,
@@ -84,7 +82,7 @@ impl Lineage {
     }
 
     /// The source of the values that must follow an enrollment token instead of an index.
-    pub(crate) fn of_token(seed: u64, token: &EnrollmentToken) -> Self {
+    pub(crate) fn from_token(seed: u64, token: &EnrollmentToken) -> Self {
         Self::new(seed, token.expose(), 0)
     }
 
@@ -93,8 +91,8 @@ impl Lineage {
         ServerId((self.derive(Purpose::ServerId).number() >> 24) + 1)
     }
 
-    /// The value of a purpose: SHA-256 over seed, population, index and purpose as text, a line each.
-    pub fn derive(&self, purpose: Purpose) -> Derived {
+    /// Derives the SHA-256 hash of the seed, population, index and purpose, each as a line of text.
+    pub fn derive(&self, purpose: Purpose) -> DerivedValue {
         let purpose = match purpose {
             Purpose::Boot(boot) => format!("boot {boot}"),
             Purpose::Keys => "keys".to_owned(),
@@ -114,75 +112,72 @@ impl Lineage {
             index,
         } = self;
         let text = format!("fleet member\n{seed}\n{population}\n{index}\n{purpose}\n");
-        Derived(Sha256Hex::of(text.as_bytes()))
+        DerivedValue(Sha256Hex::of(text.as_bytes()))
     }
 }
 
-impl Derived {
-    /// As a number.
+impl DerivedValue {
+    /// The first eight bytes as a big-endian number.
     pub fn number(&self) -> u64 {
         let bytes = self.0.as_bytes();
         u64::from_be_bytes(std::array::from_fn(|at| bytes[at]))
     }
 
-    /// As a fraction: at least 0, below 1.
+    /// A fraction in `[0, 1)`.
     pub fn fraction(&self) -> f64 {
-        // 53 bits are what a double holds exactly.
+        // An `f64` represents 53 bits exactly.
         (self.number() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// As a hash.
     pub fn hash(&self) -> Sha256Hex {
         self.0
     }
 }
 
-/// One agent and its node, before anything has happened to them.
+/// The initial properties of one agent and its node.
 #[derive(Debug, Clone)]
-pub struct Member {
-    /// Where its chance comes from.
-    pub lineage: Lineage,
-    /// Its place in the population.
+pub struct AgentSpec {
+    /// The source of the agent's random values.
+    pub lineage: AgentSeed,
+    /// The agent's index in its population.
     pub index: u64,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Its name.
     pub node: NodeName,
-    /// Its server's number.
+    /// The server's ID at its provider.
     pub server_id: ServerId,
-    /// What its server booted.
+    /// The hash of the image that the server booted.
     pub boot_image: Sha256Hex,
-    /// What it may enroll with; none where it has an identity.
+    /// The enrollment token. `None` if the agent already has an identity.
     pub token: Option<EnrollmentToken>,
-    /// What its keys are made from.
+    /// The seed of the agent's keys.
     pub key_seed: u64,
-    /// Where its identity is kept; none where it ends with the run.
-    pub kept: Option<Arc<Kept>>,
+    /// The agent's stored identity. `None` if identities are not saved.
+    pub kept: Option<Arc<StoredAgent>>,
 }
 
-impl Member {
-    /// Member `index` of a population that checks in; it has a site to itself.
+impl AgentSpec {
+    /// Creates agent `index` of a check-in population. Each such agent has its own site.
     ///
     /// # Errors
-    /// When its names would be too long.
+    /// If its names would be too long.
     pub fn on_site(
         seed: u64,
         population: &Population,
         index: u64,
         site: SiteId,
     ) -> Result<Self, String> {
-        let lineage = Lineage::new(seed, &population.name, index);
-        let node = format!("{}-{}", stem(&population.name), index + 1);
+        let agent_seed = AgentSeed::new(seed, &population.name, index);
+        let node = format!("{}-{}", name_prefix(&population.name), index + 1);
         Ok(Self {
             index,
-            cluster: ClusterId::new(format!("site_{site}")).map_err(|why| why.to_string())?,
-            node: NodeName::new(node).map_err(|why| why.to_string())?,
+            cluster: ClusterId::new(format!("site_{site}")).map_err(|error| error.to_string())?,
+            node: NodeName::new(node).map_err(|error| error.to_string())?,
             server_id: ServerId(site.0),
-            boot_image: lineage.derive(Purpose::BootImage).hash(),
+            boot_image: agent_seed.derive(Purpose::BootImage).hash(),
             token: None,
-            key_seed: lineage.derive(Purpose::Keys).number(),
+            key_seed: agent_seed.derive(Purpose::Keys).number(),
             kept: None,
-            lineage,
+            lineage: agent_seed,
         })
     }
 
@@ -190,18 +185,18 @@ impl Member {
     /// a reused token needs the same ones (ENR-10).
     pub(crate) fn bind_keys_to_token(&mut self) {
         if let Some(token) = &self.token
-            && self.kept.as_ref().is_none_or(|kept| kept.is_new())
+            && self.kept.as_ref().is_none_or(|stored| stored.is_new())
         {
-            self.key_seed = Lineage::of_token(self.lineage.seed, token)
+            self.key_seed = AgentSeed::from_token(self.lineage.seed, token)
                 .derive(Purpose::Keys)
                 .number();
         }
     }
 
-    /// Member `index` of a population, as its token says.
+    /// Creates agent `index` of a population from its enrollment token.
     pub fn new(seed: u64, population: &Population, index: u64, token: TokenLine) -> Self {
-        let lineage = Lineage::new(seed, &population.name, index);
-        let other_image = lineage.derive(Purpose::BootImage).hash();
+        let agent_seed = AgentSeed::new(seed, &population.name, index);
+        let other_image = agent_seed.derive(Purpose::BootImage).hash();
         let boot_image = match population.wrong_images.selects(index) {
             true => None,
             false => token.boot_image_sha256,
@@ -210,43 +205,42 @@ impl Member {
             index,
             cluster: token.cluster_id,
             node: token.node_name,
-            server_id: token.server_id.unwrap_or_else(|| lineage.server_id()),
+            server_id: token.server_id.unwrap_or_else(|| agent_seed.server_id()),
             boot_image: boot_image.unwrap_or(other_image),
             token: Some(token.token),
-            key_seed: lineage.derive(Purpose::Keys).number(),
+            key_seed: agent_seed.derive(Purpose::Keys).number(),
             kept: None,
-            lineage,
+            lineage: agent_seed,
         }
     }
 }
 
-/// What the members of a population have in common, live and in virtual time.
+/// The settings that the agents of a population share, live and in virtual time.
 #[derive(Debug, Clone)]
-pub struct Kind {
-    /// The population.
+pub struct PopulationConfig {
     pub population: Population,
-    /// How long the run is.
     duration: Duration,
-    /// The numbers of its agents' behaviour, at its tempo.
+    /// The agents' limits and intervals, scaled by the population's `tempo`.
     pub limits: Arc<Limits>,
-    /// What its nodes cost, at its tempo.
+    /// The durations of node tasks, scaled by the population's `tempo`.
     pub costs: Arc<Costs>,
-    /// The keys that count for releases.
+    /// The trusted release keys.
     release_keys: Arc<ReleaseKeys>,
-    /// What its agents say they are.
+    /// The version that the agents report initially.
     agent_version: AgentVersion,
     /// The release that its nodes have booted.
     release: ReleaseVersion,
-    /// What goes wrong at its nodes.
+    /// The fault rules that apply to the nodes.
     faults: NodeFaults,
-    /// What is wrong with programs that they get.
+    /// The defects of the agent binaries that the scenario releases.
     quirks: Arc<Quirks>,
-    /// Which population it is, from 0, of how many.
-    place: (u64, u64),
+    /// The population's index, and the number of populations.
+    position: (u64, u64),
 }
 
-impl Kind {
-    /// The members of a population of this scenario, at a portal that signs its releases with these keys.
+impl PopulationConfig {
+    /// Creates the settings for one population of `scenario`, whose portal signs releases with
+    /// `release_keys`.
     pub fn new(
         scenario: &Scenario,
         population: &Population,
@@ -254,8 +248,8 @@ impl Kind {
         faults: &NodeFaults,
     ) -> Self {
         let document = scenario.portal.document.as_ref();
-        let mut before = scenario.populations.iter();
-        let before = before.position(|it| it.name == population.name);
+        let mut populations = scenario.populations.iter();
+        let population_index = populations.position(|it| it.name == population.name);
         Self {
             population: population.clone(),
             duration: scenario.duration,
@@ -269,47 +263,47 @@ impl Kind {
                 programs: defects(scenario),
                 ..Quirks::default()
             }),
-            place: (
-                before.unwrap_or(0) as u64,
+            position: (
+                population_index.unwrap_or(0) as u64,
                 scenario.populations.len() as u64,
             ),
         }
     }
 
-    /// A member's server.
-    pub fn server(&self, member: &Member) -> Server {
+    /// The simulated server of an agent.
+    pub fn server(&self, spec: &AgentSpec) -> Server {
         Server {
-            node: member.node.clone(),
-            cluster: member.cluster.clone(),
+            node: spec.node.clone(),
+            cluster: spec.cluster.clone(),
             faults: self.faults.clone(),
-            id: member.server_id,
+            id: spec.server_id,
             boot: BootReport {
-                image_sha256: member.boot_image,
+                image_sha256: spec.boot_image,
                 entry: boot_entry(&self.release),
             },
             k3s_version: K3S_VERSION.to_owned(),
             costs: Arc::clone(&self.costs),
-            key_seed: member.key_seed,
+            key_seed: spec.key_seed,
             agent_version: self.agent_version.clone(),
             quirks: Arc::clone(&self.quirks),
         }
     }
 
-    /// Where a member's connections come from when the portal is on this machine: an address of its own, as a node has. The
-    /// populations take turns, so that nobody's depends on how many others there are.
-    pub fn address(&self, member: &Member) -> Ipv4Addr {
-        let (place, populations) = self.place;
-        let number = (member.index * populations + place) % ADDRESSES;
+    /// The agent's own source address for a portal on this machine. The populations' addresses are
+    /// interleaved, so an address does not depend on the population sizes.
+    pub fn address(&self, spec: &AgentSpec) -> Ipv4Addr {
+        let (position, populations) = self.position;
+        let number = (spec.index * populations + position) % ADDRESS_COUNT;
         Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number as u32)
     }
 
-    /// What a member's agent is told at its first start.
-    pub fn facts(&self, member: &Member) -> BootFacts {
+    /// The facts that the agent receives at its first boot.
+    pub fn facts(&self, spec: &AgentSpec) -> BootFacts {
         BootFacts {
             config: Config {
-                cluster_id: member.cluster.clone(),
-                node_name: member.node.clone(),
-                token: member.token.clone(),
+                cluster_id: spec.cluster.clone(),
+                node_name: spec.node.clone(),
+                token: spec.token.clone(),
             },
             agent_version: self.agent_version.clone(),
             rolled_back_from: None,
@@ -319,51 +313,52 @@ impl Kind {
         }
     }
 
-    /// How far the clock of a member's node is off at the start, in milliseconds, and by how many millionths it drifts.
-    pub fn clock(&self, lineage: &Lineage) -> (i64, i64) {
-        let drift = lineage.derive(Purpose::ClockDrift).fraction();
+    /// The initial offset of a node's clock in milliseconds, and its drift in parts per million.
+    pub fn clock(&self, agent_seed: &AgentSeed) -> (i64, i64) {
+        let drift = agent_seed.derive(Purpose::ClockDrift).fraction();
         (
-            offset_ms(lineage, &self.population),
+            offset_ms(agent_seed, &self.population),
             self.population.node.clock_drift_ppm.at(drift),
         )
     }
 
-    /// How long it takes from power on to an agent's start, which are numbered from 0.
-    pub fn boot_time(&self, lineage: &Lineage, start: u32) -> Duration {
-        let draw = lineage.derive(Purpose::BootTime(start)).fraction();
+    /// The time from power-on to the agent's start. Starts are numbered from 0.
+    pub fn boot_time(&self, agent_seed: &AgentSeed, start: u32) -> Duration {
+        let draw = agent_seed.derive(Purpose::BootTime(start)).fraction();
         let real = self.population.node.boot_time.at(draw);
         real.mul_f64(self.population.tempo)
     }
 
-    /// When a member crashes, if it does: spread over what is left of the run when it begins.
-    pub fn crash_moment(&self, member: &Member) -> Option<Duration> {
-        let crashes = self.population.node.crash_share.selects(member.index);
-        let begins = self.population.start_of(member.index);
+    /// The time of the agent's crash, if it has one. It is uniformly distributed between the
+    /// agent's start and the end of the run.
+    pub fn crash_time(&self, spec: &AgentSpec) -> Option<Duration> {
+        let crashes = self.population.node.crash_share.selects(spec.index);
+        let starts_at = self.population.start_of(spec.index);
         crashes.then(|| {
-            let draw = member.lineage.derive(Purpose::CrashMoment).fraction();
-            begins + self.duration.saturating_sub(begins).mul_f64(draw)
+            let draw = spec.lineage.derive(Purpose::CrashMoment).fraction();
+            starts_at + self.duration.saturating_sub(starts_at).mul_f64(draw)
         })
     }
 }
 
-/// What a crash leaves of what was under way.
+/// The effects of interrupted work that survive a crash.
 #[derive(Debug, Clone, Copy)]
-pub struct CrashLeaves {
-    /// Of a task.
+pub struct CrashRemnants {
+    /// The effects of the task in progress.
     pub task: Interruption,
-    /// Of a write.
+    /// The outcome of the write in progress.
     pub write: InFlight,
 }
 
 /// Whether the scenario gives this agent credentials or an image that the target must reject.
-pub(crate) fn is_meant_to_be_rejected(population: &Population, index: u64) -> bool {
+pub(crate) fn expects_rejection(population: &Population, index: u64) -> bool {
     population.wrong_images.selects(index) || population.wrong_keys.selects(index)
 }
 
-/// What the crash of a member leaves of what was under way.
-pub fn crash_leaves(member: &Member) -> CrashLeaves {
-    let draw = member.lineage.derive(Purpose::CrashLeaves).number();
-    CrashLeaves {
+/// Derives the effects that survive a crash of this agent.
+pub fn crash_remnants(spec: &AgentSpec) -> CrashRemnants {
+    let draw = spec.lineage.derive(Purpose::CrashLeaves).number();
+    CrashRemnants {
         task: Interruption {
             effects: match draw % 5 {
                 4 => u32::MAX,
@@ -378,23 +373,23 @@ pub fn crash_leaves(member: &Member) -> CrashLeaves {
     }
 }
 
-/// How far the clock of a member's node is off at the start.
+/// The initial offset of a node's clock.
 pub(crate) fn clock_offset_ms(seed: u64, population: &Population, index: u64) -> i64 {
-    offset_ms(&Lineage::new(seed, &population.name, index), population)
+    offset_ms(&AgentSeed::new(seed, &population.name, index), population)
 }
 
-fn offset_ms(lineage: &Lineage, population: &Population) -> i64 {
-    let draw = lineage.derive(Purpose::ClockOffset).fraction();
+fn offset_ms(agent_seed: &AgentSeed, population: &Population) -> i64 {
+    let draw = agent_seed.derive(Purpose::ClockOffset).fraction();
     population.node.clock_offset_ms.at(draw)
 }
 
 /// The boot entry of a release's image.
 pub(crate) fn boot_entry(release: &ReleaseVersion) -> EntryName {
     EntryName::new(format!("pbx-{release}-amd64.efi"))
-        .unwrap_or_else(|_| EntryName::new("pbx-amd64.efi").expect("a name of plain letters"))
+        .unwrap_or_else(|_| EntryName::new("pbx-amd64.efi").expect("the entry name is valid"))
 }
 
-/// What is wrong with the agents' programs of the releases that a scenario publishes.
+/// The defects of the agent binaries in the releases that a scenario publishes.
 fn defects(scenario: &Scenario) -> Defects {
     let releases = scenario
         .timeline
@@ -410,12 +405,12 @@ fn defects(scenario: &Scenario) -> Defects {
     defects.collect()
 }
 
-/// The hash of a made-up artifact of a release.
-pub(crate) fn artifact_hash(of: &str, release: &ReleaseVersion) -> Sha256Hex {
-    Sha256Hex::of(format!("{of} {release}").as_bytes())
+/// The hash of a release's fake artifact.
+pub(crate) fn artifact_hash(artifact: &str, release: &ReleaseVersion) -> Sha256Hex {
+    Sha256Hex::of(format!("{artifact} {release}").as_bytes())
 }
 
-/// What a population's nodes cost, at its tempo.
+/// The durations of a population's node tasks, scaled by its `tempo`.
 fn costs(population: &Population) -> Costs {
     let (real, model) = (Costs::default(), &population.node);
     let scaled = |ms: u64| (ms as f64 * population.tempo).round() as u64;
@@ -454,36 +449,36 @@ fn costs(population: &Population) -> Costs {
     }
 }
 
-/// What nodes have booted where no document names a release.
+/// The release that nodes have booted if no document names one.
 pub(crate) fn first_release() -> ReleaseVersion {
-    ReleaseVersion::new("2026.11.1").expect("a version of plain digits")
+    ReleaseVersion::new("2026.11.1").expect("the version is valid")
 }
 
-/// What agents say they are where no document names a version.
+/// The version that agents report if no document names one.
 fn first_agent_version() -> AgentVersion {
-    AgentVersion::new("1.4.0").expect("a version of plain digits")
+    AgentVersion::new("1.4.0").expect("the version is valid")
 }
 
-/// The site of an agent that checks in: each has one to itself, whatever part of the fleet it is in.
+/// The site of a check-in agent. Each agent has its own, regardless of how the fleet is split.
 pub fn site_of(populations: &[Population], population: usize, index: u64) -> SiteId {
     let before = populations[..population].iter().map(|it| it.count);
     SiteId(before.sum::<u64>() + index + 1)
 }
 
-/// The agents of part `part` of `parts` of a fleet, by population: its clusters, in the order of the scenario, are split
-/// evenly, and none of them is.
+/// The agents in part `part` of `parts`, by population. Clusters are divided evenly in scenario
+/// order, and no cluster is split.
 pub fn split(populations: &[Population], part: u64, parts: u64) -> Vec<IndexRange> {
     let all: u64 = populations.iter().map(Population::clusters).sum();
-    let border = |part: u64| all * part / parts.max(1);
+    let boundary = |part: u64| all * part / parts.max(1);
     let mut before = 0;
     let mut ranges = Vec::new();
     for population in populations {
         let clusters = population.clusters();
-        let index = |border: u64| {
-            let cluster = border.saturating_sub(before).min(clusters);
+        let index = |boundary: u64| {
+            let cluster = boundary.saturating_sub(before).min(clusters);
             (cluster * population.servers_per_cluster).min(population.count)
         };
-        let (first, end) = (index(border(part)), index(border(part + 1)));
+        let (first, end) = (index(boundary(part)), index(boundary(part + 1)));
         ranges.push(IndexRange {
             first,
             count: end - first,
@@ -500,8 +495,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_seed_population_index_and_purpose_has_its_own_value() {
-        let mut seen = BTreeSet::new();
+    fn derived_values_are_distinct_and_deterministic() {
+        let mut values = BTreeSet::new();
         let purposes = [
             Purpose::Boot(0),
             Purpose::Boot(1),
@@ -521,13 +516,13 @@ mod tests {
             for population in ["nodes", "others"] {
                 for index in [0, 1, 11] {
                     for purpose in purposes {
-                        let derived = Lineage::new(seed, population, index).derive(purpose);
+                        let derived = AgentSeed::new(seed, population, index).derive(purpose);
                         assert!(
-                            seen.insert(derived.number()),
+                            values.insert(derived.number()),
                             "{seed} {population} {index} {purpose:?}"
                         );
                         assert_eq!(
-                            Lineage::new(seed, population, index).derive(purpose),
+                            AgentSeed::new(seed, population, index).derive(purpose),
                             derived
                         );
                     }
@@ -536,10 +531,11 @@ mod tests {
         }
     }
 
-    // A change of the derivation is a change of every fleet that was ever run: its identities would be lost.
+    // Changing the derivation would change every existing fleet, and invalidate its stored
+    // identities.
     #[test]
-    fn the_derivation_does_not_change() {
-        let derived = Lineage::new(1, "nodes", 7).derive(Purpose::Keys);
+    fn derivation_is_stable() {
+        let derived = AgentSeed::new(1, "nodes", 7).derive(Purpose::Keys);
         let expected = Sha256Hex::of(b"fleet member\n1\nnodes\n7\nkeys\n");
         assert_eq!(derived.hash(), expected);
     }
@@ -548,7 +544,7 @@ mod tests {
     fn fractions_are_spread_over_the_whole_range() {
         let fractions: Vec<f64> = (0..1000)
             .map(|index| {
-                Lineage::new(1, "nodes", index)
+                AgentSeed::new(1, "nodes", index)
                     .derive(Purpose::CrashMoment)
                     .fraction()
             })
@@ -567,22 +563,23 @@ mod tests {
         }
     }
 
-    // Whole clusters, each agent once, and no part larger than another by more than a cluster.
+    // Each part has whole clusters, each agent is in one part, and part sizes differ by at most one
+    // cluster.
     #[test]
-    fn parts_of_a_fleet_are_whole_clusters_and_all_of_it() {
+    fn split_covers_fleet_with_whole_clusters() {
         let text = "name = \"s\"\nduration = \"2s\"\n[[population]]\nname = \"a\"\ncount = 7\nservers_per_cluster = 3\n\
                     [[population]]\nname = \"b\"\ncount = 8\n[[expect]]\nenrolled = { exactly = \"all\" }\n";
         let populations = Scenario::parse("s.toml", text).unwrap().populations;
-        let shown = |part, parts| {
+        let ranges_of = |part, parts| {
             let ranges = split(&populations, part, parts);
             ranges
                 .iter()
                 .map(|r| (r.first, r.count))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(shown(0, 1), [(0, 7), (0, 8)]);
-        assert_eq!(shown(0, 2), [(0, 7), (0, 2)]);
-        assert_eq!(shown(1, 2), [(7, 0), (2, 6)]);
+        assert_eq!(ranges_of(0, 1), [(0, 7), (0, 8)]);
+        assert_eq!(ranges_of(0, 2), [(0, 7), (0, 2)]);
+        assert_eq!(ranges_of(1, 2), [(7, 0), (2, 6)]);
         for parts in 1..=11 {
             let mut next = [0, 0];
             for part in 0..parts {

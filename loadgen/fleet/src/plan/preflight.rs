@@ -1,120 +1,120 @@
-//! What a run needs of its machine, told before it starts; a run that cannot get it does not start.
+//! Estimates the open files, source ports, memory and CPU that a run needs. A run whose needs
+//! cannot be met does not start.
 //!
-//! Open files, source ports, memory, processors. A generator that hits its own limits in the middle measures itself. Where
-//! one process may not hold all connections, the fleet is split into shards: processes of their own, each with a portal
-//! process of its own where the portal is the run's.
+//! A generator that reaches its own limits measures itself instead of the target. If one process
+//! cannot hold all connections, the fleet is split into shards. Each shard is a process, and has
+//! its own portal process if the portal is embedded.
 
 use record::result::IndexRange;
 use scenario::Population;
 
-use crate::plan::forecast::rate;
+use crate::plan::forecast::sync_rate;
 use crate::usage;
 
-/// Open files for everything that is no agent's connection.
+/// Open files reserved for uses other than agent connections.
 const FILES_SPARE: u64 = 200;
 /// Memory of a connected agent: engine, node model, HTTP and TLS (measured, docs/component-benchmarks.md).
 const AGENT_BYTES: u64 = 45 * 1024;
 /// Memory of a connection at the embedded portal, its agent's records included.
 const PORTAL_BYTES: u64 = 45 * 1024;
-/// Memory of a process itself: histograms, series, code.
+/// Base memory of a process: histograms, series, code.
 const PROCESS_BYTES: u64 = 96 * 1024 * 1024;
-/// Processor time of a sync at least, when there is nothing else to do: the generator's and the portal's (measured,
-/// docs/component-benchmarks.md).
+/// The minimum CPU time of a sync on an otherwise idle generator, and below on the portal
+/// (measured, docs/component-benchmarks.md).
 const SYNC_US: u64 = 60;
 const PORTAL_SYNC_US: u64 = 70;
-/// Connections from one address to one port above which the kernel's search for a free source port gets dear.
-const PORTS_A_SOURCE: u64 = 14_000;
-/// The most agents that one process is given where there are several.
-pub(crate) const AGENTS_A_SHARD: u64 = 15_000;
-/// The most shards.
+/// Above this number of connections from one address to one port, the kernel's search for a free
+/// source port becomes expensive.
+const PORTS_PER_SOURCE: u64 = 14_000;
+/// The maximum number of agents per process if the fleet is split.
+pub(crate) const AGENTS_PER_SHARD: u64 = 15_000;
+/// The maximum number of shards.
 pub const SHARDS_MAX: u64 = 64;
 
-/// What a run is about to need.
+/// The inputs that determine a run's resource needs.
 #[derive(Debug, Clone, Copy)]
-pub struct Need {
-    /// Agents, each with a connection of its own.
+pub struct Requirements {
+    /// The number of agents. Each has its own connection.
     pub agents: u64,
-    /// Clusters: a shard never splits one.
+    /// The number of clusters. A cluster is never split across shards.
     pub clusters: u64,
-    /// Syncs a second once all agents are there, at their pace.
+    /// Syncs per second once all agents have started.
     pub syncs_a_second: f64,
-    /// Whether the portal is the run's own.
+    /// Whether the run starts its own portal.
     pub embedded: bool,
     /// Whether the portal is reached over loopback.
     pub loopback: bool,
-    /// How many processes the fleet is to be split into.
     pub split: Split,
 }
 
 /// Whether a fleet is split into processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Split {
-    /// It cannot be.
+    /// The fleet always runs in this process.
     Never,
-    /// Where one process may not hold all connections.
+    /// The fleet is split if one process cannot hold all connections.
     AsNeeded,
-    /// Into so many.
+    /// The fleet is split into this number of shards.
     Into(u64),
 }
 
-/// What the machine offers.
+/// The resources that the machine has available.
 #[derive(Debug, Clone, Copy)]
-pub struct Offer {
-    /// Open files that a process may have.
+pub struct HostResources {
+    /// The limit on open files per process.
     pub files: u64,
-    /// Memory that is free; none if the kernel does not say.
+    /// The available memory, if the kernel reports it.
     pub memory_bytes: Option<u64>,
-    /// Processors.
     pub cpus: u64,
 }
 
-/// How the run fits into its machine.
+/// The result of comparing a run's needs with the machine's resources.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Fit {
-    /// What is told before the start.
+pub struct ResourcePlan {
+    /// The lines to print before the run starts.
     pub told: Vec<String>,
-    /// What is missing; empty if the run can start.
+    /// The unmet needs. Empty if the run can start.
     pub missing: Vec<String>,
-    /// Processes that the agents are split into; 0 for the run's own process.
+    /// The number of agent processes. With 0, the agents run in this process.
     pub shards: u64,
 }
 
-impl Fit {
-    /// How many parts the fleet is in: one, where it is not split.
+impl ResourcePlan {
+    /// The number of parts of the fleet, which is 1 if it is not split.
     pub fn parts(&self) -> usize {
         usize::try_from(self.shards.clamp(1, SHARDS_MAX)).unwrap_or(1)
     }
 }
 
-/// Raises this process's limits as far as it may, and says what the machine offers.
-pub fn offer() -> Offer {
-    Offer {
+/// Raises this process's open file limit as far as allowed, and returns the available resources.
+pub fn available_resources() -> HostResources {
+    HostResources {
         files: usage::raise_files_limit(),
         memory_bytes: usage::memory_bytes_available(),
         cpus: usage::host_info().cpus.into(),
     }
 }
 
-/// Says whether a run fits, and how.
-pub fn fit(need: Need, offer: Offer) -> Fit {
-    let mut fit = Fit::default();
-    fit.processes(need, offer);
-    fit.ports(need);
-    fit.memory(need, offer);
-    fit.processors(need, offer);
-    fit
+/// Decides whether a run can start, and how many shards it uses.
+pub fn fit(requirements: Requirements, available: HostResources) -> ResourcePlan {
+    let mut plan = ResourcePlan::default();
+    plan.choose_shards(requirements, available);
+    plan.check_ports(requirements);
+    plan.check_memory(requirements, available);
+    plan.check_cpu(requirements, available);
+    plan
 }
 
-impl Need {
+impl Requirements {
     /// The needs of the agents in `ranges`, in one process and against a portal on another machine.
-    pub(crate) fn of(populations: &[Population], ranges: &[IndexRange]) -> Self {
+    pub(crate) fn for_ranges(populations: &[Population], ranges: &[IndexRange]) -> Self {
         let parts = || populations.iter().zip(ranges.iter().map(|it| it.count));
         Self {
             agents: parts().map(|(_, count)| count).sum(),
             clusters: parts()
                 .map(|(it, count)| count.div_ceil(it.servers_per_cluster))
                 .sum(),
-            syncs_a_second: parts().map(|(it, count)| rate(it, count)).sum(),
+            syncs_a_second: parts().map(|(it, count)| sync_rate(it, count)).sum(),
             embedded: false,
             loopback: false,
             split: Split::Never,
@@ -124,96 +124,103 @@ impl Need {
     /// The memory of a run with this number of worker processes.
     pub(crate) fn memory_bytes(self, shards: u64) -> u64 {
         let per_agent = AGENT_BYTES + if self.embedded { PORTAL_BYTES } else { 0 };
-        let own = if self.embedded { 2 } else { 1 };
-        PROCESS_BYTES * (1 + shards * own) + self.agents * per_agent
+        let processes_per_shard = if self.embedded { 2 } else { 1 };
+        PROCESS_BYTES * (1 + shards * processes_per_shard) + self.agents * per_agent
     }
 
-    /// Open files of a process that holds so many agents: at the portal, too, if that is in it.
+    /// The open files of a process with this number of agents. An in-process portal doubles the
+    /// connections.
     fn files(self, agents: u64, portal: bool) -> u64 {
         agents * if portal { 2 } else { 1 } + FILES_SPARE
     }
 
-    /// The agents of the largest of so many shards, if clusters are alike.
-    fn agents_a_shard(self, shards: u64) -> u64 {
+    /// The number of agents in the largest shard, assuming clusters of equal size.
+    fn agents_per_shard(self, shards: u64) -> u64 {
         let servers = self.agents.div_ceil(self.clusters.max(1));
         (self.clusters.div_ceil(shards.max(1)) * servers).min(self.agents)
     }
 }
 
-impl Fit {
-    /// How many processes, by the connections that one may hold.
-    fn processes(&mut self, need: Need, offer: Offer) {
-        let whole = need.files(need.agents, need.embedded);
-        let most = offer
+impl ResourcePlan {
+    /// Chooses the number of processes from the limit on open files.
+    fn choose_shards(&mut self, requirements: Requirements, available: HostResources) {
+        let unsplit_files = requirements.files(requirements.agents, requirements.embedded);
+        let max_agents = available
             .files
             .saturating_sub(FILES_SPARE)
-            .clamp(1, AGENTS_A_SHARD);
-        let shards = match need.split {
+            .clamp(1, AGENTS_PER_SHARD);
+        let shards = match requirements.split {
             Split::Never => 0,
-            Split::AsNeeded if whole <= offer.files => 0,
-            Split::AsNeeded => need
+            Split::AsNeeded if unsplit_files <= available.files => 0,
+            Split::AsNeeded => requirements
                 .agents
-                .div_ceil(most)
-                .min(need.clusters.min(SHARDS_MAX)),
+                .div_ceil(max_agents)
+                .min(requirements.clusters.min(SHARDS_MAX)),
             Split::Into(shards) => shards,
         };
-        let largest = need.agents_a_shard(shards);
+        let largest = requirements.agents_per_shard(shards);
         let files = match shards {
-            0 => whole,
-            _ => need.files(largest, false),
+            0 => unsplit_files,
+            _ => requirements.files(largest, false),
         };
         self.shards = shards;
         self.told.push(match shards {
-            0 => format!("open files: {files} needed, {} allowed", offer.files),
+            0 => format!("open files: {files} needed, {} allowed", available.files),
             _ => format!(
                 "open files: {files} needed in each process ({}), {} allowed",
-                processes(shards, need.embedded),
-                offer.files
+                describe_processes(shards, requirements.embedded),
+                available.files
             ),
         });
-        if shards > need.clusters {
+        if shards > requirements.clusters {
             self.missing.push(format!(
                 "{shards} shards for {} clusters: a cluster is never split; ask for fewer (`--shards {}`)",
-                need.clusters,
-                need.clusters.min(SHARDS_MAX)
+                requirements.clusters,
+                requirements.clusters.min(SHARDS_MAX)
             ));
         } else if shards > SHARDS_MAX {
             self.missing
                 .push(format!("{shards} shards: at most {SHARDS_MAX} are started"));
-        } else if files > offer.files {
-            let ends = need.files(1, need.embedded && shards == 0) - FILES_SPARE;
-            let fewer = match offer.files.saturating_sub(FILES_SPARE) / ends * shards.max(1) {
+        } else if files > available.files {
+            let files_per_agent =
+                requirements.files(1, requirements.embedded && shards == 0) - FILES_SPARE;
+            let agents_hint = match available.files.saturating_sub(FILES_SPARE) / files_per_agent
+                * shards.max(1)
+            {
                 0 => String::new(),
-                most => format!(", or run at most {most} agents (`--agents {most}`)"),
+                max_agents => {
+                    format!(", or run at most {max_agents} agents (`--agents {max_agents}`)")
+                }
             };
-            let more = match need.split {
-                Split::Into(_) if !fewer.is_empty() => ", or leave `--shards` out".to_owned(),
-                _ => fewer,
+            let hint = match requirements.split {
+                Split::Into(_) if !agents_hint.is_empty() => ", or leave `--shards` out".to_owned(),
+                _ => agents_hint,
             };
             self.missing.push(format!(
-                "{} agents need {files} open files and {} may have {}: raise the hard limit (`ulimit -Hn {files}`){more}",
-                if shards == 0 { need.agents } else { largest },
+                "{} agents need {files} open files and {} may have {}: raise the hard limit (`ulimit -Hn {files}`){hint}",
+                if shards == 0 { requirements.agents } else { largest },
                 if shards == 0 { "this process" } else { "a process" },
-                offer.files
+                available.files
             ));
         }
     }
 
-    /// Source ports. Where the portal is on this machine, each node has an address of its own, and ports enough.
-    fn ports(&mut self, need: Need) {
-        if !need.loopback && need.agents > PORTS_A_SOURCE {
+    /// Warns if source ports may run out. That cannot happen on loopback, where each node has its
+    /// own address.
+    fn check_ports(&mut self, requirements: Requirements) {
+        if !requirements.loopback && requirements.agents > PORTS_PER_SOURCE {
             self.told.push(format!(
                 "source ports: {} connections from one address to one port; above 28,000 they may run out, which ends the run \
                  as OVERLOADED",
-                need.agents
+                requirements.agents
             ));
         }
     }
 
-    fn memory(&mut self, need: Need, offer: Offer) {
-        let bytes = need.memory_bytes(self.shards);
+    fn check_memory(&mut self, requirements: Requirements, available: HostResources) {
+        let bytes = requirements.memory_bytes(self.shards);
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
-        let Some(free) = offer.memory_bytes else {
+        let Some(free) = available.memory_bytes else {
             self.told
                 .push(format!("memory: about {} MiB needed", mib(bytes)));
             return;
@@ -226,30 +233,35 @@ impl Fit {
         if bytes > free {
             self.missing.push(format!(
                 "{} agents need about {} MiB of memory and {} MiB are free: run fewer (`--agents N`)",
-                need.agents,
+                requirements.agents,
                 mib(bytes),
                 mib(free)
             ));
         }
     }
 
-    fn processors(&mut self, need: Need, offer: Offer) {
-        let sync_us = SYNC_US + if need.embedded { PORTAL_SYNC_US } else { 0 };
-        let cores = need.syncs_a_second * sync_us as f64 / 1e6;
-        let late = match cores > offer.cpus as f64 {
+    fn check_cpu(&mut self, requirements: Requirements, available: HostResources) {
+        let sync_us = SYNC_US
+            + if requirements.embedded {
+                PORTAL_SYNC_US
+            } else {
+                0
+            };
+        let cores = requirements.syncs_a_second * sync_us as f64 / 1e6;
+        let warning = match cores > available.cpus as f64 {
             true => ": it will be late; run fewer agents, or a slower tempo",
             false => "",
         };
         self.told.push(format!(
-            "CPU: at least {:.0} % of a core for {:.0} syncs per second, {} cores{late}",
+            "CPU: at least {:.0} % of a core for {:.0} syncs per second, {} cores{warning}",
             cores * 100.0,
-            need.syncs_a_second,
-            offer.cpus
+            requirements.syncs_a_second,
+            available.cpus
         ));
     }
 }
 
-fn processes(shards: u64, embedded: bool) -> String {
+fn describe_processes(shards: u64, embedded: bool) -> String {
     match embedded {
         true => format!("{shards} for agents, {shards} for their portals"),
         false => format!("{shards} for agents"),
@@ -260,7 +272,7 @@ fn processes(shards: u64, embedded: bool) -> String {
 mod tests {
     use super::*;
 
-    const THOUSAND: Need = Need {
+    const THOUSAND: Requirements = Requirements {
         agents: 1_000,
         clusters: 1_000,
         syncs_a_second: 33.3,
@@ -268,45 +280,47 @@ mod tests {
         loopback: true,
         split: Split::Never,
     };
-    const PLENTY: Offer = Offer {
+    const PLENTY: HostResources = HostResources {
         files: 20_000,
         memory_bytes: Some(8 << 30),
         cpus: 2,
     };
 
     #[test]
-    fn a_thousand_agents_fit_into_a_small_machine() {
+    fn thousand_agents_fit_on_small_machine() {
         for split in [Split::Never, Split::AsNeeded] {
-            let fit = fit(Need { split, ..THOUSAND }, PLENTY);
-            assert_eq!(fit.missing, Vec::<String>::new());
+            let plan = fit(Requirements { split, ..THOUSAND }, PLENTY);
+            assert_eq!(plan.missing, Vec::<String>::new());
             assert_eq!(
-                fit.told,
+                plan.told,
                 [
                     "open files: 2200 needed, 20000 allowed",
                     "memory: about 184 MiB needed, 8192 MiB free",
                     "CPU: at least 0 % of a core for 33 syncs per second, 2 cores",
                 ]
             );
-            assert_eq!((fit.shards, fit.parts()), (0, 1));
+            assert_eq!((plan.shards, plan.parts()), (0, 1));
         }
     }
 
-    // case L31: the limit is told before, with what to do, and does not cap the fleet silently.
+    // case L31: the limit is reported before the start, with a remedy, and does not silently cap
+    // the fleet.
     #[test]
-    fn too_few_files_are_missing_before_the_start() {
-        for (embedded, files, most) in [(true, 1_024, 412), (false, 1_024, 824), (true, 2_199, 999)]
+    fn reports_insufficient_file_limit() {
+        for (embedded, files, max_agents) in
+            [(true, 1_024, 412), (false, 1_024, 824), (true, 2_199, 999)]
         {
             let missing = fit(
-                Need {
+                Requirements {
                     embedded,
                     ..THOUSAND
                 },
-                Offer { files, ..PLENTY },
+                HostResources { files, ..PLENTY },
             )
             .missing;
             assert_eq!(missing.len(), 1, "{files}");
             assert!(
-                missing[0].contains(&format!("--agents {most}")),
+                missing[0].contains(&format!("--agents {max_agents}")),
                 "{}",
                 missing[0]
             );
@@ -314,7 +328,7 @@ mod tests {
         assert!(
             fit(
                 THOUSAND,
-                Offer {
+                HostResources {
                     files: 2_200,
                     ..PLENTY
                 }
@@ -325,8 +339,8 @@ mod tests {
     }
 
     #[test]
-    fn where_not_one_agent_fits_none_is_suggested() {
-        let few = Offer {
+    fn suggests_no_agent_count_if_none_fits() {
+        let few = HostResources {
             files: 201,
             ..PLENTY
         };
@@ -335,8 +349,9 @@ mod tests {
     }
 
     #[test]
-    fn what_one_process_may_not_hold_is_split() {
-        // Agents, clusters, own portal, files a process may have, asked: shards, or what is missing.
+    fn splits_fleet_that_exceeds_file_limit() {
+        // Columns: agents, clusters, embedded portal, file limit, requested split, and the expected
+        // shards or error.
         let needed = Split::AsNeeded;
         let rows = [
             (9_900, 9_900, true, 20_000, needed, Ok(0)),
@@ -364,7 +379,7 @@ mod tests {
                 needed,
                 Err("`ulimit -Hn 15200`), or run at most 19600"),
             ),
-            // Where not even the smallest shard fits, nothing but the limit helps.
+            // If even the smallest shard does not fit, the only remedy is a higher limit.
             (40, 20, true, 100, needed, Err("(`ulimit -Hn 202`)")),
             (
                 40,
@@ -377,39 +392,43 @@ mod tests {
             (90_000, 90_000, true, 1_024, needed, Err("--agents 52736")),
         ];
         for (agents, clusters, embedded, files, split, expected) in rows {
-            let need = Need {
+            let requirements = Requirements {
                 agents,
                 clusters,
                 embedded,
                 split,
                 ..THOUSAND
             };
-            let offer = Offer {
+            let available = HostResources {
                 files,
                 memory_bytes: None,
                 ..PLENTY
             };
-            let fit = fit(need, offer);
+            let plan = fit(requirements, available);
             match expected {
                 Ok(shards) => {
-                    assert_eq!(fit.missing, [""; 0], "{need:?}");
-                    assert_eq!(fit.shards, shards, "{need:?}");
-                    assert_eq!(fit.parts() as u64, shards.max(1));
+                    assert_eq!(plan.missing, [""; 0], "{requirements:?}");
+                    assert_eq!(plan.shards, shards, "{requirements:?}");
+                    assert_eq!(plan.parts() as u64, shards.max(1));
                 }
-                Err(why) => {
-                    let missing = &fit.missing[0];
-                    assert!(missing.contains(why), "{need:?}: {missing}");
-                    assert_eq!(missing.contains("--"), !why.ends_with(')'), "{missing}");
+                Err(fragment) => {
+                    let missing = &plan.missing[0];
+                    assert!(missing.contains(fragment), "{requirements:?}: {missing}");
+                    assert_eq!(
+                        missing.contains("--"),
+                        !fragment.ends_with(')'),
+                        "{missing}"
+                    );
                 }
             }
         }
     }
 
     #[test]
-    fn too_little_memory_is_missing_before_the_start() {
+    fn reports_insufficient_memory() {
         let missing = fit(
             THOUSAND,
-            Offer {
+            HostResources {
                 memory_bytes: Some(64 << 20),
                 ..PLENTY
             },
@@ -419,13 +438,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pace_that_the_processors_cannot_keep_is_told() {
-        let need = Need {
+    fn warns_if_sync_rate_exceeds_cpu_capacity() {
+        let requirements = Requirements {
             syncs_a_second: 20_000.0,
             ..THOUSAND
         };
-        let told = fit(need, PLENTY).told;
-        let processors = told.last().unwrap();
+        let messages = fit(requirements, PLENTY).told;
+        let processors = messages.last().unwrap();
         assert!(
             processors.starts_with(
                 "CPU: at least 260 % of a core for 20000 syncs per second, 2 cores: it will be late"

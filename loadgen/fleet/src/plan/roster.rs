@@ -6,21 +6,21 @@ use record::result::{IndexRange, PopulationPart};
 use scenario::{Scenario, ServerSelector};
 use serde::{Deserialize, Serialize};
 
-use crate::plan::population::Member;
+use crate::plan::population::AgentSpec;
 
-/// Who of a population is in a shard.
+/// The agents of one population that belong to a shard.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Roster {
-    /// The index of the first one.
+    /// The index of the first agent.
     pub first: u64,
-    /// What each of them may enroll with; none for one whose identity is kept.
+    /// Each agent's enrollment token. `None` for an agent that needs none, such as one with a
+    /// stored identity.
     pub tokens: Vec<Option<TokenLine>>,
 }
 
 /// A cluster and its servers, as the scenario names them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Servers {
-    /// The cluster.
+pub struct ClusterServers {
     pub cluster: ClusterId,
     first: NodeName,
     last: NodeName,
@@ -28,7 +28,7 @@ pub struct Servers {
 }
 
 impl Roster {
-    /// The indices of those in it.
+    /// The indices of the agents.
     pub fn range(&self) -> IndexRange {
         IndexRange {
             first: self.first,
@@ -37,24 +37,24 @@ impl Roster {
     }
 }
 
-impl Servers {
-    /// Counts a member, which follows those of its own cluster.
-    pub(crate) fn count(clusters: &mut Vec<Self>, member: &Member) {
+impl ClusterServers {
+    /// Adds an agent to `clusters`. The agents of a cluster must be added consecutively.
+    pub(crate) fn add_agent(clusters: &mut Vec<Self>, spec: &AgentSpec) {
         match clusters.last_mut() {
-            Some(servers) if servers.cluster == member.cluster => {
-                servers.last = member.node.clone();
+            Some(servers) if servers.cluster == spec.cluster => {
+                servers.last = spec.node.clone();
                 servers.agents += 1;
             }
             _ => clusters.push(Self {
-                cluster: member.cluster.clone(),
-                first: member.node.clone(),
-                last: member.node.clone(),
+                cluster: spec.cluster.clone(),
+                first: spec.node.clone(),
+                last: spec.node.clone(),
                 agents: 1,
             }),
         }
     }
 
-    /// One of them.
+    /// The name of the first or last server.
     pub fn node(&self, which: ServerSelector) -> &NodeName {
         match which {
             ServerSelector::First => &self.first,
@@ -63,7 +63,7 @@ impl Servers {
     }
 }
 
-/// The populations of a part of a fleet, as a result has them.
+/// Describes the populations of one part of a fleet for the result.
 pub(crate) fn populations(scenario: &Scenario, ranges: &[IndexRange]) -> Vec<PopulationPart> {
     let populations = scenario.populations.iter().zip(ranges);
     populations
@@ -81,12 +81,12 @@ pub(crate) fn populations(scenario: &Scenario, ranges: &[IndexRange]) -> Vec<Pop
 
 /// Repeats each cluster's value for each of its agents. Both arguments are indexed by population, then by cluster.
 pub(crate) fn by_agent<'a, T: Copy>(
-    clusters: &'a [Vec<Servers>],
+    clusters: &'a [Vec<ClusterServers>],
     values: &'a [Vec<Option<T>>],
 ) -> impl Iterator<Item = Option<T>> + 'a {
     clusters.iter().zip(values).flat_map(|(clusters, values)| {
-        clusters.iter().enumerate().flat_map(|(at, servers)| {
-            std::iter::repeat_n(values.get(at).copied().flatten(), servers.agents)
+        clusters.iter().enumerate().flat_map(|(position, servers)| {
+            std::iter::repeat_n(values.get(position).copied().flatten(), servers.agents)
         })
     })
 }

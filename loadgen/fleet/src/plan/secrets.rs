@@ -4,10 +4,10 @@ use fleet_sim::host::TOKEN_MARK;
 use protocol::text::printable;
 use scenario::{Action, Scenario};
 
-/// Every secret that the scenario hands to its portal in clear, and what the tokens of simulated nodes begin with, for the
-/// referee that finds them in no text.
+/// The strings that the secret-leak invariant searches for: every secret that the scenario gives
+/// the portal as plain text, and the prefix of simulated nodes' tokens.
 pub(crate) fn canaries(scenario: &Scenario) -> Vec<String> {
-    let later = scenario
+    let later_documents = scenario
         .timeline
         .iter()
         .filter_map(|entry| match &entry.action {
@@ -18,12 +18,12 @@ pub(crate) fn canaries(scenario: &Scenario) -> Vec<String> {
         .portal
         .document
         .iter()
-        .chain(later)
+        .chain(later_documents)
         .flat_map(|document| document.plaintext_secrets())
         .map(|secret| secret.expose().to_owned())
         .collect();
-    // k3s says its nodes' own tokens now and then, in logs that people collect. Without a document there is nothing else to look
-    // for, and the scenario is told so.
+    // k3s sometimes prints node tokens in logs that users collect. Without a document the list
+    // stays empty, and the run reports that there was nothing to check.
     if !canaries.is_empty() {
         canaries.push(TOKEN_MARK.to_owned());
     }

@@ -11,93 +11,95 @@ use agent_core::time::Monotonic;
 use fleet_sim::host::{SimHost, TaskOutcome};
 use protocol::pbx::enroll::EnrollResponse;
 
-/// How many keys a node may have made. An agent rotates them now and then; a file that wants more is spoiled.
+/// The maximum number of keys that a node may have generated. Rotations are rare, so a file that
+/// needs more is corrupt.
 const KEYS_MAX: u32 = 10_000;
 
-/// What is kept of one member.
+/// The stored identity of one agent.
 #[derive(Debug)]
-pub struct Kept {
+pub struct StoredAgent {
     pub(super) file: PathBuf,
-    /// What it was when the run began; none for a member that is new here.
-    pub(super) before: Option<Before>,
-    /// The answer to its enrollment, once it is on the node.
+    /// The agent's state at the start of the run. `None` for a new agent.
+    pub(super) previous: Option<PreviousState>,
+    /// The enrollment response, once the node has stored it.
     pub(super) bootstrap: Mutex<Option<Arc<EnrollResponse>>>,
 }
 
-/// A member as an earlier run has left it.
+/// The state in which an earlier run left an agent.
 #[derive(Debug)]
-pub(super) struct Before {
+pub(super) struct PreviousState {
     pub(super) durable: Arc<Durable>,
     pub(super) bootstrap: Option<Arc<EnrollResponse>>,
 }
 
-impl Kept {
+impl StoredAgent {
     /// Whether no earlier run stored this agent.
     pub(crate) fn is_new(&self) -> bool {
-        self.before.is_none()
+        self.previous.is_none()
     }
 
-    /// The durable record that the member's disk begins with.
+    /// The initial persisted state on the agent's disk.
     pub(crate) fn durable(&self) -> Durable {
-        match &self.before {
-            Some(before) => Durable::clone(&before.durable),
+        match &self.previous {
+            Some(previous) => Durable::clone(&previous.durable),
             None => Durable::default(),
         }
     }
 
-    /// Brings a new node to where the member's record says that it was.
+    /// Restores a new node to the stored state.
     ///
     /// # Errors
-    /// When the keys in the record are not made from the seed beside it, or the node's model does not take what was kept.
-    pub(crate) fn furnish(&self, host: &mut SimHost, now: Monotonic) -> Result<(), String> {
-        let Some(before) = &self.before else {
+    /// If the stored keys do not derive from the stored seed, or the node model rejects the stored
+    /// state.
+    pub(crate) fn restore(&self, host: &mut SimHost, now: Monotonic) -> Result<(), String> {
+        let Some(previous) = &self.previous else {
             return Ok(());
         };
-        let enrollment = before.durable.enrollment.as_deref();
-        let identity = before.durable.identity.as_ref();
+        let enrollment = previous.durable.enrollment.as_deref();
+        let identity = previous.durable.identity.as_ref();
         let pairs =
             identity.map(|identity| [Some(identity.active), identity.other.as_deref().copied()]);
         let pairs = pairs.unwrap_or([enrollment.and_then(|enrollment| enrollment.keys), None]);
-        let mut wanted = pairs.into_iter().flatten().map(|pairs| pairs.handle);
-        let Some(first_wanted) = wanted.next() else {
+        let mut targets = pairs.into_iter().flatten().map(|pairs| pairs.handle);
+        let Some(first_target) = targets.next() else {
             return Ok(());
         };
-        let mut node = Furnished { host, now };
-        let first = node.keys(KeySlot::First)?;
-        // Its secrets are sealed to the first keys.
-        let through = |step| enrollment.is_none_or(|enrollment| enrollment.step > step);
-        if let Some(bootstrap) = &before.bootstrap {
-            node.does(Task::StoreBootstrap(Arc::clone(bootstrap)))?;
+        let mut node = NodeRestorer { host, now };
+        let first = node.generate_keys(KeySlot::First)?;
+        // The secrets in the enrollment response are sealed to the first keys.
+        let has_completed = |step| enrollment.is_none_or(|enrollment| enrollment.step > step);
+        if let Some(bootstrap) = &previous.bootstrap {
+            node.run_task(Task::StoreBootstrap(Arc::clone(bootstrap)))?;
         }
         for (step, task) in [
             (EnrollStep::DropToken, Task::DropToken),
             (EnrollStep::WriteK3s, Task::WriteK3sConfig),
             (EnrollStep::StartK3s, Task::StartK3s),
         ] {
-            if identity.is_some() && through(step) {
-                node.does(task)?;
+            if identity.is_some() && has_completed(step) {
+                node.run_task(task)?;
             }
         }
-        node.keys_up_to(first, first_wanted, wanted.next())
+        node.generate_keys_until(first, first_target, targets.next())
     }
 
-    /// The answer to the enrollment is on the node.
-    pub(crate) fn bootstrapped(&self, answer: &Arc<EnrollResponse>) {
+    /// Records that the node has stored the enrollment response.
+    pub(crate) fn set_bootstrap(&self, response: &Arc<EnrollResponse>) {
         *self
             .bootstrap
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(answer));
+            .unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(response));
     }
 }
 
-/// A node that is being brought to where it was.
-pub(super) struct Furnished<'a> {
+/// Replays tasks on a new node to restore its state.
+pub(super) struct NodeRestorer<'a> {
     pub(super) host: &'a mut SimHost,
     pub(super) now: Monotonic,
 }
 
-impl Furnished<'_> {
-    fn does(&mut self, task: Task) -> Result<TaskOutput, String> {
+impl NodeRestorer<'_> {
+    fn run_task(&mut self, task: Task) -> Result<TaskOutput, String> {
         let record = StepRecord {
             work: Work::Enrollment {
                 step: EnrollStep::MakeKeys,
@@ -105,42 +107,43 @@ impl Furnished<'_> {
             attempt: 1,
         };
         match self.host.finish(&record, &task, self.now) {
-            TaskOutcome::Told(told) => told.map_err(|failure| failure.message),
+            TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
             TaskOutcome::WentDown => Err("the node went down".to_owned()),
         }
     }
 
-    pub(super) fn keys(&mut self, slot: KeySlot) -> Result<KeyHandle, String> {
-        match self.does(Task::MakeKeys(slot))? {
+    pub(super) fn generate_keys(&mut self, slot: KeySlot) -> Result<KeyHandle, String> {
+        match self.run_task(Task::MakeKeys(slot))? {
             TaskOutput::Keys { handle, .. } => Ok(handle),
             other => Err(format!("expected new keys, got {other:?}")),
         }
     }
 
-    /// Makes keys after keys until those that are wanted are there. Of the others those go that nothing is sealed to.
-    fn keys_up_to(
+    /// Generates keys until the node has `target` and `second_target`. Other keys are discarded
+    /// unless secrets are sealed to them.
+    fn generate_keys_until(
         &mut self,
         first: KeyHandle,
-        wanted: KeyHandle,
-        and: Option<KeyHandle>,
+        target: KeyHandle,
+        second_target: Option<KeyHandle>,
     ) -> Result<(), String> {
-        let is_wanted = |handle: KeyHandle| handle == wanted || Some(handle) == and;
-        let mut missing = 1 + usize::from(and.is_some());
-        let (mut last, mut held) = (first, None);
+        let is_target = |handle: KeyHandle| handle == target || Some(handle) == second_target;
+        let mut missing = 1 + usize::from(second_target.is_some());
+        let (mut last, mut promoted) = (first, None);
         for _ in 0..KEYS_MAX {
-            if is_wanted(last) {
+            if is_target(last) {
                 missing -= 1;
-                if held.is_none() {
+                if promoted.is_none() {
                     let (new, taken) = (last, Vec::new());
-                    self.does(Task::PromoteKeys { new, taken })?;
-                    held = Some(last);
+                    self.run_task(Task::PromoteKeys { new, taken })?;
+                    promoted = Some(last);
                 }
             }
             if missing == 0 {
                 return Ok(());
             }
-            let old = held.unwrap_or(last).signing;
-            last = self.keys(KeySlot::Next { old })?;
+            let old = promoted.unwrap_or(last).signing;
+            last = self.generate_keys(KeySlot::Next { old })?;
         }
         Err("its keys do not match the stored seed".to_owned())
     }

@@ -32,7 +32,7 @@ pub(crate) fn parse_tokens(text: &str) -> Result<Vec<TokenLine>, String> {
         Some(_) => csv_records(text)?,
     };
     let parse =
-        |(position, fields): &Record| token(fields).map_err(|why| format!("{position}: {why}"));
+        |(position, fields): &Record| token(fields).map_err(|error| format!("{position}: {error}"));
     let tokens: Vec<TokenLine> = records.iter().map(parse).collect::<Result<_, _>>()?;
     if tokens.is_empty() {
         return Err("it contains no tokens".to_owned());
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_format_gives_the_same_tokens() {
+    fn all_formats_yield_same_tokens() {
         let one = r#"{"token": "t-1", "cluster_id": "c1", "node_name": "n1", "server_id": 7}"#;
         let two = r#"{"token": "t-2", "cluster_id": "c2", "node_name": "n2"}"#;
         let csv = "token,cluster_id,node_name,server_id\nt-1,c1,n1,7\nt-2,c2,n2,\n";

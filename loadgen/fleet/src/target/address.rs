@@ -9,43 +9,43 @@ use protocol::sign::{SigningPublicKey, VerifyingKey};
 use protocol::verified::ReleaseKeys;
 use serde::{Deserialize, Serialize};
 
-/// The way to a portal.
+/// The URL and credentials of a portal or Manager.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Way {
-    /// Its base URL.
+pub struct TargetAddress {
+    /// The base URL.
     pub url: String,
-    /// Whether that is a Manager's.
+    /// Whether the target is a Manager.
     pub is_manager: bool,
-    /// Who has signed its certificate, in PEM; without, whom the machine trusts.
+    /// The CA certificate in PEM. With `None`, the platform's trust store is used.
     pub ca_pem: Option<String>,
     /// The keys that its releases are signed with.
     pub release_keys: Vec<SigningPublicKey>,
-    /// What agents that check in show there; nothing where they need none.
+    /// The API key for check-in agents, if the Manager requires one.
     pub api_key: Option<String>,
 }
 
-impl Way {
-    /// What calls take to get there.
+impl TargetAddress {
+    /// Builds the transport to this target.
     ///
     /// # Errors
-    /// When the URL, or who has signed the certificate, cannot be used.
+    /// If the URL or the CA certificate is invalid.
     pub fn transport(&self) -> Result<Transport, String> {
         let trust = match &self.ca_pem {
-            Some(pem) => Trust::only_pem(pem.as_bytes()).map_err(|why| why.to_string())?,
+            Some(pem) => Trust::only_pem(pem.as_bytes()).map_err(|error| error.to_string())?,
             None => Trust::Platform,
         };
         let base = match self.is_manager {
             true => BaseUrl::parse_manager(&self.url),
             false => BaseUrl::parse(&self.url, &Dialect::default()),
         };
-        let base = base.map_err(|why| why.to_string())?;
-        let tls = client_config(&trust).map_err(|why| why.to_string())?;
+        let base = base.map_err(|error| error.to_string())?;
+        let tls = client_config(&trust).map_err(|error| error.to_string())?;
         let settings = Settings {
             proxy: None,
             time_outs: Timeouts::default(),
             answer_bytes_max: self.response_bytes_max(),
         };
-        Transport::new(base, &tls, settings).map_err(|why| why.to_string())
+        Transport::new(base, &tls, settings).map_err(|error| error.to_string())
     }
 
     /// The transport to an external target, with the user's client options.
@@ -55,7 +55,7 @@ impl Way {
             false => BaseUrl::parse(&self.url, client.dialect()),
         };
         client.transport(
-            base.map_err(|why| why.to_string())?,
+            base.map_err(|error| error.to_string())?,
             self.response_bytes_max(),
         )
     }
@@ -70,7 +70,7 @@ impl Way {
     pub(crate) fn release_keys(&self) -> Result<ReleaseKeys, String> {
         let keys = self.release_keys.iter().map(VerifyingKey::parse);
         let keys: Result<Vec<_>, _> = keys.collect();
-        let keys = keys.map_err(|why| why.to_string())?;
-        ReleaseKeys::new(keys).map_err(|why| why.to_string())
+        let keys = keys.map_err(|error| error.to_string())?;
+        ReleaseKeys::new(keys).map_err(|error| error.to_string())
     }
 }

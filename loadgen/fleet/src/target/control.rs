@@ -18,67 +18,67 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::content::Template;
-use crate::content::audit::Stored;
+use crate::content::audit::StoredOperation;
 use crate::plan::population::artifact_hash;
-use crate::worker::Lost;
+use crate::worker::WorkerLost;
 
 /// The result of one control call.
-pub(crate) type Applied<T = ()> = Result<T, PortalRefused>;
+pub(crate) type ControlResult<T = ()> = Result<T, ControlError>;
 
 /// Controls the portal or Manager of one part of a fleet. Calls for several items return one result per item, in order.
 pub(crate) trait PortalControl {
     async fn set_documents(
         &mut self,
         request: SetClusterDocuments,
-    ) -> Result<Vec<Applied<Generation>>, Lost>;
+    ) -> Result<Vec<ControlResult<Generation>>, WorkerLost>;
     async fn describe_sites(
         &mut self,
         request: DescribeSites,
-    ) -> Result<Vec<Applied<EntityTag>>, Lost>;
+    ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost>;
     async fn post_operations(
         &mut self,
         operations: Vec<NewOperation>,
-    ) -> Result<Vec<Applied<OperationId>>, Lost>;
+    ) -> Result<Vec<ControlResult<OperationId>>, WorkerLost>;
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
-    ) -> Result<Vec<Applied<Lookup>>, Lost>;
+    ) -> Result<Vec<ControlResult<Lookup>>, WorkerLost>;
     /// Returns only the failures.
-    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<PortalRefused>, Lost>;
-    async fn publish(&mut self, release: Publish) -> Result<Applied, Lost>;
-    async fn reset(&mut self) -> Result<Applied, Lost>;
-    async fn restart(&mut self, with_data: bool) -> Result<Applied, Lost>;
-    async fn inject(&mut self, injection: Injection) -> Result<Applied, Lost>;
+    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<ControlError>, WorkerLost>;
+    async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost>;
+    async fn reset(&mut self) -> Result<ControlResult, WorkerLost>;
+    async fn restart(&mut self, with_data: bool) -> Result<ControlResult, WorkerLost>;
+    async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost>;
     /// Clears the named fault rule, or all rules.
-    async fn clear(&mut self, name: Option<&str>) -> Result<Applied, Lost>;
+    async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost>;
 }
 
 /// Why the embedded portal did not start, or a control call failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{0}")]
-pub struct PortalRefused(String);
+pub struct ControlError(String);
 
-impl PortalRefused {
-    pub(crate) fn of(why: impl ToString) -> Self {
-        Self(format!("the embedded portal: {}", why.to_string()))
+impl ControlError {
+    pub(crate) fn embedded(reason: impl ToString) -> Self {
+        Self(format!("the embedded portal: {}", reason.to_string()))
     }
 
-    pub(crate) fn external(why: impl std::fmt::Display) -> Self {
-        Self(format!("--control: {why}"))
+    pub(crate) fn external(reason: impl std::fmt::Display) -> Self {
+        Self(format!("--control: {reason}"))
     }
 }
 
-/// Sets the document of clusters. A cluster that the portal does not know is refused, as after a reset.
+/// Sets the document of several clusters. Fails for a cluster that the portal does not know, for
+/// example after a reset.
 #[derive(Serialize, Deserialize)]
 pub struct SetDocuments {
-    /// The clusters.
     pub clusters: Vec<ClusterId>,
-    /// Their document, secrets in clear: the control API's body.
+    /// The request body for the control API, with secrets as plain text.
     pub document: Value,
 }
 
 impl SetDocuments {
-    /// The document of a scenario, for these clusters.
+    /// Builds the command from a scenario's document.
     pub fn of(document: &DocumentSpec, clusters: Vec<ClusterId>) -> Self {
         let document = serde_json::to_value(document);
         Self {
@@ -98,24 +98,21 @@ pub(crate) struct SetClusterDocuments {
 /// Describes sites to the Manager, one for each agent that checks in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DescribeSites {
-    /// Which.
     pub sites: Vec<SiteId>,
-    /// What is in each of them.
+    /// The contents of each site.
     pub spec: SiteSpec,
 }
 
 /// An operation for a cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NewOperation {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// What is to be done.
     pub kind: OperationKind,
-    /// The server that is to run it; without, the portal chooses.
+    /// The server that must run the operation. With `None`, the portal chooses one.
     pub target: Option<NodeName>,
-    /// Its parameters, secrets in clear.
+    /// The parameters, with secrets as plain text.
     pub params: Map<String, Value>,
-    /// Who agreed to it.
+    /// The user's consent to the operation.
     pub consent: Option<Consent>,
 }
 
@@ -129,32 +126,31 @@ impl NewOperation {
 /// The response to `GET /operations/{id}`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Lookup {
-    Found(OperationSeen, Stored),
+    Found(PortalOperation, StoredOperation),
     /// A 404, from a portal that forgot the operation or from an adapter that lacks the call.
-    NotFound(PortalRefused),
+    NotFound(ControlError),
 }
 
 impl Lookup {
-    pub(crate) fn found(self) -> Option<OperationSeen> {
+    pub(crate) fn found(self) -> Option<PortalOperation> {
         match self {
-            Self::Found(seen, _) => Some(seen),
+            Self::Found(operation, _) => Some(operation),
             Self::NotFound(_) => None,
         }
     }
 }
 
-/// An operation as the portal has it.
+/// The portal's record of an operation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct OperationSeen {
-    /// Its kind.
+pub struct PortalOperation {
     pub kind: OperationKind,
-    /// How it stands.
+    /// The operation's current state.
     pub end: OperationEnd,
-    /// Events that say how it ended.
+    /// The number of final events.
     pub finals: u64,
-    /// Events that came again and were different.
+    /// The number of events that were sent again with different content.
     pub different_repeats: u64,
-    /// What came of it.
+    /// The result in the final event.
     pub result: Option<Value>,
 }
 
@@ -163,12 +159,12 @@ pub struct OperationSeen {
 pub struct Publish {
     /// The manifest, not yet signed.
     pub manifest: Manifest,
-    /// Whether it has the highest floor of those that there are.
+    /// Whether to use the highest floor among the existing releases.
     pub(crate) keeps_floor: bool,
 }
 
 impl Publish {
-    /// A release, its artifacts made up.
+    /// Builds a release with fake artifacts.
     pub fn of(release: &ReleaseSpec, now: Timestamp) -> Self {
         Self {
             manifest: manifest(release, now),
@@ -177,8 +173,8 @@ impl Publish {
     }
 }
 
-/// How an operation stands at the portal, as a result says it.
-pub(super) fn end_of(status: OperationStatus) -> OperationEnd {
+/// Converts the portal's operation status to the state that a result reports.
+pub(super) fn operation_end(status: OperationStatus) -> OperationEnd {
     match status {
         OperationStatus::Queued | OperationStatus::HandedOut | OperationStatus::Running => {
             OperationEnd::Unfinished
@@ -190,11 +186,11 @@ pub(super) fn end_of(status: OperationStatus) -> OperationEnd {
     }
 }
 
-/// A manifest whose artifacts nobody can fetch.
+/// A manifest whose artifact URLs do not resolve.
 fn manifest(release: &ReleaseSpec, now: Timestamp) -> Manifest {
     let version = &release.version;
-    let hash = |of: &str| artifact_hash(of, version);
-    let url = |of: &str| format!("https://artifacts.invalid/{version}/{of}");
+    let hash = |artifact: &str| artifact_hash(artifact, version);
+    let url = |artifact: &str| format!("https://artifacts.invalid/{version}/{artifact}");
     Manifest {
         version: version.clone(),
         created_at: now,

@@ -1,9 +1,11 @@
-//! The portal that a run starts itself: the mock portal over TLS, on threads of its own. With a fleet in several shards
-//! each shard has one, in a process of its own, which holds just that shard's clusters.
+//! The portal that a run starts itself: the mock portal over TLS, on its own threads. In a split
+//! fleet, each shard has its own portal process, which holds only that shard's clusters.
 //!
-//! Agents reach it over sockets like any other; the run reaches it by what it can be asked here, which is done by its
-//! control verbs, without HTTP. In virtual time the same is done to a portal without a server, by its verbs (`at`). It is
-//! fresh: the same seed gives the same tokens and IDs in every run. A program without the feature `portal` has none.
+//! Agents connect to it over sockets, as to any portal. The run controls it with the commands in
+//! this module, which call its control interface directly, without HTTP. In virtual time, their
+//! `apply` methods act on a portal that has no server. The portal starts empty, so the same seed
+//! gives the same tokens and IDs in every run. A binary without the `portal` feature has no
+//! embedded portal.
 
 #[cfg(feature = "portal")]
 mod server;
@@ -32,61 +34,62 @@ use self::server::{RunningServer, serve};
 #[cfg(not(feature = "portal"))]
 use self::without::{Running, serve};
 pub use super::control::{
-    DescribeSites, NewOperation, OperationSeen, PortalRefused, Publish, SetDocuments,
+    ControlError, DescribeSites, NewOperation, PortalOperation, Publish, SetDocuments,
 };
-use super::control::{Lookup, SetClusterDocuments, end_of};
-use crate::content::audit::Stored;
-use crate::plan::names::stem;
+use super::control::{Lookup, SetClusterDocuments, operation_end};
+use crate::content::audit::StoredOperation;
+use crate::plan::names::name_prefix;
 use crate::plan::population::{artifact_hash, first_release};
-use crate::usage::{self, Part, room_for_threads, runtime_threads};
-use crate::worker::{Ask, InternalCommand, Worker, orders, unknown_command};
+use crate::usage::{self, ThreadGroup, check_thread_capacity, runtime_threads};
+use crate::worker::{InternalCommand, Worker, WorkerRequest, unknown_command, worker_commands};
 
-/// A running portal, with what it counted in earlier lives.
-pub struct Embedded {
+/// A running embedded portal, with its counters from before any reset.
+pub struct EmbeddedPortal {
     runtime: Option<Runtime>,
     running: Arc<tokio::sync::Mutex<RunningServer>>,
-    earlier: PortalCounters,
+    counters_before_reset: PortalCounters,
 }
 
-/// How a portal is to be.
+/// The configuration of an embedded portal.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct PortalSetup {
-    /// How it treats its agents.
+    /// The profile that selects the portal's initial fault rules.
     pub profile: Profile,
-    /// Whether the profile may leave anything to chance.
+    /// Whether the profile may include random faults.
     pub chance: bool,
-    /// Whether agents that check in have to show a key.
+    /// Whether check-in agents need an API key.
     pub check_in_keys: bool,
-    /// Where its keys, tokens and IDs come from.
+    /// The seed of the portal's keys, tokens and IDs.
     pub seed: u64,
-    /// Where the chance of its faults comes from: the run's seed, in every shard.
+    /// The seed for random faults. It is the run's seed in every shard.
     pub fault_seed: u64,
-    /// The tempo of its fastest agents.
+    /// The time scale of the fastest population.
     pub tempo: f64,
 }
 
-/// Where a portal is reached, and what has to be known of it.
+/// The addresses and credentials of a portal that has started.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PortalReady {
-    /// Its base URL.
+    /// The base URL for agents.
     pub base_url: String,
-    /// Its control API, for whoever looks on.
+    /// The URL of the control API, for manual use during a run.
     pub lab_url: String,
-    /// Who has signed its certificate, in PEM.
+    /// The CA certificate in PEM.
     pub ca_pem: String,
     /// The keys that its releases are signed with.
     pub release_keys: Vec<SigningPublicKey>,
-    /// What agents that check in show to its Manager.
+    /// The Manager's API key for check-in agents.
     pub api_key: String,
 }
 
 impl PortalSetup {
-    /// The portal of a shard. Each has a seed of its own, so that no two give out the same IDs.
+    /// The configuration of a shard's portal. Each shard has its own seed, so that no two portals
+    /// issue the same IDs.
     pub fn of(spec: &PortalSpec, seed: u64, shard: usize) -> Self {
         let derived = || {
             let text = format!("portal of shard\n{seed}\n{shard}\n");
             let hash = Sha256Hex::of(text.as_bytes());
-            u64::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
+            u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
         };
         Self {
             profile: spec.profile,
@@ -103,7 +106,7 @@ impl PortalSetup {
 }
 
 impl PortalSetup {
-    /// What its machine is made with, but for its profile.
+    /// The settings of the portal's state machine, without the profile.
     pub(crate) fn settings(&self) -> portal_core::Settings {
         portal_core::Settings {
             fault_seed: Some(self.fault_seed),
@@ -112,44 +115,41 @@ impl PortalSetup {
     }
 }
 
-impl Embedded {
-    /// Starts one on loopback, on a free port.
-    ///
-    /// # Errors
-    /// When no address or no certificate can be had.
-    async fn start(setup: PortalSetup) -> Result<(Self, PortalReady), PortalRefused> {
-        room_for_threads(runtime_threads()).map_err(PortalRefused::of)?;
+impl EmbeddedPortal {
+    /// Starts a portal on a free loopback port.
+    async fn start(setup: PortalSetup) -> Result<(Self, PortalReady), ControlError> {
+        check_thread_capacity(runtime_threads()).map_err(ControlError::embedded)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .thread_name(Part::Portal.thread_name())
+            .thread_name(ThreadGroup::Portal.thread_name())
             .enable_all()
             .build()
-            .map_err(PortalRefused::of)?;
+            .map_err(ControlError::embedded)?;
         let starting = runtime.spawn(serve(setup)).await;
-        let (running, ready) = starting.map_err(PortalRefused::of)??;
+        let (running, ready) = starting.map_err(ControlError::embedded)??;
         let embedded = Self {
             running: Arc::new(tokio::sync::Mutex::new(running)),
             runtime: Some(runtime),
-            earlier: PortalCounters::default(),
+            counters_before_reset: PortalCounters::default(),
         };
         Ok((embedded, ready))
     }
 
-    /// Its servers' tasks belong to its own runtime, not to the agents'.
-    async fn on_its_threads(
+    /// Runs `work` on the portal's runtime, so that server tasks do not run on the agents' threads.
+    async fn run_on_portal_runtime(
         &self,
-        work: impl Future<Output = Result<(), PortalRefused>> + Send + 'static,
-    ) -> Result<(), PortalRefused> {
+        work: impl Future<Output = Result<(), ControlError>> + Send + 'static,
+    ) -> Result<(), ControlError> {
         let Some(runtime) = &self.runtime else {
-            return Err(PortalRefused::of("it has stopped"));
+            return Err(ControlError::embedded("it has stopped"));
         };
         match runtime.spawn(work).await {
-            Ok(done) => done,
-            Err(panicked) => Err(PortalRefused::of(panicked)),
+            Ok(result) => result,
+            Err(error) => Err(ControlError::embedded(error)),
         }
     }
 }
 
-impl Drop for Embedded {
+impl Drop for EmbeddedPortal {
     fn drop(&mut self) {
         // In the background, since the last owner may be a task of another runtime.
         if let Some(runtime) = self.runtime.take() {
@@ -158,25 +158,25 @@ impl Drop for Embedded {
     }
 }
 
-impl std::fmt::Debug for Embedded {
+impl std::fmt::Debug for EmbeddedPortal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Embedded").finish_non_exhaustive()
+        f.debug_struct("EmbeddedPortal").finish_non_exhaustive()
     }
 }
 
-impl Worker for Embedded {
-    const NAME: &'static str = Part::Portal.thread_name();
+impl Worker for EmbeddedPortal {
+    const NAME: &'static str = ThreadGroup::Portal.thread_name();
     type Setup = PortalSetup;
     type Ready = PortalReady;
     type Order = PortalOrder;
 
     async fn begin(setup: PortalSetup) -> Result<(Self, PortalReady), String> {
         usage::raise_files_limit();
-        Self::start(setup).await.map_err(|why| why.to_string())
+        Self::start(setup).await.map_err(|error| error.to_string())
     }
 
-    async fn obey(&mut self, order: PortalOrder) -> serde_json::Result<String> {
-        order.done_by(self).await
+    async fn obey(&mut self, command: PortalOrder) -> serde_json::Result<String> {
+        command.done_by(self).await
     }
 
     async fn run_internal(&mut self, name: &str, arguments: Value) -> serde_json::Result<String> {
@@ -188,9 +188,9 @@ impl Worker for Embedded {
     }
 }
 
-orders! {
-    /// What a portal can be asked.
-    pub enum PortalOrder of Embedded {
+worker_commands! {
+    /// A command for an embedded portal.
+    pub enum PortalOrder of EmbeddedPortal {
         MakeTokens,
         SetDocuments,
         DescribeSites,
@@ -207,7 +207,7 @@ orders! {
     }
 }
 
-/// Makes tokens for agents of a population, in their order.
+/// Creates tokens for a range of a population's agents, in index order.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct MakeTokens {
     /// The population's name.
@@ -217,7 +217,7 @@ pub struct MakeTokens {
 }
 
 impl MakeTokens {
-    /// Tokens for these agents of a population, whose first is also the first of its cluster.
+    /// The range `agents` must start at the first server of a cluster.
     pub fn of(population: &Population, agents: IndexRange) -> Self {
         Self {
             population: population.name.clone(),
@@ -226,59 +226,59 @@ impl MakeTokens {
         }
     }
 
-    fn input(&self) -> Result<TokensInput, PortalRefused> {
-        let stem = stem(&self.population);
-        let whole = |number: u64| u32::try_from(number).map_err(PortalRefused::of);
+    fn input(&self) -> Result<TokensInput, ControlError> {
+        let prefix = name_prefix(&self.population);
+        let to_u32 = |number: u64| u32::try_from(number).map_err(ControlError::embedded);
         Ok(TokensInput {
-            cluster_id: ClusterId::new(format!("clu_{stem}")).map_err(PortalRefused::of)?,
-            node_name: NodeName::new(&stem).map_err(PortalRefused::of)?,
+            cluster_id: ClusterId::new(format!("clu_{prefix}")).map_err(ControlError::embedded)?,
+            node_name: NodeName::new(&prefix).map_err(ControlError::embedded)?,
             server_id: None,
             boot_image_sha256: Some(artifact_hash("image", &first_release())),
             expires_in_seconds: None,
-            count: Some(whole(self.agents.count)?),
-            first: Some(whole(self.agents.first)?.saturating_add(1)),
-            servers_per_cluster: Some(whole(self.servers_per_cluster)?),
+            count: Some(to_u32(self.agents.count)?),
+            first: Some(to_u32(self.agents.first)?.saturating_add(1)),
+            servers_per_cluster: Some(to_u32(self.servers_per_cluster)?),
         })
     }
 }
 
-impl Ask<Embedded> for MakeTokens {
-    type Answer = Result<Vec<TokenLine>, PortalRefused>;
+impl WorkerRequest<EmbeddedPortal> for MakeTokens {
+    type Answer = Result<Vec<TokenLine>, ControlError>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
-        self.at(portal.running.lock().await.control())
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
+        self.apply(portal.running.lock().await.control())
     }
 }
 
 impl MakeTokens {
-    pub(crate) fn at(&self, control: Control<'_>) -> Result<Vec<TokenLine>, PortalRefused> {
-        let made = control.make_tokens(&self.input()?);
-        let (made, _) = made.map_err(PortalRefused::of)?;
-        Ok(made.tokens)
+    pub(crate) fn apply(&self, control: Control<'_>) -> Result<Vec<TokenLine>, ControlError> {
+        let created = control.make_tokens(&self.input()?);
+        let (created, _) = created.map_err(ControlError::embedded)?;
+        Ok(created.tokens)
     }
 }
 
-impl Ask<Embedded> for SetDocuments {
-    type Answer = Vec<Result<Generation, PortalRefused>>;
+impl WorkerRequest<EmbeddedPortal> for SetDocuments {
+    type Answer = Vec<Result<Generation, ControlError>>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
         let running = portal.running.lock().await;
         let set = |cluster| set_document(running.control(), cluster, self.document.clone());
         self.clusters.iter().map(set).collect()
     }
 }
 
-impl InternalCommand<Embedded> for SetClusterDocuments {
+impl InternalCommand<EmbeddedPortal> for SetClusterDocuments {
     const NAME: &'static str = "set_cluster_documents";
-    type Response = Vec<Result<Generation, PortalRefused>>;
+    type Response = Vec<Result<Generation, ControlError>>;
 
-    async fn run(self, portal: &mut Embedded) -> Self::Response {
-        self.at(portal.running.lock().await.control())
+    async fn run(self, portal: &mut EmbeddedPortal) -> Self::Response {
+        self.apply(portal.running.lock().await.control())
     }
 }
 
 impl SetClusterDocuments {
-    pub(crate) fn at(&self, control: Control<'_>) -> Vec<Result<Generation, PortalRefused>> {
+    pub(crate) fn apply(&self, control: Control<'_>) -> Vec<Result<Generation, ControlError>> {
         let set = |cluster| set_document(control, cluster, self.template.for_cluster(cluster));
         self.clusters.iter().map(set).collect()
     }
@@ -288,47 +288,47 @@ fn set_document(
     control: Control<'_>,
     cluster: &ClusterId,
     document: Value,
-) -> Result<Generation, PortalRefused> {
-    let input = serde_json::from_value(document).map_err(PortalRefused::of)?;
+) -> Result<Generation, ControlError> {
+    let input = serde_json::from_value(document).map_err(ControlError::embedded)?;
     let (set, _) = control
         .set_desired(cluster, input)
-        .map_err(PortalRefused::of)?;
+        .map_err(ControlError::embedded)?;
     Ok(set.generation)
 }
 
-impl Ask<Embedded> for DescribeSites {
+impl WorkerRequest<EmbeddedPortal> for DescribeSites {
     /// The tag of each site's snapshot.
-    type Answer = Vec<Result<EntityTag, PortalRefused>>;
+    type Answer = Vec<Result<EntityTag, ControlError>>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
         let running = portal.running.lock().await;
-        let described = |site: &SiteId| {
+        let describe = |site: &SiteId| {
             let input = serde_json::from_value(self.spec.to_json(site.0));
-            let input = input.map_err(PortalRefused::of)?;
+            let input = input.map_err(ControlError::embedded)?;
             let put = running.manager().put_site(*site, input);
-            put.map_err(PortalRefused::of)?
+            put.map_err(ControlError::embedded)?
                 .tag
                 .parse()
-                .map_err(PortalRefused::of)
+                .map_err(ControlError::embedded)
         };
-        self.sites.iter().map(described).collect()
+        self.sites.iter().map(describe).collect()
     }
 }
 
-/// Gives clusters operations. A cluster that the portal does not know is refused, as after a reset.
+/// Queues operations. Fails for a cluster that the portal does not know, for example after a reset.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PostOperations(pub Vec<NewOperation>);
 
-impl Ask<Embedded> for PostOperations {
-    type Answer = Vec<Result<OperationId, PortalRefused>>;
+impl WorkerRequest<EmbeddedPortal> for PostOperations {
+    type Answer = Vec<Result<OperationId, ControlError>>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
-        self.at(portal.running.lock().await.control())
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
+        self.apply(portal.running.lock().await.control())
     }
 }
 
 impl PostOperations {
-    pub(crate) fn at(self, control: Control<'_>) -> Vec<Result<OperationId, PortalRefused>> {
+    pub(crate) fn apply(self, control: Control<'_>) -> Vec<Result<OperationId, ControlError>> {
         let post = |new: NewOperation| {
             let input = OperationInput {
                 kind: new.kind,
@@ -338,21 +338,21 @@ impl PostOperations {
             };
             let (posted, _) = control
                 .post_operation(&new.cluster, input)
-                .map_err(PortalRefused::of)?;
+                .map_err(ControlError::embedded)?;
             Ok(posted.id)
         };
         self.0.into_iter().map(post).collect()
     }
 }
 
-/// Looks operations up; none for those that the portal has forgotten.
+/// Looks up operations. Returns `None` for those that the portal no longer knows.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LookUpOperations(pub Vec<OperationId>);
 
-impl Ask<Embedded> for LookUpOperations {
-    type Answer = Vec<Option<OperationSeen>>;
+impl WorkerRequest<EmbeddedPortal> for LookUpOperations {
+    type Answer = Vec<Option<PortalOperation>>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
         let lookups = InspectOperations(self.0).run(portal).await;
         lookups.into_iter().map(Lookup::found).collect()
     }
@@ -362,159 +362,163 @@ impl Ask<Embedded> for LookUpOperations {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct InspectOperations(pub(crate) Vec<OperationId>);
 
-impl InternalCommand<Embedded> for InspectOperations {
+impl InternalCommand<EmbeddedPortal> for InspectOperations {
     const NAME: &'static str = "inspect_operations";
     type Response = Vec<Lookup>;
 
-    async fn run(self, portal: &mut Embedded) -> Vec<Lookup> {
-        self.at(portal.running.lock().await.control())
+    async fn run(self, portal: &mut EmbeddedPortal) -> Vec<Lookup> {
+        self.apply(portal.running.lock().await.control())
     }
 }
 
 impl InspectOperations {
-    pub(crate) fn at(&self, control: Control<'_>) -> Vec<Lookup> {
+    pub(crate) fn apply(&self, control: Control<'_>) -> Vec<Lookup> {
         let look_up = |id| match control.operation(id) {
-            Ok(view) => found(view),
-            Err(error) => Lookup::NotFound(PortalRefused::of(error)),
+            Ok(view) => to_lookup(view),
+            Err(error) => Lookup::NotFound(ControlError::embedded(error)),
         };
         self.0.iter().map(look_up).collect()
     }
 }
 
-fn found(view: OperationView) -> Lookup {
+fn to_lookup(view: OperationView) -> Lookup {
     let result: Option<Value> = (view.result).and_then(|raw| serde_json::from_str(raw.get()).ok());
     let event =
         |it: &OperationEvent| json!({"sequence": it.sequence, "step": it.step, "state": it.state});
     let events: Value = view.events.iter().map(event).collect();
-    let stored = Stored::read(&json!({"events": events, "result": result}));
-    let seen = OperationSeen {
+    let stored = StoredOperation::read(&json!({"events": events, "result": result}));
+    let operation = PortalOperation {
         kind: view.kind,
-        end: end_of(view.state),
+        end: operation_end(view.state),
         finals: view.events.iter().filter(|event| is_final(event)).count() as u64,
         different_repeats: view.different_repeats,
         result,
     };
-    Lookup::Found(seen, stored)
+    Lookup::Found(operation, stored)
 }
 
-/// Revokes agents; answers why some were not.
+/// Revokes agents, and returns the errors of the revocations that failed.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Revoke(pub Vec<AgentId>);
 
-impl Ask<Embedded> for Revoke {
-    type Answer = Vec<PortalRefused>;
+impl WorkerRequest<EmbeddedPortal> for Revoke {
+    type Answer = Vec<ControlError>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
-        self.at(portal.running.lock().await.control())
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
+        self.apply(portal.running.lock().await.control())
     }
 }
 
 impl Revoke {
-    pub(crate) fn at(&self, control: Control<'_>) -> Vec<PortalRefused> {
-        let refused = |agent| control.revoke(agent).err().map(PortalRefused::of);
-        self.0.iter().filter_map(refused).collect()
+    pub(crate) fn apply(&self, control: Control<'_>) -> Vec<ControlError> {
+        let revoke_error = |agent| control.revoke(agent).err().map(ControlError::embedded);
+        self.0.iter().filter_map(revoke_error).collect()
     }
 }
 
-impl Ask<Embedded> for Publish {
-    type Answer = Result<(), PortalRefused>;
+impl WorkerRequest<EmbeddedPortal> for Publish {
+    type Answer = Result<(), ControlError>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
-        self.at(portal.running.lock().await.control())
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
+        self.apply(portal.running.lock().await.control())
     }
 }
 
 impl Publish {
-    pub(crate) fn at(&self, control: Control<'_>) -> Result<(), PortalRefused> {
+    pub(crate) fn apply(&self, control: Control<'_>) -> Result<(), ControlError> {
         let mut manifest = self.manifest.clone();
         if self.keeps_floor {
             let floors = control.releases().into_iter().map(|it| it.floor);
             manifest.floor = floors.max().unwrap_or_default();
         }
-        let payload = serde_json::to_vec(&manifest).map_err(PortalRefused::of)?;
+        let payload = serde_json::to_vec(&manifest).map_err(ControlError::embedded)?;
         let published = control.publish_release(&payload);
-        published.map(drop).map_err(PortalRefused::of)
+        published.map(drop).map_err(ControlError::embedded)
     }
 }
 
-/// Has something go wrong: a fault rule, as the control API takes it.
+/// Adds a fault rule, in the JSON form of the control API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Inject(pub Value);
 
-impl Ask<Embedded> for Inject {
-    type Answer = Result<(), PortalRefused>;
+impl WorkerRequest<EmbeddedPortal> for Inject {
+    type Answer = Result<(), ControlError>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
         let running = portal.running.lock().await;
-        let added = self.at(running.control());
+        let added = self.apply(running.control());
         running.faults_changed();
         added
     }
 }
 
 impl Inject {
-    pub(crate) fn at(&self, control: Control<'_>) -> Result<(), PortalRefused> {
+    pub(crate) fn apply(&self, control: Control<'_>) -> Result<(), ControlError> {
         control
             .add_fault(&self.0)
             .map(drop)
-            .map_err(PortalRefused::of)
+            .map_err(ControlError::embedded)
     }
 }
 
-/// Takes a fault rule back, or without a name all of them.
+/// Clears the named fault rule, or all rules.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Clear(pub Option<String>);
 
-impl Ask<Embedded> for Clear {
-    type Answer = Result<(), PortalRefused>;
+impl WorkerRequest<EmbeddedPortal> for Clear {
+    type Answer = Result<(), ControlError>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
         let running = portal.running.lock().await;
-        let cleared = self.at(running.control());
+        let cleared = self.apply(running.control());
         running.faults_changed();
         cleared
     }
 }
 
 impl Clear {
-    pub(crate) fn at(&self, control: Control<'_>) -> Result<(), PortalRefused> {
+    pub(crate) fn apply(&self, control: Control<'_>) -> Result<(), ControlError> {
         match &self.0 {
             None => drop(control.clear_faults()),
-            Some(name) => drop(control.clear_fault(name).map_err(PortalRefused::of)?),
+            Some(name) => drop(control.clear_fault(name).map_err(ControlError::embedded)?),
         }
         Ok(())
     }
 }
 
-/// How often each fault has struck, as a run counts it.
-pub(crate) fn struck(control: Control<'_>) -> PortalCounters {
+/// The injection count of each fault rule, as portal counters.
+pub(crate) fn injection_counters(control: Control<'_>) -> PortalCounters {
     PortalCounters {
         struck: control.injection_counts(),
         ..PortalCounters::default()
     }
 }
 
-/// Forgets everything but addresses and keys. What it had counted still counts.
+/// Erases all portal state except addresses and keys. The counters so far remain part of the
+/// result.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Reset;
 
-impl Ask<Embedded> for Reset {
+impl WorkerRequest<EmbeddedPortal> for Reset {
     type Answer = ();
 
-    async fn done_by(self, portal: &mut Embedded) {
-        // What its faults hold is let go.
+    async fn done_by(self, portal: &mut EmbeddedPortal) {
+        // Releases the requests that faults are holding.
         let cleared = Clear(None).done_by(portal).await;
-        debug_assert!(cleared.is_ok(), "all faults are there to be cleared");
+        debug_assert!(cleared.is_ok(), "clearing all faults cannot fail");
         let running = portal.running.lock().await;
-        portal.earlier.add(&struck(running.control()));
-        let (counted, _) = running.control().reset();
-        add_counted(&mut portal.earlier, counted);
+        portal
+            .counters_before_reset
+            .add(&injection_counters(running.control()));
+        let (counters, _) = running.control().reset();
+        add_response_counters(&mut portal.counters_before_reset, counters);
     }
 }
 
-/// Adds what a portal has counted. Requests without a route belong to no endpoint and are not in it.
-pub(crate) fn add_counted(sum: &mut PortalCounters, counted: Counters) {
-    for line in counted.answers {
+/// Adds a portal's response counters to `sum`. Requests without a route have no endpoint and are
+/// skipped.
+pub(crate) fn add_response_counters(sum: &mut PortalCounters, counters: Counters) {
+    for line in counters.answers {
         if let Some(endpoint) = line.endpoint {
             sum.received[endpoint] += line.count;
             if line.status != 0 {
@@ -525,53 +529,54 @@ pub(crate) fn add_counted(sum: &mut PortalCounters, counted: Counters) {
     }
 }
 
-/// Ends as if its power were cut, and starts again. Fails when its address is gone.
+/// Stops the portal as in a power cut, and starts it again. Fails if its address is no longer
+/// available.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Restart {
-    /// Whether it still knows what it knew.
+    /// Whether the portal retains its state.
     pub with_data: bool,
 }
 
-impl Ask<Embedded> for Restart {
-    type Answer = Result<(), PortalRefused>;
+impl WorkerRequest<EmbeddedPortal> for Restart {
+    type Answer = Result<(), ControlError>;
 
-    async fn done_by(self, portal: &mut Embedded) -> Self::Answer {
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
         let running = Arc::clone(&portal.running);
         let restart = async move {
             let restarted = running.lock_owned().await.restart(self.with_data).await;
-            restarted.map_err(PortalRefused::of)
+            restarted.map_err(ControlError::embedded)
         };
-        portal.on_its_threads(restart).await
+        portal.run_on_portal_runtime(restart).await
     }
 }
 
-/// What it counted, over all of its lives.
+/// Returns the portal's counters, including those from before resets and restarts.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Count;
 
-impl Ask<Embedded> for Count {
+impl WorkerRequest<EmbeddedPortal> for Count {
     type Answer = PortalCounters;
 
-    async fn done_by(self, portal: &mut Embedded) -> PortalCounters {
+    async fn done_by(self, portal: &mut EmbeddedPortal) -> PortalCounters {
         let mut counters = portal.running.lock().await.counters();
-        counters.add(&portal.earlier);
+        counters.add(&portal.counters_before_reset);
         counters
     }
 }
 
-/// Processor time that its threads have taken, in microseconds.
+/// Returns the CPU time of the portal's threads, in microseconds.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct CpuTime;
 
-impl Ask<Embedded> for CpuTime {
+impl WorkerRequest<EmbeddedPortal> for CpuTime {
     type Answer = u64;
 
-    async fn done_by(self, _: &mut Embedded) -> u64 {
-        usage::cpu_us(Part::Portal)
+    async fn done_by(self, _: &mut EmbeddedPortal) -> u64 {
+        usage::cpu_us(ThreadGroup::Portal)
     }
 }
 
-/// Whether an event is the last one of its operation: it is of no step, and it says how it ended.
+/// Whether an event is the last of its operation: it belongs to no step, and has a terminal state.
 fn is_final(event: &OperationEvent) -> bool {
     event.step.is_none() && event.state != EventState::Started
 }
@@ -581,15 +586,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_populations_name_makes_names_of_nodes() {
+    fn population_name_yields_valid_node_names() {
         for (name, expected) in [
             ("nodes", "nodes"),
             ("fsn1 (spare)", "fsn1--spare"),
             ("ü", "nodes"),
             (&"x".repeat(63), &"x".repeat(40)),
         ] {
-            assert_eq!(stem(name), expected);
-            assert!(NodeName::new(format!("{}-1000000", stem(name))).is_ok());
+            assert_eq!(name_prefix(name), expected);
+            assert!(NodeName::new(format!("{}-1000000", name_prefix(name))).is_ok());
         }
     }
 }

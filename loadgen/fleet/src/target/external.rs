@@ -1,7 +1,7 @@
 //! A portal or Manager that the user runs.
 //!
-//! Faults need no cooperation from it: `interceptor` injects them between each agent and its connection. State changes go
-//! through the user's control adapter.
+//! Faults need no support from the target: `interceptor` injects them between each agent and its
+//! connection. State changes use the user's control adapter.
 
 pub(crate) mod adapter;
 pub(crate) mod calls;

@@ -1,6 +1,7 @@
-//! What of a time line is to come: steps at moments, and steps that wait for a condition.
+//! The pending steps of a timeline: those with a start time, and those that wait for a condition.
 //!
-//! It knows no world. Whoever goes through a run asks it for the next moment, and tells it each second how things stand.
+//! The agenda is independent of any backend. The caller queries the time of the next step, and
+//! passes in the fleet's state each second.
 
 use std::collections::BTreeSet;
 use std::iter::{Enumerate, Peekable};
@@ -12,45 +13,46 @@ use record::label::ByLabel;
 use record::series::Gauge;
 use scenario::{Action, Scenario, TimelineEntry};
 
-/// The steps that are to come. Each is known by its number in the time line.
+/// The pending steps, each identified by its index in the timeline.
 pub(crate) struct Agenda<'a> {
     agents: u64,
-    to_come: Peekable<Enumerate<slice::Iter<'a, TimelineEntry>>>,
-    /// Those whose moment is there, and whose condition is not.
+    upcoming: Peekable<Enumerate<slice::Iter<'a, TimelineEntry>>>,
+    /// The steps whose time has passed, but whose condition is not met yet.
     waiting: Vec<(usize, &'a TimelineEntry)>,
 }
 
-/// A step that is to be done now.
-pub(crate) type Due<'a> = (usize, &'a Action);
+/// The index and action of a step that is due.
+pub(crate) type DueStep<'a> = (usize, &'a Action);
 
 impl<'a> Agenda<'a> {
-    pub(crate) fn of(scenario: &'a Scenario) -> Self {
+    pub(crate) fn new(scenario: &'a Scenario) -> Self {
         Self {
             agents: scenario.agents(),
-            to_come: scenario.timeline.iter().enumerate().peekable(),
+            upcoming: scenario.timeline.iter().enumerate().peekable(),
             waiting: Vec::new(),
         }
     }
 
-    /// Whether anything waits for what only the whole fleet knows.
+    /// Whether any step has a condition, which requires the state of the whole fleet.
     pub(crate) fn has_conditions(scenario: &Scenario) -> bool {
         scenario.timeline.iter().any(|entry| entry.once.is_some())
     }
 
     /// Whether a step waits for its condition.
-    pub(crate) fn is_waited_for(&self) -> bool {
+    pub(crate) fn has_waiting_steps(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// The next moment at which something is due, if anything is.
+    /// The time of the next step, if there is one.
     pub(crate) fn next_at(&mut self) -> Option<Duration> {
-        self.to_come.peek().map(|(_, entry)| entry.at)
+        self.upcoming.peek().map(|(_, entry)| entry.at)
     }
 
-    /// What is due by a moment, in its order.
-    pub(crate) fn by(&mut self, moment: Duration) -> Vec<Due<'a>> {
+    /// Returns the steps that are due by `time`, in order. Steps with a condition start waiting
+    /// instead.
+    pub(crate) fn take_due(&mut self, time: Duration) -> Vec<DueStep<'a>> {
         let mut due = Vec::new();
-        while let Some((number, entry)) = self.to_come.next_if(|(_, entry)| entry.at <= moment) {
+        while let Some((number, entry)) = self.upcoming.next_if(|(_, entry)| entry.at <= time) {
             match entry.once {
                 None => due.push((number, &entry.action)),
                 Some(_) => self.waiting.push((number, entry)),
@@ -59,25 +61,29 @@ impl<'a> Agenda<'a> {
         due
     }
 
-    /// What has waited for this, in its order.
-    pub(crate) fn once(
+    /// Returns the waiting steps whose conditions are now met, in order.
+    pub(crate) fn take_satisfied(
         &mut self,
         gauges: &ByLabel<Gauge, u64>,
-        account: &RequestCounters,
-    ) -> Vec<Due<'a>> {
+        counters: &RequestCounters,
+    ) -> Vec<DueStep<'a>> {
         let is_met = |(_, entry): &mut (usize, &TimelineEntry)| {
-            (entry.once).is_none_or(|condition| condition.is_met(self.agents, gauges, account))
+            (entry.once).is_none_or(|condition| condition.is_met(self.agents, gauges, counters))
         };
-        let met = self.waiting.extract_if(.., is_met);
-        met.map(|(number, entry)| (number, &entry.action)).collect()
+        let satisfied = self.waiting.extract_if(.., is_met);
+        satisfied
+            .map(|(number, entry)| (number, &entry.action))
+            .collect()
     }
 
     /// The waiting steps among `met`, whose conditions were evaluated elsewhere.
-    pub(crate) fn among(&mut self, met: &BTreeSet<usize>) -> Vec<Due<'a>> {
-        let met = self
+    pub(crate) fn take_selected(&mut self, met: &BTreeSet<usize>) -> Vec<DueStep<'a>> {
+        let selected = self
             .waiting
             .extract_if(.., |(number, _)| met.contains(number));
-        met.map(|(number, entry)| (number, &entry.action)).collect()
+        selected
+            .map(|(number, entry)| (number, &entry.action))
+            .collect()
     }
 }
 
@@ -88,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_waits_for_its_moment_and_then_for_its_condition() {
+    fn step_waits_for_its_time_then_for_its_condition() {
         let text = r#"
             name = "agenda"
             duration = "1m"
@@ -107,25 +113,29 @@ mod tests {
         "#;
         let scenario = Scenario::parse("agenda.toml", text).unwrap();
         let seconds = Duration::from_secs;
-        let (mut gauges, mut account) = (ByLabel::default(), RequestCounters::default());
-        let mut agenda = Agenda::of(&scenario);
-        let numbers = |due: Vec<Due<'_>>| due.iter().map(|(number, _)| *number).collect::<Vec<_>>();
+        let (mut gauges, mut counters) = (ByLabel::default(), RequestCounters::default());
+        let mut agenda = Agenda::new(&scenario);
+        let numbers =
+            |due: Vec<DueStep<'_>>| due.iter().map(|(number, _)| *number).collect::<Vec<_>>();
 
-        // The last one waits from the start on, so it is the first in the order of time.
+        // The last step has no `at`, so it is sorted first.
         assert_eq!(agenda.next_at(), Some(Duration::ZERO));
-        assert!(agenda.by(Duration::ZERO).is_empty());
+        assert!(agenda.take_due(Duration::ZERO).is_empty());
         gauges[Gauge::Healthy] = 5;
-        assert!(agenda.once(&gauges, &account).is_empty());
-        assert_eq!(numbers(agenda.by(seconds(5))), [1]);
-        assert!(agenda.by(seconds(10)).is_empty());
-        assert_eq!(numbers(agenda.once(&gauges, &account)), [2]);
+        assert!(agenda.take_satisfied(&gauges, &counters).is_empty());
+        assert_eq!(numbers(agenda.take_due(seconds(5))), [1]);
+        assert!(agenda.take_due(seconds(10)).is_empty());
+        assert_eq!(numbers(agenda.take_satisfied(&gauges, &counters)), [2]);
         for _ in 0..3 {
-            account.planned(protocol::endpoint::Endpoint::Sync);
-            account.started(protocol::endpoint::Endpoint::Sync);
-            account.ended(protocol::endpoint::Endpoint::Sync, Outcome::Ok);
+            counters.planned(protocol::endpoint::Endpoint::Sync);
+            counters.started(protocol::endpoint::Endpoint::Sync);
+            counters.ended(protocol::endpoint::Endpoint::Sync, Outcome::Ok);
         }
-        assert_eq!(numbers(agenda.once(&gauges, &account)), [0]);
-        assert!(agenda.once(&gauges, &account).is_empty(), "each comes once");
+        assert_eq!(numbers(agenda.take_satisfied(&gauges, &counters)), [0]);
+        assert!(
+            agenda.take_satisfied(&gauges, &counters).is_empty(),
+            "each step is returned once"
+        );
         assert_eq!(agenda.next_at(), None);
     }
 }

@@ -13,15 +13,15 @@ use record::timeline::StepOutcome;
 use scenario::fault::Injection;
 use scenario::{Action, OperationSpec, Scenario};
 
-pub(crate) use super::ledger::{AgentView, Settled};
-use super::ledger::{Ledger, Queued, save_for};
+pub(crate) use super::ledger::{AgentView, OperationSummary};
+use super::ledger::{Ledger, QueuedOperation, save_for};
 use super::selection::Selection;
 use crate::content::Template;
-use crate::plan::names::by_names;
+use crate::plan::names::resolve_labels;
 use crate::target::control::{
-    Applied, DescribeSites, Lookup, PortalControl, PortalRefused, Publish, SetClusterDocuments,
+    ControlError, ControlResult, DescribeSites, Lookup, PortalControl, Publish, SetClusterDocuments,
 };
-use crate::worker::Lost;
+use crate::worker::WorkerLost;
 
 /// Controls the agents and nodes of one part of a fleet. Nested lists are indexed by population first.
 pub(crate) trait FleetControl {
@@ -32,16 +32,26 @@ pub(crate) trait FleetControl {
         &mut self,
         template: Arc<Template>,
         generations: Vec<Vec<Option<Generation>>>,
-    ) -> Result<(), Lost>;
+    ) -> Result<(), WorkerLost>;
     /// Starts measuring convergence on these snapshots, one per agent.
-    async fn expect_snapshots(&mut self, tags: Vec<Vec<Option<EntityTag>>>) -> Result<(), Lost>;
+    async fn expect_snapshots(
+        &mut self,
+        tags: Vec<Vec<Option<EntityTag>>>,
+    ) -> Result<(), WorkerLost>;
     /// Marks the enrolled ones among these agents as meant to stop, and returns their identities.
-    async fn expect_revocation(&mut self, agents: Vec<Vec<u64>>) -> Result<Vec<AgentId>, Lost>;
+    async fn expect_revocation(
+        &mut self,
+        agents: Vec<Vec<u64>>,
+    ) -> Result<Vec<AgentId>, WorkerLost>;
     /// Returns how many of the agents had started.
-    async fn cut_power(&mut self, agents: Vec<Vec<u64>>, lasts: Duration) -> Result<u64, Lost>;
-    async fn inject_at_nodes(&mut self, injection: Injection) -> Result<Applied, Lost>;
+    async fn cut_power(
+        &mut self,
+        agents: Vec<Vec<u64>>,
+        duration: Duration,
+    ) -> Result<u64, WorkerLost>;
+    async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost>;
     /// Clears the named fault rule, or all rules, and returns how many there were.
-    async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, Lost>;
+    async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, WorkerLost>;
 }
 
 /// Performs steps for one part of a fleet.
@@ -58,7 +68,7 @@ pub(crate) struct Interpreter {
 #[derive(Default)]
 pub(crate) struct StepResult {
     targets: u64,
-    failures: Vec<PortalRefused>,
+    failures: Vec<ControlError>,
 }
 
 impl StepResult {
@@ -72,7 +82,7 @@ impl StepResult {
         )
     }
 
-    fn count<T>(&mut self, result: Applied<T>) -> Option<T> {
+    fn count<T>(&mut self, result: ControlResult<T>) -> Option<T> {
         self.targets += 1;
         result.map_err(|error| self.failures.push(error)).ok()
     }
@@ -80,7 +90,7 @@ impl StepResult {
     /// Counts `results`, and groups their values like the items that they are for.
     fn count_grouped<T, U>(
         &mut self,
-        results: Vec<Applied<T>>,
+        results: Vec<ControlResult<T>>,
         items: &[Vec<U>],
     ) -> Vec<Vec<Option<T>>> {
         let mut values = results.into_iter().map(|result| self.count(result));
@@ -122,10 +132,10 @@ impl Interpreter {
         scenario: &Scenario,
         action: &Action,
         backend: &mut (impl PortalControl + FleetControl),
-    ) -> Result<StepResult, Lost> {
+    ) -> Result<StepResult, WorkerLost> {
         let populations = &scenario.populations;
         let mut step = StepResult::default();
-        let mut count_once = |result: Applied| {
+        let mut count_once = |result: ControlResult| {
             if self.is_first_part || result.is_err() {
                 step.count(result);
             }
@@ -157,14 +167,17 @@ impl Interpreter {
             Action::Operation(operation) => step = self.queue(scenario, operation, backend).await?,
             Action::Revoke { share } => {
                 let identities = backend
-                    .expect_revocation(self.selection.taken(populations, *share))
+                    .expect_revocation(self.selection.next_share(populations, *share))
                     .await?;
                 step.targets = identities.len() as u64;
                 step.failures = backend.revoke(identities).await?;
             }
-            Action::Crash { share, lasts } => {
+            Action::Crash {
+                share,
+                lasts: duration,
+            } => {
                 step.targets = backend
-                    .cut_power(self.selection.taken(populations, *share), *lasts)
+                    .cut_power(self.selection.next_share(populations, *share), *duration)
                     .await?;
             }
             Action::ResetPortal => {
@@ -183,7 +196,7 @@ impl Interpreter {
                     .await?,
             ),
             Action::Inject(injection) => {
-                let injection = by_names(injection, populations);
+                let injection = resolve_labels(injection, populations);
                 // A rule replaces any rule of its name, including one on the other side.
                 let name = Some(injection.rule.name.as_str());
                 count_once(if injection.rule.fault.site().is_at_node() {
@@ -208,7 +221,7 @@ impl Interpreter {
         scenario: &Scenario,
         operation: &OperationSpec,
         backend: &mut (impl PortalControl + FleetControl),
-    ) -> Result<StepResult, Lost> {
+    ) -> Result<StepResult, WorkerLost> {
         let mut step = StepResult::default();
         let mut requests = self
             .selection
@@ -233,7 +246,9 @@ impl Interpreter {
         let results = backend.post_operations(requests.clone()).await?;
         let (at, _) = backend.now();
         for (request, result) in requests.into_iter().zip(results) {
-            let queued = step.count(result).map(|id| Queued { id, request, at });
+            let queued = step
+                .count(result)
+                .map(|id| QueuedOperation { id, request, at });
             self.ledger.queued.extend(queued);
         }
         if let Some(latest) = self.ledger.queued.last()
@@ -251,7 +266,7 @@ impl Interpreter {
         scenario: &Scenario,
         agents: AgentView,
         portal: &mut impl PortalControl,
-    ) -> Result<Settled, Lost> {
+    ) -> Result<OperationSummary, WorkerLost> {
         let at_portal = match self.has_queued_operations() {
             true => {
                 let ids = self.ledger.queued.iter().map(|it| it.id.clone());

@@ -11,37 +11,37 @@ use scenario::{Scenario, ServerSelector};
 
 use super::selection::Selection;
 use crate::content::audit::{Audit, StoredResult};
-use crate::content::{Collected, Findings};
-use crate::target::control::{Applied, Lookup, NewOperation};
+use crate::content::{CheckResults, Findings};
+use crate::target::control::{ControlResult, Lookup, NewOperation};
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    pub(super) queued: Vec<Queued>,
+    pub(super) queued: Vec<QueuedOperation>,
     /// Whether a lookup has found an operation, so that a later 404 is the portal's and not the adapter's.
     pub(super) has_lookups: bool,
     /// How many of the first operations the portal was meant to forget.
-    lost: usize,
+    expected_lost: usize,
 }
 
 /// An operation that the timeline queued.
-pub(super) struct Queued {
+pub(super) struct QueuedOperation {
     pub(super) id: OperationId,
     pub(super) request: NewOperation,
     pub(super) at: Micros,
 }
 
-/// Operations as their agents saw them at the end of the run.
+/// Operations from the agents' point of view at the end of the run.
 pub(crate) struct AgentView {
-    pub(crate) taken: Vec<(OperationId, OperationKind, OperationEnd)>,
-    /// Those still running, or only just finished.
+    pub(crate) accepted: Vec<(OperationId, OperationKind, OperationEnd)>,
+    /// The operations that are still running, or only just finished.
     pub(crate) active: BTreeSet<OperationId>,
     pub(crate) at: Micros,
-    pub(crate) content: Collected,
+    pub(crate) content: CheckResults,
 }
 
 /// The state of the queued operations at the end of the run.
 #[derive(Default)]
-pub(crate) struct Settled {
+pub(crate) struct OperationSummary {
     /// Counts of operations and results.
     pub(crate) fleet: Fleet,
     /// For each operation that its agent finished, the number of final events that the portal stored.
@@ -54,7 +54,7 @@ pub(crate) struct Settled {
 
 /// The latest `snapshot.save` whose snapshot `restore` refers to.
 pub(super) fn save_for<'a>(
-    queued: &'a [Queued],
+    queued: &'a [QueuedOperation],
     restore: &NewOperation,
 ) -> Option<&'a OperationId> {
     let name = restore
@@ -75,7 +75,7 @@ pub(super) fn save_for<'a>(
 impl Ledger {
     /// Records that the scenario makes the portal forget the operations queued so far.
     pub(super) fn expect_loss(&mut self) {
-        self.lost = self.queued.len();
+        self.expected_lost = self.queued.len();
     }
 
     /// Compares the portal's view of each queued operation with its agent's.
@@ -83,12 +83,16 @@ impl Ledger {
         &self,
         scenario: &Scenario,
         selection: &Selection,
-        at_portal: Vec<Applied<Lookup>>,
+        at_portal: Vec<ControlResult<Lookup>>,
         agents: AgentView,
-    ) -> Settled {
+    ) -> OperationSummary {
         let queued = &self.queued;
         let mut audit = Audit::new(agents.content);
-        let taken: BTreeMap<_, _> = agents.taken.iter().map(|(id, _, end)| (id, *end)).collect();
+        let accepted: BTreeMap<_, _> = agents
+            .accepted
+            .iter()
+            .map(|(id, _, end)| (id, *end))
+            .collect();
         let clusters: BTreeMap<_, _> = scenario
             .populations
             .iter()
@@ -109,21 +113,21 @@ impl Ledger {
             && !at_portal
                 .iter()
                 .any(|it| matches!(it, Ok(Lookup::Found(..))))
-            && queued[self.lost..]
+            && queued[self.expected_lost..]
                 .iter()
                 .any(|it| audit.was_received(&it.id));
-        let mut settled = Settled::default();
-        for (index, (Queued { id, request, at }, lookup)) in
+        let mut summary = OperationSummary::default();
+        for (index, (QueuedOperation { id, request, at }, lookup)) in
             queued.iter().zip(at_portal).enumerate()
         {
             let (population, servers) = clusters[&request.cluster];
             let mut audit = audit.operation(id, &request.cluster);
             audit.check_delivery(&request.body());
-            let (seen, stored) = match lookup {
-                Ok(Lookup::Found(seen, stored)) => (Some(seen), Some(stored)),
+            let (record, stored) = match lookup {
+                Ok(Lookup::Found(record, stored)) => (Some(record), Some(stored)),
                 Ok(Lookup::NotFound(_)) if !lacks_lookups => {
-                    if index >= self.lost {
-                        audit.forgotten(
+                    if index >= self.expected_lost {
+                        audit.record_forgotten(
                             request
                                 .target
                                 .as_ref()
@@ -133,15 +137,15 @@ impl Ledger {
                     (None, None)
                 }
                 Ok(Lookup::NotFound(error)) | Err(error) => {
-                    settled.errors.push(error.to_string());
+                    summary.errors.push(error.to_string());
                     continue;
                 }
             };
-            let at_agent = taken.get(id).copied();
+            let at_agent = accepted.get(id).copied();
             let finished = at_agent.filter(|end| *end != OperationEnd::Unfinished);
-            let end = seen
+            let end = record
                 .as_ref()
-                .map(|seen| seen.end)
+                .map(|record| record.end)
                 .or(finished)
                 .unwrap_or(OperationEnd::Unfinished);
             let pickup = Micros::from_ms(
@@ -150,16 +154,16 @@ impl Ledger {
                     .sync_interval_ms,
             );
             let is_cut_off = end == OperationEnd::Unfinished
-                && seen.is_some()
+                && record.is_some()
                 && match at_agent {
                     Some(_) => agents.active.contains(id),
                     None => busy.contains(&request.cluster) || agents.at.since(*at) <= pickup,
                 };
-            let (finals, conflicts) = seen
+            let (finals, conflicts) = record
                 .as_ref()
-                .map_or((0, 0), |seen| (seen.finals, seen.different_repeats));
-            if finished.is_some() && seen.is_some() && !is_cut_off {
-                settled.finals.push((id.clone(), finals));
+                .map_or((0, 0), |record| (record.finals, record.different_repeats));
+            if finished.is_some() && record.is_some() && !is_cut_off {
+                summary.finals.push((id.clone(), finals));
             }
             let result = match stored {
                 Some(stored) if !is_cut_off => audit.check_stored(end, &stored),
@@ -170,7 +174,7 @@ impl Ledger {
                 cluster: request.cluster.to_string(),
                 node: servers.node(ServerSelector::First).to_string(),
             };
-            settled
+            summary
                 .fleet
                 .count_for(scenario.metrics_scope(population), |fleet| {
                     fleet.operation(&request.kind, end);
@@ -199,7 +203,7 @@ impl Ledger {
                     }
                 });
         }
-        settled.content = audit.finish();
-        settled
+        summary.content = audit.finish();
+        summary
     }
 }

@@ -10,28 +10,28 @@ use record::result::{IndexRange, Protocol};
 use scenario::{OperationSpec, Population, Scenario, Share};
 
 use crate::plan::population::site_of;
-use crate::plan::roster::Servers;
+use crate::plan::roster::ClusterServers;
 use crate::target::control::NewOperation;
 
 /// The agents and clusters that a portal serves.
 #[derive(Default)]
 pub(crate) struct Selection {
-    /// Who they are, by population.
+    /// The agents' indices, by population.
     ranges: Vec<IndexRange>,
     /// Their clusters, by population.
-    pub(super) clusters: Vec<Vec<Servers>>,
+    pub(super) clusters: Vec<Vec<ClusterServers>>,
 
-    /// How many agents were taken since everybody had a turn.
-    taken: usize,
+    /// The position in the round-robin order of [`Self::next_share`].
+    cursor: usize,
 }
 
 impl Selection {
-    pub(crate) fn new(ranges: Vec<IndexRange>, clusters: Vec<Vec<Servers>>) -> Self {
+    pub(crate) fn new(ranges: Vec<IndexRange>, clusters: Vec<Vec<ClusterServers>>) -> Self {
         Self {
             ranges,
             clusters,
 
-            taken: 0,
+            cursor: 0,
         }
     }
 
@@ -42,32 +42,35 @@ impl Selection {
 
     /// The sites of the agents that check in, by population.
     pub(crate) fn sites(&self, populations: &[Population]) -> Vec<Vec<SiteId>> {
-        let sites = |(at, range): (usize, &IndexRange)| match populations[at].protocol {
+        let sites = |(population_index, range): (usize, &IndexRange)| match populations
+            [population_index]
+            .protocol
+        {
             Protocol::Pbx => Vec::new(),
             Protocol::CheckIn => (range.first..range.end())
-                .map(|index| site_of(populations, at, index))
+                .map(|index| site_of(populations, population_index, index))
                 .collect(),
         };
         self.ranges.iter().enumerate().map(sites).collect()
     }
 
-    /// An operation for each cluster that it is for.
+    /// Builds an operation for each selected cluster.
     pub(crate) fn operations(
         &self,
         scenario: &Scenario,
         operation: &OperationSpec,
         now: Timestamp,
     ) -> Vec<NewOperation> {
-        let mut new = Vec::new();
-        // Those that it could be for, in all populations.
-        let mut before = 0;
-        for (at, population) in scenario.populations.iter().enumerate() {
+        let mut operations = Vec::new();
+        // The number of eligible clusters in earlier populations.
+        let mut offset = 0;
+        for (population_index, population) in scenario.populations.iter().enumerate() {
             if !operation.is_for(population) {
                 continue;
             }
-            let first = before + population.cluster_of(self.ranges[at].first);
-            before += population.clusters();
-            for (number, servers) in (first..).zip(&self.clusters[at]) {
+            let first = offset + population.cluster_of(self.ranges[population_index].first);
+            offset += population.clusters();
+            for (number, servers) in (first..).zip(&self.clusters[population_index]) {
                 if !operation.share.selects(number) {
                     continue;
                 }
@@ -75,7 +78,7 @@ impl Selection {
                 if let Some(which) = operation.node {
                     params.insert("node".to_owned(), servers.node(which).as_str().into());
                 }
-                new.push(NewOperation {
+                operations.push(NewOperation {
                     cluster: servers.cluster.clone(),
                     kind: operation.kind.clone(),
                     target: operation.target.map(|which| servers.node(which).clone()),
@@ -88,25 +91,26 @@ impl Selection {
                 });
             }
         }
-        new
+        operations
     }
 
-    /// Those whom a share of the whole fleet takes, by population: each time others, until everybody has had a turn.
-    pub(crate) fn taken(&mut self, populations: &[Population], share: Share) -> Vec<Vec<u64>> {
+    /// Selects `share` of the whole fleet, and returns this part's agents by population. No agent
+    /// is selected again until all have been selected.
+    pub(crate) fn next_share(&mut self, populations: &[Population], share: Share) -> Vec<Vec<u64>> {
         let agents = populations.iter().map(|population| population.count).sum();
-        // In this order (van der Corput's) those of any turn are spread over the fleet.
+        // The van der Corput order spreads each selection evenly over the fleet.
         let mut order: Vec<u64> = (0..agents).collect();
         order.sort_by_key(|index| index.reverse_bits());
-        let turn = order.iter().cycle().skip(self.taken);
+        let turn = order.iter().cycle().skip(self.cursor);
         let count = usize::try_from(share.of(agents)).unwrap_or(usize::MAX);
-        let taken: BTreeSet<u64> = turn.take(count).copied().collect();
-        self.taken = (self.taken + count) % order.len().max(1);
-        let mut before = 0;
+        let selected: BTreeSet<u64> = turn.take(count).copied().collect();
+        self.cursor = (self.cursor + count) % order.len().max(1);
+        let mut offset = 0;
         let mut by_population = Vec::new();
         for (population, range) in populations.iter().zip(&self.ranges) {
-            let here = taken.range(before + range.first..before + range.end());
-            by_population.push(here.map(|index| index - before).collect());
-            before += population.count;
+            let local = selected.range(offset + range.first..offset + range.end());
+            by_population.push(local.map(|index| index - offset).collect());
+            offset += population.count;
         }
         by_population
     }
@@ -116,22 +120,21 @@ impl Selection {
 mod tests {
     use super::*;
 
-    // Whichever part they are in, the same agents are taken.
     #[test]
-    fn a_share_of_the_fleet_is_the_same_however_it_is_split() {
+    fn selection_does_not_depend_on_split() {
         let text = "name = \"s\"\nduration = \"2s\"\n[[population]]\nname = \"a\"\ncount = 7\n[[population]]\nname = \"b\"\n\
                     count = 8\n[[expect]]\nenrolled = { exactly = \"all\" }\n";
         let populations = Scenario::parse("s.toml", text).unwrap().populations;
         let third = Share::new(0.34).unwrap();
-        let taken = |first, second| {
+        let select = |first, second| {
             let range = |(first, count)| IndexRange { first, count };
-            let mut served = Selection::new(vec![range(first), range(second)], Vec::new());
-            [0, 1].map(|_| served.taken(&populations, third))
+            let mut selection = Selection::new(vec![range(first), range(second)], Vec::new());
+            [0, 1].map(|_| selection.next_share(&populations, third))
         };
-        let whole = taken((0, 7), (0, 8));
+        let whole = select((0, 7), (0, 8));
         assert_eq!(whole[0], [vec![0, 2, 4], vec![1, 5]]);
         assert_eq!(whole[1], [vec![1, 6], vec![2, 3, 7]]);
-        let (left, right) = (taken((0, 5), (0, 0)), taken((5, 2), (0, 8)));
+        let (left, right) = (select((0, 5), (0, 0)), select((5, 2), (0, 8)));
         for ((whole, left), right) in whole.iter().zip(left).zip(right) {
             assert_eq!([left[0].clone(), right[0].clone()].concat(), whole[0]);
             assert_eq!(right[1], whole[1]);
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_taken_twice_before_everybody_was() {
+    fn selects_every_agent_once_before_repeating() {
         for (agents, share, turns) in [(1, 1.0, 1), (10, 0.5, 2), (100, 0.1, 10), (1_025, 0.3, 3)] {
             let text = format!(
                 "name = \"s\"\nduration = \"2s\"\n[[population]]\nname = \"a\"\ncount = {agents}\n[[expect]]\n\
@@ -151,17 +154,17 @@ mod tests {
                 first: 0,
                 count: agents,
             };
-            let mut served = Selection::new(vec![whole], Vec::new());
-            let mut seen = BTreeSet::new();
+            let mut selection = Selection::new(vec![whole], Vec::new());
+            let mut all_selected = BTreeSet::new();
             for _ in 0..turns {
-                let taken = served.taken(&populations, share).remove(0);
-                let widest = taken.windows(2).map(|pair| pair[1] - pair[0]).max();
+                let selected = selection.next_share(&populations, share).remove(0);
+                let widest = selected.windows(2).map(|pair| pair[1] - pair[0]).max();
                 let even = (3.0 / share.get()) as u64;
-                assert!(widest.is_none_or(|widest| widest <= even), "{taken:?}");
-                seen.extend(taken);
+                assert!(widest.is_none_or(|widest| widest <= even), "{selected:?}");
+                all_selected.extend(selected);
             }
             assert_eq!(
-                seen.len() as u64,
+                all_selected.len() as u64,
                 turns * share.of(agents),
                 "{agents} {share}"
             );

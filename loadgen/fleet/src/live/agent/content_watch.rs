@@ -8,36 +8,36 @@ use agent_core::time::Now;
 use protocol::pbx::call::Reply;
 
 use crate::live::node::Node;
-use crate::metrics::tally::Place;
+use crate::metrics::collector::AgentRecorder;
 
 pub(super) struct ContentWatch {
-    pub(super) place: Place,
+    pub(super) recorder: AgentRecorder,
     pub(super) node: Node,
 }
 
 impl Watch<Agent> for ContentWatch {
     fn boot(&mut self, now: Now, durable: &Durable) {
-        Watch::<Agent>::boot(&mut self.place, now, durable);
+        Watch::<Agent>::boot(&mut self.recorder, now, durable);
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
-        self.place.input(now, input);
+        self.recorder.input(now, input);
         if let Input::Reply(_, Ok(Reply::Done(body))) = input
             && let Some(new) = self
-                .place
-                .with_tally(|it, agent| it.new_content(agent, body))
+                .recorder
+                .with_collector(|it, agent| it.new_content(agent, body))
         {
-            let opened = new.open(body, &mut |sealed| self.node.reveal(sealed));
-            self.place
-                .with_tally(|it, agent| it.check_content(agent, opened));
+            let decrypted = new.open(body, &mut |sealed| self.node.reveal(sealed));
+            self.recorder
+                .with_collector(|it, agent| it.check_content(agent, decrypted));
         }
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
-        self.place.action(now, action);
+        self.recorder.action(now, action);
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {
-        Watch::<Agent>::wake(&mut self.place, now, wake);
+        Watch::<Agent>::wake(&mut self.recorder, now, wake);
     }
 }

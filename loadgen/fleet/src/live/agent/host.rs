@@ -1,6 +1,8 @@
-//! The life of a member that checks in: a run every 30 seconds, as its timer starts them, each with a connection of its own.
+//! The lifecycle of a check-in agent: a timer starts a run every 30 seconds, and each run opens its
+//! own connection.
 //!
-//! systemd counts from the start of a run and takes up to a second more; one that takes longer delays the next.
+//! systemd measures the interval from the start of a run and adds up to a second. A run that
+//! exceeds the interval delays the next one.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,47 +27,47 @@ use record::series::Gauge;
 use tracing::Instrument as _;
 
 use super::{Interception, Outage, Presence};
-use crate::metrics::tally::Place;
-use crate::plan::population::{Member, Purpose};
+use crate::metrics::collector::AgentRecorder;
+use crate::plan::population::{AgentSpec, Purpose};
 
-/// How exact the timer is (`AccuracySec`).
+/// The timer's `AccuracySec`.
 const ACCURACY: Duration = Duration::from_secs(1);
 
-/// A key that no Manager has made.
+/// An API key that no Manager has issued.
 const WRONG_KEY: &str = "nobody-has-made-this-key";
 
-/// A host and its disk. A clone is another handle to the same ones.
+/// A simulated host and its disk. Clones share the same state.
 #[derive(Debug, Clone)]
-struct Host(Arc<Parts>);
+struct Host(Arc<HostState>);
 
 #[derive(Debug)]
-struct Parts {
+struct HostState {
     site: Mutex<SimSite>,
     disk: Mutex<Arc<Durable>>,
     clock: SystemClock,
     tempo: f64,
 }
 
-/// Nothing here panics while it holds a lock; if it did, the member's task has ended and nobody reads on.
+/// Ignores poisoning: a panic under the lock would end the agent's task, which is the only reader.
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A member's life from its arrival on.
-pub(super) async fn life(
+/// Runs the agent's check-ins from its arrival until it is paused or the run ends.
+pub(super) async fn run_check_ins(
     presence: &Presence<'_>,
-    member: &Arc<Member>,
+    spec: &Arc<AgentSpec>,
     site: SiteId,
-    place: &Place,
+    recorder: &AgentRecorder,
     arrived_at: Duration,
     external: Option<&Arc<Interception>>,
 ) {
-    let home = presence.home;
-    let tempo = home.kind.population.tempo;
-    let host = Host(Arc::new(Parts {
-        site: Mutex::new(SimSite::new(member.node.to_string())),
+    let context = presence.context;
+    let tempo = context.kind.population.tempo;
+    let host = Host(Arc::new(HostState {
+        site: Mutex::new(SimSite::new(spec.node.to_string())),
         disk: Mutex::default(),
-        clock: home.clock_of(member),
+        clock: context.clock_for(spec),
         tempo,
     }));
     let facts = BootFacts {
@@ -74,64 +76,64 @@ pub(super) async fn life(
         is_with_manager: false,
         mail: Default::default(),
     };
-    let interval = Duration::from_millis(home.kind.limits.sync_interval_ms);
-    let mut outages = home.outages.clone();
+    let interval = Duration::from_millis(context.kind.limits.sync_interval_ms);
+    let mut outages = context.outages.clone();
     outages.mark_unchanged();
-    let mut due = arrived_at + home.kind.boot_time(&member.lineage, 0);
-    let mut without_power_until = Duration::ZERO;
+    let mut due = arrived_at + context.kind.boot_time(&spec.lineage, 0);
+    let mut power_restored_at = Duration::ZERO;
     for run in 0.. {
-        let began = loop {
+        let started_at = loop {
             tokio::select! {
                 biased;
-                is_alive = presence.lasts_until(due) => match is_alive {
-                    true => break home.since_start(),
+                is_alive = presence.sleep_unless_stopped(due) => match is_alive {
+                    true => break context.since_start(),
                     false => return,
                 },
-                lasts = Outage::of(&mut outages, member.index) => {
-                    place.moved(Gauge::Down);
-                    without_power_until = without_power_until.max(home.since_start() + lasts);
-                    due = without_power_until + home.kind.boot_time(&member.lineage, run);
+                duration = Outage::wait_for_next(&mut outages, spec.index) => {
+                    recorder.set_state(Gauge::Down);
+                    power_restored_at = power_restored_at.max(context.since_start() + duration);
+                    due = power_restored_at + context.kind.boot_time(&spec.lineage, run);
                 }
             }
         };
-        let place = place.begun_late(began.saturating_sub(due));
-        let key = match home.kind.population.wrong_keys.selects(member.index) {
+        let recorder = recorder.with_start_delay(started_at.saturating_sub(due));
+        let key = match context.kind.population.wrong_keys.selects(spec.index) {
             true => Some(WRONG_KEY),
-            false => home.api_key.as_deref(),
+            false => context.api_key.as_deref(),
         };
-        let portal = HttpManager::new(&home.transport, key, place.clone());
+        let portal = HttpManager::new(&context.transport, key, recorder.clone());
         let world = World {
             portal: portal
                 .expect("keys are checked before a run")
-                .intercepted_by(home.interceptor(external, member, None, &place)),
+                .intercepted_by(context.interceptor(external, spec, None, &recorder)),
             host: host.clone(),
             store: host.clone(),
             clock: host.0.clock,
-            watch: place.clone(),
+            watch: recorder.clone(),
         };
-        let seed = Seed(member.lineage.derive(Purpose::Boot(run)).number());
+        let seed = Seed(spec.lineage.derive(Purpose::Boot(run)).number());
         let durable = Arc::clone(&lock(&host.0.disk));
         let driver = Driver::<Agent, _, _, _, _, _>::boot(durable, facts.clone(), seed, world);
-        let span = tracing::error_span!(target: "agent_drive", "agent", node = %member.node);
+        let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
         let running = Box::pin(driver.run(presence.end()).instrument(span));
-        let leeway = member.lineage.derive(Purpose::Timer(run)).fraction();
-        // Dropping what runs is the loss of power.
+        let jitter = spec.lineage.derive(Purpose::Timer(run)).fraction();
+        // Dropping the `running` future simulates the power cut.
         tokio::select! {
             biased;
-            ended = running => match ended {
+            exit = running => match exit {
                 ExitReason::Stopped => return,
                 ExitReason::Exited => {
-                    due = began + interval + ACCURACY.mul_f64(leeway * tempo);
-                    due = due.max(home.since_start());
+                    due = started_at + interval + ACCURACY.mul_f64(jitter * tempo);
+                    due = due.max(context.since_start());
                 }
             },
-            lasts = Outage::of(&mut outages, member.index) => {
-                place.moved(Gauge::Down);
-                without_power_until = home.since_start() + lasts;
-                due = without_power_until + home.kind.boot_time(&member.lineage, run);
+            duration = Outage::wait_for_next(&mut outages, spec.index) => {
+                recorder.set_state(Gauge::Down);
+                power_restored_at = context.since_start() + duration;
+                due = power_restored_at + context.kind.boot_time(&spec.lineage, run);
             }
         }
-        place.closed();
+        recorder.connection_closed();
     }
 }
 

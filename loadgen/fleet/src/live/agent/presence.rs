@@ -1,4 +1,5 @@
-//! When an agent runs: from its arrival to the end of the run, or in a capacity search while the fleet size includes it.
+//! Decides when an agent runs: from its arrival to the end of the run, or in a capacity search
+//! while the fleet size includes it.
 
 use std::future::pending;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{Home, Stage};
+use super::{PopulationContext, Stage};
 
 /// The running part of a population in a capacity search: the agents with an index below `agents`.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -28,30 +29,38 @@ impl Size {
 
 /// Starts and stops one agent.
 pub(super) struct Presence<'a> {
-    pub(super) home: &'a Home,
+    pub(super) context: &'a PopulationContext,
     index: u64,
     size: Option<&'a watch::Receiver<Size>>,
 }
 
 impl<'a> Presence<'a> {
-    pub(super) fn new(home: &'a Home, index: u64, size: Option<&'a watch::Receiver<Size>>) -> Self {
-        Self { home, index, size }
+    pub(super) fn new(
+        context: &'a PopulationContext,
+        index: u64,
+        size: Option<&'a watch::Receiver<Size>>,
+    ) -> Self {
+        Self {
+            context,
+            index,
+            size,
+        }
     }
 
     /// Waits until the agent is to start, and returns the time at which that was due; none if the run has ended.
     pub(super) async fn start(&self) -> Option<Duration> {
         let Some(size) = self.size else {
-            let planned = self.home.kind.population.start_of(self.index);
-            return self.home.arrives(planned).await;
+            let planned = self.context.kind.population.start_of(self.index);
+            return self.context.wait_for_arrival(planned).await;
         };
         let mut size = size.clone();
         loop {
             let due = size.borrow_and_update().start_of(self.index);
             tokio::select! {
                 biased;
-                () = self.home.ending() => return None,
+                () = self.context.wait_for_end() => return None,
                 Ok(()) = size.changed() => {}
-                () = self.home.at(due.unwrap_or_default()), if due.is_some() => return due,
+                () = self.context.sleep_until(due.unwrap_or_default()), if due.is_some() => return due,
             }
         }
     }
@@ -70,21 +79,21 @@ impl<'a> Presence<'a> {
         };
         tokio::select! {
             biased;
-            () = self.home.ending() => {}
+            () = self.context.wait_for_end() => {}
             () = paused => {}
         }
     }
 
-    /// Waits until `time`, and returns whether the agent is still to run.
-    pub(super) async fn lasts_until(&self, time: Duration) -> bool {
+    /// Waits until `time`. Returns `false` early if the agent is paused or the run ends.
+    pub(super) async fn sleep_unless_stopped(&self, time: Duration) -> bool {
         tokio::select! {
             biased;
             () = self.end() => false,
-            () = self.home.at(time) => true,
+            () = self.context.sleep_until(time) => true,
         }
     }
 
     pub(super) fn has_run_ended(&self) -> bool {
-        *self.home.stage.borrow() == Stage::Ending || self.home.stage.has_changed().is_err()
+        *self.context.stage.borrow() == Stage::Ending || self.context.stage.has_changed().is_err()
     }
 }

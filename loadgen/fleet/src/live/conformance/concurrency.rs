@@ -1,6 +1,7 @@
 //! Cases in which requests arrive at the same time, each on its own connection.
 //!
-//! A race is a matter of chance, so each case has several rounds. A pass does not prove that there is none.
+//! Races are nondeterministic, so each case has several rounds. A pass does not prove that the
+//! portal has none.
 
 use std::collections::BTreeSet;
 

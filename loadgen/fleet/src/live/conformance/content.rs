@@ -1,4 +1,5 @@
-//! Cases for the content of documents, manifests and operations, and for what the portal stores.
+//! Cases for the content of documents, manifests and operations, and for the events and results
+//! that the portal stores.
 
 use protocol::verified::SignedManifest;
 use record::fleet::OperationEnd;
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::Basis::{Project, Public};
 use super::message::{Keys, Request};
-use super::operations::{event, offers, queue, request, running};
+use super::operations::{ensure_offer, event, queue, request, start_operation};
 use super::session::Agent;
 use super::state::{manifest_request, put_document, received_document};
 use super::{Case, Check, Session, ensure, failed, precondition, untested};
@@ -26,7 +27,7 @@ pub(super) const CASES: &[Case] = &[
             portal.needs(Capability::Document)?;
             let agent = portal.new_agent()?;
             let sent = put_document(portal, &agent, 7)?;
-            receives(portal, &agent, &sent)
+            ensure_receives(portal, &agent, &sent)
         },
     },
     Case {
@@ -37,7 +38,7 @@ pub(super) const CASES: &[Case] = &[
         check: |portal| {
             let (agent, _) = with_document(portal)?;
             let sent = put_document(portal, &agent, 8)?;
-            receives(portal, &agent, &sent)
+            ensure_receives(portal, &agent, &sent)
         },
     },
     Case {
@@ -52,8 +53,8 @@ pub(super) const CASES: &[Case] = &[
                 put_document(portal, &first, 7)?,
                 put_document(portal, &second, 9)?,
             ];
-            receives(portal, &first, &sent[0])?;
-            receives(portal, &second, &sent[1])
+            ensure_receives(portal, &first, &sent[0])?;
+            ensure_receives(portal, &second, &sent[1])
         },
     },
     Case {
@@ -66,7 +67,7 @@ pub(super) const CASES: &[Case] = &[
             let first = portal.new_agent()?;
             put_document(portal, &first, 7)?;
             let second = in_another_cluster(portal, &first)?;
-            opened(&second, second.enrollment.clone()).map(drop)
+            decrypt(&second, second.enrollment.clone()).map(drop)
         },
     },
     Case {
@@ -104,7 +105,7 @@ pub(super) const CASES: &[Case] = &[
             let signed: SignedManifest =
                 protocol::json::parse(&response.raw.body).map_err(untested)?;
             let verified = (portal.release_keys.verify(&signed, &release)).map_err(untested)?;
-            same(
+            ensure_same(
                 &format!(
                     "the sample release {release} as published; remove any other release of that version"
                 ),
@@ -119,9 +120,9 @@ pub(super) const CASES: &[Case] = &[
         rule: "OPS-9",
         summary: "an operation has the kind, target and parameters that were queued",
         check: |portal| {
-            let (agent, _) = running(portal)?;
-            let offer = opened(&agent, portal.sync(&agent)?.json["operation"].take())?;
-            same(
+            let (agent, _) = start_operation(portal)?;
+            let offer = decrypt(&agent, portal.sync(&agent)?.json["operation"].take())?;
+            ensure_same(
                 "the operation as queued",
                 &request(portal, &agent).body(),
                 &offer,
@@ -137,9 +138,12 @@ pub(super) const CASES: &[Case] = &[
             portal.needs(Capability::Operation)?;
             let (agent, other) = two_clusters(portal)?;
             let id = queue(portal, &agent)?;
-            offers(portal, &other, None)?;
-            precondition("receiving the operation", offers(portal, &agent, Some(&id)))?;
-            offers(portal, &other, None)
+            ensure_offer(portal, &other, None)?;
+            precondition(
+                "receiving the operation",
+                ensure_offer(portal, &agent, Some(&id)),
+            )?;
+            ensure_offer(portal, &other, None)
         },
     },
     Case {
@@ -148,11 +152,11 @@ pub(super) const CASES: &[Case] = &[
         rule: "OPS-8",
         summary: "acknowledged events are stored",
         check: |portal| {
-            let stored = finished(portal)?;
+            let stored = finish_operation(portal)?;
             let events = stored.get("events").filter(|events| events.is_array());
             let events = events.ok_or_else(|| untested(not_shown("events")))?;
             let sent = json!([{"step": "list_bucket", "state": "started"}, {"state": "succeeded"}]);
-            same(
+            ensure_same(
                 "both events",
                 &json!({"events": sent}),
                 &json!({"events": events}),
@@ -165,22 +169,22 @@ pub(super) const CASES: &[Case] = &[
         rule: "OPS-8",
         summary: "an acknowledged result is stored",
         check: |portal| {
-            let stored = finished(portal)?;
+            let stored = finish_operation(portal)?;
             if stored.get("result").is_none() {
                 return Err(untested(not_shown("result")));
             }
             let sent = json!({"state": OperationEnd::Succeeded, "result": result()});
-            same("the state and result of the final event", &sent, &stored)
+            ensure_same("the state and result of the final event", &sent, &stored)
         },
     },
 ];
 
-fn same(description: &str, expected: &Value, actual: &Value) -> Check {
+fn ensure_same(description: &str, expected: &Value, actual: &Value) -> Check {
     difference(expected, actual).map_or(Ok(()), |change| Err(failed(description, change)))
 }
 
 /// `message` with its secrets as plain text. Fails if one of them was set for another cluster.
-fn opened(agent: &Agent, mut message: Value) -> Check<Value> {
+fn decrypt(agent: &Agent, mut message: Value) -> Check<Value> {
     let (keys, cluster): (Keys, _) = (agent.node.keys, &agent.node.token.cluster_id);
     let secrets = unseal(&mut message, &mut |sealed| {
         let open = |it| keys.sealing().open(it).ok().map(Into::into);
@@ -200,10 +204,10 @@ fn opened(agent: &Agent, mut message: Value) -> Check<Value> {
     }
 }
 
-fn receives(portal: &mut Session, agent: &Agent, sent: &Value) -> Check {
-    let received = opened(agent, received_document(portal, agent)?)?;
+fn ensure_receives(portal: &mut Session, agent: &Agent, sent: &Value) -> Check {
+    let received = decrypt(agent, received_document(portal, agent)?)?;
     let cluster = &agent.node.token.cluster_id;
-    same(
+    ensure_same(
         &format!("the document set for cluster {cluster}"),
         sent,
         &received,
@@ -215,7 +219,7 @@ fn with_document(portal: &mut Session) -> Check<(Agent, Value)> {
     portal.needs(Capability::Document)?;
     let agent = portal.new_agent()?;
     let mut sent = put_document(portal, &agent, 7)?;
-    precondition("the first document", receives(portal, &agent, &sent))?;
+    precondition("the first document", ensure_receives(portal, &agent, &sent))?;
     Ok((agent, sent["generation"].take()))
 }
 
@@ -226,7 +230,7 @@ fn two_clusters(portal: &mut Session) -> Check<(Agent, Agent)> {
 }
 
 fn in_another_cluster(portal: &mut Session, agent: &Agent) -> Check<Agent> {
-    let node = portal.namesake()?;
+    let node = portal.node_with_same_name()?;
     if node.token.cluster_id == agent.node.token.cluster_id {
         return Err(untested(
             "needs nodes in two clusters; omit --tokens so that --control creates them",
@@ -240,8 +244,8 @@ fn result() -> Value {
 }
 
 /// Reports a step and a result of a new operation, and returns the adapter's view of it.
-fn finished(portal: &mut Session) -> Check<Value> {
-    let (agent, id) = running(portal)?;
+fn finish_operation(portal: &mut Session) -> Check<Value> {
+    let (agent, id) = start_operation(portal)?;
     let look_up = |portal: &Session| portal.control(async |it| it.operation_body(&id).await);
     look_up(portal)?.ok_or_else(|| untested("the adapter has no GET /operations/{id}"))?;
     let last = json!({"sequence": 2, "at": portal.now(), "step": null, "state": "succeeded", "result": result()});

@@ -99,14 +99,14 @@ pub(super) const CASES: &[Case] = &[
         basis: Public,
         rule: "ENR-4",
         summary: "a token is bound to its cluster",
-        check: |portal| bound(portal, "cluster_id"),
+        check: |portal| ensure_token_bound_to(portal, "cluster_id"),
     },
     Case {
         id: "token-node",
         basis: Public,
         rule: "ENR-4",
         summary: "a token is bound to its node name",
-        check: |portal| bound(portal, "node_name"),
+        check: |portal| ensure_token_bound_to(portal, "node_name"),
     },
     Case {
         id: "token-image",
@@ -140,14 +140,18 @@ pub(super) const CASES: &[Case] = &[
         basis: Project,
         rule: "KEY-1",
         summary: "a signing key of small order is rejected",
-        check: |portal| altered(portal, "signing_key", json!(WEAK_KEY))?.error(400, "invalid_key"),
+        check: |portal| {
+            enroll_with_field(portal, "signing_key", json!(WEAK_KEY))?.error(400, "invalid_key")
+        },
     },
     Case {
         id: "weak-sealing-key",
         basis: Project,
         rule: "KEY-1",
         summary: "a sealing key of small order is rejected",
-        check: |portal| altered(portal, "sealing_key", json!(WEAK_KEY))?.error(400, "invalid_key"),
+        check: |portal| {
+            enroll_with_field(portal, "sealing_key", json!(WEAK_KEY))?.error(400, "invalid_key")
+        },
     },
     Case {
         id: "key-conflict",
@@ -156,7 +160,7 @@ pub(super) const CASES: &[Case] = &[
         summary: "another agent's signing key is rejected",
         check: |portal| {
             let agent = portal.enrolled()?;
-            altered(
+            enroll_with_field(
                 portal,
                 "signing_key",
                 json!(agent.node.keys.signing().public()),
@@ -170,7 +174,7 @@ pub(super) const CASES: &[Case] = &[
 pub(super) const WEAK_KEY: &str = "AQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 
 /// Enrolls with a fresh token and one changed field.
-fn altered(portal: &mut Session, field: &str, value: Value) -> Check<Response> {
+fn enroll_with_field(portal: &mut Session, field: &str, value: Value) -> Check<Response> {
     portal.agent()?;
     let mut body = portal.node()?.enrollment();
     body[field] = value;
@@ -178,8 +182,8 @@ fn altered(portal: &mut Session, field: &str, value: Value) -> Check<Response> {
 }
 
 /// The public description allows either code for another node's token.
-fn bound(portal: &mut Session, field: &str) -> Check {
-    let response = altered(portal, field, json!("conformance-other"))?;
+fn ensure_token_bound_to(portal: &mut Session, field: &str) -> Check {
+    let response = enroll_with_field(portal, field, json!("conformance-other"))?;
     response
         .error(401, "invalid_token")
         .or_else(|_| response.error(401, "server_mismatch"))

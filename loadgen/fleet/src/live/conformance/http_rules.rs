@@ -13,21 +13,21 @@ pub(super) const CASES: &[Case] = &[
         basis: Public,
         rule: "WIRE-2",
         summary: "a body of 256 KiB is accepted",
-        check: |portal| padded(portal, LIMIT)?.accepted(),
+        check: |portal| send_padded_sync(portal, LIMIT)?.accepted(),
     },
     Case {
         id: "size-limit",
         basis: Public,
         rule: "WIRE-2",
         summary: "a body above 256 KiB is rejected",
-        check: |portal| padded(portal, LIMIT + 1)?.rejected(),
+        check: |portal| send_padded_sync(portal, LIMIT + 1)?.rejected(),
     },
     Case {
         id: "size-error",
         basis: Project,
         rule: "WIRE-2",
         summary: "an oversized body gets 413 body_too_large",
-        check: |portal| padded(portal, LIMIT + 1)?.error(413, "body_too_large"),
+        check: |portal| send_padded_sync(portal, LIMIT + 1)?.error(413, "body_too_large"),
     },
     Case {
         id: "error-shape",
@@ -35,7 +35,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "WIRE-4",
         summary: "errors are application/problem+json with a code",
         check: |portal| {
-            let response = altered(portal, |it| it.body = "{".to_owned())?;
+            let response = send_altered_sync(portal, |it| it.body = "{".to_owned())?;
             response.error(400, "invalid_request")?;
             let kind = response
                 .raw
@@ -57,7 +57,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "an unknown path gets 404",
         check: |portal| {
-            altered(portal, |it| it.path = "/conformance-unknown".to_owned())?
+            send_altered_sync(portal, |it| it.path = "/conformance-unknown".to_owned())?
                 .error(404, "not_found")
         },
     },
@@ -67,7 +67,8 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "a wrong method gets 405",
         check: |portal| {
-            altered(portal, |it| *it = Request::get("/sync"))?.error(405, "method_not_allowed")
+            send_altered_sync(portal, |it| *it = Request::get("/sync"))?
+                .error(405, "method_not_allowed")
         },
     },
     Case {
@@ -76,11 +77,11 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "only JSON is accepted, with or without a charset",
         check: |portal| {
-            altered(portal, |it| {
+            send_altered_sync(portal, |it| {
                 it.content_type = "application/json; charset=utf-8";
             })?
             .accepted()?;
-            altered(portal, |it| it.content_type = "text/plain")?
+            send_altered_sync(portal, |it| it.content_type = "text/plain")?
                 .error(415, "unsupported_media_type")
         },
     },
@@ -89,7 +90,9 @@ pub(super) const CASES: &[Case] = &[
         basis: Project,
         rule: "SIGN-2",
         summary: "a query string gets 400",
-        check: |portal| altered(portal, |it| it.path += "?a=1")?.error(400, "invalid_request"),
+        check: |portal| {
+            send_altered_sync(portal, |it| it.path += "?a=1")?.error(400, "invalid_request")
+        },
     },
     Case {
         id: "unknown-field",
@@ -97,7 +100,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "WIRE-5",
         summary: "unknown fields are ignored",
         check: |portal| {
-            altered(portal, |it| it.body.insert_str(1, r#""added_later":1,"#))?.accepted()
+            send_altered_sync(portal, |it| it.body.insert_str(1, r#""added_later":1,"#))?.accepted()
         },
     },
     Case {
@@ -106,7 +109,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "KEY-2",
         summary: "duplicate fields get 400",
         check: |portal| {
-            altered(portal, |it| it.body.insert_str(1, r#""leader":false,"#))?
+            send_altered_sync(portal, |it| it.body.insert_str(1, r#""leader":false,"#))?
                 .error(400, "invalid_request")
         },
     },
@@ -117,7 +120,8 @@ pub(super) const CASES: &[Case] = &[
         summary: "nesting deeper than 32 gets 400",
         check: |portal| {
             let deep = format!("\"deep\":{}{},", "[".repeat(32), "]".repeat(32));
-            altered(portal, |it| it.body.insert_str(1, &deep))?.error(400, "invalid_request")
+            send_altered_sync(portal, |it| it.body.insert_str(1, &deep))?
+                .error(400, "invalid_request")
         },
     },
     Case {
@@ -127,7 +131,8 @@ pub(super) const CASES: &[Case] = &[
         summary: "an incomplete report or an array gets 400",
         check: |portal| {
             for body in [r#"{"protocol":1}"#, "[]"] {
-                altered(portal, |it| it.body = body.to_owned())?.error(400, "invalid_request")?;
+                send_altered_sync(portal, |it| it.body = body.to_owned())?
+                    .error(400, "invalid_request")?;
             }
             Ok(())
         },
@@ -138,7 +143,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "an old protocol version gets 426 with a release",
         check: |portal| {
-            let response = altered(portal, |it| {
+            let response = send_altered_sync(portal, |it| {
                 it.body = it.body.replace(r#""protocol":1"#, r#""protocol":0"#);
             })?;
             response.error(426, "protocol_too_old")?;
@@ -152,13 +157,16 @@ pub(super) const CASES: &[Case] = &[
 const LIMIT: usize = 256 * 1024;
 
 /// Changes a sync, and then signs it correctly.
-pub(super) fn altered(portal: &mut Session, change: impl FnOnce(&mut Request)) -> Check<Response> {
+pub(super) fn send_altered_sync(
+    portal: &mut Session,
+    change: impl FnOnce(&mut Request),
+) -> Check<Response> {
     let agent = portal.agent()?;
     let mut request = Request::post("/sync", portal.report(&agent));
     change(&mut request);
     portal.call(&agent, request)
 }
 
-fn padded(portal: &mut Session, bytes: usize) -> Check<Response> {
-    altered(portal, |it| it.body += &" ".repeat(bytes - it.body.len()))
+fn send_padded_sync(portal: &mut Session, bytes: usize) -> Check<Response> {
+    send_altered_sync(portal, |it| it.body += &" ".repeat(bytes - it.body.len()))
 }

@@ -54,7 +54,7 @@ pub(super) const SECRETS: [&str; 3] = [
     "/secrets/s3/secret_key",
 ];
 
-/// The route of a canonical path, whatever the method.
+/// The route of a canonical path, for any method.
 pub(super) fn canonical_route(path: &str) -> Option<Route> {
     let dialect = Dialect::default();
     let path = format!("{}{path}", dialect.base_path());
@@ -111,7 +111,7 @@ pub(super) struct Response {
 }
 
 impl Response {
-    fn expect(&self, holds: bool, expected: &str) -> Check {
+    fn expect(&self, condition: bool, expected: &str) -> Check {
         let detail = self.json["detail"]
             .as_str()
             .map(str::to_owned)
@@ -119,7 +119,7 @@ impl Response {
             .map(|it| format!(": {it}"))
             .unwrap_or_default();
         ensure(
-            holds,
+            condition,
             format!("{expected} for {}", self.request),
             format!("HTTP {} {}{detail}", self.raw.status, self.code).trim_end(),
         )
@@ -146,7 +146,9 @@ impl Response {
     pub(super) fn readable(&self, endpoint: Endpoint) -> Check {
         self.accepted()?;
         match read_reply(&Dialect::default(), endpoint, 200, &[], &self.raw.body) {
-            Reply::Broken { why, .. } => Err(failed("a response that agents can parse", why)),
+            Reply::Broken { why: error, .. } => {
+                Err(failed("a response that agents can parse", error))
+            }
             _ => Ok(()),
         }
     }

@@ -21,7 +21,7 @@ pub(super) const CASES: &[Case] = &[
             portal.needs(Capability::Operation)?;
             let agent = portal.new_agent()?;
             let id = queue(portal, &agent)?;
-            offers(portal, &agent, Some(&id))?;
+            ensure_offer(portal, &agent, Some(&id))?;
             portal
                 .call(&agent, event(portal, &id, 1, "failed"))?
                 .accepted()
@@ -33,7 +33,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SEAL-1",
         summary: "secret parameters are sealed to the agent's key",
         check: |portal| {
-            let (agent, _) = running(portal)?;
+            let (agent, _) = start_operation(portal)?;
             agent.node.keys.open(
                 &portal.sync(&agent)?.json,
                 &[
@@ -49,7 +49,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-1",
         summary: "events need the agent's signature",
         check: |portal| {
-            let (agent, id) = running(portal)?;
+            let (agent, id) = start_operation(portal)?;
             let request = event(portal, &id, 1, "started");
             portal.send(&request)?.rejected()?;
             portal
@@ -64,10 +64,10 @@ pub(super) const CASES: &[Case] = &[
         rule: "OPS-1",
         summary: "a cluster runs one operation at a time",
         check: |portal| {
-            let (agent, _) = running(portal)?;
+            let (agent, _) = start_operation(portal)?;
             let other = sibling(portal, &agent)?;
             queue(portal, &other)?;
-            offers(portal, &other, None)
+            ensure_offer(portal, &other, None)
         },
     },
     Case {
@@ -76,12 +76,12 @@ pub(super) const CASES: &[Case] = &[
         rule: "OPS-9",
         summary: "an operation is offered until its final event",
         check: |portal| {
-            let (agent, id) = running(portal)?;
-            offers(portal, &agent, Some(&id))?;
+            let (agent, id) = start_operation(portal)?;
+            ensure_offer(portal, &agent, Some(&id))?;
             portal
                 .call(&agent, event(portal, &id, 1, "failed"))?
                 .accepted()?;
-            offers(portal, &agent, None)
+            ensure_offer(portal, &agent, None)
         },
     },
     Case {
@@ -90,9 +90,9 @@ pub(super) const CASES: &[Case] = &[
         rule: "OPS-10",
         summary: "an operation is offered only to its target",
         check: |portal| {
-            let (agent, _) = running(portal)?;
+            let (agent, _) = start_operation(portal)?;
             let other = sibling(portal, &agent)?;
-            offers(portal, &other, None)
+            ensure_offer(portal, &other, None)
         },
     },
     Case {
@@ -101,13 +101,13 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "events for another agent's operation get 404",
         check: |portal| {
-            let (agent, id) = running(portal)?;
+            let (agent, id) = start_operation(portal)?;
             for other in [sibling(portal, &agent)?, portal.agent()?] {
                 portal
                     .call(&other, event(portal, &id, 1, "failed"))?
                     .error(404, "not_found")?;
             }
-            offers(portal, &agent, Some(&id))
+            ensure_offer(portal, &agent, Some(&id))
         },
     },
     Case {
@@ -116,7 +116,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "OPS-8",
         summary: "only contiguous events are acknowledged",
         check: |portal| {
-            let (agent, id) = running(portal)?;
+            let (agent, id) = start_operation(portal)?;
             for sequence in [1, 3] {
                 portal
                     .call(&agent, event(portal, &id, sequence, "started"))?
@@ -131,20 +131,23 @@ pub(super) const CASES: &[Case] = &[
         rule: "OPS-8",
         summary: "a repeated event keeps its first content and is stored once",
         check: |portal| {
-            let (agent, id) = running(portal)?;
+            let (agent, id) = start_operation(portal)?;
             for state in ["failed", "failed", "unsupported"] {
                 portal
                     .call(&agent, event(portal, &id, 1, state))?
                     .field("/accepted_sequence", &json!(1))?;
             }
-            let seen = portal
+            let operation = portal
                 .control(async |it| it.look_up_operations(vec![id]).await.remove(0))?
                 .found()
                 .ok_or_else(|| untested("the adapter does not know the operation"))?;
             ensure(
-                seen.finals == 1 && seen.end == record::fleet::OperationEnd::Failed,
+                operation.finals == 1 && operation.end == record::fleet::OperationEnd::Failed,
                 "state failed, final events: 1",
-                format!("state {}, final events: {}", seen.end, seen.finals),
+                format!(
+                    "state {}, final events: {}",
+                    operation.end, operation.finals
+                ),
             )
         },
     },
@@ -171,16 +174,19 @@ pub(super) fn queue(portal: &Session, agent: &Agent) -> Check<OperationId> {
     portal.control(async |it| it.post_operations(vec![operation]).await.remove(0))
 }
 
-pub(super) fn offers(portal: &mut Session, agent: &Agent, id: Option<&OperationId>) -> Check {
+pub(super) fn ensure_offer(portal: &mut Session, agent: &Agent, id: Option<&OperationId>) -> Check {
     portal.sync(agent)?.field("/operation/id", &json!(id))
 }
 
 /// A new agent that has received an operation.
-pub(super) fn running(portal: &mut Session) -> Check<(Agent, OperationId)> {
+pub(super) fn start_operation(portal: &mut Session) -> Check<(Agent, OperationId)> {
     portal.needs(Capability::Operation)?;
     let agent = portal.new_agent()?;
     let id = queue(portal, &agent)?;
-    precondition("receiving the operation", offers(portal, &agent, Some(&id)))?;
+    precondition(
+        "receiving the operation",
+        ensure_offer(portal, &agent, Some(&id)),
+    )?;
     Ok((agent, id))
 }
 

@@ -1,8 +1,8 @@
 //! Takes one agent through enroll, sync and manifest, and finds the dialect that the portal accepts.
 //!
-//! This module sends the requests. `variants` lists the ways to send them, `responses` reads the responses, and `mask`
-//! decides what may be printed. Only the enrollment changes settings that all messages share, so a later step cannot invalidate
-//! an earlier one.
+//! This module sends the requests. `variants` lists the request formats to try, `responses` parses
+//! the responses, and `mask` redacts the output. Only the enrollment changes settings that all
+//! messages share, so a later step cannot invalidate an earlier one.
 
 mod mask;
 mod report;
@@ -67,7 +67,7 @@ impl Probe {
 
     /// Runs the three steps.
     pub fn run(mut self) -> Report {
-        let given = Settings::of(&self.session.dialect);
+        let configured = Settings::of(&self.session.dialect);
         let outcomes = match self.enroll() {
             Err(finding) => [
                 Err(finding),
@@ -106,12 +106,12 @@ impl Probe {
                     detail,
                 }
             });
-        let found = Settings::of(&self.session.dialect);
-        let differences = found.differences(&given);
+        let detected = Settings::of(&self.session.dialect);
+        let differences = detected.differences(&configured);
         Report {
             steps: steps.collect(),
             requests: self.requests,
-            proposal: (!differences.is_empty()).then(|| found.to_toml()),
+            proposal: (!differences.is_empty()).then(|| detected.to_toml()),
             differences: differences.iter().map(|it| self.mask.own(it)).collect(),
             unmapped: self.unmapped.iter().map(|it| self.mask.text(it)).collect(),
             notes: self.notes,
@@ -122,7 +122,7 @@ impl Probe {
         let node = self.session.node()?;
         self.mask.add(node.token.token.expose());
         let request = Request::post("/enroll", node.enrollment());
-        let variants = variants::of_enrollment(&self.session.dialect);
+        let variants = variants::for_enrollment(&self.session.dialect);
         let raw = self.first_accepted(Endpoint::Enroll, variants, |_| request.clone())?;
         let accepted = wire::body(&self.session.dialect, &request);
         let response = Response::new(Endpoint::Enroll, &raw);
@@ -158,7 +158,7 @@ impl Probe {
         if let Ok(Ok(document)) = &is_set {
             self.mask.add_all(document);
         }
-        let variants = variants::of_signature(&self.session.dialect);
+        let variants = variants::for_signature(&self.session.dialect);
         let raw = self.first_accepted(Endpoint::Sync, variants, |session| {
             session.signed_sync(agent, 0)
         })?;
@@ -271,15 +271,15 @@ impl Probe {
                 .iter()
                 .map(|(name, value)| format!("  > {name}: {value}")),
         );
-        let mut shown = request.clone();
+        let mut redacted = request.clone();
         if let Ok(mut body) = serde_json::from_str::<Value>(&request.body) {
             if let Some(token) = body.get_mut("token") {
                 *token = json!(mask::REDACTED);
-                shown.body = body.to_string();
+                redacted.body = body.to_string();
             }
             lines.push(format!(
                 "  > {}",
-                String::from_utf8_lossy(&wire::body(dialect, &shown))
+                String::from_utf8_lossy(&wire::body(dialect, &redacted))
             ));
         }
         if let (Some(id), Some(at)) = (

@@ -24,12 +24,12 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::message::{Keys, Request, Response, canonical_route};
 use super::{Case, Check, Finding, failed, precondition, untested};
-use crate::live::external::{Checked, run_id};
+use crate::live::external::{ValidatedTarget, run_id};
 use crate::live::options::{ExternalOptions, Options};
-use crate::plan::population::{Lineage, artifact_hash, first_release};
+use crate::plan::population::{AgentSeed, artifact_hash, first_release};
 use crate::plan::secrets::redact;
 use crate::plan::{NotStarted, preflight_failed};
-use crate::target::control::Applied;
+use crate::target::control::ControlResult;
 use crate::target::external::calls::ControlClient;
 
 /// A portal under test.
@@ -74,7 +74,7 @@ impl Node {
         json!({
             "protocol": 1, "agent_version": "1.4.0", "arch": "amd64",
             "token": token.token.expose(), "cluster_id": token.cluster_id, "node_name": token.node_name,
-            "server_id": token.server_id.unwrap_or_else(|| Lineage::of_token(0, &token.token).server_id()),
+            "server_id": token.server_id.unwrap_or_else(|| AgentSeed::from_token(0, &token.token).server_id()),
             "signing_key": self.keys.signing().public(), "sealing_key": self.keys.sealing().public(),
             "boot_image_sha256": self.image(),
         })
@@ -124,23 +124,23 @@ impl Session {
                     "the check enrolls its own agents: pass --control or --tokens".to_owned(),
                 ])
             })?;
-        let mut checked = Checked::of(portal, options, external, &scenario)?;
+        let mut target = ValidatedTarget::validate(portal, options, external, &scenario)?;
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(preflight_failed)?;
         let (control, unavailable) =
-            runtime.block_on(checked.probe(&scenario, options.reach_within))?;
+            runtime.block_on(target.probe(&scenario, options.reach_within))?;
         Ok(Self {
-            dialect: checked.client.dialect().clone(),
-            release_keys: (checked.way.release_keys().map_err(preflight_failed)?)
-                .with_dialect(checked.client.dialect()),
-            transport: checked
-                .way
-                .transport_with(&checked.client)
+            dialect: target.client.dialect().clone(),
+            release_keys: (target.address.release_keys().map_err(preflight_failed)?)
+                .with_dialect(target.client.dialect()),
+            transport: target
+                .address
+                .transport_with(&target.client)
                 .map_err(preflight_failed)?,
-            secrets: checked.client.secrets().map(str::to_owned).collect(),
-            tokens: portal.tokens.is_some().then(|| checked.tokens.into_iter()),
+            secrets: target.client.secrets().map(str::to_owned).collect(),
+            tokens: portal.tokens.is_some().then(|| target.tokens.into_iter()),
             scenario,
             control,
             unavailable,
@@ -155,10 +155,7 @@ impl Session {
         })
     }
 
-    /// Runs a case.
-    ///
-    /// # Errors
-    /// If it fails or cannot be tested.
+    /// Runs a case, and redacts secrets from its finding.
     pub fn run(&mut self, case: &Case) -> Check {
         (case.check)(self).map_err(|mut finding| {
             let (Finding::Failed { received: text, .. } | Finding::Untested { reason: text }) =
@@ -183,7 +180,7 @@ impl Session {
     /// Makes one call to the control adapter.
     pub(super) fn control<T>(
         &self,
-        call: impl AsyncFnOnce(&ControlClient) -> Applied<T>,
+        call: impl AsyncFnOnce(&ControlClient) -> ControlResult<T>,
     ) -> Check<T> {
         let control = self
             .control
@@ -204,7 +201,7 @@ impl Session {
     }
 
     /// A node that has the name of the latest cluster's first, in another cluster. With `--tokens` it may be any node.
-    pub(super) fn namesake(&mut self) -> Check<Node> {
+    pub(super) fn node_with_same_name(&mut self) -> Check<Node> {
         self.node_at(0, "-b")
     }
 
@@ -274,18 +271,19 @@ impl Session {
     /// A new agent, for a case that changes its state.
     pub(super) fn new_agent(&mut self) -> Check<Agent> {
         let agent = self.enrolled()?;
-        self.proven(agent)
+        self.verify_sync(agent)
     }
 
     /// The agent that other cases share.
     pub(super) fn agent(&mut self) -> Check<Agent> {
         let agent = self.shared.take().unwrap_or_else(|| self.enrolled());
         self.shared = Some(agent.clone());
-        self.proven(agent?)
+        self.verify_sync(agent?)
     }
 
-    /// A rejection proves something only if the valid request is accepted.
-    fn proven(&mut self, agent: Agent) -> Check<Agent> {
+    /// Checks that the agent can sync. A rejection is meaningful only if the valid request is
+    /// accepted.
+    fn verify_sync(&mut self, agent: Agent) -> Check<Agent> {
         precondition("a valid sync", self.sync(&agent)?.accepted()).map(|()| agent)
     }
 
@@ -316,7 +314,8 @@ impl Session {
         });
     }
 
-    /// Signs with a clock that is `skew` seconds ahead. A repeated request gets the next second, so that it is no replay.
+    /// Signs with a clock that is `skew` seconds ahead. A repeated request gets the next second, so
+    /// that it is not a replay.
     pub(super) fn sign(&mut self, agent: &Agent, request: Request, skew: i64) -> Request {
         let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
         let bytes = wire::signed_bytes(&self.dialect, &request, agent.id.as_str(), at);
@@ -412,10 +411,10 @@ impl Session {
             headers: raw.headers.clone(),
             body: body.into_owned().into(),
         })
-        .map_err(|why| {
+        .map_err(|error| {
             failed(
                 format!("a response to {request} in the dialect's form"),
-                why,
+                error,
             )
         })?;
         let json: Value = serde_json::from_slice(&raw.body).unwrap_or_default();

@@ -15,7 +15,7 @@ pub(super) const CASES: &[Case] = &[
         basis: Public,
         rule: "SIGN-1",
         summary: "a request without a signature is rejected",
-        check: |portal| tampered(portal, 0, |it| it.signatures.clear())?.rejected(),
+        check: |portal| send_tampered_sync(portal, 0, |it| it.signatures.clear())?.rejected(),
     },
     Case {
         id: "signature-key",
@@ -24,7 +24,7 @@ pub(super) const CASES: &[Case] = &[
         summary: "another agent's signature is rejected",
         check: |portal| {
             let other = portal.enrolled()?;
-            tampered(portal, 0, |it| it.agent_id = Some(other.id.to_string()))?.rejected()
+            send_tampered_sync(portal, 0, |it| it.agent_id = Some(other.id.to_string()))?.rejected()
         },
     },
     Case {
@@ -33,8 +33,9 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-2",
         summary: "the signature covers the exact body",
         check: |portal| {
-            tampered(portal, 0, |it| it.body.push(' '))?.rejected()?;
-            super::http_rules::altered(portal, |it| it.body.insert_str(1, "\n "))?.accepted()
+            send_tampered_sync(portal, 0, |it| it.body.push(' '))?.rejected()?;
+            super::http_rules::send_altered_sync(portal, |it| it.body.insert_str(1, "\n "))?
+                .accepted()
         },
     },
     Case {
@@ -70,7 +71,7 @@ pub(super) const CASES: &[Case] = &[
         check: |portal| {
             portal.agent()?;
             let now = portal.now().unix_seconds();
-            tampered(portal, 20, |it| it.timestamp = Some(now.to_string()))?.rejected()
+            send_tampered_sync(portal, 20, |it| it.timestamp = Some(now.to_string()))?.rejected()
         },
     },
     Case {
@@ -79,8 +80,8 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-4",
         summary: "a clock that is 55 s off is accepted",
         check: |portal| {
-            skewed(portal, -55)?.accepted()?;
-            skewed(portal, 55)?.accepted()
+            send_skewed_sync(portal, -55)?.accepted()?;
+            send_skewed_sync(portal, 55)?.accepted()
         },
     },
     Case {
@@ -88,14 +89,14 @@ pub(super) const CASES: &[Case] = &[
         basis: Public,
         rule: "SIGN-4",
         summary: "a clock that is 65 s behind gets 409",
-        check: |portal| skewed(portal, -65)?.error(409, "clock_skew"),
+        check: |portal| send_skewed_sync(portal, -65)?.error(409, "clock_skew"),
     },
     Case {
         id: "skew-future",
         basis: Public,
         rule: "SIGN-4",
         summary: "a clock that is 65 s ahead gets 409",
-        check: |portal| skewed(portal, 65)?.error(409, "clock_skew"),
+        check: |portal| send_skewed_sync(portal, 65)?.error(409, "clock_skew"),
     },
     Case {
         id: "skew-time",
@@ -103,7 +104,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-4",
         summary: "clock_skew reports the portal's time",
         check: |portal| {
-            let response = skewed(portal, -3_600)?;
+            let response = send_skewed_sync(portal, -3_600)?;
             precondition("provoking clock_skew", response.error(409, "clock_skew"))?;
             let time = &response.json["portal_time"];
             let is_close = Timestamp::deserialize(time)
@@ -147,9 +148,9 @@ pub(super) const CASES: &[Case] = &[
                 |it| it.signatures.extend_from_within(..),
                 |it| it.signatures[0] = "not base64".to_owned(),
             ];
-            changes
-                .into_iter()
-                .try_for_each(|change| tampered(portal, 0, change)?.error(401, "bad_signature"))
+            changes.into_iter().try_for_each(|change| {
+                send_tampered_sync(portal, 0, change)?.error(401, "bad_signature")
+            })
         },
     },
     Case {
@@ -157,7 +158,7 @@ pub(super) const CASES: &[Case] = &[
         basis: Project,
         rule: "SIGN-7",
         summary: "a signature with an unreduced scalar is rejected",
-        check: |portal| tampered(portal, 0, add_group_order)?.error(401, "bad_signature"),
+        check: |portal| send_tampered_sync(portal, 0, add_group_order)?.error(401, "bad_signature"),
     },
     Case {
         id: "signature-order",
@@ -165,7 +166,8 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "the signature is checked before clock and replay",
         check: |portal| {
-            tampered(portal, 3_600, |it| it.body.push(' '))?.error(401, "bad_signature")?;
+            send_tampered_sync(portal, 3_600, |it| it.body.push(' '))?
+                .error(401, "bad_signature")?;
             let agent = portal.agent()?;
             let request = portal.signed_sync(&agent, 0);
             portal
@@ -183,7 +185,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "an unknown agent ID gets 401",
         check: |portal| {
-            tampered(portal, 0, |it| {
+            send_tampered_sync(portal, 0, |it| {
                 it.agent_id = Some("agt_conformance_unknown".to_owned());
             })?
             .error(401, "unknown_agent")
@@ -196,7 +198,7 @@ pub(super) const CASES: &[Case] = &[
         summary: "a clock in 1970 gets 409, not 401",
         check: |portal| {
             portal.agent()?;
-            skewed(portal, 1_000 - portal.now().unix_seconds())?.error(409, "clock_skew")
+            send_skewed_sync(portal, 1_000 - portal.now().unix_seconds())?.error(409, "clock_skew")
         },
     },
     Case {
@@ -221,18 +223,22 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 /// Signs a sync, and then changes it.
-fn tampered(portal: &mut Session, skew: i64, change: impl FnOnce(&mut Request)) -> Check<Response> {
+fn send_tampered_sync(
+    portal: &mut Session,
+    skew: i64,
+    change: impl FnOnce(&mut Request),
+) -> Check<Response> {
     let agent = portal.agent()?;
     let mut request = portal.signed_sync(&agent, skew);
     change(&mut request);
     portal.send(&request)
 }
 
-fn skewed(portal: &mut Session, skew: i64) -> Check<Response> {
-    tampered(portal, skew, |_| {})
+fn send_skewed_sync(portal: &mut Session, skew: i64) -> Check<Response> {
+    send_tampered_sync(portal, skew, |_| {})
 }
 
-/// Its timestamp is 25 s ahead, so it passes the clock check for 85 s.
+/// Sends a sync with a timestamp 25 s ahead, which passes the clock check for 85 s.
 fn accepted_sync(portal: &mut Session) -> Check<Request> {
     let agent = portal.agent()?;
     let request = portal.signed_sync(&agent, 25);

@@ -97,7 +97,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "ANS-4",
         summary: "a revoked agent gets 401",
         check: |portal| {
-            let agent = revoked(portal)?;
+            let agent = revoked_agent(portal)?;
             let status = portal.sync(&agent)?.raw.status;
             ensure(status == 401, "HTTP 401", format!("HTTP {status}"))
         },
@@ -108,7 +108,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "only a valid signature reveals a revocation",
         check: |portal| {
-            let agent = revoked(portal)?;
+            let agent = revoked_agent(portal)?;
             portal
                 .sync(&agent.with_other_keys())?
                 .error(401, "bad_signature")?;
@@ -121,7 +121,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "a revoked agent cannot enroll again",
         check: |portal| {
-            let agent = revoked(portal)?;
+            let agent = revoked_agent(portal)?;
             portal
                 .send(&Request::post(
                     "/enroll",
@@ -235,7 +235,7 @@ pub(super) fn manifest_request(
     Ok((release, request))
 }
 
-fn revoked(portal: &mut Session) -> Check<Agent> {
+fn revoked_agent(portal: &mut Session) -> Check<Agent> {
     portal.needs(Capability::Revoke)?;
     let agent = portal.new_agent()?;
     portal.control(async |it| {

@@ -45,7 +45,8 @@ impl Coordinator {
         let paused = StartPaused {
             with_outages: plan.outage.is_some(),
         };
-        self.each(async |pair| pair.agents.ask(paused).await).await;
+        self.broadcast(async |shard| shard.agents.request(paused).await)
+            .await;
         let started_at = self.begin().await;
         let mut searcher = Searcher {
             run: &mut self,
@@ -55,7 +56,7 @@ impl Coordinator {
             running: 0,
             enrolled: 0,
         };
-        let (mut steps, mut judgements) = (Vec::<Measurement>::new(), Vec::new());
+        let (mut steps, mut evaluations) = (Vec::<Measurement>::new(), Vec::new());
         while let Some((agents, purpose)) = plan.search.next(&steps) {
             notify(Event::Started(agents, purpose));
             let after_overload = steps.last().is_some_and(|it| !it.passed());
@@ -69,19 +70,19 @@ impl Coordinator {
                         until: now,
                     })
                     .await;
-                judgements.clear();
+                evaluations.clear();
                 break;
             };
             notify(Event::Measured(&step));
             steps.push(step);
-            judgements = evaluated;
+            evaluations = evaluated;
         }
         let mut capacity = plan.search.conclude(steps);
         capacity.outage = plan.outage.map(|it| it.lasts.into());
         self.end().await;
         let scenario = Arc::clone(&self.scenario);
         let mut result = self.result(started_at).await;
-        let decision = scenario.evaluate_capacity(&mut result, capacity, judgements);
+        let decision = scenario.evaluate_capacity(&mut result, capacity, evaluations);
         (result, decision)
     }
 }
@@ -105,7 +106,7 @@ impl Searcher<'_> {
         let until = self.measure(purpose).await?;
         let totals = self.run.totals(until).await;
         let evidence = self.run.evidence(&totals, until, agents);
-        (self.run.lost == 0).then(|| {
+        (self.run.lost_shards == 0).then(|| {
             self.run
                 .scenario
                 .measure(&evidence, purpose, self.plan.outage)
@@ -135,7 +136,7 @@ impl Searcher<'_> {
             ramp,
         ));
         self.run
-            .each(async |pair| pair.agents.ask(resize.clone()).await)
+            .broadcast(async |shard| shard.agents.request(resize.clone()).await)
             .await;
         (self.running, self.enrolled) = (agents, self.enrolled.max(agents));
         self.wait(ramp_seconds).await
@@ -148,8 +149,8 @@ impl Searcher<'_> {
         if let Some(outage) = self.plan.outage {
             let rule = json!({"name": "outage", "fault": "refuse", "lasts": format!("{}ms", outage.lasts.as_millis())});
             let rule = Injection::from_json(&rule).expect("the plan has validated the duration");
-            let done = self.run.act(&Action::Inject(Box::new(rule))).await;
-            from = (Duration::from(done.at) + outage.lasts).as_secs() + 1;
+            let outcome = self.run.perform(&Action::Inject(Box::new(rule))).await;
+            from = (Duration::from(outcome.at) + outage.lasts).as_secs() + 1;
             longest = longest.max(outage.within.as_secs() + 1);
         }
         self.open_window(Window {
@@ -171,14 +172,14 @@ impl Searcher<'_> {
             .min(Micros::from_seconds(self.second + 1));
         self.run.window.until = until;
         self.run
-            .each(async |pair| pair.agents.ask(CloseWindow(until)).await)
+            .broadcast(async |shard| shard.agents.request(CloseWindow(until)).await)
             .await;
         // Slow responses are the evidence of an overload, so all requests of the window must finish first.
         for _ in 0..DRAIN_SECONDS {
             self.tick().await?;
             let unfinished = self
                 .run
-                .each(async |pair| pair.agents.ask(UnfinishedRequests).await)
+                .broadcast(async |shard| shard.agents.request(UnfinishedRequests).await)
                 .await;
             if unfinished.iter().all(|count| *count == 0) {
                 break;
@@ -194,7 +195,7 @@ impl Searcher<'_> {
             after_outage: self.plan.outage.is_some(),
         };
         self.run
-            .each(async |pair| pair.agents.ask(open).await)
+            .broadcast(async |shard| shard.agents.request(open).await)
             .await;
     }
 
@@ -213,9 +214,9 @@ impl Searcher<'_> {
         tokio::select! {
             biased;
             _ = interrupted.wait_for(|it| *it != Interrupt::No) => return None,
-            () = self.run.at(Duration::from_secs(self.second)) => {}
+            () = self.run.sleep_until(Duration::from_secs(self.second)) => {}
         }
-        self.run.look(self.second, self.snapshot).await;
-        (self.run.lost == 0).then(|| self.snapshot.borrow().gauges.clone())
+        self.run.publish_snapshot(self.second, self.snapshot).await;
+        (self.run.lost_shards == 0).then(|| self.snapshot.borrow().gauges.clone())
     }
 }

@@ -10,11 +10,11 @@ use record::shard::ShardInfo;
 use record::timeline::StepStatus;
 use scenario::Action;
 
-use super::{Coordinator, wall};
+use super::{Coordinator, wall_time};
 use crate::live::options::Interrupt;
-use crate::live::pair::Pair;
-use crate::metrics::report::{Merged, run_info};
-use crate::usage::{self, Part};
+use crate::live::shard_handle::ShardHandle;
+use crate::metrics::report::{ResultMerger, run_info};
+use crate::usage::{self, ThreadGroup};
 
 impl Coordinator {
     /// Marks the last operation step as failed, so that operations whose state is unknown neither pass nor fail.
@@ -27,25 +27,25 @@ impl Coordinator {
         let last = steps
             .rev()
             .find_map(|(entry, step)| match (&entry.action, &mut step.became) {
-                (Action::Operation(_), StepStatus::Done(done)) => Some(done),
+                (Action::Operation(_), StepStatus::Done(outcome)) => Some(outcome),
                 _ => None,
             });
-        if let (Some(done), Some(error)) = (last, errors.first()) {
-            done.refused = (done.refused + errors.len() as u64).min(done.meant.max(1));
-            done.why.insert(error.clone());
+        if let (Some(outcome), Some(error)) = (last, errors.first()) {
+            outcome.refused = (outcome.refused + errors.len() as u64).min(outcome.meant.max(1));
+            outcome.why.insert(error.clone());
         }
     }
 
     /// Collects and merges the shards' metrics, without evaluating them.
     pub(super) async fn result(mut self, started_at: Timestamp) -> RunResult {
-        let (ended, ended_at) = (self.now(), wall(self.clock));
-        self.note_held(ended);
+        let (elapsed, ended_at) = (self.now(), wall_time(self.clock));
+        self.record_pause(elapsed);
         let clock = self.clock;
         // No sync is expected during the final wait for responses.
-        let until = ended.min(self.window.until);
+        let until = elapsed.min(self.window.until);
         let scenario = Arc::clone(&self.scenario);
         let reports = self
-            .each(async |pair| pair.report(&scenario, until, clock).await)
+            .broadcast(async |shard| shard.report(&scenario, until, clock).await)
             .await;
         let (parts, errors): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
         self.note_failed_lookups(&errors.concat());
@@ -54,13 +54,13 @@ impl Coordinator {
             self.empty_populations(),
         );
         result.interrupted = *self.interrupted.borrow() != Interrupt::No;
-        result.stopped = self.stopped.take();
+        result.stopped = self.stop_reason.take();
         result.timeline = self.timeline.to_vec();
         result.unavailable.clone_from(&self.unavailable);
         if self.is_split {
             result.generator = Generator {
                 processes: 1,
-                cpu_us: usage::cpu_us(Part::Agents),
+                cpu_us: usage::cpu_us(ThreadGroup::Agents),
                 rss_bytes_peak: usage::rss_bytes_peak(),
                 files_peak: usage::open_files(),
             };
@@ -73,10 +73,10 @@ impl Coordinator {
             ));
         }
         if cfg!(debug_assertions) {
-            let told = "this is a debug build; --release uses less CPU time";
-            self.notes.push(told.to_owned());
+            let warning = "this is a debug build; --release uses less CPU time";
+            self.notes.push(warning.to_owned());
         }
-        join_all(self.shards.drain(..).map(Pair::end)).await;
+        join_all(self.shards.drain(..).map(ShardHandle::end)).await;
         let shard = self.membership.as_ref().map(|membership| ShardInfo {
             id: membership.id,
             identities: parts
@@ -84,11 +84,11 @@ impl Coordinator {
                 .flat_map(|it| it.shard.identities.clone())
                 .collect(),
         });
-        let mut merged = Merged::into(result);
+        let mut merged = ResultMerger::new(result);
         parts.into_iter().for_each(|part| merged.add(part));
-        let mut result = merged.whole();
-        if let Some(late) = result.samples.lateness.quantile(0.99) {
-            self.headroom.lateness.see(Some(late));
+        let mut result = merged.finish();
+        if let Some(lateness) = result.samples.lateness.quantile(0.99) {
+            self.headroom.lateness.observe(Some(lateness));
         }
         self.notes.push(self.headroom.to_string());
         result.notes.extend(self.notes);

@@ -13,11 +13,8 @@ use serde::{Deserialize, Serialize};
 pub struct Progress {
     /// The time since the start.
     pub at: Micros,
-    /// Enrolled agents.
     pub enrolled: u64,
-    /// Finished requests.
     pub requests: u64,
-    /// Failed requests.
     pub errors: u64,
     /// For each step that waits for a condition, the agents or requests that count towards it.
     pub waiting: BTreeMap<usize, u64>,
@@ -39,7 +36,7 @@ pub struct Peers {
 }
 
 impl Progress {
-    /// Updates it from the shard's latest snapshot.
+    /// Updates the progress from the shard's latest snapshot.
     pub fn update(&mut self, scenario: &Scenario, snapshot: &Snapshot) {
         let total = snapshot.account.total();
         self.at = snapshot.at;
@@ -87,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_counts_all_shards() {
+    fn condition_counts_all_shards() {
         let text = r#"
             name = "conditions"
             duration = "1m"

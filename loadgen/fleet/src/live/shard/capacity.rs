@@ -7,8 +7,8 @@ use tokio::sync::watch;
 
 use super::Shard;
 use crate::live::agent::Size;
-use crate::metrics::tally::lock;
-use crate::worker::Ask;
+use crate::metrics::collector::lock;
+use crate::worker::WorkerRequest;
 
 /// Makes agents wait for [`Resize`] instead of their arrival. Must precede [`Begin`](super::Begin).
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub struct StartPaused {
     pub with_outages: bool,
 }
 
-impl Ask<Shard> for StartPaused {
+impl WorkerRequest<Shard> for StartPaused {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
@@ -34,7 +34,7 @@ impl Ask<Shard> for StartPaused {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Resize(pub(crate) Vec<Size>);
 
-impl Ask<Shard> for Resize {
+impl WorkerRequest<Shard> for Resize {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
@@ -47,18 +47,17 @@ impl Ask<Shard> for Resize {
 /// Replaces the measurement window, and discards the statistics of the previous one.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct OpenWindow {
-    /// The new window.
     pub window: Window,
     /// Whether to measure the recovery from its start.
     pub after_outage: bool,
 }
 
-impl Ask<Shard> for OpenWindow {
+impl WorkerRequest<Shard> for OpenWindow {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
-        for tally in &shard.tallies {
-            lock(tally).restart_window(self.window, self.after_outage);
+        for collector in &shard.collectors {
+            lock(collector).restart_window(self.window, self.after_outage);
         }
     }
 }
@@ -67,12 +66,12 @@ impl Ask<Shard> for OpenWindow {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct CloseWindow(pub Micros);
 
-impl Ask<Shard> for CloseWindow {
+impl WorkerRequest<Shard> for CloseWindow {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
-        for tally in &shard.tallies {
-            lock(tally).end_window(self.0);
+        for collector in &shard.collectors {
+            lock(collector).end_window(self.0);
         }
     }
 }
@@ -81,12 +80,12 @@ impl Ask<Shard> for CloseWindow {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct UnfinishedRequests;
 
-impl Ask<Shard> for UnfinishedRequests {
+impl WorkerRequest<Shard> for UnfinishedRequests {
     type Answer = usize;
 
     async fn done_by(self, shard: &mut Shard) -> usize {
         shard
-            .tallies
+            .collectors
             .iter()
             .map(|it| lock(it).unfinished_requests())
             .sum()

@@ -6,8 +6,8 @@ use protocol::id::Generation;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
-use crate::content::{Collected, Template};
-use crate::metrics::tally::lock;
+use crate::content::{CheckResults, Template};
+use crate::metrics::collector::lock;
 use crate::plan::roster::by_agent;
 use crate::worker::InternalCommand;
 
@@ -24,14 +24,14 @@ impl InternalCommand<Shard> for ExpectContent {
     type Response = ();
 
     async fn run(self, shard: &mut Shard) {
-        for tally in &shard.tallies {
-            lock(tally).content.add_template(&self.template);
+        for collector in &shard.collectors {
+            lock(collector).content.add_template(&self.template);
         }
         let generations = by_agent(&shard.clusters, &self.generations);
-        for (seat, generation) in shard.seats.iter().flatten().zip(generations) {
+        for (slot, generation) in shard.slots.iter().flatten().zip(generations) {
             if let Some(generation) = generation {
-                let mut tally = lock(&shard.tallies[seat.tally]);
-                tally.content.document_set(seat.member, generation);
+                let mut collector = lock(&shard.collectors[slot.collector]);
+                collector.content.document_set(slot.index, generation);
             }
         }
     }
@@ -43,13 +43,13 @@ pub(crate) struct CollectContent;
 
 impl InternalCommand<Shard> for CollectContent {
     const NAME: &'static str = "collect_content";
-    type Response = Collected;
+    type Response = CheckResults;
 
-    async fn run(self, shard: &mut Shard) -> Collected {
-        let mut collected = Collected::default();
-        for tally in &shard.tallies {
-            lock(tally).content.finish(&mut collected);
+    async fn run(self, shard: &mut Shard) -> CheckResults {
+        let mut results = CheckResults::default();
+        for collector in &shard.collectors {
+            lock(collector).content.finish(&mut results);
         }
-        collected
+        results
     }
 }

@@ -12,44 +12,44 @@ use scenario::Scenario;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
-use crate::metrics::tally::lock;
+use crate::metrics::collector::lock;
 use crate::plan::names::scenario_names;
-use crate::target::embedded::{Clear, Inject, PortalRefused, Publish};
+use crate::target::embedded::{Clear, ControlError, Inject, Publish};
 use crate::target::external::interceptor::{Interception, relay_time};
-use crate::worker::Ask;
+use crate::worker::WorkerRequest;
 
 /// Prepares a shard for an external target. Must precede [`Begin`](super::Begin).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct UseExternal(pub Box<Client>);
 
-impl Ask<Shard> for UseExternal {
+impl WorkerRequest<Shard> for UseExternal {
     type Answer = Result<(), String>;
 
     async fn done_by(self, shard: &mut Shard) -> Self::Answer {
         let (client, scenario) = (self.0, &shard.scenario);
-        shard.transport = shard.way.transport_with(&client)?;
+        shard.transport = shard.address.transport_with(&client)?;
         let credentials: Vec<String> = client
             .secrets()
             .map(str::to_owned)
-            .chain(shard.way.api_key.clone())
+            .chain(shard.address.api_key.clone())
             .collect();
-        shard.release_keys = Arc::new(shard.way.release_keys()?.with_dialect(client.dialect()));
-        for tally in &shard.tallies {
-            lock(tally).use_release_keys(&shard.release_keys);
-            lock(tally).use_external(&credentials);
+        shard.release_keys = Arc::new(shard.address.release_keys()?.with_dialect(client.dialect()));
+        for collector in &shard.collectors {
+            lock(collector).use_release_keys(&shard.release_keys);
+            lock(collector).use_external(&credentials);
         }
         let rules = scenario.fault_rules();
         let relay = rules
             .iter()
             .any(|it| !it.rule.fault.site().is_at_node())
             .then(|| relay(scenario, client.dialect()));
-        for waiting in &mut shard.waiting {
-            let member = Arc::make_mut(&mut waiting.member);
-            member.bind_keys_to_token();
-            let population = &scenario.populations[waiting.population];
+        for pending in &mut shard.pending {
+            let spec = Arc::make_mut(&mut pending.spec);
+            spec.bind_keys_to_token();
+            let population = &scenario.populations[pending.population];
             if population.protocol == Protocol::Pbx && !rules.is_empty() {
-                let (cluster, node) = scenario_names(population, member.index);
-                let real = (member.cluster.as_str(), member.node.as_str());
+                let (cluster, node) = scenario_names(population, spec.index);
+                let real = (spec.cluster.as_str(), spec.node.as_str());
                 shard.faults.alias(real, (&cluster, &node));
                 if let Some(relay) = &relay {
                     relay.alias(real, (&cluster, &node));
@@ -58,7 +58,7 @@ impl Ask<Shard> for UseExternal {
         }
         shard.external = Some(Arc::new(Interception {
             relay,
-            spoken: DialectHeaders::new(client.dialect().clone()),
+            dialect_headers: DialectHeaders::new(client.dialect().clone()),
             release_keys: Arc::clone(&shard.release_keys),
             uses_tls: shard.transport.base().is_secure(),
         }));
@@ -87,8 +87,8 @@ pub enum UpdateRelay {
     Publish(Box<Publish>),
 }
 
-impl Ask<Shard> for UpdateRelay {
-    type Answer = Result<(), PortalRefused>;
+impl WorkerRequest<Shard> for UpdateRelay {
+    type Answer = Result<(), ControlError>;
 
     async fn done_by(self, shard: &mut Shard) -> Self::Answer {
         // Without a relay, the scenario has no rule that this could affect.
@@ -96,9 +96,9 @@ impl Ask<Shard> for UpdateRelay {
             return Ok(());
         };
         match self {
-            Self::Inject(inject) => inject.at(rules),
-            Self::Clear(clear) => clear.at(rules),
-            Self::Publish(release) => release.at(rules),
+            Self::Inject(inject) => inject.apply(rules),
+            Self::Clear(clear) => clear.apply(rules),
+            Self::Publish(release) => release.apply(rules),
         }
     }
 }
@@ -107,7 +107,7 @@ impl Shard {
     /// Prepares for fault rules that the scenario does not contain. Has no effect once the agents have begun.
     pub(super) fn allow_faults(&mut self) {
         if let Some(external) = self.external.as_mut().and_then(Arc::get_mut) {
-            let dialect = external.spoken.dialect();
+            let dialect = external.dialect_headers.dialect();
             external
                 .relay
                 .get_or_insert_with(|| relay(&self.scenario, dialect));

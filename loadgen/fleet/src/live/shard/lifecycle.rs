@@ -11,44 +11,45 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Shard, Waiting};
+use super::{PendingAgent, Shard};
 use crate::live::agent::{Clusters, Role, Stage, run_agent};
-use crate::metrics::tally::Place;
-use crate::worker::Ask;
+use crate::metrics::collector::AgentRecorder;
+use crate::worker::WorkerRequest;
 
-/// Begins: every agent at its moment after this one.
+/// Spawns the agents. Each starts at its arrival time, relative to `at`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Begin {
     /// The start of the run.
     pub at: SharedInstant,
 }
 
-impl Ask<Shard> for Begin {
+impl WorkerRequest<Shard> for Begin {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
         shard.clock = SystemClock::starting_at(self.at.instant());
-        let homes = shard.homes();
-        let mut simulated = Clusters::default();
-        for Waiting {
+        let contexts = shard.population_contexts();
+        let mut clusters = Clusters::default();
+        for PendingAgent {
             site,
             population,
-            member,
-            seat,
-        } in std::mem::take(&mut shard.waiting)
+            spec,
+            slot,
+        } in std::mem::take(&mut shard.pending)
         {
-            let place = Place::new(&shard.tallies[seat.tally], seat.member, shard.clock);
-            let home = Arc::clone(&homes[population]);
-            let role = match home.kind.population.protocol {
-                Protocol::Pbx => Role::Server(simulated.of(&member.cluster)),
+            let recorder =
+                AgentRecorder::new(&shard.collectors[slot.collector], slot.index, shard.clock);
+            let context = Arc::clone(&contexts[population]);
+            let role = match context.kind.population.protocol {
+                Protocol::Pbx => Role::Server(clusters.get_or_create(&spec.cluster)),
                 Protocol::CheckIn => Role::Host(site),
             };
             let size = shard.sizes.get(population).map(watch::Sender::subscribe);
             shard.agents.spawn(run_agent(
-                home,
-                member,
+                context,
+                spec,
                 role,
-                place,
+                recorder,
                 shard.external.clone(),
                 size,
             ));
@@ -56,31 +57,31 @@ impl Ask<Shard> for Begin {
     }
 }
 
-/// Arrivals are held, or go on where they stood.
+/// Pauses or resumes arrivals.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Hold {
-    /// Whether they are held.
+    /// Whether arrivals are paused.
     pub are_held: bool,
-    /// When, from the start of the run.
+    /// The time since the start of the run.
     pub at: Micros,
 }
 
-impl Ask<Shard> for Hold {
+impl WorkerRequest<Shard> for Hold {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
         let at = Duration::from(self.at);
         shard
             .arrivals
-            .send_modify(|arrivals| arrivals.hold(self.are_held, at));
+            .send_modify(|arrivals| arrivals.set_paused(self.are_held, at));
     }
 }
 
-/// The run has ended: nothing new is begun, calls under way end.
+/// Ends the run: agents start no new requests, but finish those in flight.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct End;
 
-impl Ask<Shard> for End {
+impl WorkerRequest<Shard> for End {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
@@ -88,29 +89,29 @@ impl Ask<Shard> for End {
     }
 }
 
-/// How many agents have not ended, and what those that ended in a panic said.
+/// Returns the number of agents that are still running, and the messages of those that panicked.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Living;
 
-impl Ask<Shard> for Living {
+impl WorkerRequest<Shard> for Living {
     type Answer = (u64, Vec<String>);
 
     async fn done_by(self, shard: &mut Shard) -> (u64, Vec<String>) {
         let mut panics = Vec::new();
-        while let Some(ended) = shard.agents.try_join_next() {
-            if let Err(panicked) = ended {
-                panics.push(format!("an agent panicked: {panicked}"));
+        while let Some(result) = shard.agents.try_join_next() {
+            if let Err(error) = result {
+                panics.push(format!("an agent panicked: {error}"));
             }
         }
         (shard.agents.len() as u64, panics)
     }
 }
 
-/// Agents that have not ended are cut off.
+/// Aborts the agents that are still running.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Stop;
 
-impl Ask<Shard> for Stop {
+impl WorkerRequest<Shard> for Stop {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
@@ -118,15 +119,15 @@ impl Ask<Shard> for Stop {
     }
 }
 
-/// A moment that all processes of this machine agree on.
+/// An instant that all processes on this machine agree on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedInstant {
-    /// Nanoseconds of the system's monotonic clock, which has one zero for all.
+    /// Nanoseconds of the system's monotonic clock, which has the same origin in every process.
     monotonic_ns: u64,
 }
 
 impl SharedInstant {
-    /// So long from now.
+    /// The instant that is `delay` from now.
     pub fn after(delay: Duration) -> Self {
         let delay = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
         Self {
@@ -134,14 +135,14 @@ impl SharedInstant {
         }
     }
 
-    /// The same moment for timers of this process.
+    /// Converts to an instant for this process's timers.
     pub fn instant(self) -> Instant {
-        let (here, shared) = (Instant::now(), Self::now_ns());
+        let (local, shared) = (Instant::now(), Self::now_ns());
         match self.monotonic_ns.checked_sub(shared) {
-            Some(to_come) => here + Duration::from_nanos(to_come),
-            None => here
+            Some(remaining_ns) => local + Duration::from_nanos(remaining_ns),
+            None => local
                 .checked_sub(Duration::from_nanos(shared - self.monotonic_ns))
-                .unwrap_or(here),
+                .unwrap_or(local),
         }
     }
 

@@ -9,141 +9,144 @@ use record::{Fleet, Micros, RequestCounters, RequestMetrics};
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
-use crate::metrics::sum::Sum;
-use crate::metrics::tally::lock;
+use crate::metrics::collector::lock;
+use crate::metrics::sum::CollectorTotals;
 use crate::plan::population::clock_offset_ms;
 use crate::usage::{self};
-use crate::worker::Ask;
+use crate::worker::WorkerRequest;
 
-/// What it has seen since the last look. Asked once a second.
+/// Samples the shard's gauges and counters. The coordinator sends it once a second.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Look {
-    /// When, from the start of the run.
+    /// The time since the start of the run.
     pub at: Micros,
 }
 
-impl Ask<Shard> for Look {
-    type Answer = Seen;
+impl WorkerRequest<Shard> for Look {
+    type Answer = ShardSample;
 
-    async fn done_by(self, shard: &mut Shard) -> Seen {
-        let mut seen = Seen::default();
-        for tally in &shard.tallies {
-            let mut tally = lock(tally);
-            seen.recent.add(&tally.recorder.recent());
-            seen.account.add(&tally.recorder.metrics().account);
-            tally.read_gauges(self.at);
-            for (gauge, count) in tally.gauges.iter() {
-                seen.gauges[gauge] += count;
+    async fn done_by(self, shard: &mut Shard) -> ShardSample {
+        let mut sample = ShardSample::default();
+        for collector in &shard.collectors {
+            let mut collector = lock(collector);
+            sample.recent.add(&collector.recorder.recent());
+            sample.account.add(&collector.recorder.metrics().account);
+            collector.read_gauges(self.at);
+            for (gauge, count) in collector.gauges.iter() {
+                sample.gauges[gauge] += count;
             }
         }
-        seen
+        sample
     }
 }
 
-/// Shows single agents, and follows one.
+/// Returns a page of agent rows, and selects the agent whose events are logged.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Show {
-    /// Which.
+    /// The filter, the page and the agent to follow.
     pub asked: AgentQuery,
-    /// When, from the start of the run.
+    /// The time since the start of the run.
     pub at: Micros,
 }
 
-impl Ask<Shard> for Show {
+impl WorkerRequest<Shard> for Show {
     type Answer = AgentPage;
 
     async fn done_by(self, shard: &mut Shard) -> AgentPage {
-        let Self { asked, at } = self;
-        let mut shown = AgentPage {
-            filter: asked.filter.clone(),
+        let Self { asked: query, at } = self;
+        let mut page = AgentPage {
+            filter: query.filter.clone(),
             ..AgentPage::default()
         };
         let mut followed = None;
         let populations = shard.scenario.populations.iter().zip(&shard.rosters);
-        for ((population, roster), seats) in populations.zip(&shard.seats) {
-            for (index, seat) in (roster.first..).zip(seats) {
-                let tally = lock(&shard.tallies[seat.tally]);
-                let name = tally.name(seat.member);
-                if asked.followed.as_ref() == Some(&name) {
-                    followed = Some((*seat, name.clone()));
+        for ((population, roster), slots) in populations.zip(&shard.slots) {
+            for (index, slot) in (roster.first..).zip(slots) {
+                let collector = lock(&shard.collectors[slot.collector]);
+                let name = collector.name(slot.index);
+                if query.followed.as_ref() == Some(&name) {
+                    followed = Some((*slot, name.clone()));
                 }
-                let (state, idle) = tally.state(seat.member);
-                if !asked.matches(&name, state, idle) {
+                let (state, idle) = collector.state(slot.index);
+                if !query.matches(&name, state, idle) {
                     continue;
                 }
-                shown.matching += 1;
-                if shown.skipped < asked.skip {
-                    shown.skipped += 1;
-                } else if (shown.rows.len() as u64) < asked.rows {
+                page.matching += 1;
+                if page.skipped < query.skip {
+                    page.skipped += 1;
+                } else if (page.rows.len() as u64) < query.rows {
                     let offset_ms = clock_offset_ms(shard.scenario.seed, population, index);
-                    let row = tally.row(seat.member, offset_ms, at);
-                    shown.rows.push(row);
+                    let row = collector.row(slot.index, offset_ms, at);
+                    page.rows.push(row);
                 }
             }
         }
-        for (number, tally) in shard.tallies.iter().enumerate() {
-            let here = followed.as_ref().filter(|(seat, _)| seat.tally == number);
-            let mut tally = lock(tally);
-            tally.follow(here.map(|(seat, name)| (seat.member, name.clone())));
-            shown.followed = shown.followed.or_else(|| tally.followed().cloned());
+        for (number, collector) in shard.collectors.iter().enumerate() {
+            let followed_here = followed
+                .as_ref()
+                .filter(|(slot, _)| slot.collector == number);
+            let mut collector = lock(collector);
+            collector.follow(followed_here.map(|(slot, name)| (slot.index, name.clone())));
+            page.followed = page.followed.or_else(|| collector.followed().cloned());
         }
-        shown
+        page
     }
 }
 
-/// What it comes to so far, for what is expected to be judged by.
+/// Returns the shard's totals so far, for evaluating expectations during the run.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Weigh {
-    /// When, from the start of the run.
+    /// The time since the start of the run.
     pub at: Micros,
 }
 
-impl Ask<Shard> for Weigh {
-    type Answer = Option<Weighed>;
+impl WorkerRequest<Shard> for Weigh {
+    type Answer = Option<ShardTotals>;
 
-    /// From copies, one after the other, on a thread of its own, so that no agent waits while it is weighed.
-    async fn done_by(self, shard: &mut Shard) -> Option<Weighed> {
+    /// Copies one collector at a time and sums the copies on a blocking thread, so that agents do
+    /// not wait for the result.
+    async fn done_by(self, shard: &mut Shard) -> Option<ShardTotals> {
         shard.files_peak = shard.files_peak.max(usage::open_files());
         let at = self.at;
-        let tallies = shard.tallies.clone();
-        let weighing = tokio::task::spawn_blocking(move || {
+        let collectors = shard.collectors.clone();
+        let task = tokio::task::spawn_blocking(move || {
             let mut last_syncs = LastSyncs::default();
             let mut operations = Fleet::default();
-            let copies = tallies.iter().map(|tally| {
-                let copy = lock(tally).without_referees();
+            let copies = collectors.iter().map(|collector| {
+                let copy = lock(collector).without_checkers();
                 copy.count_operations(at, &mut operations);
                 for (ago, interval) in copy.last_syncs(at) {
                     last_syncs.record(ago, interval);
                 }
                 copy
             });
-            let sum = Sum::of(copies, at);
+            let sum = CollectorTotals::new(copies, at);
             let mut fleet = sum.fleet;
             fleet.add(&operations);
-            Weighed {
+            ShardTotals {
                 recorded: sum.recorded,
                 fleet,
                 last_syncs,
             }
         });
-        weighing.await.ok()
+        task.await.ok()
     }
 }
 
-/// A shard at a second.
+/// One second's sample of a shard.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Seen {
-    /// What its agents are.
+pub struct ShardSample {
+    /// The number of agents in each state.
     pub gauges: ByLabel<Gauge, u64>,
-    /// Where every request went so far.
+    /// The request counters since the start of the run.
     pub account: RequestCounters,
-    /// The requests since the last look.
+    /// The requests since the previous sample.
     pub recent: RecentMetrics,
 }
 
-impl Seen {
-    /// Adds what another shard has seen.
-    pub fn add(&mut self, other: &Seen) {
+impl ShardSample {
+    /// Adds another shard's sample.
+    pub fn add(&mut self, other: &ShardSample) {
         self.account.add(&other.account);
         self.recent.add(&other.recent);
         for (gauge, count) in other.gauges.iter() {
@@ -152,14 +155,14 @@ impl Seen {
     }
 }
 
-/// What a shard has counted.
+/// A shard's cumulative metrics.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Weighed {
-    /// Requests.
+pub struct ShardTotals {
+    /// Request counters and histograms.
     pub recorded: RequestMetrics,
-    /// What its agents went through.
+    /// Fleet statistics.
     pub fleet: Fleet,
-    /// How long ago they synced.
+    /// The time since each agent's last sync.
     pub last_syncs: LastSyncs,
 }
 
@@ -167,13 +170,13 @@ pub struct Weighed {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Scrape;
 
-impl Ask<Shard> for Scrape {
+impl WorkerRequest<Shard> for Scrape {
     type Answer = Exposition;
 
     async fn done_by(self, shard: &mut Shard) -> Exposition {
         let mut total = Exposition::default();
-        for tally in &shard.tallies {
-            lock(tally).export(&mut total);
+        for collector in &shard.collectors {
+            lock(collector).export(&mut total);
         }
         total
     }
@@ -183,16 +186,16 @@ impl Ask<Shard> for Scrape {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Violations;
 
-impl Ask<Shard> for Violations {
+impl WorkerRequest<Shard> for Violations {
     type Answer = Vec<u8>;
 
     async fn done_by(self, shard: &mut Shard) -> Vec<u8> {
-        let reports = shard.tallies.iter().flat_map(|tally| {
-            let tally = lock(tally);
-            let mut reports = tally.referees.reports(&[].into());
+        let reports = shard.collectors.iter().flat_map(|collector| {
+            let collector = lock(collector);
+            let mut reports = collector.referees.reports(&[].into());
             // Whether the embedded portal's faults explain wrong content is known only at the end.
             if shard.external.is_some() {
-                reports.extend(tally.content.findings().reports());
+                reports.extend(collector.content.findings().reports());
             }
             reports
         });

@@ -10,68 +10,76 @@ use record::result::Generator;
 use record::{Fleet, Micros};
 use serde::{Deserialize, Serialize};
 
-use super::{Report, Reported, Shard};
-use crate::metrics::tally::lock;
+use super::{Report, Shard, ShardReport};
+use crate::metrics::collector::lock;
 use crate::plan::roster::populations;
-use crate::usage::{self, Part};
-use crate::worker::Ask;
+use crate::usage::{self, ThreadGroup};
+use crate::worker::WorkerRequest;
 
-/// The operations that its agents have taken, and how they ended there.
+/// Returns the operations that the shard's agents accepted, with their state at the agent.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Taken;
 
-impl Ask<Shard> for Taken {
+impl WorkerRequest<Shard> for Taken {
     type Answer = Vec<(OperationId, OperationKind, OperationEnd)>;
 
     async fn done_by(self, shard: &mut Shard) -> Self::Answer {
-        let mut taken = Vec::new();
-        for tally in &shard.tallies {
-            taken.extend(lock(tally).taken());
+        let mut accepted = Vec::new();
+        for collector in &shard.collectors {
+            accepted.extend(lock(collector).accepted_operations());
         }
-        taken
+        accepted
     }
 }
 
-/// The operations whose results its agents have not delivered yet.
+/// Returns the operations whose results the agents have not delivered yet.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct OnTheirWay;
 
-impl Ask<Shard> for OnTheirWay {
+impl WorkerRequest<Shard> for OnTheirWay {
     type Answer = BTreeSet<OperationId>;
 
     async fn done_by(self, shard: &mut Shard) -> Self::Answer {
-        let mut on_their_way = BTreeSet::new();
-        for tally in &shard.tallies {
-            let tally = lock(tally);
-            let taken = tally.taken().map(|(id, ..)| id);
-            on_their_way.extend(taken.filter(|id| tally.referees.is_result_pending(id)));
+        let mut undelivered = BTreeSet::new();
+        for collector in &shard.collectors {
+            let collector = lock(collector);
+            let accepted = collector.accepted_operations().map(|(id, ..)| id);
+            undelivered.extend(accepted.filter(|id| collector.referees.is_result_pending(id)));
         }
-        on_their_way
+        undelivered
     }
 }
 
-impl Ask<Shard> for Report {
-    type Answer = Reported;
+impl WorkerRequest<Shard> for Report {
+    type Answer = ShardReport;
 
-    async fn done_by(self, shard: &mut Shard) -> Reported {
-        let tallies = shard.tallies.iter().map(|tally| lock(tally).clone());
+    async fn done_by(self, shard: &mut Shard) -> ShardReport {
+        let collectors = shard
+            .collectors
+            .iter()
+            .map(|collector| lock(collector).clone());
         let generator = Generator {
             processes: 1,
-            cpu_us: usage::cpu_us(Part::Agents),
+            cpu_us: usage::cpu_us(ThreadGroup::Agents),
             rss_bytes_peak: usage::rss_bytes_peak(),
             files_peak: shard.files_peak.max(usage::open_files()),
         };
         let populations = populations(&shard.scenario, &shard.rosters);
-        let mut struck = shard.faults.injection_counts();
-        struck.extend(
+        let mut injection_counts = shard.faults.injection_counts();
+        injection_counts.extend(
             shard
                 .relay_rules()
                 .into_iter()
                 .flat_map(|rules| rules.injection_counts()),
         );
-        let mut reported = self.of(tallies.collect(), shard.clock.now(), populations, generator);
-        reported.fleet.struck = struck;
-        reported
+        let mut report = self.build(
+            collectors.collect(),
+            shard.clock.now(),
+            populations,
+            generator,
+        );
+        report.fleet.struck = injection_counts;
+        report
     }
 }
 
@@ -79,13 +87,13 @@ impl Ask<Shard> for Report {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct ActiveOperations(pub Micros);
 
-impl Ask<Shard> for ActiveOperations {
+impl WorkerRequest<Shard> for ActiveOperations {
     type Answer = BTreeSet<OperationId>;
 
     async fn done_by(self, shard: &mut Shard) -> Self::Answer {
         let mut active = BTreeSet::new();
-        for tally in &shard.tallies {
-            active.extend(lock(tally).active_operations(self.0).cloned());
+        for collector in &shard.collectors {
+            active.extend(lock(collector).active_operations(self.0).cloned());
         }
         active
     }
@@ -95,13 +103,13 @@ impl Ask<Shard> for ActiveOperations {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct CountOperations(pub Micros);
 
-impl Ask<Shard> for CountOperations {
+impl WorkerRequest<Shard> for CountOperations {
     type Answer = Fleet;
 
     async fn done_by(self, shard: &mut Shard) -> Fleet {
         let mut fleet = Fleet::default();
-        for tally in &shard.tallies {
-            lock(tally).count_operations(self.0, &mut fleet);
+        for collector in &shard.collectors {
+            lock(collector).count_operations(self.0, &mut fleet);
         }
         fleet
     }

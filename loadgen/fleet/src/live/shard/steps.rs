@@ -9,78 +9,81 @@ use record::Micros;
 use scenario::fault::Injection;
 use serde::{Deserialize, Serialize};
 
-use super::{Seat, Shard};
+use super::{AgentSlot, Shard};
 use crate::live::agent::Outage;
-use crate::metrics::tally::lock;
+use crate::metrics::collector::lock;
 use crate::plan::roster::by_agent;
-use crate::worker::Ask;
+use crate::worker::WorkerRequest;
 
-/// Its portal has a new document for its clusters.
+/// Notifies the shard that the portal has a new document for its clusters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DocumentsSet {
-    /// By population, by cluster: its generation; none where it was refused.
+    /// The new generation, by population and cluster. `None` where the portal rejected the
+    /// document.
     pub generations: Vec<Vec<Option<Generation>>>,
-    /// When, from the start of the run.
+    /// The time since the start of the run.
     pub at: Micros,
 }
 
-impl Ask<Shard> for DocumentsSet {
+impl WorkerRequest<Shard> for DocumentsSet {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
         let generations = by_agent(&shard.clusters, &self.generations);
-        for (seat, generation) in shard.seats.iter().flatten().zip(generations) {
+        for (slot, generation) in shard.slots.iter().flatten().zip(generations) {
             if let Some(generation) = generation {
-                lock(&shard.tallies[seat.tally]).document_set(seat.member, generation, self.at);
+                lock(&shard.collectors[slot.collector])
+                    .document_set(slot.index, generation, self.at);
             }
         }
     }
 }
 
-/// Its Manager has a new description of its sites.
+/// Notifies the shard that the Manager has a new description of its sites.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SitesDescribed {
-    /// By population, by agent: the tag of its site's snapshot; none where it was refused.
+    /// The entity tag of each site's snapshot, by population and agent. `None` where the Manager
+    /// rejected the description.
     pub tags: Vec<Vec<Option<EntityTag>>>,
-    /// When, from the start of the run.
+    /// The time since the start of the run.
     pub at: Micros,
 }
 
-impl Ask<Shard> for SitesDescribed {
+impl WorkerRequest<Shard> for SitesDescribed {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
-        let seats = shard.seats.iter().zip(self.tags);
-        let seats = seats.flat_map(|(seats, tags)| seats.iter().zip(tags));
-        for (seat, tag) in seats {
+        let slots = shard.slots.iter().zip(self.tags);
+        let slots = slots.flat_map(|(slots, tags)| slots.iter().zip(tags));
+        for (slot, tag) in slots {
             if let Some(tag) = tag {
-                lock(&shard.tallies[seat.tally]).site_described(seat.member, tag, self.at);
+                lock(&shard.collectors[slot.collector]).site_described(slot.index, tag, self.at);
             }
         }
     }
 }
 
-/// Has something go wrong at its nodes: a fault rule, as scenarios have it in JSON.
+/// Adds a fault rule for the shard's nodes, in the JSON form that scenarios use.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct InjectAtNodes(pub serde_json::Value);
 
-impl Ask<Shard> for InjectAtNodes {
+impl WorkerRequest<Shard> for InjectAtNodes {
     type Answer = Result<(), String>;
 
     async fn done_by(self, shard: &mut Shard) -> Self::Answer {
-        let injection = Injection::from_json(&self.0).map_err(|why| why.to_string())?;
+        let injection = Injection::from_json(&self.0).map_err(|error| error.to_string())?;
         let now = shard.clock.now().monotonic;
         let injected = shard.faults.inject(injection, now);
-        injected.map_err(|full| full.to_string())
+        injected.map_err(|error| error.to_string())
     }
 }
 
-/// Takes a fault rule of its nodes back, or without a name all of them.
+/// Clears the named node fault rule, or all of them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ClearAtNodes(pub Option<String>);
 
-impl Ask<Shard> for ClearAtNodes {
-    /// How many there were.
+impl WorkerRequest<Shard> for ClearAtNodes {
+    /// The number of rules that were cleared.
     type Answer = usize;
 
     async fn done_by(self, shard: &mut Shard) -> usize {
@@ -88,47 +91,48 @@ impl Ask<Shard> for ClearAtNodes {
     }
 }
 
-/// Some of its nodes lose their power, and get it back.
+/// Cuts the power of some nodes for a time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CutPower {
-    /// By population: the indices of the nodes, in order.
+    /// The sorted indices of the nodes, by population.
     pub agents: Vec<Vec<u64>>,
-    /// How long they are without.
+    /// The duration of the power cut.
     pub lasts: Duration,
 }
 
-impl Ask<Shard> for CutPower {
-    /// How many of them had begun.
+impl WorkerRequest<Shard> for CutPower {
+    /// The number of affected agents that had started.
     type Answer = u64;
 
     async fn done_by(self, shard: &mut Shard) -> u64 {
-        let seats = shard.seats_of(&self.agents);
-        let begun = seats.filter(|seat| lock(&shard.tallies[seat.tally]).has_begun(seat.member));
-        let begun = begun.count() as u64;
+        let slots = shard.slots_of(&self.agents);
+        let started =
+            slots.filter(|slot| lock(&shard.collectors[slot.collector]).has_begun(slot.index));
+        let started = started.count() as u64;
         for (outages, indices) in shard.outages.iter().zip(self.agents) {
             outages.send_replace(Outage {
                 indices,
                 lasts: self.lasts,
             });
         }
-        begun
+        started
     }
 }
 
-/// The identities that some of its agents hold.
+/// Returns the IDs of the enrolled agents among those selected.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Identify {
-    /// By population: the indices of the agents.
+    /// The indices of the agents, by population.
     pub agents: Vec<Vec<u64>>,
 }
 
-impl Ask<Shard> for Identify {
+impl WorkerRequest<Shard> for Identify {
     type Answer = Vec<AgentId>;
 
     async fn done_by(self, shard: &mut Shard) -> Vec<AgentId> {
-        let seats = shard.seats_of(&self.agents);
-        seats
-            .filter_map(|seat| lock(&shard.tallies[seat.tally]).identity(seat.member))
+        let slots = shard.slots_of(&self.agents);
+        slots
+            .filter_map(|slot| lock(&shard.collectors[slot.collector]).identity(slot.index))
             .collect()
     }
 }
@@ -137,25 +141,27 @@ impl Ask<Shard> for Identify {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ExpectRevocation(pub Identify);
 
-impl Ask<Shard> for ExpectRevocation {
+impl WorkerRequest<Shard> for ExpectRevocation {
     type Answer = Vec<AgentId>;
 
     async fn done_by(self, shard: &mut Shard) -> Vec<AgentId> {
         shard
-            .seats_of(&self.0.agents)
-            .filter_map(|seat| lock(&shard.tallies[seat.tally]).expect_revocation(seat.member))
+            .slots_of(&self.0.agents)
+            .filter_map(|slot| {
+                lock(&shard.collectors[slot.collector]).expect_revocation(slot.index)
+            })
             .collect()
     }
 }
 
 impl Shard {
-    /// Where these agents are counted, by population.
-    fn seats_of(&self, agents: &[Vec<u64>]) -> impl Iterator<Item = &Seat> {
-        let populations = self.rosters.iter().zip(&self.seats).zip(agents);
-        populations.flat_map(|((roster, seats), indices)| {
+    /// The slots of the selected agents. `agents` is indexed by population.
+    fn slots_of(&self, agents: &[Vec<u64>]) -> impl Iterator<Item = &AgentSlot> {
+        let populations = self.rosters.iter().zip(&self.slots).zip(agents);
+        populations.flat_map(|((roster, slots), indices)| {
             indices.iter().filter_map(|index| {
-                let at = usize::try_from(index.checked_sub(roster.first)?).ok()?;
-                seats.get(at)
+                let position = usize::try_from(index.checked_sub(roster.first)?).ok()?;
+                slots.get(position)
             })
         })
     }

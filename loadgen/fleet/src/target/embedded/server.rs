@@ -5,21 +5,23 @@ use mock_portal::tls::Certificate;
 use mock_portal::{Config, Server};
 use portal_core::manager::KeyInput;
 
-use super::{PortalReady, PortalRefused, PortalSetup};
+use super::{ControlError, PortalReady, PortalSetup};
 
-/// Starts one on loopback, on a free port.
+/// Starts the server on a free loopback port.
 pub(super) async fn serve(
     setup: PortalSetup,
-) -> Result<(RunningServer, PortalReady), PortalRefused> {
+) -> Result<(RunningServer, PortalReady), ControlError> {
     let config = Config {
-        certificate: Some(Certificate::self_signed(None).map_err(PortalRefused::of)?),
+        certificate: Some(Certificate::self_signed(None).map_err(ControlError::embedded)?),
         profile: setup.profile,
         chance: setup.chance,
         check_in_keys: setup.check_in_keys,
         tempo: setup.tempo,
         ..Config::new(setup.settings())
     };
-    let running = Server::start(config).await.map_err(PortalRefused::of)?;
+    let running = Server::start(config)
+        .await
+        .map_err(ControlError::embedded)?;
     let ready = PortalReady {
         base_url: running.agents_url.clone(),
         lab_url: running.lab_url.clone(),

@@ -1,13 +1,13 @@
-//! No portal: there is never one that runs.
+//! A stub for builds without the `portal` feature.
 
 use std::convert::Infallible;
 
 use portal_core::Control;
 use record::PortalCounters;
 
-use super::{PortalReady, PortalRefused, PortalSetup};
+use super::{ControlError, PortalReady, PortalSetup};
 
-/// Nothing is one.
+/// Uninhabited, because this build cannot start a portal.
 pub(super) enum Running {}
 
 impl Running {
@@ -32,8 +32,8 @@ impl Running {
     }
 }
 
-pub(super) async fn serve(_: PortalSetup) -> Result<(Running, PortalReady), PortalRefused> {
-    Err(PortalRefused::of(
+pub(super) async fn serve(_: PortalSetup) -> Result<(Running, PortalReady), ControlError> {
+    Err(ControlError::embedded(
         "not included in this binary; use --portal",
     ))
 }

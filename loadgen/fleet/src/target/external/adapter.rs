@@ -16,7 +16,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 
-use crate::plan::credentials::end_group;
+use crate::plan::credentials::kill_group;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -216,7 +216,7 @@ impl Drop for Process {
             .id()
             .and_then(|id| Pid::from_raw(id.try_into().ok()?))
         {
-            end_group(leader);
+            kill_group(leader);
         }
     }
 }
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_idle_connection_is_not_reused() {
+    async fn does_not_reuse_idle_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         // Responds with the number of the connection.

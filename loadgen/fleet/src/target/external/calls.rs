@@ -14,14 +14,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::adapter::{Adapter, Call, Response};
-use crate::content::audit::Stored;
+use crate::content::audit::StoredOperation;
 use crate::plan::names::scenario_names;
 use crate::plan::population::{artifact_hash, first_release};
 use crate::plan::secrets::redact;
 use crate::plan::token_file;
 use crate::target::control::{
-    Applied, DescribeSites, Lookup, NewOperation, OperationSeen, PortalRefused,
-    SetClusterDocuments, end_of,
+    ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalOperation,
+    SetClusterDocuments, operation_end,
 };
 
 /// Calls in flight for each shard.
@@ -44,7 +44,7 @@ fn call(method: &'static str, path: impl Into<String>, body: Value) -> Call {
 
 impl ControlClient {
     /// The capabilities that the adapter declares; none if it has no such call. Also proves that it is reachable.
-    pub(crate) async fn capabilities(&self) -> Applied<Option<Vec<Capability>>> {
+    pub(crate) async fn capabilities(&self) -> ControlResult<Option<Vec<Capability>>> {
         self.send_one(
             call("GET", "/capabilities", Value::Null),
             |response| match response.status {
@@ -60,7 +60,7 @@ impl ControlClient {
         &self,
         agents: &[(&Population, u64)],
         run_id: &str,
-    ) -> Applied<Vec<TokenLine>> {
+    ) -> ControlResult<Vec<TokenLine>> {
         let calls = agents.iter().map(|(population, index)| {
             let (cluster, node) = scenario_names(population, *index);
             let image = artifact_hash("image", &first_release());
@@ -71,22 +71,22 @@ impl ControlClient {
             });
             call("POST", "/tokens", body)
         });
-        let made = self
+        let results = self
             .send_all(calls, |response| {
                 let [token]: [Value; 1] = field(&response.success()?, "tokens")?;
                 token_file::token(&token)
             })
             .await;
-        let tokens: Vec<TokenLine> = made.into_iter().collect::<Applied<_>>()?;
+        let tokens: Vec<TokenLine> = results.into_iter().collect::<ControlResult<_>>()?;
         token_file::reject_duplicates(&tokens, |at| format!("token {}", at + 1))
-            .map_err(PortalRefused::external)?;
+            .map_err(ControlError::external)?;
         Ok(tokens)
     }
 
     pub(crate) async fn set_documents(
         &self,
         request: SetClusterDocuments,
-    ) -> Vec<Applied<Generation>> {
+    ) -> Vec<ControlResult<Generation>> {
         let calls = request.clusters.iter().map(|cluster| {
             call(
                 "PUT",
@@ -98,7 +98,10 @@ impl ControlClient {
             .await
     }
 
-    pub(crate) async fn describe_sites(&self, request: DescribeSites) -> Vec<Applied<EntityTag>> {
+    pub(crate) async fn describe_sites(
+        &self,
+        request: DescribeSites,
+    ) -> Vec<ControlResult<EntityTag>> {
         let calls = request.sites.iter().map(|site| {
             call(
                 "PUT",
@@ -113,7 +116,7 @@ impl ControlClient {
     pub(crate) async fn post_operations(
         &self,
         operations: Vec<NewOperation>,
-    ) -> Vec<Applied<OperationId>> {
+    ) -> Vec<ControlResult<OperationId>> {
         let calls = operations.iter().map(|new| {
             call(
                 "POST",
@@ -125,7 +128,10 @@ impl ControlClient {
             .await
     }
 
-    pub(crate) async fn look_up_operations(&self, ids: Vec<OperationId>) -> Vec<Applied<Lookup>> {
+    pub(crate) async fn look_up_operations(
+        &self,
+        ids: Vec<OperationId>,
+    ) -> Vec<ControlResult<Lookup>> {
         let calls = ids
             .iter()
             .map(|id| call("GET", format!("/operations/{id}"), Value::Null));
@@ -136,14 +142,17 @@ impl ControlClient {
             }
             (_, body) => {
                 let body = body?;
-                Ok(Lookup::Found(operation(&body)?, Stored::read(&body)))
+                Ok(Lookup::Found(
+                    operation(&body)?,
+                    StoredOperation::read(&body),
+                ))
             }
         };
         self.send_all(calls, read).await
     }
 
-    /// The adapter's description of an operation, as it is; none for a 404.
-    pub(crate) async fn operation_body(&self, id: &OperationId) -> Applied<Option<Value>> {
+    /// The adapter's unmodified description of an operation, or `None` for a 404.
+    pub(crate) async fn operation_body(&self, id: &OperationId) -> ControlResult<Option<Value>> {
         let call = call("GET", format!("/operations/{id}"), Value::Null);
         self.send_one(call, |response| match response.status {
             404 => Ok(None),
@@ -152,7 +161,7 @@ impl ControlClient {
         .await
     }
 
-    pub(crate) async fn revoke(&self, agents: Vec<AgentId>) -> Vec<PortalRefused> {
+    pub(crate) async fn revoke(&self, agents: Vec<AgentId>) -> Vec<ControlError> {
         let calls = agents
             .iter()
             .map(|agent| call("POST", format!("/agents/{agent}/revoke"), Value::Null));
@@ -164,7 +173,7 @@ impl ControlClient {
     }
 
     /// Publishes a release. A 409 means that the portal keeps its existing release of that version.
-    pub(crate) async fn publish(&self, manifest: &Manifest) -> Applied {
+    pub(crate) async fn publish(&self, manifest: &Manifest) -> ControlResult {
         self.send_one(
             call("POST", "/releases", json!(manifest)),
             |response| match response.status {
@@ -179,7 +188,7 @@ impl ControlClient {
         &self,
         call: Call,
         read: impl Fn(Response) -> Result<T, String>,
-    ) -> Applied<T> {
+    ) -> ControlResult<T> {
         self.adapter
             .send(&call)
             .await
@@ -192,8 +201,8 @@ impl ControlClient {
         &self,
         calls: impl Iterator<Item = Call>,
         read: impl Fn(Response) -> Result<T, String>,
-    ) -> Vec<Applied<T>> {
-        let unreachable = OnceLock::<PortalRefused>::new();
+    ) -> Vec<ControlResult<T>> {
+        let unreachable = OnceLock::<ControlError>::new();
         let send = async |call: Call| {
             if let Some(error) = unreachable.get() {
                 return Err(error.clone());
@@ -212,7 +221,7 @@ impl ControlClient {
             .await
     }
 
-    fn error(&self, call: &Call, reason: &str) -> PortalRefused {
+    fn error(&self, call: &Call, reason: &str) -> ControlError {
         let reason = redact(
             &reason[..reason.floor_char_boundary(4_096)],
             self.secrets.iter().map(String::as_str),
@@ -222,7 +231,7 @@ impl ControlClient {
             .filter(|c| !c.is_control())
             .take(300)
             .collect();
-        PortalRefused::external(format!("{} {}: {reason}", call.method, call.path))
+        ControlError::external(format!("{} {}: {reason}", call.method, call.path))
     }
 }
 
@@ -247,10 +256,10 @@ fn field<T: DeserializeOwned>(body: &Value, name: &str) -> Result<T, String> {
     })
 }
 
-fn operation(body: &Value) -> Result<OperationSeen, String> {
-    let end = end_of(field(body, "state")?);
+fn operation(body: &Value) -> Result<PortalOperation, String> {
+    let end = operation_end(field(body, "state")?);
     let is_final = |event: &&Value| event["step"].is_null() && event["state"] != "started";
-    Ok(OperationSeen {
+    Ok(PortalOperation {
         kind: field(body, "kind")?,
         end,
         finals: match body["events"].as_array() {

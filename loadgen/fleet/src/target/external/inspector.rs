@@ -17,7 +17,7 @@ use protocol::verified::{ReleaseKeys, SignedManifest};
 use record::responses::Violation;
 use serde_json::value::RawValue;
 
-/// Something that a response revealed.
+/// An observation about a response.
 #[derive(Debug)]
 pub(super) enum Finding {
     Document(Option<Generation>),
@@ -106,8 +106,8 @@ impl Inspector {
                 DocumentError::UnsealedSecret { field, .. } => {
                     Finding::Violation(Violation::ClearSecret, format!("sync.desired.{field}"))
                 }
-                DocumentError::Shape { why, .. } => {
-                    Finding::Violation(Violation::UnreadableDocument, why.to_string())
+                DocumentError::Shape { why: reason, .. } => {
+                    Finding::Violation(Violation::UnreadableDocument, reason.to_string())
                 }
             },
         ]

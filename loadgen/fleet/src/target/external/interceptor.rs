@@ -26,15 +26,15 @@ use scenario::fault::kind::Document;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::inspector::{Finding, Inspector};
-use crate::metrics::tally::{Interference, Origin, Place};
-use crate::plan::population::Member;
+use crate::metrics::collector::{AgentRecorder, Interference, Origin};
+use crate::plan::population::AgentSpec;
 
 /// The state that the interceptors of a shard share.
 #[derive(Debug)]
 pub(crate) struct Interception {
     /// Absent if the scenario has no fault for requests or connections.
     pub(crate) relay: Option<Relay>,
-    pub(crate) spoken: DialectHeaders,
+    pub(crate) dialect_headers: DialectHeaders,
     pub(crate) release_keys: Arc<ReleaseKeys>,
     pub(crate) uses_tls: bool,
 }
@@ -43,11 +43,11 @@ pub(crate) struct Interception {
 #[derive(Debug)]
 pub(crate) struct AgentInterceptor<S> {
     shared: Arc<Interception>,
-    member: Arc<Member>,
-    /// The address by which connection faults tell agents apart.
+    spec: Arc<AgentSpec>,
+    /// The address that identifies this agent to connection faults.
     address: std::net::Ipv4Addr,
     signer: Option<S>,
-    place: Place,
+    recorder: AgentRecorder,
     clock: SystemClock,
     inspector: Inspector,
     previous_request_ms: u64,
@@ -105,7 +105,7 @@ impl<S: Signer + Sync + std::fmt::Debug> Interceptor for AgentInterceptor<S> {
                 return self.forward(connection, exchange, observer).await;
             };
             let response = self
-                .relayed(
+                .exchange_with_faults(
                     relay,
                     Intercepted {
                         connection,
@@ -128,25 +128,25 @@ impl<S: Signer + Sync + std::fmt::Debug> Interceptor for AgentInterceptor<S> {
 impl<S: Signer> AgentInterceptor<S> {
     pub(crate) fn new(
         shared: &Arc<Interception>,
-        member: &Arc<Member>,
+        spec: &Arc<AgentSpec>,
         address: std::net::Ipv4Addr,
         signer: Option<S>,
-        place: &Place,
+        recorder: &AgentRecorder,
         clock: SystemClock,
     ) -> Self {
         Self {
             shared: Arc::clone(shared),
-            member: Arc::clone(member),
+            spec: Arc::clone(spec),
             address,
             signer,
-            place: place.clone(),
+            recorder: recorder.clone(),
             clock,
             inspector: Inspector::default(),
             previous_request_ms: 0,
         }
     }
 
-    async fn relayed(
+    async fn exchange_with_faults(
         &mut self,
         relay: &Relay,
         call: Intercepted<'_>,
@@ -157,13 +157,17 @@ impl<S: Signer> AgentInterceptor<S> {
             stamp,
             observer,
         } = call;
-        let (began, clock) = (Instant::now(), self.clock);
+        let (started_at, clock) = (Instant::now(), self.clock);
         let now = || relay_time(clock);
-        let time_left = || Timeouts::default().request.saturating_sub(began.elapsed());
+        let time_left = || {
+            Timeouts::default()
+                .request
+                .saturating_sub(started_at.elapsed())
+        };
         self.attribute(Micros::ZERO, Origin::Fault);
-        self.connection_faults(relay, connection, now())?;
+        self.apply_connection_faults(relay, connection, now())?;
         let was_open = connection.is_open();
-        let sender = Some((self.member.cluster.as_str(), self.member.node.as_str()));
+        let sender = Some((self.spec.cluster.as_str(), self.spec.node.as_str()));
         let mut passage = relay.begin(
             Outgoing {
                 method: &exchange.method,
@@ -176,11 +180,11 @@ impl<S: Signer> AgentInterceptor<S> {
         );
 
         let mut delay = Micros::ZERO;
-        while let Some(wait) = passage.next_wait(began.elapsed(), now()) {
+        while let Some(wait) = passage.next_wait(started_at.elapsed(), now()) {
             timeout(time_left(), sleep_until(Instant::now() + wait))
                 .await
                 .map_err(|_| injected(Outcome::TimedOutAnswer))?;
-            delay = began.elapsed().into();
+            delay = started_at.elapsed().into();
         }
 
         let (mut response, mut headers, real_status) =
@@ -205,22 +209,25 @@ impl<S: Signer> AgentInterceptor<S> {
                 Fault::FlipBit(_) | Fault::Document(Document::Foreign | Document::OtherKey)
             )
         }) {
-            self.place
-                .record(|tally, member, _| tally.secrets_altered(member));
+            self.recorder
+                .record(|collector, index, _| collector.secrets_altered(index));
         }
-        let Delivery { heard, later } = Delivery::of(script.clone(), response, was_open);
+        let Delivery {
+            heard: delivered,
+            later: transfer_time,
+        } = Delivery::of(script.clone(), response, was_open);
         let is_altered = passage
             .faults()
             .any(|fault| !matches!(fault, Fault::Delay(_) | Fault::Pause | Fault::Clock(_)));
         match real_status {
-            Some(_) if heard.is_err() => self.attribute(delay, Origin::Fault),
+            Some(_) if delivered.is_err() => self.attribute(delay, Origin::Fault),
             Some(200..=299 | 304) if is_altered => self.attribute(delay, Origin::Altered),
             _ => {}
         }
 
         // A slow or hanging response holds the agent until it is complete, the rule is cleared or the request times out.
-        let hangs = heard == Err(Outcome::TimedOutAnswer);
-        let complete_at = Instant::now() + later;
+        let hangs = delivered == Err(Outcome::TimedOutAnswer);
+        let complete_at = Instant::now() + transfer_time;
         while (hangs || Instant::now() < complete_at)
             && !script.as_ref().is_some_and(|script| script.is_cancelled())
         {
@@ -234,7 +241,7 @@ impl<S: Signer> AgentInterceptor<S> {
                 .await
                 .map_err(|_| injected(Outcome::TimedOutAnswer))?;
         }
-        let response = heard
+        let response = delivered
             .map_err(|outcome| injected(if hangs { Outcome::ClosedEarly } else { outcome }))?;
         response.append_headers(&mut headers);
         Ok(RawResponse {
@@ -244,7 +251,7 @@ impl<S: Signer> AgentInterceptor<S> {
         })
     }
 
-    fn connection_faults(
+    fn apply_connection_faults(
         &mut self,
         relay: &Relay,
         connection: &mut Connection,
@@ -283,7 +290,7 @@ impl<S: Signer> AgentInterceptor<S> {
             let mut shifted = stamp.clone();
             shifted.at.0 = shifted.at.0.saturating_add_signed(-seconds);
             // If the key was deleted during a delay, the original signature stays.
-            let _ = self.shared.spoken.sign(exchange, &shifted, signer);
+            let _ = self.shared.dialect_headers.sign(exchange, &shifted, signer);
         }
     }
 
@@ -294,13 +301,13 @@ impl<S: Signer> AgentInterceptor<S> {
         observer: &mut (dyn Observer + Send),
     ) -> Result<RawResponse, NoResponse> {
         let route = route(
-            self.shared.spoken.dialect(),
+            self.shared.dialect_headers.dialect(),
             exchange.method.as_str(),
             exchange.path,
         );
         let response = connection.exchange(exchange, observer).await;
         let response = response.map_err(|failure| connection.describe(failure))?;
-        let dialect = self.shared.spoken.dialect();
+        let dialect = self.shared.dialect_headers.dialect();
         for finding in route.iter().flat_map(|route| {
             // A response that cannot be translated is counted as a failed request.
             let canonical = canonical_response(dialect, route.endpoint, &response);
@@ -309,12 +316,12 @@ impl<S: Signer> AgentInterceptor<S> {
                     .inspect(route, &response, &self.shared.release_keys)
             })
         }) {
-            self.place.record(|tally, member, at| match finding {
-                Finding::Document(generation) => tally.document_received(member, generation, at),
-                Finding::Snapshot(tag) => tally.snapshot_received(member, tag, at),
-                Finding::UnknownField(name) => tally.fleet.responses.unknown_field(&name),
+            self.recorder.record(|collector, index, at| match finding {
+                Finding::Document(generation) => collector.document_received(index, generation, at),
+                Finding::Snapshot(tag) => collector.snapshot_received(index, tag, at),
+                Finding::UnknownField(name) => collector.fleet.responses.unknown_field(&name),
                 Finding::Violation(violation, example) => {
-                    tally.violation(member, violation, &example);
+                    collector.violation(index, violation, &example);
                 }
             });
         }
@@ -322,7 +329,8 @@ impl<S: Signer> AgentInterceptor<S> {
     }
 
     fn attribute(&self, delay: Micros, origin: Origin) {
-        self.place
-            .record(|tally, member, _| tally.interfere(member, Interference { delay, origin }));
+        self.recorder.record(|collector, index, _| {
+            collector.interfere(index, Interference { delay, origin })
+        });
     }
 }

@@ -1,4 +1,5 @@
-//! The peer goose: each user posts the file that `PEER_BODY` names to `/sync`, again and again, and reads the answer.
+//! The goose client for the peer comparison. Each user repeatedly posts the file named by
+//! `PEER_BODY` to `/sync` and reads the response.
 
 use std::sync::LazyLock;
 
@@ -24,8 +25,8 @@ async fn post(user: &mut GooseUser) -> TransactionResult {
         .header("content-type", "application/json")
         .body(BODY.as_slice());
     let request = GooseRequest::builder().set_request_builder(request).build();
-    let answer = user.request(request).await?;
-    if let Ok(response) = answer.response {
+    let outcome = user.request(request).await?;
+    if let Ok(response) = outcome.response {
         let _ = response.bytes().await;
     }
     Ok(())

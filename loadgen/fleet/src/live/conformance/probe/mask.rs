@@ -62,7 +62,7 @@ impl Mask {
         self.collect(message, Context::Other);
     }
 
-    /// Text that the probe wrote. Its hashes, public keys and signatures stay readable.
+    /// Redacts text that the probe wrote. Its hashes, public keys and signatures stay readable.
     pub(super) fn own(&self, text: &str) -> String {
         let secrets = self
             .secrets
@@ -74,17 +74,17 @@ impl Mask {
         }))
     }
 
-    /// Text from the portal.
+    /// Redacts text from the portal.
     pub(super) fn text(&self, text: &str) -> String {
-        shortened(text, &self.secrets)
+        redact_and_truncate(text, &self.secrets)
     }
 
-    /// An error message that may quote a response.
+    /// Redacts an error message that may quote a response.
     pub(super) fn message(&self, text: &str) -> String {
-        shortened(text, self.secrets.union(&self.hidden))
+        redact_and_truncate(text, self.secrets.union(&self.hidden))
     }
 
-    /// A response body on one line.
+    /// Renders a redacted response body on one line.
     pub(super) fn body(&mut self, body: &[u8]) -> String {
         let Ok(json) = serde_json::from_slice(body) else {
             return format!("({} bytes that are not JSON)", body.len());
@@ -159,7 +159,7 @@ impl Context {
 }
 
 /// Redacts and escapes. It truncates afterwards, so that no part of a secret remains.
-fn shortened<'a>(text: &str, secrets: impl IntoIterator<Item = &'a String>) -> String {
+fn redact_and_truncate<'a>(text: &str, secrets: impl IntoIterator<Item = &'a String>) -> String {
     let text = &text[..text.floor_char_boundary(16 * TEXT_CHARS_MAX)];
     redact(text, secrets.into_iter().map(String::as_str))
         .chars()
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_body_is_shortened() {
+    fn truncates_large_body() {
         let fields: serde_json::Map<_, _> = (0..10_000)
             .map(|it| (it.to_string(), json!([1, 2, 3, 4])))
             .collect();

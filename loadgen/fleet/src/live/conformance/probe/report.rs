@@ -27,7 +27,6 @@ pub struct Report {
 pub struct Step {
     /// The endpoint.
     pub name: &'static str,
-    /// The outcome.
     pub status: Status,
     /// Why it did not pass.
     pub detail: Option<String>,

@@ -76,18 +76,18 @@ impl<'a> Response<'a> {
 
     /// Also fits the settings that all messages share: field naming, times and sealed values.
     pub(super) fn fit_enrollment(&self, dialect: &Dialect, keys: Keys) -> Dialect {
-        let given = Settings::of(dialect);
+        let configured = Settings::of(dialect);
         let namings = NAMINGS
             .iter()
-            .filter_map(|it| given.with(&["field_naming"], *it));
-        // The naming that needs the fewest renames; the given one if they need equally many.
-        let fitted = [given.clone()].into_iter().chain(namings).map(|base| {
+            .filter_map(|it| configured.with(&["field_naming"], *it));
+        // Picks the naming that needs the fewest renames, and prefers the configured one in a tie.
+        let fitted = [configured.clone()].into_iter().chain(namings).map(|base| {
             let fitted = Settings::of(&self.fit(&base.dialect()));
             (fitted.changes(&base).len(), fitted)
         });
         let mut settings = fitted
             .min_by_key(|it| it.0)
-            .map_or_else(|| given.clone(), |it| it.1);
+            .map_or_else(|| configured.clone(), |it| it.1);
 
         let field =
             |settings: &Settings, path| lookup(&self.json, &settings.wire_path(self.message, path));
@@ -112,8 +112,8 @@ impl<'a> Response<'a> {
         let encoded = ENCODINGS
             .iter()
             .filter_map(|it| formed.as_ref()?.with(&["sealed_encoding"], *it));
-        let found = [settings.clone()].into_iter().chain(encoded).find(opens);
-        found.unwrap_or(settings).dialect()
+        let detected = [settings.clone()].into_iter().chain(encoded).find(opens);
+        detected.unwrap_or(settings).dialect()
     }
 
     /// Also fits the envelope's encoding and the field names of its payload.
@@ -122,14 +122,14 @@ impl<'a> Response<'a> {
         let encoded = ENCODINGS
             .iter()
             .filter_map(|it| settings.with(&["envelope_encoding"], *it));
-        let found = [settings.clone()]
+        let detected = [settings.clone()]
             .into_iter()
             .chain(encoded)
             .find_map(|it| {
                 let (_, payload) = self.envelope(&it.dialect()).ok()?;
                 Some(fit_names(it, Message::Manifest, &payload))
             });
-        found.unwrap_or(settings).dialect()
+        detected.unwrap_or(settings).dialect()
     }
 
     fn canonical(&self, dialect: &Dialect) -> Check<Value> {
@@ -142,7 +142,7 @@ impl<'a> Response<'a> {
     fn read(&self, dialect: &Dialect) -> Check<ResponseBody> {
         match read_reply(dialect, self.endpoint, self.raw.status, &[], &self.raw.body) {
             Reply::Done(body) => Ok(body),
-            Reply::Broken { why, .. } => Err(unreadable(why)),
+            Reply::Broken { why: error, .. } => Err(unreadable(error)),
             Reply::Refused(_) => Err(unreadable(format!(
                 "HTTP {}, which has no body",
                 self.raw.status
@@ -168,7 +168,7 @@ impl<'a> Response<'a> {
             return Ok(false);
         };
         let document = DesiredState::read(raw)
-            .map_err(|why| failed("a document that agents can parse", why))?;
+            .map_err(|error| failed("a document that agents can parse", error))?;
         open_all(keys, document.sealed_values()).map(|()| true)
     }
 
@@ -183,8 +183,8 @@ impl<'a> Response<'a> {
     }
 }
 
-fn unreadable(why: impl ToString) -> Finding {
-    failed("a response that agents can parse", why)
+fn unreadable(error: impl ToString) -> Finding {
+    failed("a response that agents can parse", error)
 }
 
 fn open_all(keys: Keys, values: Vec<(String, &Sealed)>) -> Check {
@@ -244,12 +244,12 @@ fn find_field<'a>(object: &'a Map<String, Value>, path: &str) -> Option<&'a str>
         .find(|it| it.0 == path)
         .map_or(&[][..], |it| it.1);
     [&[name.as_str()], synonyms].into_iter().find_map(|names| {
-        let mut found = object
+        let mut candidates = object
             .keys()
             .filter(|it| names.contains(&normalize(it).as_str()));
-        found
+        candidates
             .next()
-            .filter(|_| found.next().is_none())
+            .filter(|_| candidates.next().is_none())
             .map(String::as_str)
     })
 }
@@ -261,7 +261,8 @@ fn top_level(message: Message) -> impl Iterator<Item = String> {
         .filter(|it| !it.contains('.'))
 }
 
-/// Adds a wrapper object and renames for the fields that `body` has under other names. Given renames are kept.
+/// Adds a wrapper object and renames for the fields that `body` has under other names. Configured
+/// renames are preserved.
 fn fit_names(mut settings: Settings, message: Message, body: &Value) -> Settings {
     let known = |value: &Value| {
         let count = |object| {
@@ -341,13 +342,16 @@ mod tests {
     use super::*;
 
     fn fitted(body: &Value) -> (Vec<String>, Vec<String>) {
-        let (given, message) = (Settings::of(&Dialect::default()), Message::SyncResponse);
-        let found = fit_names(given.clone(), message, body);
-        (found.changes(&given), unmapped(&found, message, body))
+        let (configured, message) = (Settings::of(&Dialect::default()), Message::SyncResponse);
+        let detected = fit_names(configured.clone(), message, body);
+        (
+            detected.changes(&configured),
+            unmapped(&detected, message, body),
+        )
     }
 
     #[test]
-    fn wrappers_spellings_and_synonyms_are_mapped_and_the_rest_is_named() {
+    fn maps_wrappers_spellings_and_synonyms_and_lists_the_rest() {
         let desired =
             json!({"revision": 1, "addons": [{"Secret-Options": {}, "options": {"Name": 1}}]});
         let (changes, unmapped) = fitted(
@@ -375,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_beside_a_sealed_box_is_copied_only_if_it_is_a_label() {
+    fn sealed_form_copies_only_label_fields() {
         let form = sealed_form(&json!({"alg": "x25519", "box": "AA==", "plain": "hunter2"}));
         assert_eq!(
             form,

@@ -22,7 +22,7 @@ impl Settings {
         Dialect::deserialize(&self.0).expect("`with` keeps the settings valid")
     }
 
-    /// A copy with `value` at the nested `key`; none if that is no valid dialect.
+    /// A copy with `value` at the nested `key`, or `None` if the result is not a valid dialect.
     pub(super) fn with(&self, key: &[&str], value: impl Into<Value>) -> Option<Self> {
         let mut file = self.0.clone();
         *key.iter().fold(&mut file, |table, name| &mut table[*name]) = value.into();
@@ -94,7 +94,7 @@ impl Settings {
             .collect()
     }
 
-    /// The same, with the values that they replace.
+    /// Like [`Self::changes`], but also shows the old values.
     pub(super) fn differences(&self, before: &Self) -> Vec<String> {
         let describe = |(key, value, old): (Vec<&str>, &Value, Option<&Value>)| {
             let old = old.map(|it| format!(", not {it}")).unwrap_or_default();
@@ -142,22 +142,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_proposed_file_keeps_the_given_settings() {
-        let given = r#"
+    fn proposed_file_preserves_configured_settings() {
+        let configured = r#"
             header_signature = "X-Sig"
             signed_string = "{timestamp}\n{method}\n{path}\n{body}"
             sealed_form = { alg = "x25519", box = "{box}" }
             paths.sync = "/heartbeat"
             fields.sync_response."desired.addons[].name" = "desired.addons[].slug"
         "#;
-        let given = Settings::of(&toml::from_str(given).unwrap());
-        let found = given.with(&["success_statuses", "enroll"], [201]).unwrap();
+        let configured = Settings::of(&toml::from_str(configured).unwrap());
+        let detected = configured
+            .with(&["success_statuses", "enroll"], [201])
+            .unwrap();
         assert_eq!(
-            found.differences(&given),
+            detected.differences(&configured),
             ["success_statuses.enroll is [201]"]
         );
-        let text = found.to_toml();
-        assert_eq!(toml::from_str::<Dialect>(&text).unwrap(), found.dialect());
+        let text = detected.to_toml();
+        assert_eq!(
+            toml::from_str::<Dialect>(&text).unwrap(),
+            detected.dialect()
+        );
         assert!(!text.contains("base_path"), "{text}");
     }
 }

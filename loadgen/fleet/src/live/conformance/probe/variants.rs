@@ -1,4 +1,4 @@
-//! The fixed lists of ways to write a request, and the meaning of their rejections.
+//! The fixed lists of request formats to try, and the interpretation of their rejections.
 
 use agent_drive::RawResponse;
 use protocol::dialect::{Dialect, Message};
@@ -29,19 +29,20 @@ const SIGNING: [(&str, &str); 7] = [
     ("header_time_format", "rfc3339"),
 ];
 
-/// The given dialect, then each field naming with each encoding of the keys.
-pub(super) fn of_enrollment(given: &Dialect) -> Vec<Dialect> {
-    let settings = Settings::of(given);
+/// The configured dialect, then each field naming with each encoding of the keys.
+pub(super) fn for_enrollment(configured: &Dialect) -> Vec<Dialect> {
+    let settings = Settings::of(configured);
     let bases = ENCODINGS.map(|it| settings.with(&["key_encoding"], it));
-    combine(given, bases, "field_naming", &NAMINGS)
+    combine(configured, bases, "field_naming", &NAMINGS)
 }
 
-/// The given dialect, then its signed string and each of [`SIGNING`] with each encoding of the signature.
-pub(super) fn of_signature(given: &Dialect) -> Vec<Dialect> {
-    let settings = Settings::of(given);
+/// The configured dialect, then its signed string and each of [`SIGNING`] with each encoding of the
+/// signature.
+pub(super) fn for_signature(configured: &Dialect) -> Vec<Dialect> {
+    let settings = Settings::of(configured);
     let bases = SIGNING.map(|(key, value)| settings.with(&[key], value));
     combine(
-        given,
+        configured,
         [Some(settings)].into_iter().chain(bases),
         "signature_encoding",
         &ENCODINGS,
@@ -49,12 +50,12 @@ pub(super) fn of_signature(given: &Dialect) -> Vec<Dialect> {
 }
 
 fn combine(
-    given: &Dialect,
+    configured: &Dialect,
     bases: impl IntoIterator<Item = Option<Settings>>,
     key: &str,
     values: &[&str],
 ) -> Vec<Dialect> {
-    let mut dialects = vec![given.clone()];
+    let mut dialects = vec![configured.clone()];
     for base in bases.into_iter().flatten() {
         for dialect in values
             .iter()
@@ -73,7 +74,7 @@ fn combine(
 pub(super) struct Rejection {
     status: u16,
     code: String,
-    /// The settings of the variant; empty for the given dialect.
+    /// The settings of the variant; empty for the configured dialect.
     changes: String,
 }
 
@@ -164,17 +165,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_variant_is_valid_and_the_given_dialect_comes_first() {
-        let given = Dialect::default();
-        for (variants, count) in [(of_enrollment(&given), 6), (of_signature(&given), 24)] {
-            assert_eq!((variants.len(), &variants[0]), (count, &given));
+    fn variants_are_valid_and_start_with_configured_dialect() {
+        let configured = Dialect::default();
+        for (variants, count) in [
+            (for_enrollment(&configured), 6),
+            (for_signature(&configured), 24),
+        ] {
+            assert_eq!((variants.len(), &variants[0]), (count, &configured));
         }
-        let given: Dialect = toml::from_str(
+        let configured: Dialect = toml::from_str(
             "signature_encoding = 'base64url_padded'\nkey_encoding = 'base64url_padded'",
         )
         .unwrap();
         assert_eq!(
-            (of_enrollment(&given).len(), of_signature(&given).len()),
+            (
+                for_enrollment(&configured).len(),
+                for_signature(&configured).len()
+            ),
             (7, 25)
         );
     }

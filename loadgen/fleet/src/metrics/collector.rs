@@ -1,9 +1,11 @@
 //! The metrics collector. Each part of the fleet has its own, so that agents rarely contend for a lock.
 //!
-//! Every event arrives with its timestamp, so live and virtual runs share this code; in a live run, an agent's [`Place`]
-//! reads the clock. Memory is fixed per agent and grows only with finished operations.
+//! Every event arrives with its timestamp, so live and virtual runs share this code; in a live run,
+//! an agent's [`AgentRecorder`] reads the clock. Memory is fixed per agent and grows only with
+//! finished operations.
 
 mod agent;
+mod agent_recorder;
 mod check_in;
 mod close;
 mod content;
@@ -11,7 +13,6 @@ mod documents;
 mod exported;
 mod operations;
 mod pbx;
-mod place;
 mod requests;
 mod states;
 mod syncs;
@@ -37,35 +38,35 @@ use record::series::Gauge;
 use record::{Micros, Recorder};
 use scenario::Scenario;
 
+use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};
-use self::agent::{Offences, OwnSyncs, Standing};
-pub use self::place::Place;
+pub use self::agent_recorder::AgentRecorder;
 use crate::content::Checker;
-use crate::metrics::complaint::Complaints;
+use crate::metrics::agent_problems::AgentProblems;
 use crate::metrics::intent::Intent;
 
-/// A part of the fleet, as it is counted.
+/// Collects the metrics of one part of a fleet.
 #[derive(Debug, Clone)]
-pub struct Tally {
-    /// Requests.
+pub struct MetricsCollector {
+    /// Request counters and histograms.
     pub recorder: Recorder,
-    /// What the fleet went through so far, but for what is only known at the end.
+    /// Fleet statistics so far. [`Self::close`] adds those that are only known at the end.
     pub fleet: Fleet,
-    /// What its members are now.
+    /// The current number of agents in each state.
     pub gauges: ByLabel<Gauge, u64>,
-    /// Operations that its agents have taken, and how they ended there.
-    pub operations: BTreeMap<OperationId, TakenOperation>,
-    /// What agents complained of.
-    pub complaints: Complaints,
-    /// The rules that hold in every run, judged on what its members do.
+    /// The operations that agents accepted, with their state at the agent.
+    pub operations: BTreeMap<OperationId, AcceptedOperation>,
+    /// The problems that agents reported.
+    pub complaints: AgentProblems,
+    /// The invariant checkers, which observe every agent's events.
     pub referees: InvariantCheckers,
     pub(crate) content: Checker,
     has_release_keys: bool,
-    standings: Vec<Standing>,
-    /// The members' way to the referees.
-    seats: Vec<AgentMonitor>,
+    agents: Vec<AgentState>,
+    /// Each agent's handle to the invariant checkers.
+    checker_handles: Vec<AgentMonitor>,
     window: Window,
-    /// The member whose events are followed.
+    /// The index and event log of the agent that the dashboard follows.
     followed: Option<(usize, AgentLog)>,
     /// The population of all its agents, if an expectation needs separate metrics for it.
     pub(crate) scope: Option<String>,
@@ -76,39 +77,42 @@ pub struct Tally {
     secrets: Arc<[String]>,
 }
 
-/// An operation that an agent has taken.
+/// An operation that an agent has accepted.
 #[derive(Debug, Clone)]
-pub struct TakenOperation {
-    /// What it does.
+pub struct AcceptedOperation {
     pub kind: OperationKind,
-    /// How it ended at the agent.
+    /// The operation's state at the agent.
     pub end: OperationEnd,
-    /// Since when it is so.
+    /// When the operation entered that state.
     since: Micros,
-    /// The member.
-    by: usize,
+    /// The index of the agent that accepted it.
+    agent_index: usize,
 }
 
-impl Tally {
-    /// An empty one that judges what is due inside `window` and inside of each excerpt, and who is back after each of these
-    /// moments. It names the agents that violate an expectation.
+impl MetricsCollector {
+    /// Creates an empty collector. It measures the requests that are due in `window` and in each of
+    /// `excerpts`, and the recovery after each time in `recoveries`. It names the agents that meet
+    /// a condition in `violation_conditions`.
     pub fn new(
         window: Window,
         excerpts: impl IntoIterator<Item = Window>,
         recoveries: impl IntoIterator<Item = Micros>,
-        unwanted: impl IntoIterator<Item = ViolationRule>,
+        violation_conditions: impl IntoIterator<Item = ViolationRule>,
         context: Context,
     ) -> Self {
         Self {
             recorder: Recorder::new(window).with_windows(excerpts),
             fleet: Fleet {
                 recoveries: recoveries.into_iter().map(Recovery::after).collect(),
-                unwanted: unwanted.into_iter().map(Offenders::of).collect(),
+                unwanted: violation_conditions
+                    .into_iter()
+                    .map(Offenders::of)
+                    .collect(),
                 ..Fleet::default()
             },
             gauges: ByLabel::default(),
             operations: BTreeMap::new(),
-            complaints: Complaints::default(),
+            complaints: AgentProblems::default(),
             scope: None,
             intent: Intent::default(),
             exported: None,
@@ -117,8 +121,8 @@ impl Tally {
             content: Checker::default(),
             has_release_keys: !context.release_keys.is_empty(),
             referees: InvariantCheckers::new(context),
-            standings: Vec::new(),
-            seats: Vec::new(),
+            agents: Vec::new(),
+            checker_handles: Vec::new(),
             window,
             followed: None,
         }
@@ -128,7 +132,7 @@ impl Tally {
     pub(crate) fn for_scenario(scenario: &Scenario, scope: Option<&str>, context: Context) -> Self {
         Self {
             scope: scope.map(str::to_owned),
-            intent: Intent::of(scenario),
+            intent: Intent::from_scenario(scenario),
             content: Checker::new(scenario),
             ..Self::new(
                 scenario.window(),
@@ -146,23 +150,23 @@ impl Tally {
         self.secrets = self.secrets.iter().chain(credentials).cloned().collect();
     }
 
-    /// Records that the scenario means this agent to be rejected.
-    pub(crate) fn expect_rejection(&mut self, member: usize) {
-        self.standings[member].rejection_expected = true;
+    /// Records that the scenario intends this agent to be rejected.
+    pub(crate) fn expect_rejection(&mut self, index: usize) {
+        self.agents[index].rejection_expected = true;
     }
 
     /// Returns the agent's identity, if it has one, and records that the scenario is about to revoke it.
-    pub(crate) fn expect_revocation(&mut self, member: usize) -> Option<AgentId> {
-        let identity = self.identity(member)?;
+    pub(crate) fn expect_revocation(&mut self, index: usize) -> Option<AgentId> {
+        let identity = self.identity(index)?;
         // An agent that is already lost stays lost.
-        if !self.standings[member].is_lost() {
-            self.expect_rejection(member);
+        if !self.agents[index].is_lost() {
+            self.expect_rejection(index);
         }
         Some(identity)
     }
 
-    /// A copy without the referees, which are larger than all the rest.
-    pub fn without_referees(&self) -> Self {
+    /// A copy without the invariant checkers, which are larger than all other state together.
+    pub fn without_checkers(&self) -> Self {
         Self {
             recorder: self.recorder.clone(),
             fleet: self.fleet.clone(),
@@ -172,8 +176,8 @@ impl Tally {
             referees: InvariantCheckers::new(Context::empty()),
             content: Checker::default(),
             has_release_keys: self.has_release_keys,
-            standings: self.standings.clone(),
-            seats: Vec::new(),
+            agents: self.agents.clone(),
+            checker_handles: Vec::new(),
             window: self.window,
             followed: None,
             scope: self.scope.clone(),
@@ -184,8 +188,9 @@ impl Tally {
         }
     }
 
-    /// Takes in the agent of a node, which has not begun; answers its number here. Clusters are numbered by the caller.
-    pub fn admit(
+    /// Registers an agent that has not started yet, and returns its index. The caller numbers the
+    /// clusters.
+    pub fn register(
         &mut self,
         cluster: ClusterId,
         node: NodeName,
@@ -193,13 +198,13 @@ impl Tally {
         limits: &Arc<Limits>,
     ) -> usize {
         let interval = Micros::from_ms(limits.sync_interval_ms);
-        let seat = (self.referees).admit(node.clone(), cluster_number, Arc::clone(limits));
-        self.seats.push(AgentMonitor::new(seat));
-        self.content.admit(cluster.clone(), node.clone());
+        let checker_index = (self.referees).admit(node.clone(), cluster_number, Arc::clone(limits));
+        self.checker_handles.push(AgentMonitor::new(checker_index));
+        self.content.register(cluster.clone(), node.clone());
         self.gauges[Gauge::Waiting] += 1;
         self.fleet.agents += 1;
-        let parts = 1 + self.recorder.windows_mut().len();
-        self.standings.push(Standing {
+        let windows = 1 + self.recorder.windows_mut().len();
+        self.agents.push(AgentState {
             cluster,
             node,
             state: Gauge::Waiting,
@@ -210,7 +215,7 @@ impl Tally {
             operating: false,
             set_up: false,
             identity: None,
-            identities_before: 0,
+            replaced_identities: 0,
             enrolled_at: None,
             enrolled: false,
             interval,
@@ -219,15 +224,15 @@ impl Tally {
             exits: false,
             last_call: None,
             missed_manifest: false,
-            offences: Offences::default(),
-            owes_syncs_since: None,
-            syncs: vec![OwnSyncs::default(); parts],
+            violations: AgentViolations::default(),
+            syncs_expected_since: None,
+            syncs: vec![SyncCoverage::default(); windows],
             last_sync: None,
-            waited_since: None,
-            moments_passed: 0,
-            away_since: Vec::new(),
-            reporting: Generation(0),
-            document_says: None,
+            gap_started_at: None,
+            recoveries_passed: 0,
+            pending_recoveries: Vec::new(),
+            reported_generation: Generation(0),
+            document_failure: None,
             documents: Vec::new(),
             documents_set: 0,
             has_document: false,
@@ -242,42 +247,42 @@ impl Tally {
             unlisted_error: false,
             token: None,
         });
-        self.standings.len() - 1
+        self.agents.len() - 1
     }
 
-    /// The identity that a member holds.
-    pub fn identity(&self, member: usize) -> Option<AgentId> {
-        self.standings[member].identity.clone()
+    /// The agent's ID, if it has enrolled.
+    pub fn identity(&self, index: usize) -> Option<AgentId> {
+        self.agents[index].identity.clone()
     }
 
-    /// The identities that its members hold.
+    /// The IDs of all agents that have enrolled.
     pub fn identities(&self) -> impl Iterator<Item = &AgentId> {
-        self.holders().map(|(identity, _)| identity)
+        self.indexed_identities().map(|(identity, _)| identity)
     }
 
-    /// The identities that its members hold, each with its member.
-    pub fn holders(&self) -> impl Iterator<Item = (&AgentId, usize)> {
-        let standings = self.standings.iter().enumerate();
-        standings.filter_map(|(member, standing)| Some((standing.identity.as_ref()?, member)))
+    /// The ID and index of each agent that has enrolled.
+    pub fn indexed_identities(&self) -> impl Iterator<Item = (&AgentId, usize)> {
+        let agents = self.agents.iter().enumerate();
+        agents.filter_map(|(index, agent)| Some((agent.identity.as_ref()?, index)))
     }
 
-    /// What a member is called.
-    pub fn name(&self, member: usize) -> AgentName {
-        self.standings[member].name()
+    /// The agent's cluster and node name.
+    pub fn name(&self, index: usize) -> AgentName {
+        self.agents[index].name()
     }
 
-    /// Whether a member has begun: before that its node has no power that could be cut.
-    pub fn has_begun(&self, member: usize) -> bool {
-        self.standings[member].state != Gauge::Waiting
+    /// Whether the agent has started. Before that, a power cut does not affect its node.
+    pub fn has_begun(&self, index: usize) -> bool {
+        self.agents[index].state != Gauge::Waiting
     }
 }
 
-/// A tally. A member that panicked has ended; what it counted still counts.
-pub fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
-    tally.lock().unwrap_or_else(PoisonError::into_inner)
+/// Locks a collector, ignoring poisoning: the metrics of an agent that panicked still count.
+pub fn lock(collector: &Mutex<MetricsCollector>) -> MutexGuard<'_, MetricsCollector> {
+    collector.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A moment of a machine, from the start of the run.
-pub(crate) fn moment(now: Monotonic) -> Micros {
+/// Converts a monotonic time to microseconds since the start of the run.
+pub(crate) fn run_time(now: Monotonic) -> Micros {
     Micros::from_ms(now.as_ms())
 }

@@ -6,11 +6,11 @@ use record::exposition::Exposition;
 use record::fleet::Kind;
 use record::{Label as _, Metric, Outcome, Sample};
 
-use super::Tally;
+use super::MetricsCollector;
 
-impl Tally {
-    /// Starts collecting. Simulations do not.
-    pub(crate) fn exporting(mut self) -> Self {
+impl MetricsCollector {
+    /// Enables the Prometheus metrics. Simulations leave them off.
+    pub(crate) fn with_prometheus_export(mut self) -> Self {
         let exported = self.exported.insert(Exposition::default());
         // A counter must exist at zero, or `rate` misses its first increase.
         for metric in Metric::ALL {

@@ -9,55 +9,56 @@ use record::offenders::ViolationRule;
 use record::responses::{ErrorKind, Occurrences, Violation};
 use record::{Micros, Outcome, Sample};
 
-use super::{Interference, Tally};
+use super::{Interference, MetricsCollector};
 use crate::metrics::GRACE;
 use crate::plan::secrets::redact;
 
-impl Tally {
-    /// A call of it that was due is started.
-    pub fn started(&mut self, member: usize, endpoint: Endpoint, at: Micros) {
-        self.list_error(member, None, None, None);
-        self.standings[member].interference = Interference::default();
-        self.standings[member].request_started = at;
+impl MetricsCollector {
+    /// Records the start of a request.
+    pub fn started(&mut self, index: usize, endpoint: Endpoint, at: Micros) {
+        self.list_error(index, None, None, None);
+        self.agents[index].interference = Interference::default();
+        self.agents[index].request_started = at;
         self.recorder.started(endpoint, at);
-        self.set_in_flight(member, true);
+        self.set_in_flight(index, true);
     }
 
-    /// That call has ended.
-    pub fn ended(&mut self, member: usize, call: &Sample) {
-        // Who has waited for as long as the run does has waited in vain: nothing that is slow or silent at the end hides by it.
-        let in_vain = call.outcome == Outcome::Aborted
+    /// Records the end of a request.
+    pub fn ended(&mut self, index: usize, call: &Sample) {
+        // A request that is aborted after the whole grace period counts as a timeout, so that the
+        // end of the run cannot hide a slow or silent target.
+        let exceeded_grace = call.outcome == Outcome::Aborted
             && call.ended.since(self.window.until) >= Micros::from(GRACE);
-        let outcome = match in_vain {
+        let outcome = match exceeded_grace {
             true => Outcome::TimedOutAnswer,
             false => call.outcome,
         };
-        let standing = &mut self.standings[member];
+        let agent = &mut self.agents[index];
         // Moving the start by the injected delay keeps it out of the target's latency.
-        let delay = standing.interference.delay;
+        let delay = agent.interference.delay;
         let call = &Sample {
             outcome,
             intended: call.intended + delay,
             started: call.started + delay,
             ..*call
         };
-        let is_injected = standing.interference.caused(outcome);
+        let is_injected = agent.interference.caused(outcome);
         match is_injected {
             true => self.recorder.ended_injected(call),
             false => self.recorder.ended(call),
         }
-        standing.unlisted_error = !outcome.is_success() && outcome != Outcome::Aborted;
-        standing.rejection_expected |=
+        agent.unlisted_error = !outcome.is_success() && outcome != Outcome::Aborted;
+        agent.rejection_expected |=
             (is_injected || !self.is_external) && self.intent.stops(outcome);
-        standing.last_call = Some((call.endpoint, call.outcome));
-        standing.missed_manifest |= standing.last_call == Some(NO_MANIFEST);
-        let weigh = |unwanted: &ViolationRule| {
-            let took = unwanted.check_request(call, self.window)?;
-            Some((call.ended, took))
+        agent.last_call = Some((call.endpoint, call.outcome));
+        agent.missed_manifest |= agent.last_call == Some(NO_MANIFEST);
+        let measure = |condition: &ViolationRule| {
+            let duration = condition.check_request(call, self.window)?;
+            Some((call.ended, duration))
         };
-        standing.offences.weigh(&self.fleet.unwanted, weigh);
+        agent.violations.check(&self.fleet.unwanted, measure);
         self.export_request(call, is_injected);
-        self.event(member, call.ended, || {
+        self.log_event(index, call.ended, || {
             format!(
                 "{}: {}, {} after it was due",
                 call.endpoint,
@@ -65,64 +66,64 @@ impl Tally {
                 call.ended.since(call.intended)
             )
         });
-        self.set_in_flight(member, false);
+        self.set_in_flight(index, false);
     }
 
     /// Records how faults have affected the request in flight.
-    pub(crate) fn interfere(&mut self, member: usize, interference: Interference) {
-        self.standings[member].interference = interference;
+    pub(crate) fn interfere(&mut self, index: usize, interference: Interference) {
+        self.agents[index].interference = interference;
     }
 
-    /// Records that a fault may have changed a sealed secret on its way to the agent.
-    pub(crate) fn secrets_altered(&mut self, member: usize) {
-        self.standings[member].secrets_altered = true;
+    /// Records that a fault may have changed a sealed secret in transit to the agent.
+    pub(crate) fn secrets_altered(&mut self, index: usize) {
+        self.agents[index].secrets_altered = true;
     }
 
     /// Records a protocol violation of an external portal.
-    pub(crate) fn violation(&mut self, member: usize, violation: Violation, example: &str) {
-        let example = self.redacted(member, example);
+    pub(crate) fn violation(&mut self, index: usize, violation: Violation, example: &str) {
+        let example = self.redact_secrets(index, example);
         self.fleet
             .responses
             .violation(violation, &Occurrences::one(Some(&example)));
     }
 
     /// Only the agent can open a sealed secret, so this violation is detected after faults were applied.
-    pub(super) fn unopenable(&mut self, member: usize, example: &str) {
-        if self.is_external && !self.standings[member].secrets_altered {
-            self.violation(member, Violation::UnopenableSecret, example);
+    pub(super) fn record_unopenable_secret(&mut self, index: usize, example: &str) {
+        if self.is_external && !self.agents[index].secrets_altered {
+            self.violation(index, Violation::UnopenableSecret, example);
         }
     }
 
-    pub(super) fn list_portal_error(&mut self, member: usize, reply: &Result<Reply, Unreachable>) {
+    pub(super) fn list_portal_error(&mut self, index: usize, reply: &Result<Reply, Unreachable>) {
         match reply {
             Ok(Reply::Done(_)) => {}
             Ok(Reply::Refused(error)) => self.list_error(
-                member,
+                index,
                 Some(error.status),
                 error.raw_code.as_deref(),
                 error.detail.as_deref(),
             ),
-            Ok(Reply::Broken { status, why }) => {
-                self.list_error(member, Some(*status), None, Some(&why.to_string()));
+            Ok(Reply::Broken { status, why: error }) => {
+                self.list_error(index, Some(*status), None, Some(&error.to_string()));
             }
-            Err(error) => self.list_error(member, None, None, Some(&error.why)),
+            Err(error) => self.list_error(index, None, None, Some(&error.why)),
         }
     }
 
     pub(super) fn list_manager_error(
         &mut self,
-        member: usize,
+        index: usize,
         reply: &Result<protocol::checkin::Reply, Unreachable>,
     ) {
         match reply {
             Ok(protocol::checkin::Reply::Refused(error)) => self.list_error(
-                member,
+                index,
                 Some(error.status),
                 error.code.as_deref(),
                 error.message.as_deref(),
             ),
             Ok(_) => {}
-            Err(error) => self.list_error(member, None, None, Some(&error.why)),
+            Err(error) => self.list_error(index, None, None, Some(&error.why)),
         }
     }
 
@@ -130,20 +131,19 @@ impl Tally {
     /// before it got the response.
     pub(super) fn list_error(
         &mut self,
-        member: usize,
+        index: usize,
         status: Option<u16>,
         code: Option<&str>,
         example: Option<&str>,
     ) {
-        let standing = &mut self.standings[member];
-        let (true, Some((endpoint, outcome))) = (
-            std::mem::take(&mut standing.unlisted_error),
-            standing.last_call,
-        ) else {
+        let agent = &mut self.agents[index];
+        let (true, Some((endpoint, outcome))) =
+            (std::mem::take(&mut agent.unlisted_error), agent.last_call)
+        else {
             return;
         };
-        let injected = standing.interference.caused(outcome);
-        let [code, example] = [code, example].map(|text| Some(self.redacted(member, text?)));
+        let injected = agent.interference.caused(outcome);
+        let [code, example] = [code, example].map(|text| Some(self.redact_secrets(index, text?)));
         self.fleet.responses.error(
             ErrorKind {
                 injected,
@@ -156,8 +156,8 @@ impl Tally {
         );
     }
 
-    fn redacted(&self, member: usize, text: &str) -> String {
-        let token = self.standings[member]
+    fn redact_secrets(&self, index: usize, text: &str) -> String {
+        let token = self.agents[index]
             .token
             .as_ref()
             .map(EnrollmentToken::expose);
@@ -165,6 +165,6 @@ impl Tally {
     }
 }
 
-/// An agent asks for the manifest of a release that is not there.
+/// The outcome of requesting the manifest of an unpublished release.
 const NO_MANIFEST: (Endpoint, Outcome) =
     (Endpoint::Manifest, Outcome::Problem(ProblemCode::NotFound));

@@ -1,5 +1,5 @@
-//! The portal that does nothing, in a process of its own: a route that reads a request and answers with the bytes of a
-//! sync's answer. Nobody checks, parses or counts anything there but how many came.
+//! A no-op portal in its own process. It reads each request, counts it and responds with a fixed
+//! sync response, without parsing or verifying anything.
 
 use std::convert::Infallible;
 use std::env;
@@ -26,93 +26,82 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 
-use crate::example::settled;
+use crate::example::settled_node;
 
-/// In its folder: what a report says, what is answered, and the certificate to trust.
+/// The files in the server's directory: a sample report, the response body and the CA certificate.
 pub(crate) const REPORT: &str = "report.json";
-pub(crate) const ANSWER: &str = "answer.json";
+pub(crate) const RESPONSE: &str = "answer.json";
 pub(crate) const CA: &str = "ca.pem";
 
-/// How it stands.
+/// The server's port and counters.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Seen {
+pub(crate) struct ServerStats {
     pub(crate) port: u16,
-    /// Requests that were answered.
+    /// Completed requests.
     pub(crate) requests: u64,
-    /// Connections that are open now.
+    /// Currently open connections.
     pub(crate) open: u64,
-    /// Connections that were ever taken.
+    /// Connections accepted since the start.
     pub(crate) accepted: u64,
-    /// Processor time of the process.
+    /// The CPU time of the server process.
     pub(crate) cpu_us: u64,
 }
 
-/// The process, seen from another one.
-pub(crate) struct Nothing {
+/// A handle to the server process.
+pub(crate) struct NoopServer {
     process: Child,
-    ask: Option<ChildStdin>,
-    answers: BufReader<ChildStdout>,
+    stdin: Option<ChildStdin>,
+    stdout: BufReader<ChildStdout>,
 }
 
-impl Nothing {
-    /// Starts it; what it needs and what it tells lies in `folder` then.
-    ///
-    /// # Errors
-    /// When it does not start.
-    pub(crate) fn start(folder: &Path) -> Result<Self> {
+impl NoopServer {
+    /// Starts the server, which writes its files to `directory`.
+    pub(crate) fn start(directory: &Path) -> Result<Self> {
         let mut process = Command::new(env::current_exe()?)
             .arg("nothing")
-            .arg(folder)
+            .arg(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .context("start the route that does nothing")?;
-        let (ask, answers) = (process.stdin.take(), process.stdout.take());
+            .context("start the no-op server")?;
+        let (stdin, stdout) = (process.stdin.take(), process.stdout.take());
         Ok(Self {
             process,
-            ask,
-            answers: BufReader::new(answers.context("its output is piped")?),
+            stdin,
+            stdout: BufReader::new(stdout.context("its output is piped")?),
         })
     }
 
-    /// How it stands now.
-    ///
-    /// # Errors
-    /// When it has ended.
-    pub(crate) fn seen(&mut self) -> Result<Seen> {
-        let ask = self.ask.as_mut().context("it has not been ended")?;
-        ask.write_all(b"\n")?;
+    /// Queries the current statistics. Fails if the server has exited.
+    pub(crate) fn stats(&mut self) -> Result<ServerStats> {
+        let stdin = self
+            .stdin
+            .as_mut()
+            .context("the server has not been stopped")?;
+        stdin.write_all(b"\n")?;
         let mut line = String::new();
-        self.answers.read_line(&mut line)?;
-        serde_json::from_str(&line).context("the route that does nothing has ended")
+        self.stdout.read_line(&mut line)?;
+        serde_json::from_str(&line).context("the no-op server has exited")
     }
 
-    /// Ends it.
-    ///
-    /// # Errors
-    /// When it ended badly.
-    pub(crate) fn end(mut self) -> Result<()> {
-        drop(self.ask.take());
-        let ended = self.process.wait()?;
-        ensure!(
-            ended.success(),
-            "the route that does nothing ended with {ended}"
-        );
+    /// Stops the server and checks its exit status.
+    pub(crate) fn stop(mut self) -> Result<()> {
+        drop(self.stdin.take());
+        let status = self.process.wait()?;
+        ensure!(status.success(), "the no-op server exited with {status}");
         Ok(())
     }
 }
 
-/// The process itself: says for each line of its input how it stands, and ends with its input.
-///
-/// # Errors
-/// When it cannot serve.
-pub(crate) fn serve_nothing(folder: &Path) -> Result<()> {
-    let example = settled()?;
-    let answer = Bytes::from(serde_json::to_vec(&example.answer)?);
+/// The entry point of the server process. Prints the statistics for each line on stdin, and exits
+/// when stdin closes.
+pub(crate) fn run_server(directory: &Path) -> Result<()> {
+    let example = settled_node()?;
+    let response_body = Bytes::from(serde_json::to_vec(&example.response)?);
     let certificate = Certificate::self_signed(None)?;
-    fs::write(folder.join(REPORT), serde_json::to_vec(&example.report)?)?;
-    fs::write(folder.join(ANSWER), &answer)?;
-    fs::write(folder.join(CA), certificate.ca_pem().unwrap_or_default())?;
+    fs::write(directory.join(REPORT), serde_json::to_vec(&example.report)?)?;
+    fs::write(directory.join(RESPONSE), &response_body)?;
+    fs::write(directory.join(CA), certificate.ca_pem().unwrap_or_default())?;
     drop(example);
     raise_files_limit();
 
@@ -120,49 +109,54 @@ pub(crate) fn serve_nothing(folder: &Path) -> Result<()> {
     let connections = Arc::new(Connections::default());
     let requests = Arc::new(AtomicU64::new(0));
     let (_serving, phase) = watch::channel(Phase::Serving);
-    let face = ListenerConfig {
+    let listener_config = ListenerConfig {
         tls: Some(certificate.server_config()?),
         patience: ConnectionTimeouts::default(),
         connections: Arc::clone(&connections),
         faults: ConnectionFaults::default(),
     };
-    let port = runtime.block_on(answering(face, answer, phase, Arc::clone(&requests)))?;
+    let port = runtime.block_on(spawn_listener(
+        listener_config,
+        response_body,
+        phase,
+        Arc::clone(&requests),
+    ))?;
     for line in io::stdin().lines() {
         line?;
-        let seen = Seen {
+        let stats = ServerStats {
             port,
             requests: requests.load(Relaxed),
             open: connections.open.load(Relaxed),
             accepted: connections.accepted.load(Relaxed),
             cpu_us: process_cpu_us(),
         };
-        writeln!(io::stdout(), "{}", serde_json::to_string(&seen)?)?;
+        writeln!(io::stdout(), "{}", serde_json::to_string(&stats)?)?;
     }
     runtime.shutdown_background();
     Ok(())
 }
 
-/// Serves the route, and tells at which port.
-async fn answering(
-    face: ListenerConfig,
-    answer: Bytes,
+/// Spawns the accept loop and returns its port.
+async fn spawn_listener(
+    listener_config: ListenerConfig,
+    response_body: Bytes,
     phase: watch::Receiver<Phase>,
     requests: Arc<AtomicU64>,
 ) -> Result<u16> {
     let listener = listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
     let port = listener.local_addr()?.port();
-    tokio::spawn(serve(listener, face, phase, move |progress| {
-        let (answer, requests) = (answer.clone(), Arc::clone(&requests));
+    tokio::spawn(serve(listener, listener_config, phase, move |progress| {
+        let (response_body, requests) = (response_body.clone(), Arc::clone(&requests));
         service_fn(move |request: Request<Incoming>| {
             progress.request_begins();
-            let (answer, progress) = (answer.clone(), Arc::clone(&progress));
+            let (response_body, progress) = (response_body.clone(), Arc::clone(&progress));
             let requests = Arc::clone(&requests);
             async move {
-                let read = request.into_body().collect().await;
+                let request_body = request.into_body().collect().await;
                 progress.request_ended();
                 requests.fetch_add(1, Relaxed);
-                let mut response = Response::new(Full::new(answer));
-                if read.is_err() {
+                let mut response = Response::new(Full::new(response_body));
+                if request_body.is_err() {
                     *response.status_mut() = StatusCode::BAD_REQUEST;
                 }
                 let json = HeaderValue::from_static("application/json");

@@ -8,32 +8,32 @@ use scenario::{Action, Scenario};
 use super::backend::{Backend, External};
 use super::shard::{ActiveOperations, CollectContent, CountOperations, Report, Shard, Taken};
 use crate::content::{Invariant, violated_by_faults};
-use crate::metrics::report::PartReported;
-use crate::target::embedded::{Count, CpuTime, Embedded};
-use crate::timeline::interpreter::{AgentView, Interpreter, Settled, StepResult};
-use crate::usage::Process;
-use crate::worker::{Hand, Lost};
+use crate::metrics::report::PartReport;
+use crate::target::embedded::{Count, CpuTime, EmbeddedPortal};
+use crate::timeline::interpreter::{AgentView, Interpreter, OperationSummary, StepResult};
+use crate::usage::ProcessUsage;
+use crate::worker::{WorkerHandle, WorkerLost};
 
 /// A shard and its target.
-pub(super) struct Pair {
-    pub(super) agents: Hand<Shard>,
+pub(super) struct ShardHandle {
+    pub(super) agents: WorkerHandle<Shard>,
     pub(super) target: Target,
     pub(super) interpreter: Interpreter,
 }
 
 /// A portal that serves only this shard, or an external target that all shards share.
 pub(super) enum Target {
-    Embedded(Box<Hand<Embedded>>),
+    Embedded(Box<WorkerHandle<EmbeddedPortal>>),
     External(External),
 }
 
-impl Pair {
+impl ShardHandle {
     pub(super) async fn perform(
         &mut self,
         scenario: &Scenario,
         action: &Action,
         clock: SystemClock,
-    ) -> Result<StepResult, Lost> {
+    ) -> Result<StepResult, WorkerLost> {
         let Self {
             agents,
             target,
@@ -78,7 +78,10 @@ impl Pair {
     }
 
     /// The resource usage of its worker processes.
-    pub(super) async fn processes(&mut self, count_files: bool) -> Result<Vec<Process>, Lost> {
+    pub(super) async fn processes(
+        &mut self,
+        count_files: bool,
+    ) -> Result<Vec<ProcessUsage>, WorkerLost> {
         let agents = self.agents.process(count_files).await?;
         let portal = match &mut self.target {
             Target::Embedded(portal) => portal.process(count_files).await?,
@@ -93,19 +96,19 @@ impl Pair {
         scenario: &Scenario,
         at: Micros,
         clock: SystemClock,
-    ) -> Result<(PartReported, Vec<String>), Lost> {
+    ) -> Result<(PartReport, Vec<String>), WorkerLost> {
         let Self {
             agents,
             target,
             interpreter,
         } = self;
         let view = AgentView {
-            taken: agents.ask(Taken).await?,
-            active: agents.ask(ActiveOperations(at)).await?,
+            accepted: agents.request(Taken).await?,
+            active: agents.request(ActiveOperations(at)).await?,
             at,
             content: agents.run(CollectContent).await?,
         };
-        let Settled {
+        let OperationSummary {
             fleet: mut operations,
             finals,
             errors,
@@ -140,10 +143,10 @@ impl Pair {
         };
         // The user may have queued operations by other means.
         if matches!(target, Target::External(_)) && !interpreter.has_queued_operations() {
-            operations = agents.ask(CountOperations(at)).await?;
+            operations = agents.request(CountOperations(at)).await?;
         }
-        let mut reported = PartReported {
-            shard: agents.ask(Report { at, finals }).await?,
+        let mut report = PartReport {
+            shard: agents.request(Report { at, finals }).await?,
             operations,
             portal: None,
             portal_cpu_us: None,
@@ -151,7 +154,7 @@ impl Pair {
             notes: Vec::new(),
         };
         if let Target::Embedded(portal) = target {
-            let counters = settled(portal, clock).await?;
+            let counters = stable_counters(portal, clock).await?;
             // A rule that the user added during the run can be of any kind.
             let rules = scenario.fault_rules();
             let is_known = |name: &String| rules.iter().any(|it| it.rule.name == *name);
@@ -159,25 +162,29 @@ impl Pair {
                 true => violated_by_faults(scenario),
                 false => Invariant::ALL.to_vec(),
             });
-            reported.portal = Some(counters);
-            reported.portal_cpu_us = Some(portal.ask(CpuTime).await?);
+            report.portal = Some(counters);
+            report.portal_cpu_us = Some(portal.request(CpuTime).await?);
         }
-        reported.shard.referees.extend(content.reports());
-        reported.notes.extend(content.notes());
-        Ok((reported, errors))
+        report.shard.referees.extend(content.reports());
+        report.notes.extend(content.notes());
+        Ok((report, errors))
     }
 }
 
-/// The portal's counters, once nothing moves any more: what was cut off here may still be on its way there.
-async fn settled(portal: &mut Hand<Embedded>, clock: SystemClock) -> Result<PortalCounters, Lost> {
-    let mut before = portal.ask(Count).await?;
+/// Polls the portal's counters until they stop changing, because aborted requests may still be in
+/// transit.
+async fn stable_counters(
+    portal: &mut WorkerHandle<EmbeddedPortal>,
+    clock: SystemClock,
+) -> Result<PortalCounters, WorkerLost> {
+    let mut previous = portal.request(Count).await?;
     for _ in 0..50 {
         clock.sleep_until(clock.now().monotonic.plus_ms(100)).await;
-        let now = portal.ask(Count).await?;
-        if now == before {
+        let current = portal.request(Count).await?;
+        if current == previous {
             break;
         }
-        before = now;
+        previous = current;
     }
-    Ok(before)
+    Ok(previous)
 }

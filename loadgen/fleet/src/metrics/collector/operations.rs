@@ -1,4 +1,4 @@
-//! Operations as their agents saw them.
+//! Operations from the agents' point of view.
 
 use std::collections::BTreeSet;
 
@@ -10,30 +10,33 @@ use record::agents::AgentName;
 use record::fleet::{Fleet, Kind, OperationEnd};
 use record::series::Gauge;
 
-use super::Tally;
+use super::MetricsCollector;
 
-impl Tally {
-    /// The operations that its agents have taken, and how they ended there.
-    pub fn taken(&self) -> impl Iterator<Item = (OperationId, OperationKind, OperationEnd)> {
+impl MetricsCollector {
+    /// The operations that agents accepted, with their state at the agent. Excludes those that a
+    /// fault injected.
+    pub fn accepted_operations(
+        &self,
+    ) -> impl Iterator<Item = (OperationId, OperationKind, OperationEnd)> {
         let operations = self
             .operations
             .iter()
             .filter(|(id, _)| !id.as_str().starts_with(INJECTED_OPERATION));
-        operations.map(|(id, taken)| (id.clone(), taken.kind.clone(), taken.end))
+        operations.map(|(id, accepted)| (id.clone(), accepted.kind.clone(), accepted.end))
     }
 
-    /// Who has taken an operation, if it is one of its agents.
-    pub fn taker(&self, operation: &OperationId) -> Option<AgentName> {
-        let taken = self.operations.get(operation)?;
-        Some(self.name(taken.by))
+    /// The agent that accepted an operation, if it belongs to this collector.
+    pub fn accepting_agent(&self, operation: &OperationId) -> Option<AgentName> {
+        let accepted = self.operations.get(operation)?;
+        Some(self.name(accepted.agent_index))
     }
 
     /// Operations that a live agent is running at `at`, or finished so recently that the result may still be in transit.
     pub(crate) fn active_operations(&self, at: Micros) -> impl Iterator<Item = &OperationId> {
-        self.operations.iter().filter_map(move |(id, taken)| {
-            let agent = &self.standings[taken.by];
-            let is_recent = at.since(taken.since) <= agent.interval + agent.interval;
-            (agent.state != Gauge::Idle && (taken.end == OperationEnd::Unfinished || is_recent))
+        self.operations.iter().filter_map(move |(id, accepted)| {
+            let agent = &self.agents[accepted.agent_index];
+            let is_recent = at.since(accepted.since) <= agent.interval + agent.interval;
+            (agent.state != Gauge::Idle && (accepted.end == OperationEnd::Unfinished || is_recent))
                 .then_some(id)
         })
     }
@@ -41,7 +44,7 @@ impl Tally {
     /// Counts operations from the agents' side into `fleet`, for a portal that cannot be queried.
     pub(crate) fn count_operations(&self, at: Micros, fleet: &mut Fleet) {
         let active: BTreeSet<_> = self.active_operations(at).collect();
-        for (id, kind, end) in self.taken() {
+        for (id, kind, end) in self.accepted_operations() {
             let end = if self.referees.is_result_pending(&id) {
                 OperationEnd::Unfinished
             } else {

@@ -1,0 +1,184 @@
+//! Problems that agents reported, such as failed operations and rejected documents. Only the
+//! agent's message explains the cause, so the first message of each kind is stored along with the
+//! count.
+
+use std::collections::BTreeMap;
+
+use protocol::pbx::operation::OperationKind;
+use protocol::pbx::sync::{DocumentResult, OperationState};
+use protocol::problem::ProblemCode;
+use protocol::text::printable;
+use record::agents::IdleWhy;
+use record::{Label as _, Outcome};
+use serde::{Deserialize, Serialize};
+
+/// The count and the first message for each kind of problem.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<ProblemEntry>", into = "Vec<ProblemEntry>")]
+pub struct AgentProblems(BTreeMap<ProblemKind, (u64, Option<String>)>);
+
+/// The serialized form of one entry: kind, count and first message.
+type ProblemEntry = (ProblemKind, (u64, Option<String>));
+
+/// A kind of problem.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum ProblemKind {
+    /// An operation of this kind ended in this state.
+    Operation(String, String),
+    /// The agent reports this result for its latest document.
+    Document(String),
+    /// The agent has given up for this reason.
+    GivenUp(String),
+    /// The agent has stopped because the portal rejected its signature.
+    BadSignature,
+    /// The agent requested the manifest of an unpublished release.
+    NoManifest,
+    /// The agent is not enrolled, and its last attempt had this outcome.
+    NotEnrolled(String),
+}
+
+impl From<Vec<ProblemEntry>> for AgentProblems {
+    fn from(entries: Vec<ProblemEntry>) -> Self {
+        Self(entries.into_iter().collect())
+    }
+}
+
+impl From<AgentProblems> for Vec<ProblemEntry> {
+    fn from(problems: AgentProblems) -> Self {
+        problems.0.into_iter().collect()
+    }
+}
+
+impl AgentProblems {
+    /// Records the end of an operation, unless it succeeded.
+    pub fn operation(
+        &mut self,
+        kind: &OperationKind,
+        state: OperationState,
+        message: Option<&str>,
+    ) {
+        match state {
+            OperationState::Running | OperationState::Succeeded => {}
+            OperationState::Failed | OperationState::Refused | OperationState::Unsupported => {
+                self.count(
+                    ProblemKind::Operation(kind.to_string(), state.to_string()),
+                    message,
+                );
+            }
+        }
+    }
+
+    /// Records the document result in an agent's last report, if it is a failure.
+    pub fn document(&mut self, result: &DocumentResult, message: Option<&str>) {
+        match result {
+            DocumentResult::Applied | DocumentResult::Pending => {}
+            _ => self.count(ProblemKind::Document(result.to_string()), message),
+        }
+    }
+
+    /// Records an agent that is not enrolled, with the outcome of its last attempt.
+    pub fn not_enrolled(&mut self, last: Outcome) {
+        self.count(ProblemKind::NotEnrolled(last.label().to_owned()), None);
+    }
+
+    /// Records an agent that requested the manifest of an unpublished release.
+    pub fn no_manifest(&mut self) {
+        self.count(ProblemKind::NoManifest, None);
+    }
+
+    /// Records an agent that has stopped sending requests, with the outcome of its last request.
+    pub fn given_up(&mut self, reason: IdleWhy, last: Option<Outcome>) {
+        let code = match (reason, last) {
+            (IdleWhy::Revoked, Some(Outcome::Problem(code))) => Some(code),
+            _ => None,
+        };
+        // Every 401 of the portal stops an agent as `revoked`.
+        let reason = match code {
+            Some(ProblemCode::BadSignature) => return self.count(ProblemKind::BadSignature, None),
+            Some(code @ ProblemCode::UnknownAgent) => code.as_str(),
+            _ => reason.label(),
+        };
+        let last = last.map(|outcome| format!("its last request ended as `{}`", outcome.label()));
+        self.count(ProblemKind::GivenUp(reason.to_owned()), last.as_deref());
+    }
+
+    fn count(&mut self, problem: ProblemKind, message: Option<&str>) {
+        let (count, first) = self.0.entry(problem).or_default();
+        *count += 1;
+        if first.is_none() {
+            *first = message.map(printable);
+        }
+    }
+
+    /// Merges the problems from another collector.
+    pub fn add(&mut self, other: Self) {
+        for (problem, (count, first)) in other.0 {
+            let entry = self.0.entry(problem).or_default();
+            entry.0 += count;
+            entry.1 = entry.1.take().or(first);
+        }
+    }
+
+    /// One line of text for each kind of problem.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|(problem, (count, first))| {
+            let summary = match problem {
+                ProblemKind::Operation(kind, state) => {
+                    format!("{count} `{kind}` operations ended as `{state}`")
+                }
+                ProblemKind::Document(result) => {
+                    format!("{count} agents report `{result}` for their last document")
+                }
+                ProblemKind::NotEnrolled(last) => {
+                    format!("{count} agents are not enrolled; their last attempt ended as `{last}`")
+                }
+                ProblemKind::BadSignature => format!(
+                    "{count} agents have stopped because the portal rejected their signature (`bad_signature`); check --dialect, \
+                     and that no proxy changes the path, headers or body"
+                ),
+                ProblemKind::NoManifest => {
+                    format!("{count} agents were sent an unpublished release")
+                }
+                ProblemKind::GivenUp(reason) => {
+                    format!("{count} agents have given up (`{reason}`) and send no more requests")
+                }
+            };
+            match first {
+                Some(first) => format!("{summary}; the first: {first}"),
+                None => summary,
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_by_kind_and_quotes_first_message() {
+        let mut local = AgentProblems::default();
+        let restore = OperationKind::ClusterRestore;
+        local.operation(&restore, OperationState::Succeeded, None);
+        local.operation(&restore, OperationState::Failed, Some("no snapshot `a`"));
+        let mut remote = AgentProblems::default();
+        remote.operation(&restore, OperationState::Failed, Some("no snapshot `b`"));
+        remote.operation(&restore, OperationState::Refused, None);
+        remote.document(&DocumentResult::Applied, None);
+        remote.document(&DocumentResult::ManifestRejected, Some("no such key"));
+        let unknown = Outcome::Problem(ProblemCode::UnknownAgent);
+        remote.given_up(IdleWhy::Revoked, Some(unknown));
+        // Round-trip through JSON, as for a worker process.
+        let remote = serde_json::to_string(&remote).unwrap();
+        local.add(serde_json::from_str(&remote).unwrap());
+        assert_eq!(
+            local.lines().collect::<Vec<_>>(),
+            [
+                "2 `cluster.restore` operations ended as `failed`; the first: no snapshot `a`",
+                "1 `cluster.restore` operations ended as `refused`",
+                "1 agents report `manifest_rejected` for their last document; the first: no such key",
+                "1 agents have given up (`unknown_agent`) and send no more requests; the first: its last request ended as `unknown_agent`",
+            ]
+        );
+    }
+}

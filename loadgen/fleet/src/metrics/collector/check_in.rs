@@ -1,0 +1,59 @@
+//! Events of agents that check in with a Manager.
+
+use agent_core::checkin;
+use agent_core::checkin::log_event::RunOutcome;
+use protocol::checkin::EntityTag;
+use record::Micros;
+use record::series::Gauge;
+
+use super::MetricsCollector;
+
+impl MetricsCollector {
+    /// Records the start of a check-in run. A host that has never completed one counts as
+    /// enrolling.
+    pub(super) fn check_in_started(&mut self, index: usize, at: Micros) {
+        if matches!(self.agents[index].state, Gauge::Waiting | Gauge::Down) {
+            let to = match self.agents[index].set_up {
+                true => Gauge::Healthy,
+                false => Gauge::Enrolling,
+            };
+            self.set_state(index, to, at);
+        }
+    }
+
+    /// Records the end of a check-in run. A finished run counts as a sync.
+    pub(super) fn check_in_ended(&mut self, index: usize, ending: &RunOutcome, at: Micros) {
+        if *ending != RunOutcome::Finished {
+            self.set_state(index, Gauge::BackingOff, at);
+            return;
+        }
+        let agent = &mut self.agents[index];
+        agent.set_up = true;
+        agent.enrolled_at.get_or_insert(at);
+        self.set_state(index, Gauge::Healthy, at);
+        self.record_sync(index, at);
+    }
+
+    /// Records that a snapshot is fully applied. Only the end of the tag is compared, because a
+    /// proxy may change its prefix.
+    pub(super) fn snapshot_applied(&mut self, index: usize, tag: Option<&EntityTag>) {
+        let agent = &mut self.agents[index];
+        if let Some((newest, generation)) = &agent.site
+            && tag.is_some_and(|tag| tag.as_str().ends_with(&newest.as_str()[1..]))
+        {
+            agent.reported_generation = *generation;
+        }
+    }
+
+    pub(super) fn handle_check_in_event(
+        &mut self,
+        index: usize,
+        event: &checkin::log_event::LogEvent,
+        at: Micros,
+    ) {
+        self.log_event(index, at, || event.to_string());
+        if let checkin::log_event::LogEvent::Leaves(ending) = event {
+            self.check_in_ended(index, ending, at);
+        }
+    }
+}

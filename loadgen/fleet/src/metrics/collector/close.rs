@@ -1,0 +1,143 @@
+//! Statistics that are only known at the end of a run.
+
+use std::collections::BTreeSet;
+
+use protocol::endpoint::Endpoint;
+use protocol::problem::ProblemCode;
+use record::counters::EndpointCounters;
+use record::fleet::{Kind, OperationEnd};
+use record::offenders::ViolationRule;
+use record::series::Gauge;
+use record::{Micros, Outcome};
+
+use super::syncs::sync_windows;
+use super::{AcceptedOperation, MetricsCollector};
+
+impl MetricsCollector {
+    /// Computes the statistics that are only known after all agents have stopped.
+    pub fn close(&mut self, at: Micros) {
+        for index in 0..self.agents.len() {
+            self.list_error(index, None, None, None);
+            self.stop_expecting_syncs(index, at);
+            self.advance_recoveries(index, at);
+            self.end_gap(index, at, None);
+            let agent = &mut self.agents[index];
+            for document in &agent.documents {
+                let missing = unfinished_duration(at, document.since);
+                let convergence = &mut self.fleet.convergence;
+                // A lost agent would not have applied it with more time either.
+                if !agent.is_lost() {
+                    convergence.record_unapplied(document.number, missing);
+                }
+                let wait = |condition: &ViolationRule| {
+                    condition.check_document_wait(document.since, missing)
+                };
+                agent.violations.check(&self.fleet.unwanted, wait);
+            }
+            let agent = &self.agents[index];
+            let name = || agent.name();
+            for recovery_index in &agent.pending_recoveries {
+                let recovery = &mut self.fleet.recoveries[*recovery_index];
+                recovery
+                    .worst
+                    .record(unfinished_duration(at, recovery.after), name);
+            }
+            // Check-in agents do not update themselves.
+            let can_self_update = agent.site.is_none();
+            for (version, not_updated) in self
+                .fleet
+                .not_updated
+                .iter_mut()
+                .filter(|_| can_self_update)
+            {
+                if (agent.updated.as_ref()).is_none_or(|to| to.as_str() != version) {
+                    not_updated.record(Micros::ZERO, name);
+                }
+            }
+            let windows = sync_windows(self.window, &mut self.fleet.syncs, &mut self.recorder);
+            for ((_, syncs), coverage) in windows.zip(&agent.syncs) {
+                let tolerance = coverage.jitter_tolerance(agent.interval);
+                // The period is too short to distinguish missing syncs from jitter.
+                if coverage.expected <= tolerance {
+                    continue;
+                }
+                syncs.expected_millionths +=
+                    expected_sync_millionths(coverage.expected, agent.interval);
+                let missing = coverage.expected.since(coverage.completed);
+                if missing > tolerance {
+                    syncs.missing.record(missing, name);
+                    syncs.missing_millionths += expected_sync_millionths(missing, agent.interval);
+                }
+            }
+            // Enrollments during the grace period do not count, because stopping agents free
+            // capacity for others.
+            let in_time = |at: Micros| at <= self.window.until;
+            match agent.enrolled && agent.enrolled_at.is_some_and(in_time) {
+                true => self.fleet.enrolled += 1,
+                false => self.fleet.not_enrolled.record(Micros::ZERO, name),
+            }
+            for violation in &agent.violations.0 {
+                let violators = &mut self.fleet.unwanted[violation.number].agents;
+                violators.record_at(violation.since, violation.duration, name);
+            }
+            self.fleet.lost += u64::from(agent.is_lost());
+            self.fleet.responses.agents_with_document += u64::from(agent.received_document);
+            let could_have_document =
+                agent.is_lost() || (agent.last_sync.is_some() && !agent.is_exempt());
+            self.fleet.convergence.without_document +=
+                u64::from(self.is_external && could_have_document && agent.documents_set == 0);
+            self.fleet.idle += u64::from(agent.state == Gauge::Idle);
+            self.fleet.duplicate_identities += agent.replaced_identities;
+            if let (None, false, Some((Endpoint::Enroll, outcome))) =
+                (agent.idle, agent.enrolled, agent.last_call)
+                && !outcome.is_success()
+            {
+                self.complaints.not_enrolled(outcome);
+            }
+            if let Some(reason) = agent.idle {
+                let last = agent.last_call.map(|(_, outcome)| outcome);
+                self.complaints.given_up(reason, last);
+            }
+            if agent.missed_manifest {
+                self.complaints.no_manifest();
+            }
+            if let Some(report) = &agent.document_failure {
+                self.complaints
+                    .document(&report.result, report.message.as_deref());
+            }
+        }
+        // An agent is listed once per operation kind and end state, with the time of the first such
+        // operation.
+        let mut listed = BTreeSet::new();
+        let mut operations: Vec<_> = self.operations.values().collect();
+        operations.sort_by_key(|operation| operation.since);
+        for AcceptedOperation {
+            kind,
+            end,
+            since,
+            agent_index,
+        } in operations
+        {
+            if *end != OperationEnd::Succeeded && listed.insert((kind, *end, *agent_index)) {
+                let unsuccessful = &mut self.fleet.unsuccessful[Kind::from(kind)];
+                let name = || self.agents[*agent_index].name();
+                unsuccessful[*end].record_at(*since, Micros::ZERO, name);
+            }
+        }
+        let counters = &self.recorder.metrics().account;
+        let replayed =
+            |(_, line): (_, &EndpointCounters)| line.ended[Outcome::Problem(ProblemCode::Replayed)];
+        self.fleet.replays = counters.by_endpoint().map(replayed).sum();
+    }
+}
+
+/// The number of syncs that are expected in `span`, in millionths of a sync.
+pub(super) fn expected_sync_millionths(span: Micros, interval: Micros) -> u64 {
+    span.0.saturating_mul(1_000_000) / interval.0.max(1)
+}
+
+/// A lower bound for the duration of something that had not finished by `at`: just over the elapsed
+/// time.
+pub(super) fn unfinished_duration(at: Micros, since: Micros) -> Micros {
+    at.since(since) + Micros(1)
+}

@@ -1,0 +1,258 @@
+//! Passes a partition's events to its collectors, and to the trace if there is one.
+
+use std::fmt::{self, Debug};
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use agent_core::machine::{Action, Input, Wake};
+use agent_core::pbx::Agent;
+use agent_core::pbx::durable::Durable;
+use agent_core::time::{Monotonic, Now};
+use agent_drive::driver::log_event;
+use fleet_sim::host::SimHost;
+use fleet_sim::simulation::Observer;
+use protocol::endpoint::Endpoint;
+use protocol::id::NodeName;
+use protocol::pbx::call::ResponseBody;
+use record::series::Gauge;
+use record::{Micros, Outcome, Sample};
+use serde::Serialize;
+use tracing::error_span;
+
+use crate::metrics::collector::{MetricsCollector, run_time};
+
+/// Observes the simulation of one partition.
+pub(super) struct PartitionObserver {
+    /// One collector for each population that has separate metrics, and one for the rest.
+    pub(super) collectors: Vec<MetricsCollector>,
+    /// For each agent, the index of its collector and its index in that collector.
+    slots: Vec<(usize, usize)>,
+    /// Each agent's request in flight.
+    calls: Vec<Option<InFlightRequest>>,
+    /// Each agent's node name.
+    names: Vec<NodeName>,
+    trace: Option<Trace>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct InFlightRequest {
+    endpoint: Endpoint,
+    intended: Micros,
+    started: Micros,
+}
+
+impl PartitionObserver {
+    pub(super) fn new(trace: Option<Trace>) -> Self {
+        Self {
+            collectors: Vec::new(),
+            slots: Vec::new(),
+            calls: Vec::new(),
+            names: Vec::new(),
+            trace,
+        }
+    }
+
+    /// Adds an agent that has been registered with a collector.
+    pub(super) fn add_agent(&mut self, node: NodeName, slot: (usize, usize)) {
+        self.slots.push(slot);
+        self.calls.push(None);
+        self.names.push(node);
+    }
+
+    /// An agent's collector, and its index in that collector.
+    pub(super) fn collector(&mut self, agent: usize) -> (&mut MetricsCollector, usize) {
+        let (collector, index) = self.slots[agent];
+        (&mut self.collectors[collector], index)
+    }
+
+    pub(super) fn name(&self, agent: usize) -> &NodeName {
+        &self.names[agent]
+    }
+
+    pub(super) fn is_traced(&self) -> bool {
+        self.trace.is_some()
+    }
+
+    /// The number of agents that are waiting for a response.
+    pub(super) fn in_flight(&self) -> u64 {
+        self.collectors
+            .iter()
+            .map(|collector| collector.gauges[Gauge::InFlight])
+            .sum()
+    }
+
+    /// Aborts the requests that are still in flight.
+    pub(super) fn abort_requests(&mut self, at: Monotonic) {
+        for agent in 0..self.calls.len() {
+            self.call_ended(agent, at, Outcome::Aborted);
+        }
+    }
+
+    #[inline]
+    fn trace_event(&self, agent: usize, at: Monotonic, kind: EventKind, detail: &dyn Debug) {
+        if let Some(trace) = &self.trace {
+            trace.event(at, &self.names[agent], kind, detail);
+        }
+    }
+}
+
+impl Observer for PartitionObserver {
+    fn boot(&mut self, agent: usize, now: Now, durable: &Durable) {
+        self.trace_event(agent, now.monotonic, EventKind::Starts, durable);
+        let (collector, index) = self.collector(agent);
+        collector.boot(index, now, durable);
+    }
+
+    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+        self.trace_event(agent, now.monotonic, EventKind::Hears, input);
+        let (collector, index) = self.collector(agent);
+        collector.input(index, now, input);
+    }
+
+    fn response(&mut self, agent: usize, body: &ResponseBody, host: &mut SimHost) {
+        let (collector, index) = self.collector(agent);
+        if let Some(new) = collector.new_content(index, body) {
+            collector.check_content(index, new.open(body, &mut |sealed| host.reveal(sealed)));
+        }
+    }
+
+    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+        self.trace_event(agent, now.monotonic, EventKind::Wants, action);
+        if let Action::Note(event) = action {
+            let node = &self.names[agent];
+            error_span!(target: "agent_drive", "agent", %node).in_scope(|| log_event(event));
+        }
+        let (collector, index) = self.collector(agent);
+        collector.action(index, now, action);
+    }
+
+    fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
+        self.trace_event(agent, now.monotonic, EventKind::Waits, &wake);
+        let (collector, index) = self.collector(agent);
+        collector.wake(index, now, wake);
+    }
+
+    fn call_sent(&mut self, agent: usize, at: Monotonic, endpoint: Endpoint, intended: Monotonic) {
+        let call = InFlightRequest {
+            endpoint,
+            intended: run_time(intended),
+            started: run_time(at),
+        };
+        let (collector, index) = self.collector(agent);
+        collector.recorder.planned(endpoint, call.intended);
+        collector.started(index, endpoint, call.started);
+        self.calls[agent] = Some(call);
+    }
+
+    fn call_dropped(&mut self, agent: usize, endpoint: Endpoint, intended: Monotonic) {
+        let (collector, _) = self.collector(agent);
+        collector.recorder.planned(endpoint, run_time(intended));
+        collector.recorder.dropped(endpoint);
+    }
+
+    fn call_ended(&mut self, agent: usize, at: Monotonic, outcome: Outcome) {
+        let Some(call) = self.calls[agent].take() else {
+            return;
+        };
+        let sample = Sample {
+            endpoint: call.endpoint,
+            outcome,
+            intended: call.intended,
+            started: call.started,
+            first_byte_out: Some(call.started),
+            ended: run_time(at),
+            connect: None,
+        };
+        let (collector, index) = self.collector(agent);
+        collector.ended(index, &sample);
+    }
+
+    fn gone(&mut self, agent: usize, at: Monotonic) {
+        self.trace_event(agent, at, EventKind::Ends, &());
+        self.call_ended(agent, at, Outcome::Aborted);
+        let (collector, index) = self.collector(agent);
+        collector.set_state(index, Gauge::Down, run_time(at));
+    }
+}
+
+/// Writes the events of a run as JSON lines. Each is written before it is handled, so after a panic
+/// the last line shows the cause.
+#[derive(Clone)]
+pub struct Trace(Arc<Mutex<TraceWriter>>);
+
+struct TraceWriter {
+    writer: Box<dyn Write + Send>,
+    /// The first write error. Nothing is written after it.
+    error: Option<io::Error>,
+}
+
+/// One line of the trace.
+#[derive(Serialize)]
+struct TraceLine<'a> {
+    /// The time since the start of the run.
+    at_ms: u64,
+    /// The node's name.
+    agent: &'a NodeName,
+    kind: EventKind,
+    /// The `Debug` output of the engine's value.
+    what: String,
+}
+
+/// The kind of a traced event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum EventKind {
+    /// The agent boots from this persisted state.
+    Starts,
+    /// The agent receives this input.
+    Hears,
+    /// The agent requests this action.
+    Wants,
+    /// The agent is idle until this wake-up.
+    Waits,
+    /// The node crashes, or the agent process exits.
+    Ends,
+}
+
+impl Trace {
+    /// Creates a trace that writes to `writer`. The caller is responsible for buffering.
+    pub fn to(writer: impl Write + Send + 'static) -> Self {
+        Self(Arc::new(Mutex::new(TraceWriter {
+            writer: Box::new(writer),
+            error: None,
+        })))
+    }
+
+    fn event(&self, at: Monotonic, agent: &NodeName, kind: EventKind, detail: &dyn Debug) {
+        let line = TraceLine {
+            at_ms: at.as_ms(),
+            agent,
+            kind,
+            what: format!("{detail:?}"),
+        };
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.error.is_none() {
+            let text = serde_json::to_string(&line).map_err(io::Error::from);
+            let written = text.and_then(|text| writeln!(state.writer, "{text}"));
+            state.error = written.err();
+        }
+    }
+
+    /// Flushes the writer.
+    ///
+    /// # Errors
+    /// Returns the first error that occurred while writing the trace.
+    pub fn finish(&self) -> io::Result<()> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match state.error.take() {
+            Some(error) => Err(error),
+            None => state.writer.flush(),
+        }
+    }
+}
+
+impl Debug for Trace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Trace").finish_non_exhaustive()
+    }
+}
