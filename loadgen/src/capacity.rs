@@ -6,7 +6,7 @@ use clap::Args;
 use console::Usage;
 use console::mode::Mode;
 use console::options::RunOptions;
-use console::run::{Face, run_as};
+use console::run::{Frontend, run_as};
 use fleet::capacity::Settings;
 use fleet::worker::Program;
 use record::Exit;
@@ -69,7 +69,7 @@ pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> 
         measure: options.measure,
         outage: options.outage,
     };
-    let face = Face {
+    let face = Frontend {
         version: VERSION,
         commit: COMMIT,
         program,

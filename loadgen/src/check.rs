@@ -1,8 +1,8 @@
 //! `loadgen check`: everything that is wrong with a scenario, at once.
 
 use console::Usage;
+use console::output::print_line;
 use console::read::scenario;
-use console::told::answer;
 use record::Exit;
 use record::evaluation::grouped;
 use scenario::PortalKind;
@@ -13,20 +13,20 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
     match scenario(&options.scenario) {
         Ok(scenario) => {
             if options.json {
-                answer("[]");
+                print_line("[]");
             } else {
                 let file = &options.scenario.scenario;
                 let agents = counted(scenario.agents(), "agent");
                 let expected = counted(scenario.expect.len() as u64, "expectation");
-                answer(&format!("{file}: valid: {agents}, {expected}"));
+                print_line(&format!("{file}: valid: {agents}, {expected}"));
                 for without_data in scenario.no_data_warnings(PortalKind::Embedded) {
-                    answer(&format!("{file}: will end in NO_DATA: {without_data}"));
+                    print_line(&format!("{file}: will end in NO_DATA: {without_data}"));
                 }
             }
             Ok(Exit::Held)
         }
         Err(none) if options.json => {
-            answer(&none.to_json(&options.scenario.scenario).to_string());
+            print_line(&none.to_json(&options.scenario.scenario).to_string());
             Ok(Exit::Usage)
         }
         Err(none) => Err(none.into()),

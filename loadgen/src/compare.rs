@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use console::Usage;
 use console::options::yes_or_no;
-use console::told::{answer, one_line, tell};
+use console::output::{one_line, print_diagnostic, print_line};
 use record::{Decision, Exit};
 use report::compare::Comparison;
 use serde_json::json;
@@ -57,25 +57,25 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
     if options.json {
         let mut output = json!(comparison);
         output["verdict"] = json!(decision.as_ref().and_then(Decision::verdict));
-        answer(&output.to_string());
+        print_line(&output.to_string());
     } else {
         print(&comparison);
-        decision.iter().for_each(console::run::verdict);
+        decision.iter().for_each(console::run::print_verdict);
     }
     Ok(decision.map_or(Exit::Held, |it| it.exit))
 }
 
 fn print(comparison: &Comparison) {
     for reason in &comparison.incomparable {
-        tell(&one_line(&format!(
+        print_diagnostic(&one_line(&format!(
             "warning: the runs are not comparable: {reason}"
         )));
     }
     for warning in &comparison.warnings {
-        tell(&one_line(&format!("warning: {warning}")));
+        print_diagnostic(&one_line(&format!("warning: {warning}")));
     }
     let row = |[endpoint, statistic, a, b, change, assessment]: [&str; 6]| {
-        answer(&format!(
+        print_line(&format!(
             "{endpoint:<11}{statistic:<11}{a:>10}{b:>11}{change:>12}  {assessment}"
         ));
     };

@@ -6,10 +6,11 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use console::Usage;
 use console::options::{ExternalArgs, yes_or_no};
+use console::output::{print_diagnostic, print_line};
 use console::run::{
-    in_json, interrupted, not_started, onlooker, prepare, unless_interrupted, unwritten, verdict,
+    create_listener, decision_json, interrupted, not_started, prepare, print_verdict,
+    report_write_failure, unless_interrupted,
 };
-use console::told::{answer, tell};
 use fleet::foreign::TokenCommand;
 use fleet::live::conformance::{Basis, Case, Check, Finding, NOT_COVERED, Session, cases, decide};
 use fleet::run::NotStarted;
@@ -66,12 +67,12 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     });
     if options.list {
         match options.json {
-            true => answer(&json!(cases).to_string()),
+            true => print_line(&json!(cases).to_string()),
             false => (0..cases.len()).for_each(|index| print_case(&cases, index, "")),
         }
         return Ok(Exit::Held);
     }
-    let listener = match onlooker() {
+    let listener = match create_listener() {
         Ok(listener) => listener,
         Err(why) => return Ok(not_started(vec![why], options.json)),
     };
@@ -97,7 +98,7 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     let mut outcomes = Vec::new();
     for (index, &case) in cases.iter().enumerate() {
         if case.id == "replay-late" {
-            tell("the next case waits for about a minute");
+            print_diagnostic("the next case waits for about a minute");
         }
         let running = move || (session.run(case), session);
         let Some(done) = unless_interrupted(listener, &token_command, running) else {
@@ -109,7 +110,7 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
             print_case(&cases, index, &format!("{:<9}", status(&outcome).0));
             details(case, &outcome)
                 .iter()
-                .for_each(|line| answer(&format!("           {line}")));
+                .for_each(|line| print_line(&format!("           {line}")));
         }
         outcomes.push(outcome);
     }
@@ -124,11 +125,11 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
             )
         });
         if let Err(error) = std::fs::write(path, report::junit::suite("conformance", tests)) {
-            decision = unwritten("JUnit report", path, &error, decision);
+            decision = report_write_failure("JUnit report", path, &error, decision);
         }
     }
     if options.json {
-        let mut output = in_json(&decision, None);
+        let mut output = decision_json(&decision, None);
         output["not_covered"] = json!(NOT_COVERED);
         output["cases"] = results()
             .map(|(case, outcome)| {
@@ -139,10 +140,10 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
                 row
             })
             .collect();
-        answer(&output.to_string());
+        print_line(&output.to_string());
     } else {
-        answer(&format!("Not covered: {NOT_COVERED}."));
-        verdict(&decision);
+        print_line(&format!("Not covered: {NOT_COVERED}."));
+        print_verdict(&decision);
     }
     Ok(decision.exit)
 }
@@ -150,12 +151,12 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
 fn print_case(cases: &[&Case], index: usize, status: &str) {
     let case = cases[index];
     if index == 0 || cases[index - 1].basis != case.basis {
-        answer(match case.basis {
+        print_line(match case.basis {
             Basis::Public => "Required by the public protocol description:",
             Basis::Project => "Choices of pbx-lab (omit with --public-only):",
         });
     }
-    answer(&format!(
+    print_line(&format!(
         "  {status}{:<20}{} ({})",
         case.id, case.summary, case.rule
     ));

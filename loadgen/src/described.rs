@@ -5,14 +5,14 @@ use clap::{Command, CommandFactory as _};
 use clap_complete::Shell;
 use console::Usage;
 use console::options::SCENARIO;
-use console::told::{answer, answer_all};
+use console::output::{print_bytes, print_line};
 use record::Exit;
 use scenario::shipped::shipped;
 
 use crate::cli::{self, Cli, CompletionsOptions, ManOptions, SchemaOf, SchemaOptions};
 
 pub(crate) fn reference() -> Exit {
-    answer_all(scenario::reference::scenario().as_bytes());
+    print_bytes(scenario::reference::scenario().as_bytes());
     Exit::Held
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn schema(options: &SchemaOptions) -> Exit {
         SchemaOf::Result => record::result::schema().to_value(),
         SchemaOf::Dialect => protocol::dialect::Dialect::schema(),
     };
-    answer_all(format!("{schema:#}\n").as_bytes());
+    print_bytes(format!("{schema:#}\n").as_bytes());
     Exit::Held
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn completions(options: &CompletionsOptions) -> Exit {
         Shell::Bash => with_shipped_names(program),
         _ => program,
     };
-    answer_all(&command_line::completions(options.shell, program));
+    print_bytes(&command_line::completions(options.shell, program));
     Exit::Held
 }
 
@@ -53,7 +53,7 @@ fn with_shipped_names(program: Command) -> Command {
 pub(crate) fn man(options: &ManOptions) -> Result<Exit, Usage> {
     let program = Cli::<cli::Command>::command();
     match &options.folder {
-        None => answer_all(&command_line::page(program)),
+        None => print_bytes(&command_line::page(program)),
         Some(folder) => {
             let written = command_line::write_pages(program, folder).map_err(|error| {
                 Usage(format!(
@@ -62,7 +62,7 @@ pub(crate) fn man(options: &ManOptions) -> Result<Exit, Usage> {
                 ))
             })?;
             for page in written {
-                answer(&page.display().to_string());
+                print_line(&page.display().to_string());
             }
         }
     }

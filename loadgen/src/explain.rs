@@ -4,8 +4,8 @@
 //! what is foreseen comes from `fleet`. A machine that is too small is told and is no error here.
 
 use console::Usage;
+use console::output::print_line;
 use console::read::scenario;
-use console::told::answer;
 use fleet::forecast::Forecast;
 use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit};
 use record::evaluation::{Quantity, grouped};
@@ -20,7 +20,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
     let scenario = match scenario(&options.scenario) {
         Ok(scenario) => scenario,
         Err(none) if options.json => {
-            answer(&none.to_json(&options.scenario.scenario).to_string());
+            print_line(&none.to_json(&options.scenario.scenario).to_string());
             return Ok(Exit::Usage);
         }
         Err(none) => return Err(none.into()),
@@ -36,10 +36,10 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
     };
     let fit = fit(need, available_resources());
     match options.json {
-        true => answer(&in_json(&scenario, &forecast, &fit).to_string()),
+        true => print_line(&in_json(&scenario, &forecast, &fit).to_string()),
         false => in_words(&scenario, &forecast, &fit)
             .iter()
-            .for_each(|line| answer(line)),
+            .for_each(|line| print_line(line)),
     }
     Ok(Exit::Held)
 }

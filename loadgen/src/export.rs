@@ -40,6 +40,6 @@ pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
         Format::Markdown => report::markdown(&result),
         Format::Csv => report::csv(&result),
     };
-    console::told::answer_all(text.as_bytes());
+    console::output::print_bytes(text.as_bytes());
     Ok(Exit::Held)
 }

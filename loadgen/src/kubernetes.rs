@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use agent_drive::files::{Durability, replace};
 use console::Usage;
 use console::options::fleet_options;
+use console::output::{one_line, print_bytes, print_diagnostic};
 use console::run::{
-    Interrupts, Kept, RESULTS, can_be_made, conclude, interrupted, interrupted_before_start,
-    not_started, onlooker, place, prepare, set_result_aside,
+    Interrupts, RESULTS, SavedResult, check_result_directory, conclude, create_listener,
+    create_result_directory, interrupted, interrupted_before_start, not_started, prepare,
+    set_result_aside,
 };
-use console::told::{answer_all, one_line, tell};
 use fleet::distributed::{assign, merge, run_id};
 use fleet::foreign::TokenCommand;
 use fleet::run::{Interrupt, NotStarted};
@@ -31,7 +32,7 @@ const SOURCE_PORTS: u64 = 28_000;
 
 /// Text from the cluster or a portal may contain anything.
 fn log(line: &str) {
-    tell(&one_line(line));
+    print_diagnostic(&one_line(line));
 }
 
 pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage> {
@@ -68,7 +69,7 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
         true => Ok(()),
         false => prepare_output(out.as_deref()),
     };
-    let listener = match writable.and_then(|()| onlooker()) {
+    let listener = match writable.and_then(|()| create_listener()) {
         Ok(listener) => listener,
         Err(why) => return Ok(not_started(vec![one_line(&why)], json)),
     };
@@ -87,10 +88,12 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
         Err(NotStarted::Preflight(missing)) => return Ok(not_started(missing, json)),
     };
     if assignments.iter().any(|it| it.targets_loopback()) {
-        tell("warning: the target is a loopback address, which each pod resolves to itself");
+        print_diagnostic(
+            "warning: the target is a loopback address, which each pod resolves to itself",
+        );
     }
     if is_external && scenario.agents() / shards > SOURCE_PORTS {
-        tell(&format!(
+        print_diagnostic(&format!(
             "warning: a pod has about {SOURCE_PORTS} source ports for each target address; use more --shards"
         ));
     }
@@ -101,8 +104,8 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
                 object["metadata"]["namespace"] = namespace.as_str().into();
             }
         }
-        answer_all(yaml(&objects).map_err(Usage)?.as_bytes());
-        tell(&format!(
+        print_bytes(yaml(&objects).map_err(Usage)?.as_bytes());
+        print_diagnostic(&format!(
             "after `kubectl create`, get the verdict with: loadgen kubernetes collect {}",
             job.name
         ));
@@ -124,7 +127,7 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
 
 /// Checks before the run that its result can be written.
 fn prepare_output(out: Option<&Path>) -> Result<(), String> {
-    can_be_made(out.unwrap_or(Path::new(RESULTS)))?;
+    check_result_directory(out.unwrap_or(Path::new(RESULTS)))?;
     out.into_iter().for_each(set_result_aside);
     Ok(())
 }
@@ -142,7 +145,7 @@ async fn launch(
         .create_job(objects.pop().unwrap_or_default())
         .await?;
     let namespace = cluster.namespace();
-    tell(&format!(
+    print_diagnostic(&format!(
         "created the Job {name} in the namespace {namespace}"
     ));
     let running = async {
@@ -164,7 +167,7 @@ async fn launch(
                 is_deleted = cluster.is_deleted(name) => is_deleted,
                 _ = signals.next() => false,
             };
-            tell(match is_deleted {
+            print_diagnostic(match is_deleted {
                 true => "deleted the Job and its objects",
                 false => "Kubernetes is still deleting the Job and its objects",
             });
@@ -180,7 +183,7 @@ async fn launch(
 fn collect(options: CollectOptions) -> Exit {
     let mut is_interrupted = false;
     let outcome = prepare_output(options.out.as_deref()).and_then(|()| {
-        let (mut signals, runtime) = onlooker()?;
+        let (mut signals, runtime) = create_listener()?;
         runtime.block_on(async {
             let cluster = Cluster::connect(options.cluster.context, options.cluster.namespace).await?;
             tokio::select! {
@@ -217,7 +220,7 @@ fn finish(
             false => aborted(problems),
         };
     };
-    let out = match place(out, &directory_name(&first.run.scenario)) {
+    let out = match create_result_directory(out, &directory_name(&first.run.scenario)) {
         Ok(out) => out,
         Err(why) => return aborted(vec![why]),
     };
@@ -226,7 +229,7 @@ fn finish(
             (result.interrupted, result.stopped) = (true, None);
         }
         if let Err(error) = store_shard(result, &out.join("shards")) {
-            tell(&format!(
+            print_diagnostic(&format!(
                 "{}: cannot store a shard's result: {error}",
                 out.display()
             ));
@@ -235,7 +238,12 @@ fn finish(
     match merge(results) {
         Ok((mut result, decision)) => {
             result.notes.extend(problems);
-            conclude(&result, Some(Kept::of(&result, &out)), decision, json)
+            conclude(
+                &result,
+                Some(SavedResult::write(&result, &out)),
+                decision,
+                json,
+            )
         }
         Err(why) => aborted(vec![why]),
     }
@@ -254,7 +262,7 @@ fn store_shard(result: &RunResult, directory: &Path) -> std::io::Result<()> {
 
 /// The process of a pod. Its exit code says whether it stored a result, and not what the result is.
 pub(crate) fn pod(options: &PodOptions, program: Program) -> Result<Exit, Usage> {
-    let (mut signals, runtime) = onlooker().map_err(Usage)?;
+    let (mut signals, runtime) = create_listener().map_err(Usage)?;
     let done = runtime
         .block_on(Cluster::connect(None, None))
         .and_then(|cluster| {

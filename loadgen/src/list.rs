@@ -1,7 +1,7 @@
 //! `loadgen list` and `show`: the scenarios that come with the program, as their files describe them.
 
 use console::Usage;
-use console::told::{answer, answer_all};
+use console::output::{print_bytes, print_line};
 use fleet::virtual_time::unsupported_reason;
 use record::evaluation::grouped;
 use record::{Exit, Micros};
@@ -37,14 +37,14 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
         })
         .collect();
     if options.json {
-        answer(&serde_json::json!(listed).to_string());
+        print_line(&serde_json::json!(listed).to_string());
         return Exit::Held;
     }
     let width = listed.iter().map(|one| one.name.len()).max().unwrap_or(0);
     for one in &listed {
         let duration = Micros((one.duration_seconds * 1e6) as u64).to_string();
         let agents = grouped(one.agents);
-        answer(&format!(
+        print_line(&format!(
             "{:<width$}  {agents:>6} agents  {duration:<11}  {}",
             one.name, one.about
         ));
@@ -56,6 +56,6 @@ pub(crate) fn show(options: &ShowOptions) -> Result<Exit, Usage> {
     let shipped = shipped::find(&options.scenario).map_err(Usage)?;
     // Where it lies, its schema lies elsewhere.
     let text = shipped.text.replace("../docs/schema/", "./");
-    answer_all(text.as_bytes());
+    print_bytes(text.as_bytes());
     Ok(Exit::Held)
 }

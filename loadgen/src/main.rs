@@ -24,7 +24,7 @@ use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use command_line::LogFormat;
-use console::{Usage, told, worker};
+use console::{Usage, output, worker};
 use fleet::worker::Program;
 use record::Exit;
 
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         Called::Pod(options) => kubernetes::pod(&options, run::part(&cli.log, cli.log_format)),
         Called::Worker(options) => worker::work(options),
     });
-    console::ended(done)
+    console::exit_code(done)
 }
 
 fn done(command: Command, terminal: &TerminalOptions, part: Program) -> Result<Exit, Usage> {
@@ -86,7 +86,7 @@ fn log(filter: &str, format: LogFormat, colors: bool) -> Result<(), Usage> {
         // It would panic where nobody can be told.
         .log_internal_errors(false)
         .with_env_filter(filter)
-        .with_writer(|| told::Logged)
+        .with_writer(|| output::LogWriter)
         .with_ansi(colors && io::stderr().is_terminal());
     match format {
         LogFormat::Text => subscriber.init(),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use console::Usage;
 use console::options::yes_or_no;
-use console::run::{Kept, conclude, not_started, place};
+use console::run::{SavedResult, conclude, create_result_directory, not_started};
 use record::Exit;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -50,10 +50,10 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
     let shards = options.results.iter().map(read).collect::<Result<_, _>>()?;
     let (result, decision) = fleet::distributed::merge(shards).map_err(Usage)?;
     Ok(
-        match place(options.out, &directory_name(&result.run.scenario)) {
+        match create_result_directory(options.out, &directory_name(&result.run.scenario)) {
             Ok(out) => conclude(
                 &result,
-                Some(Kept::of(&result, &out)),
+                Some(SavedResult::write(&result, &out)),
                 decision,
                 options.json,
             ),

@@ -26,7 +26,7 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<(Runtime, TcpListener)> {
         .enable_all()
         .build()?;
     let listener = runtime.block_on(TcpListener::bind(address))?;
-    console::told::tell(&format!(
+    console::output::print_diagnostic(&format!(
         "metrics: http://{}/metrics",
         listener.local_addr()?
     ));

@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use console::Usage;
 use console::options::{ExternalArgs, yes_or_no};
+use console::output::{print_diagnostic, print_line};
 use console::run::{
-    in_json, interrupted, not_started, onlooker, prepare, unless_interrupted, verdict,
+    create_listener, decision_json, interrupted, not_started, prepare, print_verdict,
+    unless_interrupted,
 };
-use console::told::{answer, tell};
 use fleet::foreign::TokenCommand;
 use fleet::live::conformance::probe::{Probe, Report};
 use fleet::run::NotStarted;
@@ -60,7 +61,7 @@ pub(crate) struct Options {
 
 pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
     let json = options.json;
-    let listener = match onlooker() {
+    let listener = match create_listener() {
         Ok(listener) => listener,
         Err(why) => return Ok(not_started(vec![why], json)),
     };
@@ -68,7 +69,7 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
     let (target, external) = options
         .target
         .into_options(*options.external, token_command.clone());
-    let print = if json { tell } else { answer };
+    let print = if json { print_diagnostic } else { print_line };
     let was_interrupted = || Ok(interrupted("interrupted before the probe ended", json));
     let (probe, listener) = match prepare(listener, &token_command, move || {
         Probe::open(&target, &external, print)
@@ -101,24 +102,25 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
         None => {}
     }
     if json {
-        let mut output = in_json(&decision, matches!(written, Some(Ok(()))).then_some(path));
+        let mut output = decision_json(&decision, matches!(written, Some(Ok(()))).then_some(path));
         output["probe"] = json!(report);
         output["not_covered"] = json!(NOT_COVERED);
-        answer(&output.to_string());
+        print_line(&output.to_string());
     } else {
         print_findings(&report);
         // The token is used up, so the proposal must not be lost.
         if let (Some(Err(_)), Some(text)) = (&written, &report.proposal) {
-            answer("Proposed dialect:");
-            text.lines().for_each(|line| answer(&format!("  {line}")));
+            print_line("Proposed dialect:");
+            text.lines()
+                .for_each(|line| print_line(&format!("  {line}")));
         }
-        verdict(&decision);
+        print_verdict(&decision);
     }
     Ok(decision.exit)
 }
 
 fn print_findings(report: &Report) {
-    answer("");
+    print_line("");
     for (label, lines) in [
         ("differs", &report.differences),
         ("unmapped", &report.unmapped),
@@ -126,7 +128,7 @@ fn print_findings(report: &Report) {
     ] {
         lines
             .iter()
-            .for_each(|line| answer(&format!("{label:<9}{line}")));
+            .for_each(|line| print_line(&format!("{label:<9}{line}")));
     }
     for step in &report.steps {
         let detail = step
@@ -134,9 +136,9 @@ fn print_findings(report: &Report) {
             .as_ref()
             .map(|it| format!(": {it}"))
             .unwrap_or_default();
-        answer(&format!("{:<9}{}{detail}", step.status.label(), step.name));
+        print_line(&format!("{:<9}{}{detail}", step.status.label(), step.name));
     }
-    answer(&format!("Not covered: {NOT_COVERED}."));
+    print_line(&format!("Not covered: {NOT_COVERED}."));
 }
 
 /// Creates the file, unless it already has this text.

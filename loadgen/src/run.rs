@@ -5,7 +5,7 @@ use std::time::Duration;
 use command_line::LogFormat;
 use console::Usage;
 use console::mode::Mode;
-use console::run::Face;
+use console::run::Frontend;
 use fleet::worker::Program;
 use record::Exit;
 
@@ -42,7 +42,7 @@ pub(crate) fn run(
             ));
         }
     };
-    let face = Face {
+    let face = Frontend {
         version: VERSION,
         commit: COMMIT,
         program: part,

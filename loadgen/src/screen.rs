@@ -11,8 +11,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use agent_drive::files::{Durability, replace};
-use console::run::end;
-use console::told::{self, tell};
+use console::output::{self, print_diagnostic};
+use console::run::raise_interrupt;
 use fleet::run::{DashboardRequest, Interrupt, Run};
 use record::{RunResult, Snapshot, replay};
 use tokio::sync::watch;
@@ -60,7 +60,7 @@ impl Show {
         Terminal::take(io::stderr())
             .inspect_err(|error| {
                 if self.choice == ScreenChoice::On {
-                    tell(&format!("screen: cannot use stderr: {error}"));
+                    print_diagnostic(&format!("screen: cannot use stderr: {error}"));
                 }
             })
             .ok()
@@ -91,7 +91,7 @@ pub(crate) fn show(
         out: out.to_owned(),
         breaks_at,
     };
-    told::keep();
+    output::start_buffering();
     let named = std::thread::Builder::new().name(THREAD.to_owned());
     let shown = named.spawn(move || {
         // Dropped after the terminal, or the lines would go with the screen.
@@ -102,8 +102,8 @@ pub(crate) fn show(
     match shown {
         Ok(thread) => Some(thread),
         Err(error) => {
-            told::release();
-            tell(&format!("screen: cannot start its thread: {error}"));
+            output::stop_buffering();
+            print_diagnostic(&format!("screen: cannot start its thread: {error}"));
             None
         }
     }
@@ -138,7 +138,7 @@ struct Released;
 
 impl Drop for Released {
     fn drop(&mut self) {
-        told::release();
+        output::stop_buffering();
     }
 }
 
@@ -204,8 +204,8 @@ struct Live {
 impl Source for Live {
     fn press(&mut self, wish: Wish, screen: &mut Screen) {
         match wish {
-            Wish::Quit => end(&self.interrupt, Interrupt::Gently),
-            Wish::QuitAtOnce => end(&self.interrupt, Interrupt::AtOnce),
+            Wish::Quit => raise_interrupt(&self.interrupt, Interrupt::Gently),
+            Wish::QuitAtOnce => raise_interrupt(&self.interrupt, Interrupt::AtOnce),
             Wish::SnapshotNow => screen.tells(&self.keep_snapshot()),
             Wish::HoldArrivals => {
                 self.wanted.send_modify(|wanted| wanted.held = !wanted.held);
@@ -233,7 +233,7 @@ impl Source for Live {
                 screen.see(snapshot);
             }
         }
-        for line in told::fresh() {
+        for line in output::take_new_lines() {
             news = News::Something;
             screen.log(&line);
         }
@@ -254,11 +254,11 @@ impl Live {
         let text = snapshot.to_text() + "\n";
         match replace(&file, 0o666, text.as_bytes(), Durability::ProgramEnd) {
             Ok(()) => {
-                tell(&format!("snapshot: {}", file.display()));
+                print_diagnostic(&format!("snapshot: {}", file.display()));
                 format!("{name} is in {}", self.out.display())
             }
             Err(error) => {
-                tell(&format!(
+                print_diagnostic(&format!(
                     "{}: the snapshot was not written: {error}",
                     file.display()
                 ));

@@ -13,12 +13,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use console::Usage;
+use console::output::{self, one_line, print_diagnostic, print_line};
 use console::read::scenario;
 use console::run::{
-    Interrupts, Kept, RESULTS, can_be_made, in_json, not_started, onlooker, place, report,
-    set_result_aside, tell_steps, told_beside, unwritten, verdict,
+    Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
+    create_result_directory, decision_json, not_started, print_notes, print_steps, print_verdict,
+    report, report_write_failure, set_result_aside,
 };
-use console::told::{self, answer, one_line, tell};
 use fleet::run::NotStarted;
 use fleet::usage::runtime_threads;
 use fleet::virtual_time::{
@@ -56,11 +57,13 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
             "--trace {trace}: this would overwrite the scenario; choose another file"
         )));
     }
-    let (interrupts, runtime) = match onlooker() {
-        Ok(onlooker) => onlooker,
+    let (interrupts, runtime) = match create_listener() {
+        Ok(onlooker) => create_listener,
         Err(missing) => return Ok(aborted(&options, scenario.seed, vec![missing])),
     };
-    if let Err(missing) = can_be_made(options.out.as_deref().unwrap_or(Path::new(RESULTS))) {
+    if let Err(missing) =
+        check_result_directory(options.out.as_deref().unwrap_or(Path::new(RESULTS)))
+    {
         return Ok(aborted(&options, scenario.seed, vec![missing]));
     }
     match options.seeds {
@@ -98,7 +101,7 @@ fn aborted(options: &SimOptions, seed: u64, missing: Vec<String>) -> Exit {
         preflight: missing,
         ..Findings::default()
     });
-    answer(&of_seed(seed, &decision, None, &again(options, seed)));
+    print_line(&of_seed(seed, &decision, None, &again(options, seed)));
     decision.exit
 }
 
@@ -115,7 +118,7 @@ fn one(
     runtime: &Runtime,
 ) -> Result<Exit, Usage> {
     // The trace may lie beside the result, in a folder that is not there yet.
-    let out = match place(options.out.clone(), &scenario.name) {
+    let out = match create_result_directory(options.out.clone(), &scenario.name) {
         Ok(out) => out,
         Err(missing) => return Ok(aborted(options, scenario.seed, vec![missing])),
     };
@@ -139,11 +142,11 @@ fn one(
                 biased;
                 ended = &mut running => break ended,
                 _ = interrupts.next() => {
-                    tell("interrupted: reporting partial results");
+                    print_diagnostic("interrupted: reporting partial results");
                     progress.end();
                 }
                 _ = lines.tick() => {
-                    told::progress(&format!("{} of {duration} simulated", Micros::from(progress.at())));
+                    output::progress(&format!("{} of {duration} simulated", Micros::from(progress.at())));
                 }
             }
         }
@@ -158,18 +161,21 @@ fn one(
     };
     // The run is what it was: its result says so, and the program's end that nobody can look into it.
     let decision = match (&options.trace, trace.map(|trace| trace.finish())) {
-        (Some(file), Some(Err(error))) => unwritten("trace", file, &error, decision),
+        (Some(file), Some(Err(error))) => report_write_failure("trace", file, &error, decision),
         _ => decision,
     };
-    tell_steps(&result.timeline, &mut BTreeSet::new());
-    let kept = Some(Kept::of(&result, &out));
+    print_steps(&result.timeline, &mut BTreeSet::new());
+    let kept = Some(SavedResult::write(&result, &out));
     if !options.json {
         return Ok(report(&result, kept, decision));
     }
-    let file = kept.as_ref().and_then(Kept::path).map(Path::to_owned);
-    let decision = told_beside(&result, kept, decision);
+    let file = kept
+        .as_ref()
+        .and_then(SavedResult::path)
+        .map(Path::to_owned);
+    let decision = print_notes(&result, kept, decision);
     let again = again(options, seed);
-    answer(&of_seed(seed, &decision, file.as_deref(), &again));
+    print_line(&of_seed(seed, &decision, file.as_deref(), &again));
     Ok(decision.exit)
 }
 
@@ -180,10 +186,10 @@ fn open_trace(path: &Path) -> Result<Trace, String> {
 }
 
 fn of_seed(seed: u64, decision: &Decision, result: Option<&Path>, again: &str) -> String {
-    let mut told = in_json(decision, result);
-    told["seed"] = seed.into();
-    told["command"] = again.into();
-    told.to_string()
+    let mut told = decision_json(decision, result);
+    output["seed"] = seed.into();
+    output["command"] = again.into();
+    output.to_string()
 }
 
 /// The shortest command that runs a seed again.
@@ -361,7 +367,7 @@ impl Sweep<'_> {
                             self.see(self.next, ended);
                             self.next = self.next.saturating_add(1);
                         }
-                        if !told::is_heard() {
+                        if !output::is_stdout_open() {
                             return false;
                         }
                     }
@@ -369,7 +375,7 @@ impl Sweep<'_> {
                 },
                 _ = lines.tick() => {
                     let done = self.next - seeds.first;
-                    told::progress(&format!("{}, {} did not pass", of(done, seeds), done - self.findings.held));
+                    output::progress(&format!("{}, {} did not pass", of(done, seeds), done - self.findings.held));
                 }
             }
         }
@@ -389,10 +395,10 @@ impl Sweep<'_> {
         let again = again(self.options, seed);
         if self.options.json {
             let file = kept.flatten();
-            answer(&of_seed(seed, &decision, file.as_deref(), &again));
+            print_line(&of_seed(seed, &decision, file.as_deref(), &again));
         } else if decision.exit != Exit::Held {
             let line = decision.line().unwrap_or_default();
-            answer(&format!("seed {seed}: {line}; again: {again}"));
+            print_line(&format!("seed {seed}: {line}; again: {again}"));
         }
         if let (Exit::Held, Some((_, caveats))) = (decision.exit, decision.reason.split_once("; "))
         {
@@ -406,15 +412,15 @@ impl Sweep<'_> {
     /// Writes the result of a seed; answers where it is.
     fn keep(&mut self, seed: u64, result: &RunResult) -> Option<PathBuf> {
         self.has_result = true;
-        let out = place(self.options.out.clone(), &self.name);
-        match out.and_then(|out| Kept::of(result, &out).file()) {
+        let out = create_result_directory(self.options.out.clone(), &self.name);
+        match out.and_then(|out| SavedResult::write(result, &out).file()) {
             Ok(file) => {
-                tell(&format!("result of seed {seed}: {}", file.display()));
+                print_diagnostic(&format!("result of seed {seed}: {}", file.display()));
                 Some(file)
             }
             Err(why) => {
                 let lost = format!("the result of seed {seed} was not written: {why}");
-                tell(&one_line(&lost));
+                print_diagnostic(&one_line(&lost));
                 None
             }
         }
@@ -426,7 +432,7 @@ impl Sweep<'_> {
         if !is_whole {
             let failed = done - self.findings.held;
             let told = format!("interrupted: {}, {failed} did not pass", of(done, seeds));
-            self.findings.interrupted.push(told);
+            self.findings.interrupted.push(output);
         }
         let mut decision = decide(&self.findings);
         if decision.exit == Exit::Held {
@@ -439,9 +445,9 @@ impl Sweep<'_> {
             }
         }
         match self.options.json {
-            false => verdict(&decision),
+            false => print_verdict(&decision),
             // Else what is missing would look as if it had passed.
-            true if !is_whole => tell(&decision.reason),
+            true if !is_whole => print_diagnostic(&decision.reason),
             true => {}
         }
         decision.exit

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use console::Usage;
+use console::output::{print_diagnostic, print_line};
 use console::read::{open, unreadable};
-use console::run::{Interrupts, RESULT, judged};
-use console::told::{answer, tell};
+use console::run::{Interrupts, RESULT, evaluation_lines};
 use fleet::usage::check_thread_capacity;
 use record::evaluation::grouped;
 use record::statistics::Distribution;
@@ -30,12 +30,12 @@ pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<E
     match on_screen(show, &result) {
         Ok(Some(exit)) => return Ok(exit),
         Ok(None) => {}
-        Err(error) => tell(&format!("screen: cannot start: {error}")),
+        Err(error) => print_diagnostic(&format!("screen: cannot start: {error}")),
     }
     for line in in_words(&result, show.look()) {
-        answer(&line);
+        print_line(&line);
     }
-    answer(&verdict(&result));
+    print_line(&verdict(&result));
     Ok(Exit::Held)
 }
 
@@ -74,7 +74,7 @@ fn on_screen(show: Show, result: &Arc<RunResult>) -> io::Result<Option<Exit>> {
         let (result, stop) = (Arc::clone(result), Arc::clone(&stop));
         runtime.spawn_blocking(move || {
             let mut log = about(&result);
-            log.extend(judged(&result));
+            log.extend(evaluation_lines(&result));
             log.push(verdict(&result));
             show_again(show, &result, &log, &stop)
         })
@@ -106,7 +106,7 @@ fn in_words(result: &RunResult, look: Look) -> Vec<String> {
     lines.extend(screen.in_words());
     lines.extend(latencies(result));
     lines.extend(record::summary::errors(result));
-    lines.extend(judged(result));
+    lines.extend(evaluation_lines(result));
     lines
 }
 

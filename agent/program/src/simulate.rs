@@ -5,24 +5,24 @@ use std::process::ExitCode;
 
 use command_line::LogFormat;
 use console::options::{RunOptions, WorkerOptions};
-use console::run::{Face, run};
-use console::{ended, worker};
+use console::run::{Frontend, run};
+use console::{exit_code, worker};
 
 const NAME: &str = env!("CARGO_PKG_NAME");
 
 pub(crate) fn simulate(options: RunOptions, log: &str, format: LogFormat) -> ExitCode {
     let words = ["--log", log, "--log-format", format.as_str(), "worker"];
-    let face = Face {
+    let face = Frontend {
         version: (NAME, env!("CARGO_PKG_VERSION")),
         commit: None,
         program: worker::program(NAME, &words),
         keeps_results: false,
         show: |_: &_, _: &_| None,
     };
-    ended(run(options, face))
+    exit_code(run(options, face))
 }
 
 /// Is a part of a simulation.
 pub(crate) fn work(options: WorkerOptions) -> ExitCode {
-    ended(worker::work(options))
+    exit_code(worker::work(options))
 }

@@ -7,20 +7,20 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::told::tell;
+use crate::output::print_diagnostic;
 
 /// Listens for SIGINT, SIGTERM and SIGHUP.
 pub struct Interrupts {
     interrupt: Signal,
     terminate: Signal,
-    /// None under `nohup`.
+    /// `None` under `nohup`.
     hangup: Option<Signal>,
 }
 
 /// The effect of a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
-    /// Escalate to the next way of ending.
+pub enum SignalEffect {
+    /// Escalate from running to a graceful stop, and from there to an immediate one.
     Harder,
     /// End gracefully, even if repeated. Both the shell and the kernel signal a closed terminal, and `timeout` signals both a
     /// process and its group.
@@ -28,12 +28,9 @@ pub enum Wanted {
 }
 
 impl Interrupts {
-    /// Listens from now on.
-    ///
-    /// # Errors
-    /// If the signal handlers cannot be installed.
+    /// Installs the signal handlers.
     pub fn listen(runtime: &Runtime) -> io::Result<Self> {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -48,13 +45,13 @@ impl Interrupts {
     /// Waits for the next signal, and raises `interrupt` accordingly.
     pub async fn forward(&mut self, interrupt: &watch::Sender<Interrupt>) {
         match self.next().await {
-            Wanted::Harder => harder(interrupt),
-            Wanted::Gently => end(interrupt, Interrupt::Gently),
+            SignalEffect::Harder => escalate(interrupt),
+            SignalEffect::Gently => raise_interrupt(interrupt, Interrupt::Gently),
         }
     }
 
     /// Waits for the next signal.
-    pub async fn next(&mut self) -> Wanted {
+    pub async fn next(&mut self) -> SignalEffect {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -62,9 +59,9 @@ impl Interrupts {
             }
         };
         tokio::select! {
-            _ = self.interrupt.recv() => Wanted::Harder,
-            _ = self.terminate.recv() => Wanted::Gently,
-            _ = hangup => Wanted::Gently,
+            _ = self.interrupt.recv() => SignalEffect::Harder,
+            _ = self.terminate.recv() => SignalEffect::Gently,
+            _ = hangup => SignalEffect::Gently,
         }
     }
 }
@@ -77,24 +74,24 @@ fn ignores_hangup(status: &str) -> bool {
         .is_some_and(|ignored| ignored & 1 == 1)
 }
 
-fn harder(interrupt: &watch::Sender<Interrupt>) {
+fn escalate(interrupt: &watch::Sender<Interrupt>) {
     let next = match *interrupt.borrow() {
         Interrupt::No => Interrupt::Gently,
         Interrupt::Gently | Interrupt::AtOnce => Interrupt::AtOnce,
     };
-    end(interrupt, next);
+    raise_interrupt(interrupt, next);
 }
 
-/// Raises `interrupt` to `how`, unless it is already there.
-pub fn end(interrupt: &watch::Sender<Interrupt>, how: Interrupt) {
-    if how <= *interrupt.borrow() {
+/// Raises `interrupt` to `level`, unless it is already at least that high.
+pub fn raise_interrupt(interrupt: &watch::Sender<Interrupt>, level: Interrupt) {
+    if level <= *interrupt.borrow() {
         return;
     }
-    tell(match how {
+    print_diagnostic(match level {
         Interrupt::AtOnce => "interrupted: reporting immediately",
         _ => "interrupted: waiting for requests in flight; interrupt again to report immediately",
     });
-    interrupt.send_replace(how);
+    interrupt.send_replace(level);
 }
 
 #[cfg(test)]
@@ -102,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ignored_hangup_is_detected() {
+    fn detects_ignored_hangup() {
         let rows = [
             ("Name:\tx\nSigIgn:\t0000000000000001\nSigCgt:\t0\n", true),
             ("SigIgn:\t0000000000001003\n", true),

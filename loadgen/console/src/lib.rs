@@ -5,29 +5,29 @@
 mod interrupts;
 pub mod mode;
 pub mod options;
+pub mod output;
 mod preparation;
 pub mod read;
 pub mod reports;
 pub mod run;
-pub mod told;
 pub mod worker;
 
 use std::process::ExitCode;
 
 use record::Exit;
 
-/// What was asked for cannot be meant; text for a person, a line a mistake. Exit code 2.
+/// A usage error, with one line of text per problem. The exit code is 2.
 #[derive(Debug)]
 pub struct Usage(pub String);
 
-/// How the program ends, once it has said what there is to say.
-pub fn ended(done: Result<Exit, Usage>) -> ExitCode {
-    let exit = done.unwrap_or_else(|Usage(text)| {
-        // What is wrong in a file may be anything.
+/// Prints a usage error, if any, and returns the process's exit code.
+pub fn exit_code(result: Result<Exit, Usage>) -> ExitCode {
+    let exit = result.unwrap_or_else(|Usage(text)| {
+        // The message may quote arbitrary file content.
         text.trim_end()
             .lines()
-            .for_each(|line| told::tell(&told::one_line(line)));
+            .for_each(|line| output::print_diagnostic(&output::one_line(line)));
         Exit::Usage
     });
-    ExitCode::from(told::if_told(exit).code())
+    ExitCode::from(output::check_stdout(exit).code())
 }

@@ -10,7 +10,7 @@ use record::shard::ShardId;
 use record::{Micros, Snapshot, progress_line};
 use scenario::Scenario;
 
-use crate::told::{one_line, tell};
+use crate::output::{one_line, print_diagnostic};
 
 /// The kind of a live run.
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +40,7 @@ impl Mode {
         options: Options,
         external: &ExternalOptions,
     ) -> Result<Ready, NotStarted> {
-        let (ready, more) = match self {
+        let (ready, extra_lines) = match self {
             Self::Whole { abort_on_failure } => {
                 let prepared = prepare_with(scenario, options, external)?;
                 let prepared = if abort_on_failure {
@@ -72,7 +72,10 @@ impl Mode {
             Ready::Whole(prepared) => prepared.preflight_messages(),
             Ready::Shard(prepared, _) => prepared.preflight(),
         };
-        preflight.iter().chain(&more).for_each(|line| tell(line));
+        preflight
+            .iter()
+            .chain(&extra_lines)
+            .for_each(|line| print_diagnostic(line));
         Ok(ready)
     }
 
@@ -110,7 +113,7 @@ impl Ready {
 }
 
 fn print_event(event: Event<'_>) {
-    tell(&one_line(&match event {
+    print_diagnostic(&one_line(&match event {
         Event::Started(agents, purpose) => {
             format!("measuring {} agents ({purpose})", grouped(agents))
         }

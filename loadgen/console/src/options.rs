@@ -1,4 +1,4 @@
-//! What a run is told on the command line; every option is also an environment variable.
+//! The command-line options of a run. Each is also available as an environment variable.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -14,11 +14,12 @@ use fleet::worker::Program;
 /// The argument that names a scenario.
 pub const SCENARIO: &str = "scenario";
 
-/// What is logged to stderr if nobody says so: what agents note is counted. What this machine trusts may be unreadable, and
-/// nobody else says why.
+/// The default log filter. Agents' events are off, because they are counted instead. The platform
+/// verifier's warnings are on, because they are the only explanation if the system's trust store is
+/// unreadable.
 pub const LOG: &str = "error,agent_drive=off,rustls_platform_verifier=warn";
 
-/// How a run ends, for a program's help.
+/// The exit codes, for a binary's help text.
 pub const EXIT_CODES: &str = "Exit codes:
   0    all expectations passed
   1    an expectation failed
@@ -139,8 +140,8 @@ pub struct RunOptions {
     pub external: Box<ExternalArgs>,
 }
 
-/// How long a portal may take to respond at all before the run starts.
-const REACH_WITHIN: Duration = Duration::from_secs(10);
+/// How long to wait for the portal's first response before the run starts.
+const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options of a run that starts `program` as its workers, and records this version and commit.
 pub fn fleet_options(
@@ -151,7 +152,7 @@ pub fn fleet_options(
     Options {
         portal: None,
         owns_target: false,
-        reach_within: REACH_WITHIN,
+        reach_within: REACHABILITY_TIMEOUT,
         versions: [(name.to_owned(), version.to_owned())].into(),
         commit: commit.map(str::to_owned),
         shards: Some(Sharding {
@@ -249,12 +250,13 @@ impl ExternalArgs {
     }
 }
 
-/// A flag as the environment says it: `0`, `no`, `false`, `off` and nothing at all are no, any other word is yes.
+/// Parses a flag's environment variable. `0`, `no`, `false`, `off` and the empty string are false,
+/// and other values are true.
 pub fn yes_or_no() -> FalseyValueParser {
     FalseyValueParser::new()
 }
 
-/// A part of a run that is split into processes.
+/// Options of a worker process.
 #[derive(Debug, Args)]
 pub struct WorkerOptions {
     /// The part to run.
@@ -262,7 +264,7 @@ pub struct WorkerOptions {
     pub part: WorkerPart,
 }
 
-/// A part of a run that has a process of its own.
+/// The part of a run that a worker process executes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum WorkerPart {
     /// The agents of a shard.

@@ -7,10 +7,10 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep_until};
 
 use crate::interrupts::Interrupts;
-use crate::told::tell;
+use crate::output::print_diagnostic;
 
 /// How long a preparation may take before it is announced.
-const SILENT_FOR: Duration = Duration::from_secs(2);
+const ANNOUNCE_AFTER: Duration = Duration::from_secs(2);
 
 /// A signal listener and its runtime.
 type Listener = (Interrupts, Runtime);
@@ -23,34 +23,34 @@ pub fn prepare<T: Send + 'static>(
 ) -> Option<(T, Listener)> {
     let command = token_command.clone();
     let announcement = listener.1.spawn(async move {
-        sleep_until(Instant::now() + SILENT_FOR).await;
-        tell(match command.is_running() {
+        sleep_until(Instant::now() + ANNOUNCE_AFTER).await;
+        print_diagnostic(match command.is_running() {
             true => "preparing: waiting for the --tokens command",
             false => "preparing",
         });
     });
-    let done = unless_interrupted(listener, token_command, work);
+    let result = unless_interrupted(listener, token_command, work);
     announcement.abort();
-    done
+    result
 }
 
-/// Runs `work` on another thread. After a signal, kills the token command and returns none; the caller must then exit, because
-/// `work` is still running.
+/// Runs `work` on another thread. After a signal, kills the token command and returns `None`; the
+/// caller must then exit, because `work` is still running.
 pub fn unless_interrupted<T: Send + 'static>(
     (mut interrupts, runtime): Listener,
     token_command: &TokenCommand,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<(T, Listener)> {
-    let working = runtime.spawn_blocking(work);
-    let done = runtime.block_on(async {
+    let task = runtime.spawn_blocking(work);
+    let result = runtime.block_on(async {
         tokio::select! {
             biased;
             _ = interrupts.next() => None,
-            done = working => Some(done),
+            result = task => Some(result),
         }
     });
-    match done {
-        Some(Ok(done)) => Some((done, (interrupts, runtime))),
+    match result {
+        Some(Ok(value)) => Some((value, (interrupts, runtime))),
         Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),
         None => {
             token_command.end();

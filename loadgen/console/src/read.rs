@@ -1,4 +1,4 @@
-//! From what is written on the command line to a scenario: a file, or a shipped one's name.
+//! Loads the scenario that the command line names: a file or a shipped scenario.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use crate::Usage;
 use crate::options::ScenarioOptions;
 
-/// The names of the shipped scenarios whose agents all speak the portal protocol, for a program's help.
+/// The names of the shipped scenarios whose agents all use the portal protocol, for a binary's help
+/// text.
 pub fn shipped_names() -> String {
     let speaks_pbx = |shipped: &&shipped::Shipped| {
         Scenario::parse(shipped.name, shipped.text)
@@ -26,87 +27,78 @@ pub fn shipped_names() -> String {
         .join(", ")
 }
 
-/// Whatever is wrong with it, for a person.
-impl From<NoScenario> for Usage {
-    fn from(none: NoScenario) -> Self {
-        Usage(match none {
-            NoScenario::Unreadable(why) => why,
-            NoScenario::Mistakes(mistakes) => mistakes.to_string(),
+impl From<LoadError> for Usage {
+    fn from(error: LoadError) -> Self {
+        Usage(match error {
+            LoadError::Unreadable(reason) => reason,
+            LoadError::Mistakes(errors) => errors.to_string(),
         })
     }
 }
 
-impl NoScenario {
-    /// For programs: a list of what is wrong, as [`Mistakes::to_json`] has it.
+impl LoadError {
+    /// The errors as a JSON array, in the format of [`Mistakes::to_json`].
     pub fn to_json(&self, file: &str) -> Value {
         match self {
-            Self::Mistakes(mistakes) => mistakes.to_json(),
-            Self::Unreadable(why) => {
-                json!([{ "file": file, "key": "", "what": why, "suggestion": null }])
+            Self::Mistakes(errors) => errors.to_json(),
+            Self::Unreadable(reason) => {
+                json!([{ "file": file, "key": "", "what": reason, "suggestion": null }])
             }
         }
     }
 }
 
-/// Why there is no scenario.
+/// The reason why a scenario could not be loaded.
 #[derive(Debug)]
-pub enum NoScenario {
-    /// There is no text to read.
+pub enum LoadError {
+    /// The file could not be read, or there is no shipped scenario with this name.
     Unreadable(String),
-    /// The text has mistakes.
+    /// The scenario is invalid.
     Mistakes(ValidationErrors),
 }
 
-/// Reads the scenario and sets what the command line says otherwise.
-///
-/// # Errors
-/// It cannot be read, or has mistakes: all of them.
-pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, NoScenario> {
+/// Loads and validates the scenario, and applies the command-line overrides.
+pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
     scenario_with_source(options).map(|(scenario, _)| scenario)
 }
 
-/// Like [`scenario()`], and also returns the scenario's text with its secrets.
-///
-/// # Errors
-/// If it cannot be read or is invalid.
-pub fn scenario_with_source(options: &ScenarioOptions) -> Result<(Scenario, String), NoScenario> {
+/// Like [`scenario()`], and also returns the source text including its secrets.
+pub fn scenario_with_source(options: &ScenarioOptions) -> Result<(Scenario, String), LoadError> {
     let overrides = Overrides {
         agents: options.agents,
         duration: options.duration.clone(),
         seed: options.seed,
     };
-    let text = text(&options.scenario).map_err(NoScenario::Unreadable)?;
+    let text = read_source(&options.scenario).map_err(LoadError::Unreadable)?;
     let scenario = Scenario::parse_with(&options.scenario, &text, overrides);
-    Ok((scenario.map_err(NoScenario::Mistakes)?, text))
+    Ok((scenario.map_err(LoadError::Mistakes)?, text))
 }
 
-/// What looks like a file is one; anything else may be a shipped scenario's name, also where a folder is called so, as one with
-/// its results may be.
-fn text(name: &str) -> Result<String, String> {
+/// Reads `name` as a file if it looks like a path or is an existing file, and otherwise as a
+/// shipped scenario. A directory with that name is ignored, because it may hold the scenario's
+/// results.
+fn read_source(name: &str) -> Result<String, String> {
     let path = Path::new(name);
-    let is_there = path.exists() && !path.is_dir();
-    let names_a_file = name.contains(['/', '\\']) || name.ends_with(".toml") || is_there;
-    match names_a_file {
-        true => file(path).map_err(|why| format!("{name}: {why}")),
+    let exists = path.exists() && !path.is_dir();
+    let is_path = name.contains(['/', '\\']) || name.ends_with(".toml") || exists;
+    match is_path {
+        true => read_file(path).map_err(|reason| format!("{name}: {reason}")),
         false => shipped::find(name).map(|shipped| shipped.text.to_owned()),
     }
 }
 
-/// Why a file gives no text, for a person.
+/// The error message for a file that cannot be read.
 pub fn unreadable(error: io::Error) -> String {
     format!("cannot read the file: {error}")
 }
 
-/// Opens what has an end: a file, or a pipe that is open already. A pipe with a name waits for somebody to write to it, and
-/// devices go on for ever.
-///
-/// # Errors
-/// It cannot be opened, or is something else than was expected.
+/// Opens a regular file or an inherited pipe. Rejects named pipes, which block until there is a
+/// writer, and devices, which may never end. `expected` describes the file in the error message.
 pub fn open(path: &Path, expected: &str) -> Result<File, String> {
     let kind = fs::metadata(path).map_err(unreadable)?.file_type();
-    let is_open = OPEN_ALREADY.iter().any(|open| path.starts_with(open));
+    let is_inherited = INHERITED_PATHS.iter().any(|open| path.starts_with(open));
     let other = match kind {
-        _ if kind.is_file() || kind.is_fifo() && is_open => {
+        _ if kind.is_file() || kind.is_fifo() && is_inherited => {
             return File::open(path).map_err(unreadable);
         }
         _ if kind.is_dir() => "a directory",
@@ -119,15 +111,15 @@ pub fn open(path: &Path, expected: &str) -> Result<File, String> {
     ))
 }
 
-/// Where a process has the files that it was started with.
-const OPEN_ALREADY: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc/self/fd"];
+/// The paths of inherited file descriptors.
+const INHERITED_PATHS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc/self/fd"];
 
-fn file(path: &Path) -> Result<String, String> {
-    // No more than a scenario may have is read, whatever the file's size is said to be.
+fn read_file(path: &Path) -> Result<String, String> {
+    // Limit the read itself, because the reported file size may be wrong.
     let mut bytes = Vec::new();
     let file = open(path, "a scenario file")?;
-    let most = BYTES_MAX as u64 + 1;
-    file.take(most)
+    let limit = BYTES_MAX as u64 + 1;
+    file.take(limit)
         .read_to_end(&mut bytes)
         .map_err(unreadable)?;
     if bytes.len() > BYTES_MAX {
@@ -137,7 +129,7 @@ fn file(path: &Path) -> Result<String, String> {
         ));
     }
     String::from_utf8(bytes).map_err(|error| {
-        let at = error.utf8_error().valid_up_to();
-        format!("invalid UTF-8 at byte {at}; expected a scenario file")
+        let offset = error.utf8_error().valid_up_to();
+        format!("invalid UTF-8 at byte {offset}; expected a scenario file")
     })
 }

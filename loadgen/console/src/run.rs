@@ -1,8 +1,9 @@
-//! A run: from a scenario to a verdict, a result file and an exit code.
+//! Runs a scenario, and produces a verdict, a result file and an exit code.
 //!
-//! While it runs, a live screen where its program has one, else a plain line every five seconds on stderr; the verdict
-//! is the last line on stdout. Ctrl-C ends the run gently, a second one at once, and a terminal that hangs up ends it
-//! gently; all leave a report. Before the run has begun there is nothing to report, and it ends at once.
+//! During the run, the binary's dashboard shows the progress if it has one. Otherwise a line goes
+//! to stderr every five seconds. The verdict is the last line on stdout. Ctrl-C or a hangup stops
+//! the run gracefully, and a second Ctrl-C immediately; all of these leave a report. Before the run
+//! has started there is nothing to report, so a signal ends the process at once.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,43 +27,44 @@ use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::Usage;
-pub use crate::interrupts::{Interrupts, Wanted, end};
+pub use crate::interrupts::{Interrupts, SignalEffect, raise_interrupt};
 use crate::mode::Mode;
 use crate::options::{RunOptions, fleet_options};
+use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::scenario;
 use crate::reports;
-use crate::told::{self, answer, one_line, tell};
 
-/// How wide the load of a run is drawn.
+/// The width of the load sparkline.
 const LOAD_COLUMNS: usize = 60;
-/// Where results go if nobody says where.
+/// The default parent directory for results.
 pub const RESULTS: &str = "loadgen-results";
-/// The file that everything else is made from.
+/// The result file, from which all reports are generated.
 pub const RESULT: &str = "result.json";
-/// What the result of the run before is called, once another one is asked for.
-const RESULT_BEFORE: &str = "result-before.json";
+/// The name to which a previous run's result file is moved.
+const PREVIOUS_RESULT: &str = "result-before.json";
 
-/// What a program adds to a run.
+/// The settings that differ between the binaries that run scenarios.
 #[derive(Debug)]
-pub struct Face<S> {
-    /// Its name and its version.
+pub struct Frontend<S> {
+    /// The binary's name and version.
     pub version: (&'static str, &'static str),
-    /// The commit that it was built from, where that is known.
+    /// The commit that the binary was built from, if known.
     pub commit: Option<&'static str>,
-    /// How the run starts it as a part of itself.
+    /// How to start the binary as a worker process.
     pub program: Program,
-    /// Whether a result goes to a folder of its own where none is named; else it is written only where one is.
+    /// Whether to write the result to a new directory if `--out` is not given.
     pub keeps_results: bool,
-    /// Shows a run whose result goes to this folder, where that is wanted and can be; plain lines do it else.
+    /// Starts a dashboard for a run with this result directory. If it returns `None`, progress
+    /// lines are printed instead.
     pub show: S,
 }
 
-/// Runs a scenario, and says what comes of it.
+/// Runs a scenario and prints its verdict.
 ///
 /// # Errors
-/// When what was asked for cannot be meant.
-pub fn run<S>(options: RunOptions, face: Face<S>) -> Result<Exit, Usage>
+/// If the options or the scenario are invalid.
+pub fn run<S>(options: RunOptions, frontend: Frontend<S>) -> Result<Exit, Usage>
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
@@ -71,7 +73,7 @@ where
             abort_on_failure: false,
         },
         options,
-        face,
+        frontend,
     )
 }
 
@@ -79,203 +81,216 @@ where
 ///
 /// # Errors
 /// If the options or the scenario are invalid.
-pub fn run_as<S>(mode: Mode, mut options: RunOptions, face: Face<S>) -> Result<Exit, Usage>
+pub fn run_as<S>(mode: Mode, mut options: RunOptions, frontend: Frontend<S>) -> Result<Exit, Usage>
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
     let scenario = scenario(&options.scenario)?;
     let token_command = TokenCommand::default();
     let (json, out) = (options.json, options.out.take());
-    let base = fleet_options(face.version, face.commit, face.program);
+    let base = fleet_options(frontend.version, frontend.commit, frontend.program);
     let (fleet_options, external) = options.into_options(base, token_command.clone());
-    let onlooker = match onlooker() {
-        Ok(onlooker) => onlooker,
-        Err(missing) => return Ok(not_started(vec![missing], json)),
+    let listener = match create_listener() {
+        Ok(listener) => listener,
+        Err(problem) => return Ok(not_started(vec![problem], json)),
     };
-    let results = match (out, face.keeps_results) {
-        (Some(out), _) => Results::In(out),
-        (None, true) => Results::Beside,
-        (None, false) => Results::Nowhere,
+    let destination = match (out, frontend.keeps_results) {
+        (Some(out), _) => Destination::Explicit(out),
+        (None, true) => Destination::Generated,
+        (None, false) => Destination::Discard,
     };
-    let starting = move || start(mode, scenario, fleet_options, &external, results);
-    let Some((started, (mut interrupts, runtime))) = prepare(onlooker, &token_command, starting)
+    let starting = move || start(mode, scenario, fleet_options, &external, destination);
+    let Some((started, (mut interrupts, runtime))) = prepare(listener, &token_command, starting)
     else {
         return Ok(interrupted_before_start(json));
     };
     let (run, out) = match started {
         Ok(started) => started,
-        Err(NotStarted::Usage(mistakes)) => return Err(Usage(mistakes.join("\n"))),
-        Err(NotStarted::Preflight(missing)) => return Ok(not_started(missing, json)),
+        Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
+        Err(NotStarted::Preflight(problems)) => return Ok(not_started(problems, json)),
     };
-    let screen = out.as_deref().and_then(|out| (face.show)(&run, out));
-    runtime.block_on(look_on(mode, &run, &mut interrupts));
+    let screen = out.as_deref().and_then(|out| (frontend.show)(&run, out));
+    runtime.block_on(observe(mode, &run, &mut interrupts));
     let (result, decision) = run.wait();
-    // Before the screen leaves: a terminal that takes nothing any more may hold it up for good.
-    let kept = out.as_deref().map(|out| Kept::of(&result, out));
+    // Save before joining the dashboard thread, which a stalled terminal may block forever.
+    let saved = out.as_deref().map(|out| SavedResult::write(&result, out));
     if let Some(screen) = screen {
-        // A panic of it was told when it came, and the run is none the worse for it.
+        // A panic in the dashboard has already been printed, and does not affect the run.
         let _ = screen.join();
     }
-    Ok(conclude(&result, kept, decision, json))
+    Ok(conclude(&result, saved, decision, json))
 }
 
 /// Prints a run's summary and verdict, or with `json` one object.
-pub fn conclude(result: &RunResult, kept: Option<Kept>, decision: Decision, json: bool) -> Exit {
+pub fn conclude(
+    result: &RunResult,
+    saved: Option<SavedResult>,
+    decision: Decision,
+    json: bool,
+) -> Exit {
     if !json {
-        return report(result, kept, decision);
+        return report(result, saved, decision);
     }
-    let file = kept.as_ref().and_then(Kept::path).map(Path::to_owned);
-    let decision = told_beside(result, kept, decision);
-    let mut output = in_json(&decision, file.as_deref());
+    let file = saved
+        .as_ref()
+        .and_then(SavedResult::path)
+        .map(Path::to_owned);
+    let decision = print_notes(result, saved, decision);
+    let mut output = decision_json(&decision, file.as_deref());
     if let Some(capacity) = &result.capacity {
         output["capacity"] = json!(capacity);
     }
-    answer(&output.to_string());
+    print_line(&output.to_string());
     decision.exit
 }
 
-/// Where the result of a run goes.
-enum Results {
-    /// To this folder.
-    In(PathBuf),
-    /// To a folder of its own among those of other runs.
-    Beside,
-    Nowhere,
+/// Where a run's result is written.
+enum Destination {
+    /// The directory given by `--out`.
+    Explicit(PathBuf),
+    /// A new directory under [`RESULTS`].
+    Generated,
+    Discard,
 }
 
-/// What it takes to look on at a run.
+/// Creates the signal listener and the runtime that observe a run.
 ///
 /// # Errors
-/// When the system gives no room for it.
-pub fn onlooker() -> Result<(Interrupts, Runtime), String> {
-    let onlooker = check_thread_capacity(1)
+/// If the system lacks the resources, such as threads.
+pub fn create_listener() -> Result<(Interrupts, Runtime), String> {
+    let listener = check_thread_capacity(1)
         .and_then(|()| Builder::new_current_thread().enable_all().build())
         .and_then(|runtime| Ok((Interrupts::listen(&runtime)?, runtime)));
-    onlooker.map_err(|error| format!("cannot start the progress display: {error}"))
+    listener.map_err(|error| format!("cannot start the progress display: {error}"))
 }
 
-/// Starts the run once it can be had and there is a place for its result.
+/// Starts the run after its preflight checks have passed and its result directory exists.
 fn start(
     mode: Mode,
     scenario: Scenario,
     options: Options,
     external: &ExternalOptions,
-    results: Results,
+    destination: Destination,
 ) -> Result<(Run, Option<PathBuf>), NotStarted> {
-    let missing = |missing| NotStarted::Preflight(vec![missing]);
+    let preflight_error = |problem| NotStarted::Preflight(vec![problem]);
     let name = scenario.name.clone();
-    match &results {
-        Results::In(out) => {
-            can_be_made(out).map_err(missing)?;
+    match &destination {
+        Destination::Explicit(out) => {
+            check_result_directory(out).map_err(preflight_error)?;
             set_result_aside(out);
         }
-        Results::Beside => can_be_made(Path::new(RESULTS)).map_err(missing)?,
-        Results::Nowhere => {}
+        Destination::Generated => {
+            check_result_directory(Path::new(RESULTS)).map_err(preflight_error)?
+        }
+        Destination::Discard => {}
     }
     let prepared = mode.prepare(scenario, options, external)?;
-    let out = match results {
-        Results::In(out) => Some(place(Some(out), &name).map_err(missing)?),
-        Results::Beside => Some(place(None, &name).map_err(missing)?),
-        Results::Nowhere => None,
+    let out = match destination {
+        Destination::Explicit(out) => {
+            Some(create_result_directory(Some(out), &name).map_err(preflight_error)?)
+        }
+        Destination::Generated => {
+            Some(create_result_directory(None, &name).map_err(preflight_error)?)
+        }
+        Destination::Discard => None,
     };
     Ok((prepared.start()?, out))
 }
 
-/// Renames an earlier run's files, so that they cannot be taken for this run's.
+/// Renames an earlier run's files, so that they cannot be mistaken for this run's.
 pub fn set_result_aside(out: &Path) {
     // The JUnit file loses its extension, because CI systems collect `*.xml`.
     for (name, aside) in [
-        (RESULT, RESULT_BEFORE),
+        (RESULT, PREVIOUS_RESULT),
         (reports::HTML, "report-before.html"),
         (reports::JUNIT, "junit.xml.before"),
     ] {
-        let before = out.join(name);
-        if let Err(error) = set_aside(&before, &out.join(aside)) {
-            tell(&format!(
+        let previous = out.join(name);
+        if let Err(error) = set_aside(&previous, &out.join(aside)) {
+            print_diagnostic(&format!(
                 "{}: cannot move the previous result aside; it will be overwritten: {error}",
-                before.display()
+                previous.display()
             ));
         }
     }
 }
 
-/// A folder that a result can be written to; without a word where, one that no run before has used.
-///
-/// # Errors
-/// There is none: why, and what to do.
-pub fn place(out: Option<PathBuf>, name: &str) -> Result<PathBuf, String> {
-    let folder = match out {
+/// Creates a writable result directory: `out`, or by default one that no earlier run has used.
+pub fn create_result_directory(out: Option<PathBuf>, name: &str) -> Result<PathBuf, String> {
+    let directory = match out {
         Some(out) => {
-            fs::create_dir_all(&out).map_err(|error| unmade(&out, &error))?;
+            fs::create_dir_all(&out).map_err(|error| creation_error(&out, &error))?;
             out
         }
-        None => own_folder(name).map_err(|error| {
+        None => create_numbered_directory(name).map_err(|error| {
             format!("{RESULTS}: cannot create the result directory: {error} (--out)")
         })?,
     };
-    takes_result(&folder)?;
-    Ok(folder)
+    check_writable(&directory)?;
+    Ok(directory)
 }
 
-/// Whether the folder of a result can be had, found out before anything is started for the run. It makes no folder for
-/// that: another run, started at the same moment, may be about to use it.
-///
-/// # Errors
-/// It cannot; why.
-pub fn can_be_made(folder: &Path) -> Result<(), String> {
-    if folder.is_dir() {
-        return takes_result(folder);
+/// Checks that the result directory can be used, before anything is started. It does not create and
+/// remove the directory, because a concurrent run may be about to use it.
+pub fn check_result_directory(directory: &Path) -> Result<(), String> {
+    if directory.is_dir() {
+        return check_writable(directory);
     }
-    let above = folder.ancestors().map(|above| match above {
-        nameless if nameless.as_os_str().is_empty() => Path::new("."),
-        above => above,
+    let ancestors = directory.ancestors().map(|ancestor| match ancestor {
+        empty if empty.as_os_str().is_empty() => Path::new("."),
+        ancestor => ancestor,
     });
-    let nearest = above.into_iter().find(|it| it.symlink_metadata().is_ok());
-    let made = tempfile::tempfile_in(nearest.unwrap_or(folder));
-    made.map(drop).map_err(|error| unmade(folder, &error))
+    let nearest = ancestors
+        .into_iter()
+        .find(|it| it.symlink_metadata().is_ok());
+    let probe = tempfile::tempfile_in(nearest.unwrap_or(directory));
+    probe
+        .map(drop)
+        .map_err(|error| creation_error(directory, &error))
 }
 
-fn unmade(folder: &Path, error: &io::Error) -> String {
+fn creation_error(directory: &Path, error: &io::Error) -> String {
     format!(
         "--out {}: cannot create the directory: {error}",
-        folder.display()
+        directory.display()
     )
 }
 
-/// Whether a result can be written to this folder, over the one that may be there.
-fn takes_result(folder: &Path) -> Result<(), String> {
-    let file = folder.join(RESULT);
+/// Checks that a result can be written to `directory`, replacing any existing one.
+fn check_writable(directory: &Path) -> Result<(), String> {
+    let file = directory.join(RESULT);
     let writable = match file.is_dir() {
         true => Err(io::ErrorKind::IsADirectory.into()),
-        // A file without a name: another run's probe or result is not met.
-        false => tempfile::tempfile_in(folder).map(drop),
+        // An unnamed file cannot collide with another run's probe or result.
+        false => tempfile::tempfile_in(directory).map(drop),
     };
     writable.map_err(|error| format!("{}: cannot write: {error}", file.display()))
 }
 
-/// Made here and now, so that two runs at once do not take the same one.
-fn own_folder(name: &str) -> io::Result<PathBuf> {
+/// Creates the first unused numbered directory. Creation is atomic, so concurrent runs get
+/// different ones.
+fn create_numbered_directory(name: &str) -> io::Result<PathBuf> {
     fs::create_dir_all(RESULTS)?;
     let mut number = 1;
     loop {
-        let folder = Path::new(RESULTS).join(format!("{name}-{number}"));
-        match fs::create_dir(&folder) {
+        let directory = Path::new(RESULTS).join(format!("{name}-{number}"));
+        match fs::create_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
-            made => return made.map(|()| folder),
+            created => return created.map(|()| directory),
         }
     }
 }
 
-/// Tells why a run cannot be had; how it ends.
-pub fn not_started(missing: Vec<String>, json: bool) -> Exit {
-    for line in &missing {
-        tell(line);
+/// Prints the failed preflight checks and the verdict.
+pub fn not_started(problems: Vec<String>, json: bool) -> Exit {
+    for line in &problems {
+        print_diagnostic(line);
     }
     let findings = Findings {
-        preflight: missing,
+        preflight: problems,
         ..Findings::default()
     };
-    over(findings, json)
+    finish_without_result(findings, json)
 }
 
 /// Prints the verdict of a run that was interrupted before it had a result.
@@ -284,7 +299,7 @@ pub fn interrupted(reason: &str, json: bool) -> Exit {
         interrupted: vec![reason.to_owned()],
         ..Findings::default()
     };
-    over(findings, json)
+    finish_without_result(findings, json)
 }
 
 /// Prints the verdict of a run that was interrupted while it was being prepared.
@@ -292,18 +307,18 @@ pub fn interrupted_before_start(json: bool) -> Exit {
     interrupted("interrupted before the run started", json)
 }
 
-/// The end of what did not run.
-fn over(findings: Findings, json: bool) -> Exit {
+/// Prints the verdict of a run that has no result.
+fn finish_without_result(findings: Findings, json: bool) -> Exit {
     let decision = decide(&findings);
     match json {
-        true => answer(&in_json(&decision, None).to_string()),
-        false => verdict(&decision),
+        true => print_line(&decision_json(&decision, None).to_string()),
+        false => print_verdict(&decision),
     }
     decision.exit
 }
 
-/// What came of a run, for a program; with the file of its result, if there is one.
-pub fn in_json(decision: &Decision, result: Option<&Path>) -> Value {
+/// The verdict as JSON, with the path of the result file if there is one.
+pub fn decision_json(decision: &Decision, result: Option<&Path>) -> Value {
     json!({
         "verdict": decision.verdict(),
         "exit_code": decision.exit.code(),
@@ -312,12 +327,12 @@ pub fn in_json(decision: &Decision, result: Option<&Path>) -> Value {
     })
 }
 
-/// Tells the progress where no screen shows it, and listens to Ctrl-C, until the run ends.
-async fn look_on(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
+/// Prints progress unless a dashboard shows it, and forwards signals, until the run ends.
+async fn observe(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
     let mut snapshots = run.snapshots();
     let interrupt = run.interrupt();
     let mut next_line = mode.line_interval();
-    let mut steps_told = BTreeSet::new();
+    let mut printed_steps = BTreeSet::new();
     loop {
         tokio::select! {
             biased;
@@ -327,9 +342,9 @@ async fn look_on(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
                     return;
                 }
                 let snapshot = snapshots.borrow_and_update();
-                tell_steps(&snapshot.timeline, &mut steps_told);
+                print_steps(&snapshot.timeline, &mut printed_steps);
                 if snapshot.at >= next_line {
-                    told::progress(&mode.progress_line(&snapshot));
+                    output::progress(&mode.progress_line(&snapshot));
                     next_line = next_line + mode.line_interval();
                 }
             }
@@ -337,46 +352,46 @@ async fn look_on(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
     }
 }
 
-/// Tells the steps of the time line that were done since the last time, in the order in which they were.
-pub fn tell_steps(timeline: &[Step], told: &mut BTreeSet<usize>) {
+/// Prints the timeline steps that completed since the last call, in order of completion.
+pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
     let mut new = Vec::new();
     for (number, step) in timeline.iter().enumerate() {
-        if let StepStatus::Done(done) = &step.became
-            && told.insert(number)
+        if let StepStatus::Done(execution) = &step.became
+            && printed.insert(number)
         {
-            // One that waits for a condition comes when that is met.
-            let at = match done.at.since(step.due) >= Micros::from_seconds(1) {
-                true => done.at,
+            // A step with a condition may run later than scheduled, so show its actual time.
+            let at = match execution.at.since(step.due) >= Micros::from_seconds(1) {
+                true => execution.at,
                 false => step.due,
             };
-            new.push((at, format!("{}: {done}", step.what)));
+            new.push((at, format!("{}: {execution}", step.what)));
         }
     }
     new.sort_by_key(|(at, _)| *at);
-    for (at, what) in new {
-        tell(&format!("timeline, {}: {what}", at.format_elapsed()));
+    for (at, description) in new {
+        print_diagnostic(&format!("timeline, {}: {description}", at.format_elapsed()));
     }
 }
 
-/// The file that everything else is made from, once it was to be written.
+/// The outcome of writing the result file.
 #[derive(Debug)]
-pub struct Kept {
+pub struct SavedResult {
     file: PathBuf,
     written: io::Result<()>,
 }
 
-impl Kept {
-    /// Writes it to this folder.
-    pub fn of(result: &RunResult, out: &Path) -> Self {
+impl SavedResult {
+    /// Writes the result file and its reports to `out`.
+    pub fn write(result: &RunResult, out: &Path) -> Self {
         let file = out.join(RESULT);
-        // One that has come since this run began is of a run beside it.
+        // A result that appeared since this run started belongs to a concurrent run.
         set_result_aside(out);
         let text = result.to_text() + "\n";
         let written = replace(&file, 0o666, text.as_bytes(), Durability::PowerLoss);
         if written.is_ok()
             && let Err(error) = reports::write(result, out)
         {
-            tell(&format!(
+            print_diagnostic(&format!(
                 "{}: cannot write {error}; create it with `loadgen report`",
                 out.display()
             ));
@@ -384,15 +399,12 @@ impl Kept {
         Self { file, written }
     }
 
-    /// Where it is; none if it was not written.
+    /// The file's path, or `None` if writing it failed.
     pub fn path(&self) -> Option<&Path> {
         self.written.is_ok().then_some(&self.file)
     }
 
-    /// Where it is.
-    ///
-    /// # Errors
-    /// It was not written; where it was to be, and why.
+    /// The file's path, or an error message if writing it failed.
     pub fn file(self) -> Result<PathBuf, String> {
         match self.written {
             Ok(()) => Ok(self.file),
@@ -401,56 +413,57 @@ impl Kept {
     }
 }
 
-/// Says what came of a run.
-pub fn report(result: &RunResult, kept: Option<Kept>, decision: Decision) -> Exit {
+/// Prints a run's summary and verdict as text.
+pub fn report(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Exit {
     let requests = match result.capacity {
         None => summary::requests(result),
         Some(_) => summary::errors(result),
     };
-    for line in requests.iter().chain(&judged(result)) {
-        answer(line);
+    for line in requests.iter().chain(&evaluation_lines(result)) {
+        print_line(line);
     }
-    let decision = told_beside(result, kept, decision);
-    verdict(&decision);
+    let decision = print_notes(result, saved, decision);
+    print_verdict(&decision);
     decision.exit
 }
 
-/// Tells what is no answer: the notes, and where the result is. The verdict, if it is still that then.
-pub fn told_beside(result: &RunResult, kept: Option<Kept>, decision: Decision) -> Decision {
+/// Prints the notes, the load and the result's path to stderr. Returns the decision, which changes
+/// if the result was not written.
+pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Decision {
     for note in &result.notes {
-        tell(&one_line(&format!("note: {note}")));
+        print_diagnostic(&one_line(&format!("note: {note}")));
     }
-    // Of all that is drawn, the warm-up too.
+    // The peak covers the whole sparkline, including the warm-up.
     let whole = Window {
         from: Micros::ZERO,
         until: result.series.bucket_start(result.series.len()),
     };
     if let Some(peak) = Peak::of(whole, whole, &result.series) {
         let busiest = Quantity::PerSecond(peak.per_second);
-        tell(&format!(
+        print_diagnostic(&format!(
             "load: {}  peak {busiest}, at {}",
             result.series.sparkline(LOAD_COLUMNS),
             peak.at
         ));
     }
-    match kept {
+    match saved {
         None => decision,
-        Some(Kept {
+        Some(SavedResult {
             file,
             written: Ok(()),
         }) => {
-            tell(&format!("result: {}", file.display()));
+            print_diagnostic(&format!("result: {}", file.display()));
             decision
         }
-        Some(Kept {
+        Some(SavedResult {
             file,
             written: Err(error),
-        }) => unwritten("result", &file, &error, decision),
+        }) => report_write_failure("result", &file, &error, decision),
     }
 }
 
 /// The steps of a capacity search, a line for each expectation, and the invariants.
-pub fn judged(result: &RunResult) -> Vec<String> {
+pub fn evaluation_lines(result: &RunResult) -> Vec<String> {
     let expectations = result.expectations.iter().map(ToString::to_string);
     let steps = result.capacity.iter().flat_map(Capacity::table);
     steps
@@ -459,22 +472,28 @@ pub fn judged(result: &RunResult) -> Vec<String> {
         .collect()
 }
 
-/// A pass that nobody can look into is none. What is worse than that stays what it is.
-pub fn unwritten(what: &str, file: &Path, error: &io::Error, decision: Decision) -> Decision {
-    let lost = format!("{}: the {what} was not written: {error}", file.display());
-    tell(&lost);
+/// Reports a file that could not be written. This turns a pass into a failure, because it cannot be
+/// inspected. Other verdicts are unchanged.
+pub fn report_write_failure(
+    kind: &str,
+    file: &Path,
+    error: &io::Error,
+    decision: Decision,
+) -> Decision {
+    let message = format!("{}: the {kind} was not written: {error}", file.display());
+    print_diagnostic(&message);
     match decision.exit {
         Exit::Held => decide(&Findings {
-            preflight: vec![format!("{lost}; {}", decision.reason)],
+            preflight: vec![format!("{message}; {}", decision.reason)],
             ..Findings::default()
         }),
         _ => decision,
     }
 }
 
-/// The last line: the verdict and why.
-pub fn verdict(decision: &Decision) {
+/// Prints the last line: the verdict and its reason.
+pub fn print_verdict(decision: &Decision) {
     if let Some(line) = decision.line() {
-        answer(&line);
+        print_line(&line);
     }
 }

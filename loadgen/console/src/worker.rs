@@ -1,4 +1,4 @@
-//! This program as a part of a run that is split into processes.
+//! The worker mode, in which the binary runs one part of a multi-process run.
 
 use std::path::PathBuf;
 
@@ -9,29 +9,30 @@ use record::Exit;
 
 use crate::Usage;
 use crate::options::{WorkerOptions, WorkerPart};
-use crate::told::tell;
+use crate::output::print_diagnostic;
 
-/// How a run starts this program as a part of itself: its name, and the words that make a worker of it.
-pub fn program(name: &str, words: &[&str]) -> Program {
+/// Describes how to start this binary as a worker: its name, and the arguments that select worker
+/// mode.
+pub fn program(name: &str, arguments: &[&str]) -> Program {
     Program {
-        // The program that runs, whatever has been put in its place meanwhile.
+        // This is the running binary even if its file has since been replaced.
         path: PathBuf::from("/proc/self/exe"),
         name: name.to_owned(),
-        arguments: words.iter().copied().map(str::to_owned).collect(),
-        tell,
+        arguments: arguments.iter().copied().map(str::to_owned).collect(),
+        tell: print_diagnostic,
     }
 }
 
-/// Works until there is nothing more to do.
+/// Serves the coordinator until the run ends.
 ///
 /// # Errors
-/// When somebody else than a run has called it.
+/// If the process was not started by a run.
 pub fn work(options: WorkerOptions) -> Result<Exit, Usage> {
-    let worked = match options.part {
+    let result = match options.part {
         WorkerPart::Agents => serve::<Shard>(),
         WorkerPart::Portal => serve::<EmbeddedPortal>(),
     };
-    worked.map(|()| Exit::Held).map_err(|error| {
+    result.map(|()| Exit::Held).map_err(|error| {
         Usage(format!(
             "{error}; `worker` is an internal command that `--shards` starts"
         ))

@@ -113,7 +113,7 @@ impl Cluster {
             }
         };
         let unusable =
-            |why| format!("cannot use the kubeconfig: {why}; check KUBECONFIG and --context");
+            |reason| format!("cannot use the kubeconfig: {reason}; check KUBECONFIG and --context");
         let config = config.map_err(unusable)?;
         Ok(Self {
             namespace: namespace.unwrap_or_else(|| config.default_namespace.clone()),

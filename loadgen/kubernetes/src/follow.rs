@@ -40,7 +40,8 @@ struct Follower<'a> {
 }
 
 impl Cluster {
-    /// Prints a run's progress and collects its results. After an `interrupt`, the shards stop and report what they have.
+    /// Prints a run's progress and collects its results. After an `interrupt`, the shards stop and
+    /// report partial results.
     ///
     /// # Errors
     /// If the run does not exist or the API server stays unreachable. The run may then still be going on.
@@ -59,10 +60,10 @@ impl Cluster {
             waiting: String::new(),
             next_line: 0,
         };
-        let (began, mut ticks) = (Instant::now(), every_second());
+        let (started_at, mut ticks) = (Instant::now(), every_second());
         let mut reached_at = None;
         loop {
-            let second = began.elapsed().as_secs();
+            let second = started_at.elapsed().as_secs();
             let is_interrupted = *interrupt.borrow() != Interrupt::No;
             match follower.poll(second, is_interrupted).await {
                 Ok(Some(problems)) => {
@@ -114,7 +115,7 @@ impl Follower<'_> {
             .iter()
             .enumerate()
             .filter_map(|(index, it)| match it {
-                Condition::Lost(why) => Some(format!("shard {index} is lost: {why}")),
+                Condition::Lost(reason) => Some(format!("shard {index} is lost: {reason}")),
                 _ => None,
             });
         let lost: Vec<String> = lost.collect();
@@ -124,7 +125,7 @@ impl Follower<'_> {
                 // The first shard to fail stops the others, so its reason is the cause.
                 return Ok(Some(state.stop.map_or(lost, |cause| vec![cause])));
             }
-            let waiting = self.why_waiting(&state, &conditions, &pods).await;
+            let waiting = self.describe_wait(&state, &conditions, &pods).await;
             if second >= state.spec.start_timeout_seconds {
                 return Ok(Some(vec![format!(
                     "the run did not start within --start-timeout: {waiting}"
@@ -157,7 +158,12 @@ impl Follower<'_> {
         Ok(None)
     }
 
-    async fn why_waiting(&self, state: &State, conditions: &[Condition], pods: &[Value]) -> String {
+    async fn describe_wait(
+        &self,
+        state: &State,
+        conditions: &[Condition],
+        pods: &[Value],
+    ) -> String {
         let mut text = format!(
             "{}/{} shards are ready",
             state.ready_shards(),
@@ -167,7 +173,7 @@ impl Follower<'_> {
             .iter()
             .enumerate()
             .find_map(|(index, it)| match it {
-                Condition::Pending(why) => Some(format!("; shard {index}: {why}")),
+                Condition::Pending(reason) => Some(format!("; shard {index}: {reason}")),
                 _ => None,
             });
         text.extend(pending);

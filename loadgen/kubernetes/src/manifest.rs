@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_scenario_gives_a_valid_name() {
+    fn run_name_is_valid_for_any_scenario() {
         for (scenario, stem) in [
             ("steady", "loadgen-steady"),
             ("_My fleet.v2_", "loadgen-my-fleet-v2"),

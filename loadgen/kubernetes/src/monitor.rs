@@ -29,35 +29,39 @@ impl Monitor {
         self.0.resize(state.shards.len(), None);
         let shards = state.shards.iter().zip(&mut self.0).enumerate();
         shards
-            .map(|(index, (status, seen))| {
+            .map(|(index, (status, last_heartbeat))| {
                 let Some(status) = status else {
                     let index = index.to_string();
                     let has_index =
                         |pod: &&Value| pod["metadata"]["annotations"][INDEX] == index.as_str();
                     return match pods.iter().find(has_index) {
                         None => Condition::Pending("its pod does not exist yet".to_owned()),
-                        Some(pod) => ended(pod)
-                            .map_or_else(|| Condition::Pending(waiting(pod)), Condition::Lost),
+                        Some(pod) => termination_reason(pod).map_or_else(
+                            || Condition::Pending(pending_reason(pod)),
+                            Condition::Lost,
+                        ),
                     };
                 };
-                let is_new = seen.is_none();
-                let (_, since) = match seen {
-                    Some(seen) if seen.0 == status.heartbeat => *seen,
-                    _ => *seen.insert((status.heartbeat, second)),
+                let is_new = last_heartbeat.is_none();
+                let (_, since) = match last_heartbeat {
+                    Some(last_heartbeat) if last_heartbeat.0 == status.heartbeat => *last_heartbeat,
+                    _ => *last_heartbeat.insert((status.heartbeat, second)),
                 };
                 let pod = pods
                     .iter()
                     .find(|pod| pod["metadata"]["name"] == status.pod);
                 match (&status.phase, pod) {
                     (Phase::Finished(parts), _) => Condition::Finished(*parts),
-                    (Phase::Failed(why), _) => Condition::Lost(why.clone()),
+                    (Phase::Failed(reason), _) => Condition::Lost(reason.clone()),
                     _ if second - since >= SILENT_SECONDS => {
                         Condition::Lost(format!("no heartbeat for {SILENT_SECONDS} s"))
                     }
                     // The pod may be newer than the list.
                     (_, None) if is_new => Condition::Active,
                     (_, None) => Condition::Lost("its pod was deleted".to_owned()),
-                    (_, Some(pod)) => ended(pod).map_or(Condition::Active, Condition::Lost),
+                    (_, Some(pod)) => {
+                        termination_reason(pod).map_or(Condition::Active, Condition::Lost)
+                    }
                 }
             })
             .collect()
@@ -75,23 +79,23 @@ fn explanation(status: &Value) -> Option<String> {
 }
 
 /// Why a pod has ended, if it has.
-fn ended(pod: &Value) -> Option<String> {
+fn termination_reason(pod: &Value) -> Option<String> {
     let status = &pod["status"];
     let container = &status["containerStatuses"][0]["state"]["terminated"];
     let code = container["exitCode"]
         .as_i64()
         .map(|it| format!(" with exit code {it}"))
         .unwrap_or_default();
-    let why = explanation(status)
+    let reason = explanation(status)
         .or_else(|| explanation(container))
         .map(|it| format!(" ({it})"))
         .unwrap_or_default();
     matches!(status["phase"].as_str(), Some("Failed" | "Succeeded"))
-        .then(|| format!("its pod ended{code}{why}"))
+        .then(|| format!("its pod ended{code}{reason}"))
 }
 
 /// Why a pod is not running yet.
-fn waiting(pod: &Value) -> String {
+fn pending_reason(pod: &Value) -> String {
     let status = &pod["status"];
     let conditions = status["conditions"].as_array().into_iter().flatten();
     let unscheduled =
@@ -158,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_shard_is_lost_although_its_pod_seems_to_run() {
+    fn shard_without_heartbeat_is_lost_despite_running_pod() {
         let (mut monitor, pods) = (Monitor::default(), pod(json!({"phase": "Running"})));
         let mut assess = |second, heartbeat| {
             monitor.assess(second, &state(Some((Phase::Running, heartbeat))), &pods)
@@ -173,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pod_explains_why_a_shard_is_pending_or_lost() {
+    fn pod_status_explains_pending_or_lost_shard() {
         let assess =
             |status, pod: [Value; 1]| Monitor::default().assess(0, &state(status), &pod).remove(0);
         let container =

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_document_is_split_and_a_missing_part_is_detected() {
+    fn splits_large_document_and_detects_missing_part() {
         let hashes = (0..30_000_u32).map(|it| Sha256Hex::of(&it.to_le_bytes()));
         let document: Vec<u8> = hashes.flat_map(|it| *it.as_bytes()).collect();
         let parts = split(&document);

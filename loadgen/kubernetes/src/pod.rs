@@ -89,8 +89,10 @@ pub fn run_shard(
     };
     let outcome = shard.work(runtime, options);
     runtime.block_on(async {
-        if let Err(why) = &outcome {
-            shard.stop_all(format!("shard {index} failed: {why}")).await;
+        if let Err(error) = &outcome {
+            shard
+                .stop_all(format!("shard {index} failed: {error}"))
+                .await;
         }
         shard
             .enter(outcome.clone().map_or_else(Phase::Failed, Phase::Finished))
@@ -104,7 +106,7 @@ async fn retry<T>(request: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, S
     for _ in 1..ATTEMPTS {
         match request().await {
             Err(error) if !error.is_permanent() => ticks.tick().await,
-            done => return done.map_err(|it| it.to_string()),
+            result => return result.map_err(|it| it.to_string()),
         };
     }
     request().await.map_err(|it| it.to_string())
@@ -149,16 +151,16 @@ impl Shard<'_> {
             })
             .map_err(reasons)?;
         runtime.block_on(async {
-            let result = self.accompany(&scenario, run, &peers).await?;
+            let result = self.exchange_progress(&scenario, run, &peers).await?;
             self.store(&result).await
         })
     }
 
     async fn assignment(&mut self, options: &Options) -> Result<Assignment, String> {
-        let wanted = &self.state.spec.version;
-        if let Some(version) = options.versions.values().find(|it| *it != wanted) {
+        let required = &self.state.spec.version;
+        if let Some(version) = options.versions.values().find(|it| *it != required) {
             return Err(format!(
-                "the image has loadgen {version}, and the run needs {wanted}; rebuild the image"
+                "the image has loadgen {version}, and the run needs {required}; rebuild the image"
             ));
         }
         self.enter(Phase::Preparing).await?;
@@ -197,7 +199,7 @@ impl Shard<'_> {
     }
 
     /// Exchanges progress with the other shards until the run has ended.
-    async fn accompany(
+    async fn exchange_progress(
         &mut self,
         scenario: &Scenario,
         run: Run,
