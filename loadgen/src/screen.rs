@@ -17,7 +17,7 @@ use fleet::run::{DashboardRequest, Interrupt, Run};
 use record::{RunResult, Snapshot, replay};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use top::{Look, Replay, Screen, Terminal, Wish};
+use top::{Replay, Screen, Terminal, Theme, UserCommand};
 
 use crate::cli::{ScreenChoice, ScreenOptions, TerminalOptions};
 
@@ -31,7 +31,7 @@ const THREAD: &str = "screen";
 pub(crate) struct Show {
     choice: ScreenChoice,
     is_dumb: bool,
-    look: Look,
+    look: Theme,
 }
 
 impl Show {
@@ -39,7 +39,7 @@ impl Show {
         Self {
             choice: options.screen,
             is_dumb: terminal.is_dumb(),
-            look: Look {
+            look: Theme {
                 color: terminal.has_colors(),
                 ascii: options.ascii,
             },
@@ -47,7 +47,7 @@ impl Show {
     }
 
     /// How it looks.
-    pub(crate) fn look(&self) -> Look {
+    pub(crate) fn look(&self) -> Theme {
         self.look
     }
 
@@ -57,7 +57,7 @@ impl Show {
         if !self.is_wanted(all_terminals) {
             return None;
         }
-        Terminal::take(io::stderr())
+        Terminal::acquire(io::stderr())
             .inspect_err(|error| {
                 if self.choice == ScreenChoice::On {
                     print_diagnostic(&format!("screen: cannot use stderr: {error}"));
@@ -119,7 +119,7 @@ pub(crate) fn show_again(
     let Some(terminal) = show.terminal() else {
         return false;
     };
-    let mut screen = Screen::of_replay(show.look);
+    let mut screen = Screen::for_replay(show.look);
     log.iter().for_each(|line| screen.log(line));
     let mut replay = Replay::new(replay::snapshots(result));
     replay.show(&mut screen);
@@ -145,7 +145,7 @@ impl Drop for Released {
 /// What a screen is fed from.
 trait Source {
     /// Does what a key asks for beyond the screen, and tells there what came of it.
-    fn press(&mut self, wish: Wish, screen: &mut Screen);
+    fn press(&mut self, wish: UserCommand, screen: &mut Screen);
 
     /// Gives the screen what is new.
     fn look(&mut self, screen: &mut Screen) -> News;
@@ -202,22 +202,22 @@ struct Live {
 }
 
 impl Source for Live {
-    fn press(&mut self, wish: Wish, screen: &mut Screen) {
+    fn press(&mut self, wish: UserCommand, screen: &mut Screen) {
         match wish {
-            Wish::Quit => raise_interrupt(&self.interrupt, Interrupt::Gently),
-            Wish::QuitAtOnce => raise_interrupt(&self.interrupt, Interrupt::AtOnce),
-            Wish::SnapshotNow => screen.tells(&self.keep_snapshot()),
-            Wish::HoldArrivals => {
+            UserCommand::Quit => raise_interrupt(&self.interrupt, Interrupt::Gently),
+            UserCommand::QuitAtOnce => raise_interrupt(&self.interrupt, Interrupt::AtOnce),
+            UserCommand::SnapshotNow => screen.show_message(&self.keep_snapshot()),
+            UserCommand::HoldArrivals => {
                 self.wanted.send_modify(|wanted| wanted.held = !wanted.held);
             }
             // Nothing is replayed yet.
-            Wish::Replay(_) => {}
+            UserCommand::Replay(_) => {}
         }
     }
 
     fn look(&mut self, screen: &mut Screen) -> News {
         let mut news = News::Nothing;
-        let asks = screen.asks();
+        let asks = screen.agents_query();
         self.wanted.send_if_modified(|wanted| {
             let is_new = wanted.agents != asks;
             wanted.agents = asks;
@@ -230,7 +230,7 @@ impl Source for Live {
                 news = News::Something;
                 self.break_down();
                 let snapshot = self.snapshots.borrow_and_update().clone();
-                screen.see(snapshot);
+                screen.update(snapshot);
             }
         }
         for line in output::take_new_lines() {
@@ -238,7 +238,7 @@ impl Source for Live {
             screen.log(&line);
         }
         if *self.interrupt.borrow() != Interrupt::No {
-            screen.ends();
+            screen.set_ending();
         }
         news
     }
@@ -286,12 +286,12 @@ struct Over {
 }
 
 impl Source for Over {
-    fn press(&mut self, wish: Wish, _: &mut Screen) {
+    fn press(&mut self, wish: UserCommand, _: &mut Screen) {
         match wish {
-            Wish::Quit | Wish::QuitAtOnce => self.stop.store(true, Ordering::Relaxed),
+            UserCommand::Quit | UserCommand::QuitAtOnce => self.stop.store(true, Ordering::Relaxed),
             // Every second of it is in a file already, and nobody arrives any more.
-            Wish::SnapshotNow | Wish::HoldArrivals => {}
-            Wish::Replay(key) => self.replay.press(key),
+            UserCommand::SnapshotNow | UserCommand::HoldArrivals => {}
+            UserCommand::Replay(key) => self.replay.press(key),
         }
     }
 
@@ -300,7 +300,7 @@ impl Source for Over {
             return News::Over;
         }
         let now = Instant::now();
-        self.replay.pass(now - self.looked_at);
+        self.replay.advance(now - self.looked_at);
         self.looked_at = now;
         match self.replay.show(screen) {
             true => News::Something,
@@ -326,7 +326,7 @@ mod tests {
             (Off, false, true, false),
         ];
         for (choice, is_dumb, all_terminals, wanted) in rows {
-            let look = Look {
+            let look = Theme {
                 color: true,
                 ascii: false,
             };

@@ -17,7 +17,7 @@ use record::evaluation::grouped;
 use record::statistics::Distribution;
 use record::{Exit, RunResult, replay};
 use tokio::runtime::{Builder, Runtime};
-use top::{Look, Screen};
+use top::{Screen, Theme};
 
 use crate::cli::{TerminalOptions, ViewOptions};
 use crate::screen::{Show, show_again};
@@ -97,13 +97,13 @@ fn on_screen(show: Show, result: &Arc<RunResult>) -> io::Result<Option<Exit>> {
 }
 
 /// The whole of it in plain lines, but for the verdict.
-fn in_words(result: &RunResult, look: Look) -> Vec<String> {
-    let mut screen = Screen::of_replay(look);
+fn in_words(result: &RunResult, look: Theme) -> Vec<String> {
+    let mut screen = Screen::for_replay(look);
     for second in replay::snapshots(result) {
-        screen.see(second);
+        screen.update(second);
     }
     let mut lines = about(result);
-    lines.extend(screen.in_words());
+    lines.extend(screen.text_summary());
     lines.extend(latencies(result));
     lines.extend(record::summary::errors(result));
     lines.extend(evaluation_lines(result));

@@ -1,42 +1,29 @@
-//! Keys, and the bytes that a terminal sends for them.
+//! Decodes terminal input into keys.
 //!
-//! Few keys mean anything, so few sequences are known; what is not known is no key. Ctrl-C is none either: it stays the
-//! signal that it is without a screen.
+//! Only the escape sequences that the dashboard uses are recognized, and others are ignored. Ctrl-C
+//! is not a key: it still raises SIGINT.
 
-/// A key that may mean something.
+/// A key that the dashboard recognizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key {
-    /// A character.
     Char(char),
-    /// Tab.
     Tab,
-    /// Shift and Tab.
+    /// Shift-Tab.
     BackTab,
-    /// Escape.
     Escape,
-    /// Return.
     Enter,
-    /// Backspace.
     Backspace,
-    /// Arrow up.
     Up,
-    /// Arrow down.
     Down,
-    /// Arrow left.
     Left,
-    /// Arrow right.
     Right,
-    /// Home.
     Home,
-    /// End.
     End,
-    /// Page up.
     PageUp,
-    /// Page down.
     PageDown,
 }
 
-/// Sequences of more than one byte.
+/// The recognized escape sequences.
 const SEQUENCES: [(&[u8], Key); 17] = [
     (b"\x1b[Z", Key::BackTab),
     (b"\x1b[A", Key::Up),
@@ -57,35 +44,36 @@ const SEQUENCES: [(&[u8], Key); 17] = [
     (b"\x1b[6~", Key::PageDown),
 ];
 
-/// What a terminal puts around text that is pasted, once it is asked to.
-const PASTE_BEGINS: &[u8] = b"\x1b[200~";
-const PASTE_ENDS: &[u8] = b"\x1b[201~";
+/// The markers around pasted text in bracketed paste mode.
+const PASTE_START: &[u8] = b"\x1b[200~";
+const PASTE_END: &[u8] = b"\x1b[201~";
 
-/// No sequence is longer; what goes on is none.
+/// An unterminated escape sequence is discarded once it exceeds this length.
 const SEQUENCE_MAX: usize = 32;
 
-/// Makes keys of what a terminal sends, however it comes in pieces. What is pasted is none: nobody pastes keys.
+/// Decodes keys from input that may arrive in fragments. Pasted text is ignored, so that it cannot
+/// trigger commands.
 #[derive(Debug, Default)]
-pub struct Keys {
-    /// Whether a paste has begun and not ended.
+pub struct KeyDecoder {
+    /// Whether a bracketed paste is in progress.
     pasting: bool,
-    /// The beginning of a sequence whose end has not come yet.
-    begun: Vec<u8>,
+    /// The start of an incomplete escape sequence.
+    pending: Vec<u8>,
 }
 
-impl Keys {
-    /// The keys in what was read at once.
+impl KeyDecoder {
+    /// Decodes the bytes of one read.
     pub fn read(&mut self, bytes: &[u8]) -> Vec<Key> {
-        let mut all = std::mem::take(&mut self.begun);
-        all.extend(bytes);
-        let mut bytes = all.as_slice();
+        let mut input = std::mem::take(&mut self.pending);
+        input.extend(bytes);
+        let mut bytes = input.as_slice();
         let mut keys = Vec::new();
         while let Some((first, rest)) = bytes.split_first() {
             if self.pasting {
-                bytes = self.behind_paste(bytes);
+                bytes = self.skip_paste(bytes);
                 continue;
             }
-            if let Some(pasted) = bytes.strip_prefix(PASTE_BEGINS) {
+            if let Some(pasted) = bytes.strip_prefix(PASTE_START) {
                 self.pasting = true;
                 bytes = pasted;
                 continue;
@@ -93,38 +81,39 @@ impl Keys {
             let known = SEQUENCES
                 .iter()
                 .find_map(|(sequence, key)| Some((*key, bytes.strip_prefix(*sequence)?)));
-            let (key, behind) = match (known, first) {
-                (Some((key, behind)), _) => (Some(key), behind),
+            let (key, remaining) = match (known, first) {
+                (Some((key, remaining)), _) => (Some(key), remaining),
                 (None, b'\t') => (Some(Key::Tab), rest),
                 (None, b'\r' | b'\n') => (Some(Key::Enter), rest),
                 (None, 0x08 | 0x7f) => (Some(Key::Backspace), rest),
                 (None, 0x1b) if rest.is_empty() => (Some(Key::Escape), rest),
-                (None, 0x1b) => (None, self.behind_unknown(bytes)),
+                (None, 0x1b) => (None, self.skip_unknown_sequence(bytes)),
                 (None, b' '..=b'~') => (Some(Key::Char(char::from(*first))), rest),
                 (None, _) => (None, rest),
             };
             keys.extend(key);
-            bytes = behind;
+            bytes = remaining;
         }
         keys
     }
 
-    /// What follows a paste; nothing where it goes on.
-    fn behind_paste<'a>(&mut self, pasted: &'a [u8]) -> &'a [u8] {
-        let mut places = pasted.windows(PASTE_ENDS.len());
-        if let Some(end) = places.position(|window| window == PASTE_ENDS) {
+    /// Returns the input after the end of a paste, which is empty if the paste continues.
+    fn skip_paste<'a>(&mut self, pasted: &'a [u8]) -> &'a [u8] {
+        let mut windows = pasted.windows(PASTE_END.len());
+        if let Some(end) = windows.position(|window| window == PASTE_END) {
             self.pasting = false;
-            return &pasted[end + PASTE_ENDS.len()..];
+            return &pasted[end + PASTE_END.len()..];
         }
-        let begun = (1..PASTE_ENDS.len())
+        let prefix_length = (1..PASTE_END.len())
             .rev()
-            .find(|length| pasted.ends_with(&PASTE_ENDS[..*length]));
-        self.begun = pasted[pasted.len() - begun.unwrap_or(0)..].to_vec();
+            .find(|length| pasted.ends_with(&PASTE_END[..*length]));
+        self.pending = pasted[pasted.len() - prefix_length.unwrap_or(0)..].to_vec();
         &[]
     }
 
-    /// What follows a sequence that nobody knows: its letters are not keys. One that has not ended is kept.
-    fn behind_unknown<'a>(&mut self, sequence: &'a [u8]) -> &'a [u8] {
+    /// Returns the input after an unknown escape sequence, whose letters must not become keys. An
+    /// incomplete sequence is buffered.
+    fn skip_unknown_sequence<'a>(&mut self, sequence: &'a [u8]) -> &'a [u8] {
         let last = match sequence.get(1) {
             Some(b'[' | b'O') => sequence
                 .iter()
@@ -137,7 +126,7 @@ impl Keys {
             Some(last) => &sequence[last + 1..],
             None => {
                 if sequence.len() <= SEQUENCE_MAX {
-                    self.begun = sequence.to_vec();
+                    self.pending = sequence.to_vec();
                 }
                 &[]
             }
@@ -150,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_keys() {
+    fn decodes_key_sequences() {
         let rows: &[(&[u8], &[Key])] = &[
             (b"q", &[Key::Char('q')]),
             (b"1?Q", &[Key::Char('1'), Key::Char('?'), Key::Char('Q')]),
@@ -165,7 +154,8 @@ mod tests {
             (b"\x1b[D\x1bOC ", &[Key::Left, Key::Right, Key::Char(' ')]),
             (b"\x1b[H\x1bOH\x1b[1~", &[Key::Home, Key::Home, Key::Home]),
             (b"\x1b[F\x1bOF\x1b[4~", &[Key::End, Key::End, Key::End]),
-            // F5, Alt-q, a click, half a sequence, a letter beyond ASCII, Ctrl-A: nothing.
+            // F5, Alt-q, a mouse click, an incomplete sequence, a non-ASCII letter and Ctrl-A are
+            // ignored.
             (b"\x1b[15~s", &[Key::Char('s')]),
             (b"\x1bqs", &[Key::Char('s')]),
             (b"\x1b[<0;3;4M", &[]),
@@ -173,46 +163,49 @@ mod tests {
             ("ü\u{1}".as_bytes(), &[]),
         ];
         for (bytes, expected) in rows {
-            assert_eq!(Keys::default().read(bytes), *expected, "{bytes:?}");
+            assert_eq!(KeyDecoder::default().read(bytes), *expected, "{bytes:?}");
         }
     }
 
     #[test]
-    fn what_is_pasted_is_no_key_however_it_comes_in_pieces() {
+    fn ignores_pasted_text_at_any_fragmentation() {
         let sent = b"f\x1b[200~qQ\r\x1b[A\x1b[20q\x1b[201~s\x1b[5~\x1b[200~p\x1b[201~\x1b[15~1";
         let expected = [Key::Char('f'), Key::Char('s'), Key::PageUp, Key::Char('1')];
-        // An Escape that comes alone is a key: nobody knows then that more is to come.
+        // Do not split after ESC, because a trailing ESC is decoded as the Escape key.
         let cuts = (0..sent.len()).filter(|at| *at == 0 || sent[at - 1] != 0x1b);
         for (first, second) in cuts
             .clone()
             .flat_map(|at| cuts.clone().map(move |b| (at, b)))
         {
             let (first, second) = (first.min(second), first.max(second));
-            let mut keys = Keys::default();
+            let mut decoder = KeyDecoder::default();
             let pieces = [&sent[..first], &sent[first..second], &sent[second..]];
-            let pressed: Vec<Key> = pieces.iter().flat_map(|piece| keys.read(piece)).collect();
+            let pressed: Vec<Key> = pieces
+                .iter()
+                .flat_map(|piece| decoder.read(piece))
+                .collect();
             assert_eq!(pressed, expected, "{first} {second}");
         }
-        let mut keys = Keys::default();
-        assert_eq!(keys.read(PASTE_BEGINS), []);
+        let mut decoder = KeyDecoder::default();
+        assert_eq!(decoder.read(PASTE_START), []);
         let pressed = b"q\x1b\x1b[201~s"
             .chunks(1)
-            .flat_map(|byte| keys.read(byte));
+            .flat_map(|byte| decoder.read(byte));
         assert_eq!(pressed.collect::<Vec<_>>(), [Key::Char('s')]);
     }
 
     #[test]
-    fn a_paste_without_an_end_is_no_key_and_takes_no_memory() {
-        let mut keys = Keys::default();
-        assert_eq!(keys.read(b"\x1b[200~"), []);
+    fn unterminated_sequences_use_bounded_memory() {
+        let mut decoder = KeyDecoder::default();
+        assert_eq!(decoder.read(b"\x1b[200~"), []);
         for _ in 0..1_000 {
-            assert_eq!(keys.read(b"q\x1b[20"), []);
-            assert!(keys.begun.len() < PASTE_ENDS.len());
+            assert_eq!(decoder.read(b"q\x1b[20"), []);
+            assert!(decoder.pending.len() < PASTE_END.len());
         }
-        let mut keys = Keys::default();
+        let mut decoder = KeyDecoder::default();
         for _ in 0..1_000 {
-            keys.read(b"\x1b[1;1");
-            assert!(keys.begun.len() <= SEQUENCE_MAX);
+            decoder.read(b"\x1b[1;1");
+            assert!(decoder.pending.len() <= SEQUENCE_MAX);
         }
     }
 }

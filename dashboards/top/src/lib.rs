@@ -2,18 +2,18 @@
 //!
 //! It renders one snapshot per second from the `record` crate, and restores the terminal however the run ends.
 
+pub mod history;
 pub mod key;
-pub mod look;
-pub mod past;
-pub mod picture;
 pub mod replay;
 pub mod screen;
+pub mod screenshot;
 pub mod terminal;
 mod text;
+pub mod theme;
 mod views;
 
 pub use key::Key;
-pub use look::Look;
 pub use replay::Replay;
-pub use screen::{Screen, Wish};
+pub use screen::{Screen, UserCommand};
 pub use terminal::Terminal;
+pub use theme::Theme;

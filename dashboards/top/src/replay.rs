@@ -1,91 +1,94 @@
-//! A finished run on the screen of a live one: which of its seconds is shown, and how fast they pass.
+//! Replays a finished run on the live dashboard, and tracks the position and the speed.
 //!
-//! It begins paused at the end, where the verdict is: whoever opens a result asks first what came of it. From there it is
-//! played from its start, in real time, faster or slower. Nothing here knows what time it is: how much has passed is an argument.
+//! A replay starts paused at the end, because the verdict is of most interest. From there it plays
+//! from the start, at an adjustable speed. This module has no clock: the caller passes in the
+//! elapsed time.
 
 use std::time::Duration;
 
 use record::{Micros, Snapshot};
 
+use crate::history::POINTS_MAX;
 use crate::key::Key;
-use crate::past::POINTS_KEPT;
 use crate::screen::Screen;
 
-/// How often the speed can double: a day passes in a minute and a half.
+/// At the highest speed, a day plays in about 90 seconds.
 const DOUBLINGS_MAX: i32 = 10;
-/// How often it can be halved: a second takes eight.
+/// At the lowest speed, a second plays in eight.
 const HALVINGS_MAX: i32 = 3;
 
-/// Where a replay is.
+/// The playback state of a finished run.
 #[derive(Debug, Clone)]
 pub struct Replay {
-    /// In the order of time.
-    seconds: Vec<Snapshot>,
-    /// Which one is shown.
-    shown: usize,
-    /// How far the run has been played: at or behind the one that is shown.
-    at: Micros,
+    /// Sorted by time.
+    snapshots: Vec<Snapshot>,
+    /// The index of the displayed snapshot.
+    index: usize,
+    /// The playback position, at or after the displayed snapshot.
+    position: Micros,
     is_playing: bool,
-    /// The speed is two to that power.
+    /// The base-2 logarithm of the speed.
     doublings: i32,
-    /// Which one and which word the screen shows.
-    drawn: Option<(usize, String)>,
+    /// The index and status that were last applied to the screen.
+    applied: Option<(usize, String)>,
 }
 
 impl Replay {
     /// A replay that is paused at the end.
-    pub fn new(seconds: Vec<Snapshot>) -> Self {
+    pub fn new(snapshots: Vec<Snapshot>) -> Self {
         let mut replay = Replay {
-            seconds,
-            shown: 0,
-            at: Micros::ZERO,
+            snapshots,
+            index: 0,
+            position: Micros::ZERO,
             is_playing: false,
             doublings: 0,
-            drawn: None,
+            applied: None,
         };
-        replay.go(usize::MAX);
+        replay.seek(usize::MAX);
         replay
     }
 
-    /// Takes in a key.
+    /// Handles a playback key.
     pub fn press(&mut self, key: Key) {
         match key {
             Key::Char(' ') => {
                 if self.is_at_end() {
-                    self.go(0);
+                    self.seek(0);
                 }
                 self.is_playing = !self.is_playing;
             }
-            Key::Left => self.jump(self.shown.saturating_sub(1)),
-            Key::Right => self.jump(self.shown + 1),
-            Key::Home => self.jump(0),
-            Key::End => self.jump(usize::MAX),
+            Key::Left => self.seek_and_pause(self.index.saturating_sub(1)),
+            Key::Right => self.seek_and_pause(self.index + 1),
+            Key::Home => self.seek_and_pause(0),
+            Key::End => self.seek_and_pause(usize::MAX),
             Key::Char('+' | '=') => self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX),
             Key::Char('-') => self.doublings = (self.doublings - 1).max(-HALVINGS_MAX),
             _ => {}
         }
     }
 
-    /// Lets time pass. At the end it pauses.
-    pub fn pass(&mut self, time: Duration) {
+    /// Advances playback by `elapsed` real time, and pauses at the end.
+    pub fn advance(&mut self, elapsed: Duration) {
         if !self.is_playing {
             return;
         }
-        self.at = self.at + Micros::from(time.mul_f64(self.speed()));
-        let passed = self.seconds.partition_point(|second| second.at <= self.at);
-        self.shown = passed.saturating_sub(1).max(self.shown);
+        self.position = self.position + Micros::from(elapsed.mul_f64(self.speed()));
+        let passed = self
+            .snapshots
+            .partition_point(|snapshot| snapshot.at <= self.position);
+        self.index = passed.saturating_sub(1).max(self.index);
         self.is_playing = !self.is_at_end();
     }
 
-    /// What the screen says before the time.
-    pub fn word(&self) -> String {
-        let word = match self.is_playing {
+    /// The status label for the title bar, such as `PAUSED`.
+    pub fn status(&self) -> String {
+        let label = match self.is_playing {
             true => "PLAYS",
             false => "PAUSED",
         };
         match self.doublings {
-            0 => word.to_owned(),
-            _ => format!("{word} {}x", self.speed()),
+            0 => label.to_owned(),
+            _ => format!("{label} {}x", self.speed()),
         }
     }
 
@@ -93,39 +96,40 @@ impl Replay {
         2_f64.powi(self.doublings)
     }
 
-    /// Shows the screen where the replay is, as if it had seen the run until then; tells whether that is news.
+    /// Loads the snapshots up to the current position into `screen`, and returns whether anything
+    /// changed.
     pub fn show(&mut self, screen: &mut Screen) -> bool {
-        let drawn = Some((self.shown, self.word()));
-        if drawn == self.drawn {
+        let applied = Some((self.index, self.status()));
+        if applied == self.applied {
             return false;
         }
-        self.drawn = drawn;
-        screen.forget();
-        let until = self.seconds.len().min(self.shown + 1);
-        let from = until.saturating_sub(POINTS_KEPT);
-        for second in &self.seconds[from..until] {
-            screen.see(second.clone());
+        self.applied = applied;
+        screen.clear();
+        let until = self.snapshots.len().min(self.index + 1);
+        let from = until.saturating_sub(POINTS_MAX);
+        for snapshot in &self.snapshots[from..until] {
+            screen.update(snapshot.clone());
         }
-        screen.says(&self.word());
+        screen.set_status(&self.status());
         true
     }
 
     fn is_at_end(&self) -> bool {
-        self.shown + 1 >= self.seconds.len()
+        self.index + 1 >= self.snapshots.len()
     }
 
-    /// Goes there and stays.
-    fn jump(&mut self, to: usize) {
-        self.go(to);
+    /// Seeks and pauses.
+    fn seek_and_pause(&mut self, to: usize) {
+        self.seek(to);
         self.is_playing = false;
     }
 
-    fn go(&mut self, to: usize) {
-        self.shown = to.min(self.seconds.len().saturating_sub(1));
-        self.at = self
-            .seconds
-            .get(self.shown)
-            .map_or(Micros::ZERO, |second| second.at);
+    fn seek(&mut self, to: usize) {
+        self.index = to.min(self.snapshots.len().saturating_sub(1));
+        self.position = self
+            .snapshots
+            .get(self.index)
+            .map_or(Micros::ZERO, |snapshot| snapshot.at);
     }
 }
 
@@ -141,32 +145,44 @@ mod tests {
         Replay::new((1..=60).map(second).collect())
     }
 
-    fn shown(replay: &Replay) -> u64 {
-        replay.seconds[replay.shown].at.0 / 1_000_000
+    fn current_second(replay: &Replay) -> u64 {
+        replay.snapshots[replay.index].at.0 / 1_000_000
     }
 
     #[test]
-    fn it_begins_at_the_end_and_plays_from_the_start() {
+    fn starts_at_end_and_plays_from_start() {
         let mut replay = replay();
-        assert_eq!((shown(&replay), replay.word().as_str()), (60, "PAUSED"));
-        replay.pass(Duration::from_secs(5));
-        assert_eq!(shown(&replay), 60);
+        assert_eq!(
+            (current_second(&replay), replay.status().as_str()),
+            (60, "PAUSED")
+        );
+        replay.advance(Duration::from_secs(5));
+        assert_eq!(current_second(&replay), 60);
         replay.press(Key::Char(' '));
-        assert_eq!((shown(&replay), replay.word().as_str()), (1, "PLAYS"));
-        replay.pass(Duration::from_millis(900));
-        assert_eq!(shown(&replay), 1);
-        replay.pass(Duration::from_millis(200));
-        assert_eq!(shown(&replay), 2);
+        assert_eq!(
+            (current_second(&replay), replay.status().as_str()),
+            (1, "PLAYS")
+        );
+        replay.advance(Duration::from_millis(900));
+        assert_eq!(current_second(&replay), 1);
+        replay.advance(Duration::from_millis(200));
+        assert_eq!(current_second(&replay), 2);
         replay.press(Key::Char(' '));
-        replay.pass(Duration::from_secs(5));
-        assert_eq!((shown(&replay), replay.word().as_str()), (2, "PAUSED"));
+        replay.advance(Duration::from_secs(5));
+        assert_eq!(
+            (current_second(&replay), replay.status().as_str()),
+            (2, "PAUSED")
+        );
         replay.press(Key::Char(' '));
-        replay.pass(Duration::from_secs(1_000));
-        assert_eq!((shown(&replay), replay.word().as_str()), (60, "PAUSED"));
+        replay.advance(Duration::from_secs(1_000));
+        assert_eq!(
+            (current_second(&replay), replay.status().as_str()),
+            (60, "PAUSED")
+        );
     }
 
     #[test]
-    fn steps_and_jumps_stay_where_they_lead() {
+    fn stepping_and_jumping_leave_replay_paused() {
         let mut replay = replay();
         let rows = [
             (Key::Right, 60),
@@ -179,42 +195,46 @@ mod tests {
         ];
         for (key, at) in rows {
             replay.press(key);
-            assert_eq!((shown(&replay), replay.is_playing), (at, false), "{key:?}");
+            assert_eq!(
+                (current_second(&replay), replay.is_playing),
+                (at, false),
+                "{key:?}"
+            );
         }
     }
 
     #[test]
-    fn the_speed_doubles_within_bounds() {
+    fn speed_doubles_within_bounds() {
         let mut replay = replay();
         replay.press(Key::Char(' '));
         replay.press(Key::Char('+'));
         replay.press(Key::Char('='));
-        assert_eq!(replay.word(), "PLAYS 4x");
-        replay.pass(Duration::from_secs(5));
-        assert_eq!(shown(&replay), 21);
+        assert_eq!(replay.status(), "PLAYS 4x");
+        replay.advance(Duration::from_secs(5));
+        assert_eq!(current_second(&replay), 21);
         for _ in 0..3 {
             replay.press(Key::Char('-'));
         }
-        assert_eq!(replay.word(), "PLAYS 0.5x");
-        replay.pass(Duration::from_secs(4));
-        assert_eq!(shown(&replay), 23);
+        assert_eq!(replay.status(), "PLAYS 0.5x");
+        replay.advance(Duration::from_secs(4));
+        assert_eq!(current_second(&replay), 23);
         for _ in 0..100 {
             replay.press(Key::Char('-'));
         }
-        assert_eq!(replay.word(), "PLAYS 0.125x");
+        assert_eq!(replay.status(), "PLAYS 0.125x");
         for _ in 0..100 {
             replay.press(Key::Char('+'));
         }
-        assert_eq!(replay.word(), "PLAYS 1024x");
+        assert_eq!(replay.status(), "PLAYS 1024x");
     }
 
     #[test]
-    fn a_run_without_seconds_is_no_trouble() {
+    fn handles_run_without_snapshots() {
         let mut replay = Replay::new(Vec::new());
         for key in [Key::Char(' '), Key::Left, Key::Right, Key::End] {
             replay.press(key);
-            replay.pass(Duration::from_secs(1));
+            replay.advance(Duration::from_secs(1));
         }
-        assert_eq!(replay.word(), "PAUSED");
+        assert_eq!(replay.status(), "PAUSED");
     }
 }

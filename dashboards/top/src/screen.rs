@@ -1,4 +1,5 @@
-//! The screen's state: what was seen, which view, frozen or not. Nothing here waits, writes or knows what time it is.
+//! The dashboard's state: the received data, the selected view and the key handling. This module
+//! has no I/O and no clock.
 
 use std::collections::VecDeque;
 
@@ -7,257 +8,258 @@ use record::Snapshot;
 use record::agents::AgentQuery;
 use record::snapshot::Arrivals;
 
+use crate::history::History;
 use crate::key::Key;
-use crate::look::Look;
-use crate::past::Past;
 use crate::text::Scroll;
-use crate::views::{self, Keys, Looking, View};
+use crate::theme::Theme;
+use crate::views::{self, AgentBrowser, KeyHints, View};
 
-/// How many lines of the log are kept.
-pub const LINES_KEPT: usize = 1_000;
-/// How far a page goes.
+/// The maximum number of log lines.
+pub const LOG_LINES_MAX: usize = 1_000;
+/// The number of rows that Page Up and Page Down scroll.
 const PAGE: usize = 10;
-/// How many seconds of a run the bottom line says what a key did, unless another key comes before.
-const SAID_SECONDS: u8 = 5;
+/// How long the status bar shows a message, in seconds of the run. The next key clears it earlier.
+const MESSAGE_SECONDS: u8 = 5;
 
-/// What whoever sits before the screen wants of the run.
+/// A user's command that the caller must carry out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish {
-    /// It ends, and calls under way may end.
+pub enum UserCommand {
+    /// Stop after the requests in flight.
     Quit,
-    /// It ends at once.
+    /// Stop immediately.
     QuitAtOnce,
-    /// This moment's snapshot is kept in a file.
+    /// Save the current snapshot to a file.
     SnapshotNow,
-    /// Arrivals are held, or go on again.
+    /// Pause or resume starting new agents.
     HoldArrivals,
-    /// A run that is over is moved by a key that means nothing to the screen.
+    /// A playback key, to be passed to the replay.
     Replay(Key),
 }
 
-/// The screen.
+/// The state of the dashboard.
 #[derive(Debug, Clone)]
 pub struct Screen {
-    look: Look,
-    keys: &'static Keys,
+    theme: Theme,
+    key_hints: &'static KeyHints,
     view: View,
-    /// How far the help is scrolled; none while it is not there.
+    /// The scroll position of the help, if it is open.
     help: Option<Scroll>,
-    /// What stands before the time: `ENDING`, `PAUSED`.
-    word: String,
-    /// What stands in place of the keys, and for how many seconds more.
-    said: Option<(String, u8)>,
-    looking: Looking,
-    /// How far each view is scrolled.
+    /// The label before the time in the title bar, such as `ENDING` or `PAUSED`.
+    status: String,
+    /// A message that replaces the key hints, with its remaining seconds.
+    message: Option<(String, u8)>,
+    browser: AgentBrowser,
+    /// The scroll position of each view.
     scrolls: [Scroll; View::ALL.len()],
     log: VecDeque<String>,
-    /// Whether the log is of the run's end, and not of the moment that is shown.
-    is_log_of_end: bool,
-    seen: Seen,
-    /// What is shown instead, while the figures are frozen. The log goes on: it says what keys did.
-    frozen: Option<Box<Seen>>,
+    /// Whether the log belongs to the end of the run, and is hidden until a replay gets there.
+    hide_log_until_end: bool,
+    data: RunData,
+    /// The data to show while the display is frozen. The log stays live, because it reports the
+    /// effects of keys.
+    frozen: Option<Box<RunData>>,
 }
 
-/// All figures that were seen.
+/// The latest snapshot and the history.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Seen {
+pub(crate) struct RunData {
     pub(crate) now: Snapshot,
-    pub(crate) past: Past,
+    pub(crate) history: History,
 }
 
 impl Screen {
-    /// A screen of a run that has seen nothing.
-    pub fn new(look: Look) -> Self {
-        Screen::with_keys(look, &views::KEYS_OF_RUN)
+    /// An empty screen for a live run.
+    pub fn new(theme: Theme) -> Self {
+        Screen::with_keys(theme, &views::RUN_KEYS)
     }
 
-    /// The same screen for a run that is over: it tells the keys of a replay.
-    pub fn of_replay(look: Look) -> Self {
+    /// An empty screen for a finished run, with the playback keys.
+    pub fn for_replay(theme: Theme) -> Self {
         Screen {
-            is_log_of_end: true,
-            ..Screen::with_keys(look, &views::KEYS_OF_REPLAY)
+            hide_log_until_end: true,
+            ..Screen::with_keys(theme, &views::REPLAY_KEYS)
         }
     }
 
-    fn with_keys(look: Look, keys: &'static Keys) -> Self {
+    fn with_keys(theme: Theme, key_hints: &'static KeyHints) -> Self {
         Screen {
-            look,
-            keys,
+            theme,
+            key_hints,
             view: View::Overview,
             help: None,
-            word: String::new(),
-            said: None,
-            looking: Looking::default(),
+            status: String::new(),
+            message: None,
+            browser: AgentBrowser::default(),
             scrolls: Default::default(),
             log: VecDeque::new(),
-            is_log_of_end: false,
-            seen: Seen::default(),
+            hide_log_until_end: false,
+            data: RunData::default(),
             frozen: None,
         }
     }
 
-    /// Takes in the run's next second.
-    pub fn see(&mut self, snapshot: Snapshot) {
-        self.seen.past.see(&snapshot);
-        if let Some(shown) = &snapshot.agents_shown {
-            self.looking.see(shown);
+    /// Adds the next second's snapshot.
+    pub fn update(&mut self, snapshot: Snapshot) {
+        self.data.history.push(&snapshot);
+        if let Some(page) = &snapshot.agents_shown {
+            self.browser.update(page);
         }
-        self.seen.now = snapshot;
-        self.said = self.said.take().and_then(|(said, seconds)| {
-            let left = seconds.checked_sub(1)?;
-            Some((said, left))
+        self.data.now = snapshot;
+        self.message = self.message.take().and_then(|(message, seconds)| {
+            let remaining = seconds.checked_sub(1)?;
+            Some((message, remaining))
         });
     }
 
-    /// Takes in a line of the log; of what would move a cursor or colour something, only the text.
+    /// Appends a log line, without its control characters and escape sequences.
     pub fn log(&mut self, line: &str) {
-        if self.log.len() == LINES_KEPT {
+        if self.log.len() == LOG_LINES_MAX {
             self.log.pop_front();
         }
-        self.log.push_back(visible(line));
+        self.log.push_back(strip_controls(line));
     }
 
-    /// Forgets the seconds that it has seen, as before the first one.
-    pub fn forget(&mut self) {
-        self.seen = Seen::default();
+    /// Discards all snapshots.
+    pub fn clear(&mut self) {
+        self.data = RunData::default();
     }
 
-    /// From now on the run comes to its end, and no more seconds need come.
-    pub fn ends(&mut self) {
-        self.says("ENDING");
+    /// Shows that the run is ending. There may be no further snapshots.
+    pub fn set_ending(&mut self) {
+        self.set_status("ENDING");
     }
 
-    /// Puts a word before the time.
-    pub fn says(&mut self, word: &str) {
-        word.clone_into(&mut self.word);
+    /// Sets the label before the time in the title bar.
+    pub fn set_status(&mut self, status: &str) {
+        status.clone_into(&mut self.status);
     }
 
-    /// Says in the bottom line what came of a key, whatever view is seen.
-    pub fn tells(&mut self, text: &str) {
-        self.said = Some((visible(text), SAID_SECONDS));
+    /// Shows the result of a key in the status bar of every view.
+    pub fn show_message(&mut self, text: &str) {
+        self.message = Some((strip_controls(text), MESSAGE_SECONDS));
     }
 
-    /// What the fleet is asked for while its agents are seen one by one; none in another view.
-    pub fn asks(&self) -> Option<AgentQuery> {
-        (self.view == View::Agents).then(|| self.looking.asks())
+    /// The query to send to the fleet while the Agents view is open.
+    pub fn agents_query(&self) -> Option<AgentQuery> {
+        (self.view == View::Agents).then(|| self.browser.query())
     }
 
-    /// Takes in a key.
-    pub fn press(&mut self, key: Key) -> Option<Wish> {
-        self.said = None;
+    /// Handles a key, and returns a command if the caller must act.
+    pub fn press(&mut self, key: Key) -> Option<UserCommand> {
+        self.message = None;
         if let Some(help) = self.help.take() {
-            // What lies below it has no keys.
-            if scrolls(&help, key) {
+            // The help consumes all keys while it is open.
+            if apply_scroll_key(&help, key) {
                 self.help = Some(help);
             }
             return None;
         }
-        // What is typed is text, whatever its letters mean elsewhere.
-        if self.view == View::Agents && self.looking.is_typing() && self.look_for(key) {
+        // While the user types a filter, letters are text instead of commands.
+        if self.view == View::Agents && self.browser.is_typing() && self.press_in_browser(key) {
             return None;
         }
-        let is_over = self.keys.is_of_replay();
+        let is_replay = self.key_hints.is_replay();
         match key {
-            Key::Char('q') => return Some(Wish::Quit),
-            Key::Char('Q') => return Some(Wish::QuitAtOnce),
-            Key::Char('s') if !is_over => return Some(Wish::SnapshotNow),
-            Key::Char('p') if !is_over => return self.holds_arrivals(),
+            Key::Char('q') => return Some(UserCommand::Quit),
+            Key::Char('Q') => return Some(UserCommand::QuitAtOnce),
+            Key::Char('s') if !is_replay => return Some(UserCommand::SnapshotNow),
+            Key::Char('p') if !is_replay => return self.toggle_arrivals(),
             Key::Char('?') => self.help = Some(Scroll::default()),
             Key::Char('f') => {
                 self.frozen = match self.frozen {
                     Some(_) => None,
-                    None => Some(Box::new(self.seen.clone())),
+                    None => Some(Box::new(self.data.clone())),
                 };
             }
             Key::Char(' ' | '+' | '=' | '-') | Key::Left | Key::Right | Key::Home | Key::End
-                if is_over =>
+                if is_replay =>
             {
-                return Some(Wish::Replay(key));
+                return Some(UserCommand::Replay(key));
             }
-            key if self.view == View::Agents && self.look_for(key) => {}
-            Key::Char(digit) => self.view = View::of_key(digit).unwrap_or(self.view),
+            key if self.view == View::Agents && self.press_in_browser(key) => {}
+            Key::Char(digit) => self.view = View::from_key(digit).unwrap_or(self.view),
             Key::Tab => self.view = self.view.next(1),
             Key::BackTab => self.view = self.view.next(View::ALL.len() - 1),
-            // The newest line of a log is at its bottom, where it begins to be read.
+            // The log scrolls from the bottom, where its newest line is.
             key if self.view == View::Log => {
-                scrolls(self.scroll(), upside_down(key));
+                apply_scroll_key(self.scroll(), reverse_scroll_key(key));
             }
             key => {
-                scrolls(self.scroll(), key);
+                apply_scroll_key(self.scroll(), key);
             }
         }
         None
     }
 
-    /// Holds arrivals or lets them go on, where somebody is still to arrive.
-    fn holds_arrivals(&mut self) -> Option<Wish> {
-        match self.seen.now.arrivals {
-            Arrivals::GoOn | Arrivals::Held => Some(Wish::HoldArrivals),
+    /// Pauses or resumes arrivals, unless all agents have started.
+    fn toggle_arrivals(&mut self) -> Option<UserCommand> {
+        match self.data.now.arrivals {
+            Arrivals::GoOn | Arrivals::Held => Some(UserCommand::HoldArrivals),
             Arrivals::Over => {
-                self.tells("all agents have started; nothing to pause");
+                self.show_message("all agents have started; nothing to pause");
                 None
             }
         }
     }
 
-    fn look_for(&mut self, key: Key) -> bool {
-        let shown = self.frozen.as_deref().unwrap_or(&self.seen);
-        self.looking.press(key, shown.now.agents_shown.as_ref())
+    fn press_in_browser(&mut self, key: Key) -> bool {
+        let displayed = self.frozen.as_deref().unwrap_or(&self.data);
+        self.browser.press(key, displayed.now.agents_shown.as_ref())
     }
 
     fn scroll(&self) -> &Scroll {
         &self.scrolls[self.view as usize]
     }
 
-    /// Draws it, whatever the size.
+    /// Draws the screen at the frame's size.
     pub fn draw(&self, frame: &mut Frame<'_>) {
         let area = frame.area();
         views::draw(&self.scene(), frame.buffer_mut(), area);
-        self.look.finish(frame.buffer_mut());
+        self.theme.finish(frame.buffer_mut());
     }
 
-    /// What the fleet did and where its requests went, in plain lines: for where there is no screen.
-    pub fn in_words(&self) -> Vec<String> {
-        views::in_words(&self.scene())
+    /// The fleet's states and request counts as plain text, for output without a terminal.
+    pub fn text_summary(&self) -> Vec<String> {
+        views::text_summary(&self.scene())
     }
 
     fn scene(&self) -> views::Scene<'_> {
-        static NOTHING: VecDeque<String> = VecDeque::new();
-        let shown = self.frozen.as_deref().unwrap_or(&self.seen);
-        let is_to_come = self.is_log_of_end && shown.now.end.is_none();
+        static EMPTY_LOG: VecDeque<String> = VecDeque::new();
+        let displayed = self.frozen.as_deref().unwrap_or(&self.data);
+        let is_log_hidden = self.hide_log_until_end && displayed.now.end.is_none();
         views::Scene {
-            look: self.look,
-            keys: self.keys,
+            theme: self.theme,
+            key_hints: self.key_hints,
             view: self.view,
             help: self.help.as_ref(),
             frozen: self.frozen.is_some(),
-            word: &self.word,
-            said: self.said.as_ref().map(|(said, _)| said.as_str()),
-            looking: &self.looking,
+            status: &self.status,
+            message: self.message.as_ref().map(|(message, _)| message.as_str()),
+            browser: &self.browser,
             scroll: self.scroll(),
-            now: &shown.now,
-            past: &shown.past,
-            log: if is_to_come { &NOTHING } else { &self.log },
+            now: &displayed.now,
+            history: &displayed.history,
+            log: if is_log_hidden { &EMPTY_LOG } else { &self.log },
         }
     }
 }
 
-/// Scrolls, if that is what the key is for.
-fn scrolls(scroll: &Scroll, key: Key) -> bool {
+/// Applies a scroll key, and returns whether `key` is one.
+fn apply_scroll_key(scroll: &Scroll, key: Key) -> bool {
     match key {
         Key::Up => scroll.back(1),
-        Key::Down => scroll.further(1),
+        Key::Down => scroll.forward(1),
         Key::PageUp => scroll.back(PAGE),
-        Key::PageDown => scroll.further(PAGE),
+        Key::PageDown => scroll.forward(PAGE),
         Key::Home => scroll.back(usize::MAX),
-        Key::End => scroll.further(usize::MAX),
+        Key::End => scroll.forward(usize::MAX),
         _ => return false,
     }
     true
 }
 
-/// The key for what is scrolled from its bottom.
-const fn upside_down(key: Key) -> Key {
+/// Reverses a scroll key, for content that scrolls from the bottom.
+const fn reverse_scroll_key(key: Key) -> Key {
     match key {
         Key::Up => Key::Down,
         Key::Down => Key::Up,
@@ -269,8 +271,8 @@ const fn upside_down(key: Key) -> Key {
     }
 }
 
-/// A line without control characters and without the sequences that begin with one.
-fn visible(line: &str) -> String {
+/// Removes control characters and escape sequences.
+fn strip_controls(line: &str) -> String {
     let mut text = String::with_capacity(line.len());
     let mut chars = line.chars();
     while let Some(char) = chars.next() {
@@ -293,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_the_log_moves_no_cursor() {
+    fn strips_control_sequences_from_log_lines() {
         let rows = [
             ("plain", "plain"),
             (
@@ -305,7 +307,7 @@ mod tests {
             ("\u{1b}[", ""),
         ];
         for (line, text) in rows {
-            assert_eq!(visible(line), text, "{line:?}");
+            assert_eq!(strip_controls(line), text, "{line:?}");
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The terminal: taken for the screen, and given back as it was, whatever happens.
+//! Takes over the terminal for the dashboard, and restores it on every exit path.
 //!
-//! It is given back when a [`Terminal`] is dropped, before a panic of any thread is told, and before a signal stops or ends
-//! the program; whatever is asked of it afterwards, or once nobody holds its other end any more, is an error and never a
-//! panic. A program that goes on in the foreground takes it again and draws the whole screen anew; one in the background
-//! leaves it alone. Ctrl-C, Ctrl-Z and Ctrl-\ stay the signals they are. Nothing is asked of the environment, and no answer
-//! of the terminal is waited for.
+//! The terminal is restored when a [`Terminal`] is dropped, before any thread's panic message is
+//! printed, and before a signal stops or terminates the process. After a release or a hangup, calls
+//! return an error and never panic. A process that resumes in the foreground takes the terminal
+//! again and redraws everything; in the background it leaves the terminal alone. Ctrl-C, Ctrl-Z and
+//! Ctrl-\ still raise their signals. This module reads no environment variables and never waits for
+//! a reply from the terminal.
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -30,63 +31,64 @@ use signal_hook::consts::{SIGABRT, SIGCONT, SIGQUIT, SIGTSTP};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::key::{Key, Keys};
+use crate::key::{Key, KeyDecoder};
 use crate::screen::Screen;
 
-/// The terminal that is taken: a process has one.
-static TAKEN: Mutex<Option<Taken>> = Mutex::new(None);
-/// Told when somebody may be waiting for [`TAKEN`] to be another.
+/// The acquired terminal. There is at most one per process.
+static ACTIVE: Mutex<Option<ActiveTerminal>> = Mutex::new(None);
+/// Notified when [`ACTIVE`] may have changed.
 static CHANGED: Condvar = Condvar::new();
-/// Panics give it back.
-static HOOK: Once = Once::new();
-/// Whether signals give it back, too.
-static LISTENS: Mutex<bool> = Mutex::new(false);
+/// Installs the panic hook that restores the terminal.
+static PANIC_HOOK: Once = Once::new();
+/// Whether the signal thread has been started.
+static HAS_SIGNAL_THREAD: Mutex<bool> = Mutex::new(false);
 
-/// No drawing is larger, so that it is written in one piece.
-const DRAWING_BYTES: usize = 1 << 16;
-/// So soon comes what is left of a paste.
-const REST_WITHIN: Timespec = Timespec {
+/// Large enough for a whole frame, so that it is written at once.
+const FRAME_BYTES: usize = 1 << 16;
+/// How long to wait for the rest of a paste when draining input.
+const DRAIN_TIMEOUT: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 20_000_000,
 };
-/// Whoever goes on pasting beyond so many pieces is not waited for.
-const PIECES_MAX: usize = 256;
+/// The maximum number of reads when draining input, in case a paste does not end.
+const DRAIN_READS_MAX: usize = 256;
 
-/// What it takes to give a terminal back, and to take it again.
-struct Taken {
+/// The state needed to restore a terminal and to take it again.
+struct ActiveTerminal {
     tty: File,
     modes: Termios,
-    screen: Shown,
+    visibility: Visibility,
 }
 
-/// Whether the screen is on a terminal.
+/// Whether the dashboard is displayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Shown {
-    /// It is not: the program is stopped or in the background.
-    No,
-    /// Nobody knows: the program was stopped, and goes on.
-    Perhaps,
-    Yes,
+enum Visibility {
+    /// The process is stopped or in the background.
+    Hidden,
+    /// The process has resumed after a stop, so the terminal may have been changed.
+    Unknown,
+    Visible,
 }
 
-/// A terminal with a screen on it.
+/// A guard for the terminal that displays the dashboard. Dropping it restores the terminal.
 pub struct Terminal {
     tty: File,
-    keys: Keys,
+    decoder: KeyDecoder,
     screen: ratatui::Terminal<Tty>,
-    /// Whether what is on it is not what was drawn last.
+    /// Whether the terminal's content may differ from the last frame.
     is_stale: bool,
 }
 
 impl Terminal {
-    /// Takes the terminal that `end` is: the alternate screen, and keys one by one.
+    /// Switches the terminal at `fd` to the alternate screen and raw input.
     ///
     /// # Errors
-    /// When it is no terminal, has no size, is taken already, or somebody else's job is in its foreground.
-    pub fn take(end: impl AsFd) -> io::Result<Self> {
-        let tty = own_end(&end)?;
+    /// If `fd` is not a terminal, has no size, is already in use, or has another job in its
+    /// foreground.
+    pub fn acquire(fd: impl AsFd) -> io::Result<Self> {
+        let tty = reopen(&fd)?;
         let modes = tcgetattr(&tty)?;
-        // Whoever changes a terminal from its background is stopped.
+        // Changing a terminal's modes from the background would stop the process.
         if !is_foreground(&tty) {
             return Err(io::Error::other("another job is in its foreground"));
         }
@@ -94,46 +96,47 @@ impl Terminal {
         if size.width == 0 || size.height == 0 {
             return Err(io::Error::other("it has no size"));
         }
-        let drawings = BufWriter::with_capacity(DRAWING_BYTES, Drawings);
+        let writer = BufWriter::with_capacity(FRAME_BYTES, FrameWriter);
         let screen = ratatui::Terminal::new(Tty {
             size: tty.try_clone()?,
-            backend: CrosstermBackend::new(drawings),
+            backend: CrosstermBackend::new(writer),
         })?;
 
-        HOOK.call_once(|| {
-            let before = std::panic::take_hook();
+        PANIC_HOOK.call_once(|| {
+            let previous_hook = std::panic::take_hook();
             std::panic::set_hook(Box::new(move |panic| {
-                give_back();
-                before(panic);
+                release();
+                previous_hook(panic);
             }));
         });
-        listen()?;
-        let mut taken = taken();
-        if taken.is_some() {
+        spawn_signal_thread()?;
+        let mut active = lock_active();
+        if active.is_some() {
             return Err(io::Error::other("it is already in use"));
         }
-        let shown = taken.insert(Taken {
+        let terminal_state = active.insert(ActiveTerminal {
             tty: tty.try_clone()?,
             modes,
-            screen: Shown::No,
+            visibility: Visibility::Hidden,
         });
         let terminal = Self {
             tty,
-            keys: Keys::default(),
+            decoder: KeyDecoder::default(),
             screen,
             is_stale: false,
         };
-        let shown = shown.show();
-        drop(taken);
-        shown.map(|()| terminal)
+        let result = terminal_state.show();
+        drop(active);
+        result.map(|()| terminal)
     }
 
-    /// Draws the screen, at the size that the terminal has now; nothing while it is not shown.
+    /// Draws `screen` at the terminal's current size. Does nothing while the process is in the
+    /// background.
     ///
     /// # Errors
-    /// When the terminal is gone or given back.
+    /// If the terminal is closed or was released.
     pub fn draw(&mut self, screen: &Screen) -> io::Result<()> {
-        if !self.is_shown()? {
+        if !self.ensure_visible()? {
             return Ok(());
         }
         if std::mem::take(&mut self.is_stale) {
@@ -143,27 +146,24 @@ impl Terminal {
         Ok(())
     }
 
-    /// Whether it must be drawn anew, whatever was drawn last: the program was stopped, or in the background.
+    /// Whether a full redraw is needed, because the process was stopped or in the background.
     pub fn is_stale(&self) -> bool {
         self.is_stale
     }
 
-    /// Its size now.
-    ///
-    /// # Errors
-    /// When the terminal is gone.
+    /// The current size. Fails if the terminal is closed.
     pub fn size(&self) -> io::Result<Size> {
         size_of(&self.tty)
     }
 
-    /// Waits for keys, no longer than so long.
+    /// Waits up to `wait` for keys.
     ///
     /// # Errors
-    /// When the terminal is gone or given back.
+    /// If the terminal is closed or was released.
     pub fn keys(&mut self, wait: Duration) -> io::Result<Vec<Key>> {
-        if !self.is_shown()? {
-            // Whoever reads from a terminal's background is stopped.
-            let _ = CHANGED.wait_timeout(taken(), wait);
+        if !self.ensure_visible()? {
+            // Reading a terminal from the background would stop the process.
+            let _ = CHANGED.wait_timeout(lock_active(), wait);
             return Ok(Vec::new());
         }
         let wait = Timespec::try_from(wait).map_err(io::Error::other)?;
@@ -176,40 +176,41 @@ impl Terminal {
         if fds[0].revents() != PollFlags::IN {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        // It may have been stopped meanwhile, and go on elsewhere.
-        if !self.is_shown()? {
+        // The process may have been stopped and moved to the background during the poll.
+        if !self.ensure_visible()? {
             return Ok(Vec::new());
         }
         let mut bytes = [0; 256];
         match rustix::io::read(&self.tty, &mut bytes) {
-            // Nothing, if somebody else has read it meanwhile.
-            Ok(count) => Ok(self.keys.read(&bytes[..count])),
+            // The count is zero if another process read the input first.
+            Ok(count) => Ok(self.decoder.read(&bytes[..count])),
             Err(rustix::io::Errno::INTR) => Ok(Vec::new()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Whether the screen is on it, which it is wherever it may be.
-    fn is_shown(&mut self) -> io::Result<bool> {
-        let mut taken = taken();
-        let Some(taken) = &mut *taken else {
+    /// Shows the dashboard again if the process is in the foreground, and returns whether it is
+    /// displayed.
+    fn ensure_visible(&mut self) -> io::Result<bool> {
+        let mut active = lock_active();
+        let Some(active) = &mut *active else {
             return Err(io::Error::other("it was released"));
         };
-        match (is_foreground(&taken.tty), taken.screen) {
-            (true, Shown::Yes) => {}
-            (true, Shown::No | Shown::Perhaps) => {
-                taken.show()?;
+        match (is_foreground(&active.tty), active.visibility) {
+            (true, Visibility::Visible) => {}
+            (true, Visibility::Hidden | Visibility::Unknown) => {
+                active.show()?;
                 self.is_stale = true;
             }
-            (false, _) => taken.screen = Shown::No,
+            (false, _) => active.visibility = Visibility::Hidden,
         }
-        Ok(taken.screen == Shown::Yes)
+        Ok(active.visibility == Visibility::Visible)
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        give_back();
+        release();
     }
 }
 
@@ -219,34 +220,34 @@ impl fmt::Debug for Terminal {
     }
 }
 
-impl Taken {
-    /// Puts the screen on it.
+impl ActiveTerminal {
+    /// Enters raw mode and the alternate screen.
     fn show(&mut self) -> io::Result<()> {
-        let modes = key_by_key(self.modes.clone());
+        let modes = raw_modes(self.modes.clone());
         tcsetattr(&self.tty, OptionalActions::Now, &modes)?;
-        self.screen = Shown::Yes;
+        self.visibility = Visibility::Visible;
         execute!(self.tty, EnterAlternateScreen, EnableBracketedPaste, Hide)
     }
 
-    /// Leaves it as it was; nobody is left to hear of it if that fails.
-    fn leave(&mut self) {
-        let screen = std::mem::replace(&mut self.screen, Shown::No);
-        if screen == Shown::No || !is_foreground(&self.tty) {
+    /// Restores the terminal. Errors are ignored, because they cannot be reported anywhere.
+    fn restore(&mut self) {
+        let previous = std::mem::replace(&mut self.visibility, Visibility::Hidden);
+        if previous == Visibility::Hidden || !is_foreground(&self.tty) {
             return;
         }
-        let plain = SetAttribute(Attribute::Reset);
+        let reset = SetAttribute(Attribute::Reset);
         let _ = execute!(
             self.tty,
-            plain,
+            reset,
             Show,
             DisableBracketedPaste,
             LeaveAlternateScreen
         );
-        // What was typed or pasted for the screen is for nobody else, what is still on its way either.
-        for _ in 0..PIECES_MAX {
+        // Drain pending input, including the rest of a paste, so that it does not reach the shell.
+        for _ in 0..DRAIN_READS_MAX {
             let mut fds = [PollFd::new(&self.tty, PollFlags::IN)];
             let mut bytes = [0; 4_096];
-            match poll(&mut fds, Some(&REST_WITHIN)) {
+            match poll(&mut fds, Some(&DRAIN_TIMEOUT)) {
                 Ok(1..) if matches!(rustix::io::read(&self.tty, &mut bytes), Ok(1..)) => {}
                 _ => break,
             }
@@ -256,73 +257,81 @@ impl Taken {
     }
 }
 
-/// Gives back what is taken.
-fn give_back() {
-    if let Some(mut taken) = taken().take() {
-        taken.leave();
+/// Restores and releases the acquired terminal, if any.
+fn release() {
+    if let Some(mut active) = lock_active().take() {
+        active.restore();
     }
     CHANGED.notify_all();
 }
 
-fn taken() -> MutexGuard<'static, Option<Taken>> {
-    TAKEN.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_active() -> MutexGuard<'static, Option<ActiveTerminal>> {
+    ACTIVE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Lets the terminal be as it was whenever a signal stops or ends the program, for as long as it runs.
-fn listen() -> io::Result<()> {
-    let mut listens = LISTENS.lock().unwrap_or_else(PoisonError::into_inner);
-    if *listens {
+/// Starts a thread, once per process, that restores the terminal before a signal stops or
+/// terminates the process.
+fn spawn_signal_thread() -> io::Result<()> {
+    let mut is_started = HAS_SIGNAL_THREAD
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    if *is_started {
         return Ok(());
     }
     let mut signals = Signals::new([SIGTSTP, SIGCONT, SIGQUIT, SIGABRT])?;
-    let named = std::thread::Builder::new().name("signals".to_owned());
-    named.spawn(move || signals.forever().for_each(heard))?;
-    *listens = true;
+    let builder = std::thread::Builder::new().name("signals".to_owned());
+    builder.spawn(move || signals.forever().for_each(handle_signal))?;
+    *is_started = true;
     Ok(())
 }
 
-/// Does what the signal does without us, with the terminal given back.
-fn heard(signal: i32) {
-    // Held until the program is stopped: who draws would take the terminal again at once.
-    let mut taken = taken();
-    match (signal, &mut *taken) {
-        (SIGCONT, Some(taken)) if taken.screen == Shown::Yes => taken.screen = Shown::Perhaps,
+/// Restores the terminal, and then performs the signal's default action.
+fn handle_signal(signal: i32) {
+    // Hold the lock until the process has stopped, or the drawing thread would take the terminal
+    // again at once.
+    let mut active = lock_active();
+    match (signal, &mut *active) {
+        (SIGCONT, Some(active)) if active.visibility == Visibility::Visible => {
+            active.visibility = Visibility::Unknown
+        }
         (SIGCONT, _) => {}
-        // Nobody is there who would let it go on: the kernel does not stop such a program either.
+        // Without a shell, the process could never be resumed. The kernel does not stop such a
+        // process either.
         (SIGTSTP, _) if is_without_shell() => return,
-        (_, Some(taken)) => taken.leave(),
+        (_, Some(active)) => active.restore(),
         (_, None) => {}
     }
-    // A signal that is known has a default; of one that ends the program nothing is left to tell.
+    // This fails only for unknown signals. For a terminating signal it does not return.
     let _ = emulate_default_handler(signal);
-    drop(taken);
+    drop(active);
     CHANGED.notify_all();
 }
 
-/// Whether this program is in the first job of its session: no shell with jobs has started it. Both are 0 where they are
-/// another namespace's, and so may be that shell.
+/// Whether this process is in the session leader's process group, which means that no job-control
+/// shell started it. Both IDs are 0 if they belong to another PID namespace, which may contain such
+/// a shell.
 fn is_without_shell() -> bool {
     let job = getpgrp();
     job.as_raw() != 0 && getsid(None) == Ok(job)
 }
 
-/// Whether this program may use the terminal. One that controls no process has no foreground, and of a job that is
-/// another namespace's (0) nobody here knows.
+/// Whether this process may use the terminal. It may if the terminal controls no process and so has
+/// no foreground job, or if that job is in another PID namespace (ID 0) and cannot be identified.
 fn is_foreground(tty: &File) -> bool {
     tcgetpgrp(tty).map_or(true, |job| job.as_raw() == 0 || job == getpgrp())
 }
 
-/// An end of the terminal that is ours alone, to read from and to write to whatever the given one is for; where it
-/// cannot be opened by its name, the given one.
-fn own_end(end: &impl AsFd) -> io::Result<File> {
-    let name = ttyname(end, Vec::new())?;
+/// Reopens the terminal by name for reading and writing, regardless of the mode of `fd`. Falls back
+/// to a duplicate of `fd`.
+fn reopen(fd: &impl AsFd) -> io::Result<File> {
+    let name = ttyname(fd, Vec::new())?;
     let name = name.to_str().map_err(io::Error::other)?;
     let flags = i32::try_from(OFlags::NOCTTY.bits()).map_err(io::Error::other)?;
     let mut options = OpenOptions::new();
     options.read(true).write(true).custom_flags(flags);
     options.open(name).or_else(|_| {
-        let same: OwnedFd = end.as_fd().try_clone_to_owned()?;
-        Ok(same.into())
+        let duplicate: OwnedFd = fd.as_fd().try_clone_to_owned()?;
+        Ok(duplicate.into())
     })
 }
 
@@ -331,8 +340,8 @@ fn size_of(tty: &File) -> io::Result<Size> {
     Ok(Size::new(size.ws_col, size.ws_row))
 }
 
-/// Every key at once and none shown, but for those that are signals; and no waiting for one that is not there.
-fn key_by_key(mut modes: Termios) -> Termios {
+/// Raw mode without echo, except that signal keys still work and reads do not block.
+fn raw_modes(mut modes: Termios) -> Termios {
     use rustix::termios::{LocalModes, SpecialCodeIndex};
     modes.make_raw();
     modes.special_codes[SpecialCodeIndex::VMIN] = 0;
@@ -340,14 +349,14 @@ fn key_by_key(mut modes: Termios) -> Termios {
     modes
 }
 
-/// Where drawings go: to the terminal while the screen is on it, and else nowhere.
-struct Drawings;
+/// Writes to the terminal while the dashboard is displayed, and discards the output otherwise.
+struct FrameWriter;
 
-impl Write for Drawings {
+impl Write for FrameWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match &mut *taken() {
+        match &mut *lock_active() {
             None => Err(io::Error::other("it was released")),
-            Some(taken) if taken.screen == Shown::Yes => taken.tty.write(bytes),
+            Some(active) if active.visibility == Visibility::Visible => active.tty.write(bytes),
             Some(_) => Ok(bytes.len()),
         }
     }
@@ -357,10 +366,11 @@ impl Write for Drawings {
     }
 }
 
-/// What is drawn on. The cursor is the guard's affair, and the size the kernel's.
+/// The ratatui backend. [`Terminal`] manages the cursor's visibility, and the size comes from the
+/// kernel.
 struct Tty {
     size: File,
-    backend: CrosstermBackend<BufWriter<Drawings>>,
+    backend: CrosstermBackend<BufWriter<FrameWriter>>,
 }
 
 impl Backend for Tty {

@@ -1,4 +1,4 @@
-//! Words, bars and curves in cells: everything that a view puts together, each at a width that it is told.
+//! Layout helpers for the views: text, bars and charts at a given width.
 
 use std::cell::Cell;
 
@@ -9,44 +9,44 @@ use ratatui::text::{Line, Span};
 use record::Micros;
 use record::evaluation::grouped;
 
-use crate::look::{Look, Tone};
+use crate::theme::{Theme, Tone};
 
-/// How many rows something is scrolled, from its top or, a log, from its bottom. Only what draws it knows how far that can
-/// be.
+/// A scroll offset in rows from the top, or for the log from the bottom. It is clamped during
+/// drawing, when the content's height is known.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Scroll(Cell<usize>);
 
 impl Scroll {
-    /// Further from where it begins.
-    pub(crate) fn further(&self, rows: usize) {
+    /// Increases the offset.
+    pub(crate) fn forward(&self, rows: usize) {
         self.0.set(self.0.get().saturating_add(rows));
     }
 
-    /// Back to where it begins.
+    /// Decreases the offset.
     pub(crate) fn back(&self, rows: usize) {
         self.0.set(self.0.get().saturating_sub(rows));
     }
 
-    /// How far, where `height` of `all` rows are seen.
-    pub(crate) fn bounded(&self, all: usize, height: usize) -> usize {
-        self.0.set(self.0.get().min(all.saturating_sub(height)));
+    /// Clamps the offset for a view of `height` out of `total` rows, and returns it.
+    pub(crate) fn clamp(&self, total: usize, height: usize) -> usize {
+        self.0.set(self.0.get().min(total.saturating_sub(height)));
         self.0.get()
     }
 }
 
-/// The levels of a cell, from its lowest eighth to all of it.
+/// Bar characters by height, from empty to full in eighths.
 const LEVELS: [&str; 9] = [" ", "▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 
-/// Puts lines into a part of the screen. One that is too wide for it says so, and never within a number: half of one would
-/// be another number.
-pub(crate) fn put(look: Look, buffer: &mut Buffer, area: Rect, lines: &[Line<'_>]) {
+/// Draws lines into `area`. A line that is too wide gets an ellipsis, but never inside a number,
+/// which would misread as another one.
+pub(crate) fn draw_lines(theme: Theme, buffer: &mut Buffer, area: Rect, lines: &[Line<'_>]) {
     let area = area.intersection(buffer.area);
     for (row, line) in (area.top()..area.bottom()).zip(lines) {
         let text = line.to_string();
-        match columns(text.trim_end()) > usize::from(area.width) {
+        match display_width(text.trim_end()) > usize::from(area.width) {
             true => {
-                let kept = kept(look, &text, usize::from(area.width));
-                let line = shortened(look, line, kept);
+                let length = truncated_length(theme, &text, usize::from(area.width));
+                let line = truncate_line(theme, line, length);
                 buffer.set_line(area.left(), row, &line, area.width)
             }
             false => buffer.set_line(area.left(), row, line, area.width),
@@ -54,8 +54,8 @@ pub(crate) fn put(look: Look, buffer: &mut Buffer, area: Rect, lines: &[Line<'_>
     }
 }
 
-/// The first characters of a line, and the mark that there were more.
-fn shortened(look: Look, line: &Line<'_>, mut chars: usize) -> Line<'static> {
+/// The first `chars` characters of a line, followed by an ellipsis.
+fn truncate_line(theme: Theme, line: &Line<'_>, mut chars: usize) -> Line<'static> {
     let mut spans = Vec::new();
     let mut style = Style::default();
     for span in &line.spans {
@@ -66,228 +66,229 @@ fn shortened(look: Look, line: &Line<'_>, mut chars: usize) -> Line<'static> {
             spans.push(Span::styled(text, style));
         }
     }
-    spans.push(Span::styled(look.cut_mark(), style));
+    spans.push(Span::styled(theme.ellipsis(), style));
     Line::from(spans)
 }
 
-/// How many characters of a text stay before the mark where it is cut to a width: a word with a digit stays whole or goes.
-fn kept(look: Look, text: &str, width: usize) -> usize {
-    let room = width.saturating_sub(columns(look.cut_mark()));
+/// The number of characters that fit into `width` before an ellipsis. A word that contains a digit
+/// is never split.
+fn truncated_length(theme: Theme, text: &str, width: usize) -> usize {
+    let available = width.saturating_sub(display_width(theme.ellipsis()));
     let mut used = 0;
     let fits = |char: &char| {
-        used += columns(char.encode_utf8(&mut [0; 4]));
-        used <= room
+        used += display_width(char.encode_utf8(&mut [0; 4]));
+        used <= available
     };
-    let kept: String = text.chars().take_while(fits).collect();
-    let behind = text[kept.len()..].split(' ').next().unwrap_or_default();
-    let part = kept.rsplit(' ').next().unwrap_or_default();
-    let is_number = (part.chars().chain(behind.chars())).any(|char| char.is_ascii_digit());
-    // A name that is longer than all there is of room is cut all the same.
-    let is_all = kept.trim_start().len() == part.len();
-    let whole = match is_number && !behind.is_empty() && !is_all {
-        true => &kept[..kept.len() - part.len()],
-        false => &kept,
+    let prefix: String = text.chars().take_while(fits).collect();
+    let word_tail = text[prefix.len()..].split(' ').next().unwrap_or_default();
+    let word_head = prefix.rsplit(' ').next().unwrap_or_default();
+    let is_number = (word_head.chars().chain(word_tail.chars())).any(|char| char.is_ascii_digit());
+    // Split the word anyway if it alone is wider than the available space.
+    let is_only_word = prefix.trim_start().len() == word_head.len();
+    let retained = match is_number && !word_tail.is_empty() && !is_only_word {
+        true => &prefix[..prefix.len() - word_head.len()],
+        false => &prefix,
     };
-    whole.trim_end().chars().count()
+    retained.trim_end().chars().count()
 }
 
-/// How many columns a text takes.
-pub(crate) fn columns(text: &str) -> usize {
+/// The display width of a text.
+pub(crate) fn display_width(text: &str) -> usize {
     Span::raw(text).width()
 }
 
-/// The first of some wordings that fits, or the last one.
-pub(crate) fn fitting<T: AsRef<str>>(
+/// The first of `wordings` that fits, or else the last one.
+pub(crate) fn first_fitting<T: AsRef<str>>(
     wordings: impl IntoIterator<Item = T>,
     width: usize,
 ) -> String {
     let mut last = String::new();
     for wording in wordings {
         wording.as_ref().clone_into(&mut last);
-        if columns(&last) <= width {
+        if display_width(&last) <= width {
             break;
         }
     }
     last
 }
 
-fn apart(row: &str) -> String {
-    row.trim_end_matches(' ').replace(TOGETHER, " ")
+fn finish_row(row: &str) -> String {
+    row.trim_end_matches(' ').replace(NO_BREAK_SPACE, " ")
 }
 
-/// The text in rows of at most this width, cut between words where there are some; all rows but the first are indented.
+/// Wraps text to `width`, at spaces where possible. All rows but the first are indented.
 pub(crate) fn wrapped(text: &str, width: usize, indent: usize) -> Vec<String> {
-    if columns(text) <= width || width == 0 {
-        return vec![apart(text)];
+    if display_width(text) <= width || width == 0 {
+        return vec![finish_row(text)];
     }
-    // A share stays a share.
-    let text = text.replace(" %", &format!("{TOGETHER}%"));
-    // A row that is all indent has room for nothing.
+    // Keep a percent sign with its number.
+    let text = text.replace(" %", &format!("{NO_BREAK_SPACE}%"));
+    // Drop an indent that would leave too little space.
     let indent = if indent > width / 2 { 0 } else { indent };
     let (mut rows, mut row) = (Vec::new(), String::new());
     let mut used = 0;
     let mut next = |row: &mut String, used: &mut usize| {
-        rows.push(apart(row));
+        rows.push(finish_row(row));
         *row = " ".repeat(indent);
         *used = indent;
     };
     for word in text.split_inclusive(' ') {
-        if used + columns(word.trim_end()) > width && !row.trim().is_empty() {
+        if used + display_width(word.trim_end()) > width && !row.trim().is_empty() {
             next(&mut row, &mut used);
         }
         for char in word.chars() {
-            let wide = columns(char.encode_utf8(&mut [0; 4]));
-            if used + wide > width && used > indent {
+            let char_width = display_width(char.encode_utf8(&mut [0; 4]));
+            if used + char_width > width && used > indent {
                 if char == ' ' {
                     continue;
                 }
                 next(&mut row, &mut used);
             }
             row.push(char);
-            used += wide;
+            used += char_width;
         }
     }
-    rows.push(apart(&row));
+    rows.push(finish_row(&row));
     rows
 }
 
-/// Between the words of what is not to be torn apart.
-pub(crate) const TOGETHER: char = '\u{a0}';
+/// A no-break space. Wrapping converts it to an ordinary one.
+pub(crate) const NO_BREAK_SPACE: char = '\u{a0}';
 
-/// Things in a list, each of which stays in one row where it is wrapped.
-pub(crate) fn list<'a>(things: impl IntoIterator<Item = &'a String>) -> String {
-    let things = things
+/// Joins items with commas, so that wrapping never splits an item.
+pub(crate) fn list<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
+    let items = items
         .into_iter()
-        .map(|thing| thing.replace(' ', &TOGETHER.to_string()));
-    things.collect::<Vec<_>>().join(", ")
+        .map(|item| item.replace(' ', &NO_BREAK_SPACE.to_string()));
+    items.collect::<Vec<_>>().join(", ")
 }
 
-/// So many of these as there is room for, from where they are scrolled to; the last row says how many more there are.
+/// The lines that fit into `height` at the scroll position. If more follow, the last row shows
+/// their number.
 pub(crate) fn page(
-    look: Look,
+    theme: Theme,
     lines: Vec<Line<'static>>,
     height: u16,
     scroll: &Scroll,
 ) -> Vec<Line<'static>> {
-    let (all, height) = (lines.len(), usize::from(height));
-    let first = scroll.bounded(all, height);
+    let (total, height) = (lines.len(), usize::from(height));
+    let first = scroll.clamp(total, height);
     let mut page: Vec<_> = lines.into_iter().skip(first).take(height).collect();
-    let below = all.saturating_sub(first + height);
+    let below = total.saturating_sub(first + height);
     if let (Some(last), 1..) = (page.last_mut(), below) {
-        let text = format!(" {} {} more lines: Down", look.cut_mark(), below + 1);
-        *last = line(look, Tone::Heading, text);
+        let text = format!(" {} {} more lines: Down", theme.ellipsis(), below + 1);
+        *last = line(theme, Tone::Heading, text);
     }
     page
 }
 
-/// A line of one tone.
-pub(crate) fn line(look: Look, tone: Tone, text: impl Into<String>) -> Line<'static> {
-    Line::from(span(look, tone, text))
+/// A line with a single tone.
+pub(crate) fn line(theme: Theme, tone: Tone, text: impl Into<String>) -> Line<'static> {
+    Line::from(span(theme, tone, text))
 }
 
-/// A part of a line.
-pub(crate) fn span(look: Look, tone: Tone, text: impl Into<String>) -> Span<'static> {
+pub(crate) fn span(theme: Theme, tone: Tone, text: impl Into<String>) -> Span<'static> {
     let text = text.into();
-    Span::styled(look.text(&text).into_owned(), look.style(tone))
+    Span::styled(theme.text(&text).into_owned(), theme.style(tone))
 }
 
-/// A heading with a rule behind it.
-pub(crate) fn rule(look: Look, width: u16, heading: &str) -> Line<'static> {
-    let heading = look.text(heading);
-    let rest = usize::from(width).saturating_sub(columns(&heading) + 4);
+/// A heading followed by a horizontal rule.
+pub(crate) fn rule(theme: Theme, width: u16, heading: &str) -> Line<'static> {
+    let heading = theme.text(heading);
+    let rest = usize::from(width).saturating_sub(display_width(&heading) + 4);
     Line::from(vec![
-        span(look, Tone::Quiet, "─ "),
-        span(look, Tone::Heading, heading.into_owned()),
-        span(look, Tone::Quiet, format!(" {} ", "─".repeat(rest))),
+        span(theme, Tone::Muted, "─ "),
+        span(theme, Tone::Heading, heading.into_owned()),
+        span(theme, Tone::Muted, format!(" {} ", "─".repeat(rest))),
     ])
 }
 
-/// The text cut to a width, but within no number, with a mark where it was cut, and filled up to it.
-pub(crate) fn fitted(look: Look, text: &str, width: usize) -> String {
-    let text = look.text(text);
-    let mut fitted: String = match columns(&text) <= width {
+/// Pads or truncates text to exactly `width`. Truncation adds an ellipsis and never splits a
+/// number.
+pub(crate) fn fit_width(theme: Theme, text: &str, width: usize) -> String {
+    let text = theme.text(text);
+    let mut fitted: String = match display_width(&text) <= width {
         true => text.into_owned(),
         false => {
-            let kept = text.chars().take(kept(look, &text, width));
-            kept.chain(look.cut_mark().chars()).collect()
+            let prefix = text.chars().take(truncated_length(theme, &text, width));
+            prefix.chain(theme.ellipsis().chars()).collect()
         }
     };
-    while columns(&fitted) > width {
+    while display_width(&fitted) > width {
         fitted.pop();
     }
-    let blank = width - columns(&fitted);
+    let blank = width - display_width(&fitted);
     fitted + &" ".repeat(blank)
 }
 
-/// A name with underscores as words.
-pub(crate) fn words(name: &str) -> String {
+/// Replaces underscores with spaces.
+pub(crate) fn with_spaces(name: &str) -> String {
     name.replace('_', " ")
 }
 
-/// A duration, or that there is none.
+/// Formats a duration, or a dash if there is none.
 pub(crate) fn or_none(time: Option<Micros>) -> String {
     time.map_or_else(|| "-".to_owned(), |time| time.to_string())
 }
 
-/// A count, or that nobody knows it.
+/// Formats a count, or a dash if it is unknown.
 pub(crate) fn count_or_none(count: Option<u64>) -> String {
     count.map_or_else(|| "-".to_owned(), grouped)
 }
 
-/// Bytes as a person would say them.
-pub(crate) fn bytes(bytes: u64) -> String {
-    match bytes >> 20 {
-        0..10_240 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
-        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
+/// Formats a size in MiB or GiB.
+pub(crate) fn format_bytes(format_bytes: u64) -> String {
+    match format_bytes >> 20 {
+        0..10_240 => format!("{:.1} MiB", format_bytes as f64 / f64::from(1 << 20)),
+        _ => format!("{:.1} GiB", format_bytes as f64 / f64::from(1 << 30)),
     }
 }
 
-/// A limit as a person would say it.
-pub(crate) fn limit(limit: u64) -> String {
+/// Formats a resource limit, where `u64::MAX` means unlimited.
+pub(crate) fn format_limit(limit: u64) -> String {
     match limit {
         u64::MAX => "no limit".to_owned(),
         limit => grouped(limit),
     }
 }
 
-/// Where a part of a whole begins and how long it is, in cells: whoever is there is seen, were it one in a million.
-pub(crate) fn part(before: u64, count: u64, whole: u64, width: usize) -> (usize, usize) {
-    if count == 0 || whole == 0 || width == 0 {
+/// The offset and length in cells of a bar segment. A nonzero count always gets at least one cell.
+pub(crate) fn bar_segment(before: u64, count: u64, total: u64, width: usize) -> (usize, usize) {
+    if count == 0 || total == 0 || width == 0 {
         return (0, 0);
     }
     let cells = |count: u64| {
-        let share = count.min(whole) as f64 / whole as f64;
+        let share = count.min(total) as f64 / total as f64;
         (share * width as f64).round() as usize
     };
-    let begins = cells(before).min(width - 1);
-    let ends = cells(before.saturating_add(count)).clamp(begins + 1, width);
-    (begins, ends - begins)
+    let start = cells(before).min(width - 1);
+    let end = cells(before.saturating_add(count)).clamp(start + 1, width);
+    (start, end - start)
 }
 
-/// How several seconds become one cell.
+/// How the values of several seconds are combined into one cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fold {
-    /// The worst of them, which is what a latency is looked at for.
-    Highest,
-    /// Their mean.
+pub(crate) enum Aggregation {
+    /// The maximum, so that latency spikes stay visible.
+    Max,
     Mean,
 }
 
-/// A curve as bars, `height` lines from top to bottom, the newest second at the right. A second without a figure stays
-/// empty; one whose figure is nothing is a line at the bottom.
-pub(crate) fn curve(
+/// Draws a bar chart as `height` rows from top to bottom, with the newest value on the right. A
+/// missing value is blank, and zero is a thin line.
+pub(crate) fn bar_chart(
     values: &[Option<f64>],
-    highest: f64,
-    fold: Fold,
+    max: f64,
+    aggregation: Aggregation,
     width: usize,
     height: usize,
 ) -> Vec<String> {
-    let cells = folded(values, fold, width);
+    let cells = downsample(values, aggregation, width);
     let levels = (height * 8).max(1);
     let eighths: Vec<Option<usize>> = cells
         .iter()
         .map(|value| {
-            let share = value.as_ref()? / highest.max(f64::MIN_POSITIVE);
+            let share = value.as_ref()? / max.max(f64::MIN_POSITIVE);
             let level = (share.clamp(0.0, 1.0) * levels as f64).round() as usize;
             Some(level.clamp(1, levels))
         })
@@ -303,117 +304,120 @@ pub(crate) fn curve(
     (0..height).map(row).collect()
 }
 
-/// Not more values than cells: as many neighbours as it takes become one.
-fn folded(values: &[Option<f64>], fold: Fold, width: usize) -> Vec<Option<f64>> {
+/// Combines adjacent values until there are at most `width`.
+fn downsample(values: &[Option<f64>], aggregation: Aggregation, width: usize) -> Vec<Option<f64>> {
     if width == 0 {
         return Vec::new();
     }
-    let one = |seconds: &[Option<f64>]| {
-        let figures = seconds.iter().flatten();
-        let count = figures.clone().count();
-        (count > 0).then(|| match fold {
-            Fold::Highest => figures.copied().fold(0.0, f64::max),
-            Fold::Mean => figures.sum::<f64>() / count as f64,
+    let aggregate = |seconds: &[Option<f64>]| {
+        let present = seconds.iter().flatten();
+        let count = present.clone().count();
+        (count > 0).then(|| match aggregation {
+            Aggregation::Max => present.copied().fold(0.0, f64::max),
+            Aggregation::Mean => present.sum::<f64>() / count as f64,
         })
     };
-    let together = values.len().div_ceil(width).max(1);
-    values.chunks(together).map(one).collect()
+    let chunk_size = values.len().div_ceil(width).max(1);
+    values.chunks(chunk_size).map(aggregate).collect()
 }
 
-/// The highest figure of some curves.
-pub(crate) fn highest<'a>(curves: impl IntoIterator<Item = &'a Vec<Option<f64>>>) -> f64 {
-    let figures = curves.into_iter().flatten().flatten();
-    figures.copied().fold(0.0, f64::max)
+/// The maximum value in all `series`.
+pub(crate) fn max_value<'a>(series: impl IntoIterator<Item = &'a Vec<Option<f64>>>) -> f64 {
+    let values = series.into_iter().flatten().flatten();
+    values.copied().fold(0.0, f64::max)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const COLORS: Look = Look {
+    const COLORS: Theme = Theme {
         color: true,
         ascii: false,
     };
 
     #[test]
-    fn a_curve_is_as_high_as_its_highest_second() {
+    fn chart_scales_to_maximum() {
         let values = [None, Some(0.0), Some(1.0), Some(4.0), Some(8.0)];
-        let drawn = |height| curve(&values, 8.0, Fold::Highest, 7, height);
-        assert_eq!(drawn(1), ["   ▁▁▄█"]);
-        assert_eq!(drawn(2), ["      █", "   ▁▂██"]);
-        assert_eq!(drawn(0), [""; 0]);
+        let render = |height| bar_chart(&values, 8.0, Aggregation::Max, 7, height);
+        assert_eq!(render(1), ["   ▁▁▄█"]);
+        assert_eq!(render(2), ["      █", "   ▁▂██"]);
+        assert_eq!(render(0), [""; 0]);
     }
 
     #[test]
-    fn seconds_that_share_a_cell_are_its_worst_or_its_mean() {
+    fn downsampling_takes_maximum_or_mean() {
         let values = [Some(2.0), Some(8.0), None, None, Some(4.0)];
         assert_eq!(
-            folded(&values, Fold::Highest, 3),
+            downsample(&values, Aggregation::Max, 3),
             [Some(8.0), None, Some(4.0)]
         );
-        assert_eq!(folded(&values, Fold::Mean, 3), [Some(5.0), None, Some(4.0)]);
-        assert_eq!(folded(&values, Fold::Mean, 0), []);
+        assert_eq!(
+            downsample(&values, Aggregation::Mean, 3),
+            [Some(5.0), None, Some(4.0)]
+        );
+        assert_eq!(downsample(&values, Aggregation::Mean, 0), []);
     }
 
     #[test]
-    fn a_part_of_a_fleet_is_seen_however_small() {
-        assert_eq!(part(0, 1, 1_000_000, 20), (0, 1));
-        assert_eq!(part(999_999, 1, 1_000_000, 20), (19, 1));
-        assert_eq!(part(250, 500, 1_000, 20), (5, 10));
-        assert_eq!(part(0, 0, 1_000, 20), (0, 0));
-        assert_eq!(part(u64::MAX, u64::MAX, 1, 1), (0, 1));
+    fn tiny_segment_gets_one_cell() {
+        assert_eq!(bar_segment(0, 1, 1_000_000, 20), (0, 1));
+        assert_eq!(bar_segment(999_999, 1, 1_000_000, 20), (19, 1));
+        assert_eq!(bar_segment(250, 500, 1_000, 20), (5, 10));
+        assert_eq!(bar_segment(0, 0, 1_000, 20), (0, 0));
+        assert_eq!(bar_segment(u64::MAX, u64::MAX, 1, 1), (0, 1));
     }
 
     #[test]
-    fn what_is_cut_says_so() {
-        for (text, width, cut) in [
+    fn truncation_adds_ellipsis() {
+        for (text, width, expected) in [
             ("abc", 5, "abc  "),
             ("abcdef", 5, "abcd…"),
             ("abcdef", 0, ""),
-            // Never half a number.
+            // A number is never split.
             ("within 250 ms", 9, "within…  "),
             ("within 250 ms", 11, "within 250…"),
             ("250 within", 8, "250 wit…"),
             ("nodes-1234567", 8, "nodes-1…"),
         ] {
-            assert_eq!(fitted(COLORS, text, width), cut);
+            assert_eq!(fit_width(COLORS, text, width), expected);
         }
-        let ascii = Look {
+        let ascii = Theme {
             ascii: true,
             ..COLORS
         };
-        for (text, width, cut) in [
+        for (text, width, expected) in [
             ("abcdef", 5, "ab..."),
             ("abcdef", 2, ".."),
-            // One that came with a mark of its own.
+            // The text already contains an ellipsis.
             ("ab… c", 6, "ab...."),
             ("ab… c", 7, "ab... c"),
         ] {
-            assert_eq!(fitted(ascii, text, width).trim_end(), cut);
+            assert_eq!(fit_width(ascii, text, width).trim_end(), expected);
         }
     }
 
     #[test]
-    fn a_line_that_is_too_wide_says_so_and_cuts_no_number() {
+    fn wide_line_is_truncated_without_splitting_numbers() {
         let area = Rect::new(0, 0, 12, 1);
-        let drawn = |look: Look| {
+        let render = |theme: Theme| {
             let mut buffer = Buffer::empty(area);
             let parts = ["healthy ", "9,920, updating 17"];
-            let parts = parts.map(|part| span(look, Tone::Plain, part));
-            put(look, &mut buffer, area, &[Line::from_iter(parts)]);
+            let parts = parts.map(|part| span(theme, Tone::Plain, part));
+            draw_lines(theme, &mut buffer, area, &[Line::from_iter(parts)]);
             let cells = buffer.content.iter().map(|cell| cell.symbol());
             cells.collect::<String>()
         };
-        assert_eq!(drawn(COLORS), "healthy…    ");
-        let ascii = Look {
+        assert_eq!(render(COLORS), "healthy…    ");
+        let ascii = Theme {
             ascii: true,
             ..COLORS
         };
-        assert_eq!(drawn(ascii), "healthy...  ");
+        assert_eq!(render(ascii), "healthy...  ");
     }
 
     #[test]
-    fn a_long_text_takes_several_rows() {
+    fn wraps_long_text() {
         let rows: &[(&str, usize, usize, &[&str])] = &[
             ("short", 5, 2, &["short"]),
             ("one two three", 8, 2, &["one two", "  three"]),

@@ -1,48 +1,49 @@
-//! The pictures in the README: of a run that was kept, by the way that `loadgen view` goes.
+//! Checks the README's screenshots, which are rendered from a stored result in the same way as by
+//! `loadgen view`.
 //!
-//! `cargo xtask pictures` draws them anew; otherwise they are compared with what would be drawn.
+//! `cargo xtask pictures` regenerates them.
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "the chore that draws is a run of this test, which has no options"
+    reason = "xtask regenerates the files by running this test, which cannot take options"
 )]
 
 use std::fs;
 use std::path::Path;
 
 use record::{RunResult, replay};
-use top::{Key, Look, Replay, Screen, picture};
+use top::{Key, Replay, Screen, Theme, screenshot};
 
-/// Set where pictures are to be drawn anew.
-const DRAW: &str = "DRAW_PICTURES";
+/// If this environment variable is set, the test overwrites the screenshots.
+const REGENERATE_VARIABLE: &str = "DRAW_PICTURES";
 
-/// A picture: its name, the view's key, how many seconds before the end, columns and rows.
+/// Each screenshot's name, view key, seconds before the end, columns and rows.
 const PICTURES: [(&str, char, usize, u16, u16); 2] = [
     ("overview", '1', 0, 120, 40),
     ("endpoints", '2', 55, 80, 16),
 ];
 
 #[test]
-fn the_pictures_are_of_the_screen_as_it_is() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/pictures");
-    let result = RunResult::read(&fs::read(folder.join("example.json")).unwrap()).unwrap();
-    let look = Look {
+fn screenshots_are_up_to_date() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/pictures");
+    let result = RunResult::read(&fs::read(directory.join("example.json")).unwrap()).unwrap();
+    let theme = Theme {
         color: true,
         ascii: false,
     };
     for (name, view, before_end, columns, rows) in PICTURES {
-        let mut screen = Screen::of_replay(look);
+        let mut screen = Screen::for_replay(theme);
         let mut replay = Replay::new(replay::snapshots(&result));
         (0..before_end).for_each(|_| replay.press(Key::Left));
         replay.show(&mut screen);
         screen.press(Key::Char(view));
-        let drawn = picture::svg(&screen, columns, rows);
-        let file = folder.join(format!("{name}.svg"));
-        match std::env::var_os(DRAW) {
-            Some(_) => fs::write(&file, drawn).unwrap(),
+        let svg = screenshot::svg(&screen, columns, rows);
+        let file = directory.join(format!("{name}.svg"));
+        match std::env::var_os(REGENERATE_VARIABLE) {
+            Some(_) => fs::write(&file, svg).unwrap(),
             None => assert!(
-                fs::read_to_string(&file).unwrap_or_default() == drawn,
-                "{} is old: cargo xtask pictures",
+                fs::read_to_string(&file).unwrap_or_default() == svg,
+                "{} is out of date; run `cargo xtask pictures`",
                 file.display()
             ),
         }

@@ -1,4 +1,4 @@
-//! Single agents: a list to look through, and the events of the one that is followed.
+//! The Agents view: a filterable list, and the events of the followed agent.
 
 use ratatui::layout::Rect;
 use ratatui::text::Line;
@@ -10,72 +10,73 @@ use record::{Micros, agents::AgentName};
 
 use super::Scene;
 use crate::key::Key;
-use crate::look::Tone;
-use crate::text::{fitted, line, or_none, rule, words, wrapped};
+use crate::text::{fit_width, line, or_none, rule, with_spaces, wrapped};
+use crate::theme::Tone;
 
-/// How far a page of the list goes.
+/// The number of rows that Page Up and Page Down move.
 const PAGE: u64 = 10;
-/// Columns of the moment before an event.
-const MOMENT: usize = 11;
-/// How many agents around the chosen one are asked for: more than a screen is high, to either side.
-const AROUND: u64 = 100;
+/// The width of an event's timestamp column.
+const TIME_WIDTH: usize = 11;
+/// The number of rows requested on each side of the selection. It exceeds the height of a screen.
+const PREFETCH_ROWS: u64 = 100;
 
-/// What whoever sits before the screen looks for.
+/// The filter and selection of the Agents view.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Looking {
+pub(crate) struct AgentBrowser {
     filter: String,
-    /// Whether letters go to the filter.
+    /// Whether keys edit the filter.
     is_typing: bool,
-    /// Which of those that the filter lets through is chosen, from 0.
-    chosen: u64,
+    /// The index of the selected agent in the filtered list.
+    selected: u64,
     followed: Option<AgentName>,
-    /// Whether the chosen one is to be followed once the list is answered: what is shown until then is another one.
-    follows_next: bool,
+    /// Whether to follow the selected agent once the list for the current filter arrives. Until
+    /// then, the displayed list is stale.
+    follow_pending: bool,
 }
 
-impl Looking {
-    /// What the fleet is asked for.
-    pub(crate) fn asks(&self) -> AgentQuery {
+impl AgentBrowser {
+    /// The query to send to the fleet.
+    pub(crate) fn query(&self) -> AgentQuery {
         AgentQuery {
             filter: self.filter.clone(),
-            skip: self.chosen.saturating_sub(AROUND),
-            rows: 2 * AROUND,
+            skip: self.selected.saturating_sub(PREFETCH_ROWS),
+            rows: 2 * PREFETCH_ROWS,
             followed: self.followed.clone(),
         }
     }
 
-    /// Whether letters are text and no keys.
+    /// Whether keys edit the filter.
     pub(crate) fn is_typing(&self) -> bool {
         self.is_typing
     }
 
-    /// Takes in what the fleet has answered.
-    pub(crate) fn see(&mut self, shown: &AgentPage) {
-        if self.is_answered_by(shown) && std::mem::take(&mut self.follows_next) {
-            self.follow(shown);
+    /// Handles the fleet's response to a query.
+    pub(crate) fn update(&mut self, page: &AgentPage) {
+        if self.is_current(page) && std::mem::take(&mut self.follow_pending) {
+            self.follow(page);
         }
     }
 
-    /// Whether this is the list that is looked for.
-    fn is_answered_by(&self, shown: &AgentPage) -> bool {
-        shown.filter == self.filter
+    /// Whether `page` is the response for the current filter.
+    fn is_current(&self, page: &AgentPage) -> bool {
+        page.filter == self.filter
     }
 
-    fn follow(&mut self, shown: &AgentPage) {
-        self.followed = chosen(self.chosen, shown).map(|row| row.name.clone());
+    fn follow(&mut self, page: &AgentPage) {
+        self.followed = row_at(self.selected, page).map(|row| row.name.clone());
     }
 
-    /// Takes in a key while the list is seen; tells whether it meant something here.
-    pub(crate) fn press(&mut self, key: Key, shown: Option<&AgentPage>) -> bool {
-        let last = shown.map_or(0, |shown| shown.matching.saturating_sub(1));
+    /// Handles a key, and returns whether it was consumed.
+    pub(crate) fn press(&mut self, key: Key, page: Option<&AgentPage>) -> bool {
+        let last = page.map_or(0, |page| page.matching.saturating_sub(1));
         match (key, self.is_typing) {
             (Key::Char(char), true) => {
                 self.filter.push(char);
-                self.chosen = 0;
+                self.selected = 0;
             }
             (Key::Backspace, true) => {
                 self.filter.pop();
-                self.chosen = 0;
+                self.selected = 0;
             }
             (Key::Enter | Key::Tab, true) => self.is_typing = false,
             (Key::Escape, true) => {
@@ -85,117 +86,117 @@ impl Looking {
                 }
             }
             (Key::Char('/'), false) => self.is_typing = true,
-            (Key::Enter, false) => match shown {
-                Some(shown) if self.is_answered_by(shown) => self.follow(shown),
-                _ => self.follows_next = true,
+            (Key::Enter, false) => match page {
+                Some(page) if self.is_current(page) => self.follow(page),
+                _ => self.follow_pending = true,
             },
             (Key::Escape, false) => match self.followed.take() {
                 Some(_) => {}
                 None => *self = Self::default(),
             },
-            (Key::Up, _) => self.chosen = self.chosen.saturating_sub(1),
-            (Key::Down, _) => self.chosen = (self.chosen + 1).min(last),
-            (Key::PageUp, _) => self.chosen = self.chosen.saturating_sub(PAGE),
-            (Key::PageDown, _) => self.chosen = (self.chosen + PAGE).min(last),
-            (Key::Home, _) => self.chosen = 0,
-            (Key::End, _) => self.chosen = last,
+            (Key::Up, _) => self.selected = self.selected.saturating_sub(1),
+            (Key::Down, _) => self.selected = (self.selected + 1).min(last),
+            (Key::PageUp, _) => self.selected = self.selected.saturating_sub(PAGE),
+            (Key::PageDown, _) => self.selected = (self.selected + PAGE).min(last),
+            (Key::Home, _) => self.selected = 0,
+            (Key::End, _) => self.selected = last,
             _ => return false,
         }
         true
     }
 }
 
-/// The one that is chosen.
-fn chosen(chosen: u64, shown: &AgentPage) -> Option<&AgentRow> {
-    let at = usize::try_from(chosen.checked_sub(shown.skipped)?).ok()?;
-    shown.rows.get(at)
+/// The row at `index` in the filtered list, if `page` contains it.
+fn row_at(index: u64, page: &AgentPage) -> Option<&AgentRow> {
+    let offset = usize::try_from(index.checked_sub(page.skipped)?).ok()?;
+    page.rows.get(offset)
 }
 
 pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
-    let Some(shown) = &scene.now.agents_shown else {
-        let text = match scene.keys.is_of_replay() {
+    let Some(page) = &scene.now.agents_shown else {
+        let text = match scene.key_hints.is_replay() {
             true => " Individual agents are shown only during a run; results contain totals.",
             false => " No agent data yet.",
         };
-        return vec![Line::default(), line(scene.look, Tone::Plain, text)];
+        return vec![Line::default(), line(scene.theme, Tone::Plain, text)];
     };
     let width = body.width;
-    // The list and the events share what there is.
-    let height = match &shown.followed {
+    // The list and the events share the height.
+    let height = match &page.followed {
         Some(_) => body.height / 2,
         None => body.height,
     };
-    let mut lines = list(scene, shown, width, height);
-    if let Some(log) = &shown.followed {
+    let mut lines = list(scene, page, width, height);
+    if let Some(log) = &page.followed {
         lines.resize(usize::from(height), Line::default());
         let heading = format!("Events of {} in {}", log.name.node, log.name.cluster);
-        lines.push(rule(scene.look, width, &heading));
-        let room = usize::from(body.height - height).saturating_sub(1);
-        let first = log.events.len().saturating_sub(room);
+        lines.push(rule(scene.theme, width, &heading));
+        let event_rows = usize::from(body.height - height).saturating_sub(1);
+        let first = log.events.len().saturating_sub(event_rows);
         let last = log.events.iter().skip(first);
         let rows: Vec<String> = last
             .flat_map(|event| {
-                let text = format!(" {:>9} {}", clock(event.at), event.what);
-                wrapped(&scene.look.text(&text), usize::from(width), MOMENT)
+                let text = format!(" {:>9} {}", format_time(event.at), event.what);
+                wrapped(&scene.theme.text(&text), usize::from(width), TIME_WIDTH)
             })
             .collect();
-        let first = rows.len().saturating_sub(room);
+        let first = rows.len().saturating_sub(event_rows);
         let rows = rows[first..].iter();
-        lines.extend(rows.map(|row| line(scene.look, Tone::Plain, row.as_str())));
+        lines.extend(rows.map(|row| line(scene.theme, Tone::Plain, row.as_str())));
         if log.events.is_empty() {
             let text = " No events since this agent was selected.";
-            lines.push(line(scene.look, Tone::Quiet, text));
+            lines.push(line(scene.theme, Tone::Muted, text));
         }
     }
     lines
 }
 
-fn list(scene: &Scene<'_>, shown: &AgentPage, width: u16, height: u16) -> Vec<Line<'static>> {
-    let looking = scene.looking;
-    let filter = match (looking.is_typing, looking.filter.as_str()) {
+fn list(scene: &Scene<'_>, page: &AgentPage, width: u16, height: u16) -> Vec<Line<'static>> {
+    let browser = scene.browser;
+    let filter = match (browser.is_typing, browser.filter.as_str()) {
         (true, filter) => format!(" with /{filter}_"),
         (false, "") => String::new(),
         (false, filter) => format!(" with /{filter}"),
     };
-    let heading = match looking.is_answered_by(shown) {
-        true => format!("Agents: {}{filter}", grouped(shown.matching)),
-        // What stands below is of the filter before.
+    let heading = match browser.is_current(page) {
+        true => format!("Agents: {}{filter}", grouped(page.matching)),
+        // The rows below still belong to the previous filter.
         false => format!("Agents: -{filter}"),
     };
-    let mut lines = vec![rule(scene.look, width, &heading)];
-    let columns = Columns::of(usize::from(width));
+    let mut lines = vec![rule(scene.theme, width, &heading)];
+    let columns = Columns::for_width(usize::from(width));
     lines.push(line(
-        scene.look,
-        Tone::Quiet,
+        scene.theme,
+        Tone::Muted,
         format!(
             "   {}",
             columns.row(scene, |column| column.name().to_owned())
         ),
     ));
-    // A page of the list, so that the chosen one moves and not the list.
+    // Scroll by whole pages, so that the selection moves instead of the list.
     let rows = u64::from(height).saturating_sub(2).max(1);
-    let first = looking.chosen / rows * rows;
-    for at in first..first + rows {
-        let Some(row) = chosen(at, shown) else {
+    let first = browser.selected / rows * rows;
+    for index in first..first + rows {
+        let Some(row) = row_at(index, page) else {
             continue;
         };
-        let mark = if at == looking.chosen { '>' } else { ' ' };
+        let mark = if index == browser.selected { '>' } else { ' ' };
         let tone = match row.state {
             Gauge::Healthy => Tone::Plain,
             Gauge::Idle | Gauge::Down => Tone::Bad,
-            Gauge::Waiting => Tone::Quiet,
-            _ => Tone::Open,
+            Gauge::Waiting => Tone::Muted,
+            _ => Tone::Pending,
         };
-        let told = columns.row(scene, |column| column.of(row));
-        lines.push(line(scene.look, tone, format!(" {mark} {told}")));
+        let cells = columns.row(scene, |column| column.cell(row));
+        lines.push(line(scene.theme, tone, format!(" {mark} {cells}")));
     }
-    if shown.matching == 0 {
-        lines.push(line(scene.look, Tone::Plain, " Nobody."));
+    if page.matching == 0 {
+        lines.push(line(scene.theme, Tone::Plain, " Nobody."));
     }
     lines
 }
 
-/// What is told of an agent.
+/// A column of the agent list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Column {
     Node,
@@ -207,11 +208,12 @@ enum Column {
     Cluster,
 }
 
-/// The columns that there is room for, what matters most first: one is there or not, but never a part of it.
+/// The columns that fit, with their widths, in order of importance. A column is never shown
+/// partially.
 struct Columns(Vec<(Column, usize)>);
 
 impl Column {
-    /// With the columns that it takes at least, and those that it can make use of.
+    /// Each column with its minimum and maximum width.
     const ALL: [(Column, usize, usize); 7] = [
         (Column::Node, 11, 30),
         (Column::State, 16, 18),
@@ -234,27 +236,27 @@ impl Column {
         }
     }
 
-    /// Figures stand at the right of theirs.
-    const fn is_figure(self) -> bool {
+    /// Numeric columns are right-aligned.
+    const fn is_numeric(self) -> bool {
         matches!(self, Column::Synced | Column::Document | Column::Clock)
     }
 
-    fn of(self, row: &AgentRow) -> String {
+    fn cell(self, row: &AgentRow) -> String {
         match self {
             Column::Node => row.name.node.clone(),
             Column::Cluster => row.name.cluster.clone(),
             Column::State => match (row.idle, row.operating) {
                 // Every 401 of the portal stops an agent as `revoked`.
-                (Some(why), _) => words(match (why, row.last_call) {
+                (Some(reason), _) => with_spaces(match (reason, row.last_call) {
                     (IdleWhy::Revoked, Some((_, last)))
                         if ["bad_signature", "unknown_agent"].contains(&last.label()) =>
                     {
                         last.label()
                     }
-                    _ => why.label(),
+                    _ => reason.label(),
                 }),
-                (None, true) => format!("{} +op", words(row.state.label())),
-                (None, false) => words(row.state.label()),
+                (None, true) => format!("{} +op", with_spaces(row.state.label())),
+                (None, false) => with_spaces(row.state.label()),
             },
             Column::Synced => or_none(row.synced_ago),
             Column::Document => match row.generation {
@@ -267,28 +269,28 @@ impl Column {
             },
             Column::LastCall => row.last_call.map_or_else(
                 || "-".to_owned(),
-                |(endpoint, outcome)| format!("{endpoint} {}", words(outcome.label())),
+                |(endpoint, outcome)| format!("{endpoint} {}", with_spaces(outcome.label())),
             ),
         }
     }
 }
 
 impl Columns {
-    fn of(width: usize) -> Self {
-        // A mark stands before each line.
-        let mut left = width.saturating_sub(3);
+    fn for_width(width: usize) -> Self {
+        // Reserve space for the selection marker.
+        let mut remaining = width.saturating_sub(3);
         let mut columns = Vec::new();
-        for (column, least, most) in Column::ALL {
-            if least > left && !columns.is_empty() {
+        for (column, min, max) in Column::ALL {
+            if min > remaining && !columns.is_empty() {
                 break;
             }
-            left = left.saturating_sub(least);
-            columns.push((column, least, most));
+            remaining = remaining.saturating_sub(min);
+            columns.push((column, min, max));
         }
-        let grown = columns.into_iter().map(|(column, least, most)| {
-            let more = left.min(most - least);
-            left -= more;
-            (column, least + more)
+        let grown = columns.into_iter().map(|(column, min, max)| {
+            let extra = remaining.min(max - min);
+            remaining -= extra;
+            (column, min + extra)
         });
         Self(grown.collect())
     }
@@ -296,12 +298,12 @@ impl Columns {
     fn row(&self, scene: &Scene<'_>, cell: impl Fn(Column) -> String) -> String {
         let cells = self.0.iter().map(|(column, width)| {
             let text = cell(*column);
-            match column.is_figure() {
+            match column.is_numeric() {
                 true => format!("{text:>width$}"),
                 false => {
-                    // Behind a figure stand two blanks, and one behind a text.
+                    // Leave two spaces after a number, and one after a text.
                     let before = usize::from(*column == Column::LastCall) * 2;
-                    let text = fitted(scene.look, &text, width - before - 1);
+                    let text = fit_width(scene.theme, &text, width - before - 1);
                     format!("{:before$}{text} ", "")
                 }
             }
@@ -310,7 +312,7 @@ impl Columns {
     }
 }
 
-/// A moment of the run, to a tenth of a second.
-fn clock(at: Micros) -> String {
+/// Formats a time since the start of the run, to a tenth of a second.
+fn format_time(at: Micros) -> String {
     format!("{:.1}s", at.as_seconds())
 }

@@ -1,21 +1,21 @@
-//! Where every request went: a column for each endpoint that was called, a row for each outcome that came.
+//! The Endpoints view: request counts with a column per endpoint and a row per outcome.
 
 use ratatui::text::Line;
-use record::counters::EndpointCounters as Account;
+use record::counters::EndpointCounters as Counters;
 use record::evaluation::grouped;
 use record::label::Label as _;
 use record::{Endpoint, Outcome};
 
 use super::Scene;
 use super::latency;
-use crate::look::Tone;
-use crate::text::{line, rule, words};
+use crate::text::{line, rule, with_spaces};
+use crate::theme::Tone;
 
-/// Columns of the names at the left.
-const NAME: usize = 19;
+/// The width of the row labels.
+const LABEL_WIDTH: usize = 19;
 
-/// Endpoints that a request was due at.
-pub(super) fn called(scene: &Scene<'_>) -> Vec<Endpoint> {
+/// The endpoints with at least one scheduled request.
+pub(super) fn active_endpoints(scene: &Scene<'_>) -> Vec<Endpoint> {
     let all = Endpoint::ALL.iter().copied();
     all.filter(|endpoint| scene.now.account.endpoint(*endpoint).planned > 0)
         .collect()
@@ -23,62 +23,66 @@ pub(super) fn called(scene: &Scene<'_>) -> Vec<Endpoint> {
 
 pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let mut lines = requests(scene, width);
-    let called = called(scene);
-    if !called.is_empty() {
-        lines.extend(latency::table(scene, &called, usize::from(width)));
+    let endpoints = active_endpoints(scene);
+    if !endpoints.is_empty() {
+        lines.extend(latency::table(scene, &endpoints, usize::from(width)));
     }
     lines
 }
 
-/// Where requests went.
+/// The table of request counts.
 pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
-    let look = scene.look;
-    let called = called(scene);
-    if called.is_empty() {
+    let theme = scene.theme;
+    let endpoints = active_endpoints(scene);
+    if endpoints.is_empty() {
         let text = " No requests yet.";
-        return vec![Line::default(), line(look, Tone::Plain, text)];
+        return vec![Line::default(), line(theme, Tone::Plain, text)];
     }
     let total = scene.now.account.total();
-    // Nothing in a column is larger than what was due there.
+    // No count in a column exceeds its number of scheduled requests.
     let column_width =
-        |(name, account): &(&str, &Account)| name.len().max(grouped(account.planned).len()) + 2;
-    let cell = |text: &str, column: &(&str, &Account)| {
+        |(name, counters): &(&str, &Counters)| name.len().max(grouped(counters.planned).len()) + 2;
+    let cell = |text: &str, column: &(&str, &Counters)| {
         let width = column_width(column);
         format!("{text:>width$}")
     };
-    // Whole columns, and the sum before any of what it is of.
+    // Show only whole columns, and reserve space for the total first.
     let all = ("all", &total);
-    let mut left = usize::from(width).saturating_sub(NAME + column_width(&all));
-    let mut columns: Vec<(&str, &Account)> = called
+    let mut remaining = usize::from(width).saturating_sub(LABEL_WIDTH + column_width(&all));
+    let mut columns: Vec<(&str, &Counters)> = endpoints
         .iter()
         .map(|endpoint| (endpoint.label(), scene.now.account.endpoint(*endpoint)))
         .take_while(|column| {
-            let fits = column_width(column) <= left;
-            left = left.saturating_sub(column_width(column));
+            let fits = column_width(column) <= remaining;
+            remaining = remaining.saturating_sub(column_width(column));
             fits
         })
         .collect();
-    let heading = match called.len() - columns.len() {
+    let heading = match endpoints.len() - columns.len() {
         0 => "Requests so far".to_owned(),
         _ => format!(
             "Requests so far, {} of {} endpoints",
             columns.len(),
-            called.len()
+            endpoints.len()
         ),
     };
     columns.push(all);
-    let row = |name: &str, tone: Tone, figure: &dyn Fn(&Account) -> u64| {
+    let row = |name: &str, tone: Tone, value: &dyn Fn(&Counters) -> u64| {
         let cells: String = columns
             .iter()
-            .map(|column| match figure(column.1) {
+            .map(|column| match value(column.1) {
                 0 => cell("-", column),
                 count => cell(&grouped(count), column),
             })
             .collect();
         line(
-            look,
+            theme,
             tone,
-            format!(" {:<width$}{cells}", words(name), width = NAME - 1),
+            format!(
+                " {:<width$}{cells}",
+                with_spaces(name),
+                width = LABEL_WIDTH - 1
+            ),
         )
     };
     let names: String = columns
@@ -87,23 +91,23 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         .collect();
 
     let mut lines = vec![
-        rule(look, width, &heading),
-        line(look, Tone::Heading, format!("{:<NAME$}{names}", "")),
-        row("due", Tone::Plain, &|account| account.planned),
-        row("dropped", Tone::Plain, &|account| account.dropped),
-        row("started", Tone::Plain, &|account| account.started),
-        row("in flight", Tone::Plain, &Account::in_flight),
+        rule(theme, width, &heading),
+        line(theme, Tone::Heading, format!("{:<LABEL_WIDTH$}{names}", "")),
+        row("due", Tone::Plain, &|counters| counters.planned),
+        row("dropped", Tone::Plain, &|counters| counters.dropped),
+        row("started", Tone::Plain, &|counters| counters.started),
+        row("in flight", Tone::Plain, &Counters::in_flight),
     ];
-    let came = Outcome::ALL
+    let outcomes = Outcome::ALL
         .iter()
         .filter(|outcome| total.ended[**outcome] > 0);
-    for outcome in came {
+    for outcome in outcomes {
         let tone = match outcome.is_success() {
             true => Tone::Good,
             false => Tone::Bad,
         };
         let name = outcome.label();
-        lines.push(row(name, tone, &|account| account.ended[*outcome]));
+        lines.push(row(name, tone, &|counters| counters.ended[*outcome]));
     }
     lines
 }

@@ -1,24 +1,24 @@
-//! What calls took, by endpoint: figures of the last second, none where nobody called in it, and curves over the seconds
-//! before.
+//! Latencies of successful requests by endpoint: the last second's percentiles, and charts of the
+//! history. An endpoint without requests in the last second shows dashes.
 //!
-//! Response counts from when a call was due, service from its first byte; of calls that got what they asked for.
+//! Response time is measured from the scheduled start, and service time from the first byte sent.
 
 use ratatui::text::Line;
 use record::snapshot::Percentiles;
 use record::{Endpoint, Micros};
 
 use super::Scene;
-use crate::look::Tone;
-use crate::past::{Quantile, Time};
-use crate::text::{self, Fold, curve, highest, line, or_none, rule, span};
+use crate::history::{Quantile, Time};
+use crate::text::{self, Aggregation, bar_chart, line, max_value, or_none, rule, span};
+use crate::theme::Tone;
 
-/// Columns of the table before its curve.
+/// The width of the table, without its chart.
 const TABLE_COLUMNS: usize = 70;
-/// Columns of an endpoint's name, and of a figure, where there is room for responses alone.
-const NAME: usize = 12;
-const FIGURE: usize = 9;
+/// The widths of an endpoint's name and of a value in the narrow table.
+const NAME_WIDTH: usize = 12;
+const VALUE_WIDTH: usize = 9;
 
-/// Lines before those of the endpoints.
+/// The number of lines above the endpoint rows.
 pub(super) const fn heading_height(width: usize) -> usize {
     match width {
         0..TABLE_COLUMNS => 2,
@@ -26,37 +26,37 @@ pub(super) const fn heading_height(width: usize) -> usize {
     }
 }
 
-/// The responses alone, with as many of their figures as there is room for.
+/// The narrow table: response times only, with as many percentiles as fit.
 fn responses(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> Vec<Line<'static>> {
     use Quantile::{P50, P95, P99};
-    let look = scene.look;
-    let quantiles: &[Quantile] = match width.saturating_sub(NAME) / FIGURE {
+    let theme = scene.theme;
+    let quantiles: &[Quantile] = match width.saturating_sub(NAME_WIDTH) / VALUE_WIDTH {
         0 => &[],
         1 => &[P99],
         2 => &[P50, P99],
         _ => &[P50, P95, P99],
     };
-    let row = |name: &str, figure: &dyn Fn(Quantile) -> String| {
-        let figures = quantiles.iter().map(|quantile| figure(*quantile));
-        let figures: String = figures.map(|text| format!("{text:>FIGURE$}")).collect();
-        format!(" {name:<width$}{figures}", width = NAME - 1)
+    let row = |name: &str, value: &dyn Fn(Quantile) -> String| {
+        let cells = quantiles.iter().map(|quantile| value(*quantile));
+        let cells: String = cells.map(|text| format!("{text:>VALUE_WIDTH$}")).collect();
+        format!(" {name:<width$}{cells}", width = NAME_WIDTH - 1)
     };
     let names = row("", &|quantile| quantile.name().to_owned());
     let mut lines = vec![
-        rule(look, width as u16, "Response in the last second"),
-        line(look, Tone::Heading, names),
+        rule(theme, width as u16, "Response in the last second"),
+        line(theme, Tone::Heading, names),
     ];
     for endpoint in endpoints {
-        let response = last(scene, *endpoint, Time::Response);
+        let response = last_second(scene, *endpoint, Time::Response);
         let text = row(endpoint.label(), &|quantile| {
-            or_none(response.as_ref().map(|all| quantile.of(all)))
+            or_none(response.as_ref().map(|latest| quantile.of(latest)))
         });
-        lines.push(line(look, Tone::Plain, text));
+        lines.push(line(theme, Tone::Plain, text));
     }
     lines
 }
 
-fn last(scene: &Scene<'_>, endpoint: Endpoint, time: Time) -> Option<Percentiles> {
+fn last_second(scene: &Scene<'_>, endpoint: Endpoint, time: Time) -> Option<Percentiles> {
     let rate = &scene.now.last_second[endpoint];
     match time {
         Time::Response => rate.response,
@@ -64,20 +64,25 @@ fn last(scene: &Scene<'_>, endpoint: Endpoint, time: Time) -> Option<Percentiles
     }
 }
 
-fn of(scene: &Scene<'_>, endpoint: Endpoint, time: Time, quantile: Quantile) -> Vec<Option<f64>> {
-    scene.past.curve(|point| {
+fn history_of(
+    scene: &Scene<'_>,
+    endpoint: Endpoint,
+    time: Time,
+    quantile: Quantile,
+) -> Vec<Option<f64>> {
+    scene.history.curve(|point| {
         let percentiles = point.times[endpoint].get(time)?;
         Some(quantile.of(&percentiles).0 as f64)
     })
 }
 
-/// A line for each endpoint, all six figures and the curve of one.
+/// One line per endpoint, with all six percentiles and a chart of the response p99.
 pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> Vec<Line<'static>> {
-    let look = scene.look;
+    let theme = scene.theme;
     if width < TABLE_COLUMNS {
         return responses(scene, endpoints, width);
     }
-    let curve_width = width.saturating_sub(TABLE_COLUMNS + 1);
+    let chart_width = width.saturating_sub(TABLE_COLUMNS + 1);
     let heading = format!(
         "{:<12}{:>12}{:>8}{:>8}{:>12}{:>8}{:>8}{}",
         "Last second",
@@ -87,84 +92,94 @@ pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> 
         "service p50",
         "p95",
         "p99",
-        match curve_width {
+        match chart_width {
             0..12 => "",
             _ => "  response p99",
         }
     );
-    let mut lines = vec![rule(look, width as u16, &heading)];
+    let mut lines = vec![rule(theme, width as u16, &heading)];
     for endpoint in endpoints {
-        let response = last(scene, *endpoint, Time::Response);
-        let service = last(scene, *endpoint, Time::Service);
+        let response = last_second(scene, *endpoint, Time::Response);
+        let service = last_second(scene, *endpoint, Time::Service);
         let mut text = format!(" {:<11}", endpoint.label());
         for (percentiles, first) in [(response, 13), (service, 11)] {
             for (quantile, width) in Quantile::ALL.iter().zip([first, 7, 7]) {
-                let figure = or_none(percentiles.as_ref().map(|all| quantile.of(all)));
-                // However long a time is, it stands apart from the one before.
-                text.push_str(&format!(" {figure:>width$}"));
+                let value = or_none(percentiles.as_ref().map(|it| quantile.of(it)));
+                // The leading space separates values that overflow their column.
+                text.push_str(&format!(" {value:>width$}"));
             }
         }
-        let values = of(scene, *endpoint, Time::Response, Quantile::P99);
-        let drawn = curve(&values, highest([&values]), Fold::Highest, curve_width, 1);
-        let mut line = line(look, Tone::Plain, text + " ");
-        line.push_span(span(look, Tone::Open, drawn.concat()));
+        let values = history_of(scene, *endpoint, Time::Response, Quantile::P99);
+        let bars = bar_chart(
+            &values,
+            max_value([&values]),
+            Aggregation::Max,
+            chart_width,
+            1,
+        );
+        let mut line = line(theme, Tone::Plain, text + " ");
+        line.push_span(span(theme, Tone::Pending, bars.concat()));
         lines.push(line);
     }
     lines
 }
 
-/// Lines that [`curves`] takes for each endpoint at that height.
-pub(super) const fn curves_height(height: usize) -> usize {
+/// The number of lines that [`charts`] needs per endpoint for charts of this `height`.
+pub(super) const fn charts_height(height: usize) -> usize {
     3 * height
 }
 
-/// Three curves for each endpoint and time, with their last figures.
-pub(super) fn curves(
+/// Three charts per endpoint and kind of latency, with their latest values.
+pub(super) fn charts(
     scene: &Scene<'_>,
     endpoints: &[Endpoint],
     width: usize,
     height: usize,
 ) -> Vec<Line<'static>> {
-    let look = scene.look;
-    // Before each curve stand a quantile and its figure.
+    let theme = scene.theme;
+    // Each chart is preceded by its percentile's name and value.
     let half = width.saturating_sub(13) / 2;
-    let curve_width = half.saturating_sub(17);
+    let chart_width = half.saturating_sub(17);
     let response = format!(
         "Response, due to end: last second, and {:.0} s",
-        scene.past.length().as_seconds()
+        scene.history.length().as_seconds()
     );
     let heading = format!(
         "{:<10}{response:<half$}{}",
         "Latency", "Service, first byte to end"
     );
-    let mut lines = vec![rule(look, width as u16, &heading)];
+    let mut lines = vec![rule(theme, width as u16, &heading)];
     for endpoint in endpoints {
         let sides = [Time::Response, Time::Service].map(|time| {
-            let values = Quantile::ALL.map(|quantile| of(scene, *endpoint, time, quantile));
-            (last(scene, *endpoint, time), highest(&values), values)
+            let values = Quantile::ALL.map(|quantile| history_of(scene, *endpoint, time, quantile));
+            (
+                last_second(scene, *endpoint, time),
+                max_value(&values),
+                values,
+            )
         });
-        for (at, quantile) in Quantile::ALL.iter().enumerate() {
-            let drawn = sides.each_ref().map(|(percentiles, highest, values)| {
-                let last = or_none(percentiles.as_ref().map(|all| quantile.of(all)));
-                let any = values[at].iter().flatten().next();
-                let most = any.map(|_| Micros(text::highest([&values[at]]) as u64));
-                let most = or_none(most);
-                let bars = curve(&values[at], *highest, Fold::Highest, curve_width, height);
-                ([(quantile.name(), last), ("max", most)], bars)
+        for (index, quantile) in Quantile::ALL.iter().enumerate() {
+            let columns = sides.each_ref().map(|(percentiles, top, values)| {
+                let last = or_none(percentiles.as_ref().map(|it| quantile.of(it)));
+                let any = values[index].iter().flatten().next();
+                let max = any.map(|_| Micros(text::max_value([&values[index]]) as u64));
+                let max = or_none(max);
+                let bars = bar_chart(&values[index], *top, Aggregation::Max, chart_width, height);
+                ([(quantile.name(), last), ("max", max)], bars)
             });
             for row in 0..height {
-                let name = match at == 0 && row == 0 {
+                let name = match index == 0 && row == 0 {
                     true => endpoint.label(),
                     false => "",
                 };
-                let mut line = line(look, Tone::Heading, format!(" {name:<11}"));
-                for (labels, bars) in &drawn {
+                let mut line = line(theme, Tone::Heading, format!(" {name:<11}"));
+                for (labels, bars) in &columns {
                     let label = match labels.get(row) {
-                        Some((name, figure)) => format!(" {name} {figure:>10} "),
+                        Some((name, value)) => format!(" {name} {value:>10} "),
                         None => " ".repeat(16),
                     };
-                    line.push_span(span(look, Tone::Plain, label));
-                    line.push_span(span(look, Tone::Open, format!("{} ", bars[row])));
+                    line.push_span(span(theme, Tone::Plain, label));
+                    line.push_span(span(theme, Tone::Pending, format!("{} ", bars[row])));
                 }
                 lines.push(line);
             }

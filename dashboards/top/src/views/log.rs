@@ -1,40 +1,41 @@
-//! What was told while the run went on, the newest line at the bottom. A line that is long takes several rows.
+//! The Log view, with the newest line at the bottom. Long lines are wrapped.
 
 use ratatui::text::Line;
 
 use super::Scene;
-use crate::look::Tone;
 use crate::text::{line, wrapped};
+use crate::theme::Tone;
 
-/// How far the rows of a long line behind its first stand from the edge.
+/// The indent of continuation rows.
 const INDENT: usize = 2;
 
 pub(super) fn lines(scene: &Scene<'_>, width: u16, height: u16) -> Vec<Line<'static>> {
     if scene.log.is_empty() {
         let text = " No log entries yet.";
-        return vec![Line::default(), line(scene.look, Tone::Plain, text)];
+        return vec![Line::default(), line(scene.theme, Tone::Plain, text)];
     }
     let rows = rows(scene, width);
     let height = usize::from(height);
-    let below = scene.scroll.bounded(rows.len(), height);
-    drawn(scene, &rows[..rows.len() - below], height)
+    let below = scene.scroll.clamp(rows.len(), height);
+    tail(scene, &rows[..rows.len() - below], height)
 }
 
-/// Its last rows, wherever it was scrolled to.
+/// The last rows of the log, regardless of the scroll position.
 pub(super) fn newest(scene: &Scene<'_>, width: u16, height: u16) -> Vec<Line<'static>> {
-    drawn(scene, &rows(scene, width), usize::from(height))
+    tail(scene, &rows(scene, width), usize::from(height))
 }
 
 fn rows(scene: &Scene<'_>, width: u16) -> Vec<String> {
-    let told = scene.log.iter();
-    told.flat_map(|text| wrapped(&scene.look.text(text), usize::from(width), INDENT))
+    let entries = scene.log.iter();
+    entries
+        .flat_map(|text| wrapped(&scene.theme.text(text), usize::from(width), INDENT))
         .collect()
 }
 
-/// The last of these.
-fn drawn(scene: &Scene<'_>, rows: &[String], height: usize) -> Vec<Line<'static>> {
+/// The last `height` of `rows`.
+fn tail(scene: &Scene<'_>, rows: &[String], height: usize) -> Vec<Line<'static>> {
     let first = rows.len().saturating_sub(height);
     let rows = rows[first..].iter();
-    rows.map(|text| line(scene.look, Tone::Plain, text.as_str()))
+    rows.map(|text| line(scene.theme, Tone::Plain, text.as_str()))
         .collect()
 }

@@ -1,6 +1,7 @@
-//! What each view says, and what stands around every one of them: the title, the keys, the help.
+//! The views and their common frame: the title bar, the status bar and the help.
 //!
-//! A screen of less than 60 by 15 is told in words alone, one of less than 20 by 5 in one line.
+//! A screen smaller than 60 by 15 shows text only, and one smaller than 20 by 5 shows a single
+//! line.
 
 mod agents;
 mod endpoints;
@@ -12,7 +13,7 @@ mod timeline;
 
 use std::collections::VecDeque;
 
-pub(crate) use self::agents::Looking;
+pub(crate) use self::agents::AgentBrowser;
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -20,9 +21,9 @@ use ratatui::text::Line;
 use record::snapshot::Arrivals;
 use record::{Micros, Snapshot, progress_line};
 
-use crate::look::{Look, Tone};
-use crate::past::Past;
-use crate::text::{Scroll, fitting, line, page, put, span, wrapped};
+use crate::history::History;
+use crate::text::{Scroll, draw_lines, first_fitting, line, page, span, wrapped};
+use crate::theme::{Theme, Tone};
 
 /// A view. They are numbered from 1 in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,98 +57,97 @@ impl View {
         }
     }
 
-    /// The view with this number.
-    pub(crate) fn of_key(digit: char) -> Option<View> {
+    /// The view that a digit key selects.
+    pub(crate) fn from_key(digit: char) -> Option<View> {
         let number = usize::try_from(digit.to_digit(10)?).ok()?;
         Self::ALL.get(number.checked_sub(1)?).copied()
     }
 
-    /// The view so many places further, in a circle.
-    pub(crate) fn next(self, places: usize) -> View {
-        Self::ALL[(self as usize + places) % Self::ALL.len()]
+    /// The view `steps` positions further, wrapping around.
+    pub(crate) fn next(self, steps: usize) -> View {
+        Self::ALL[(self as usize + steps) % Self::ALL.len()]
     }
 }
 
-/// All that a drawing is made from.
+/// The inputs for drawing one frame.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scene<'a> {
-    pub(crate) look: Look,
-    pub(crate) keys: &'a Keys,
+    pub(crate) theme: Theme,
+    pub(crate) key_hints: &'a KeyHints,
     pub(crate) view: View,
     pub(crate) help: Option<&'a Scroll>,
     pub(crate) frozen: bool,
-    pub(crate) word: &'a str,
-    pub(crate) said: Option<&'a str>,
-    pub(crate) looking: &'a Looking,
-    /// How far what is seen is scrolled.
+    pub(crate) status: &'a str,
+    pub(crate) message: Option<&'a str>,
+    pub(crate) browser: &'a AgentBrowser,
+    /// The scroll position of the current view.
     pub(crate) scroll: &'a Scroll,
     pub(crate) now: &'a Snapshot,
-    pub(crate) past: &'a Past,
+    pub(crate) history: &'a History,
     pub(crate) log: &'a VecDeque<String>,
 }
 
-/// How much room there is.
+/// The level of detail that fits the screen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Room {
-    /// One line.
+enum Layout {
+    /// A single progress line.
     Line,
-    /// Words alone.
-    Words,
-    /// Everything.
+    /// Text without charts.
+    TextOnly,
     Full,
 }
 
-impl Room {
-    fn of(area: Rect) -> Self {
+impl Layout {
+    fn for_area(area: Rect) -> Self {
         match (area.width, area.height) {
-            (0..20, _) | (_, 0..5) => Room::Line,
-            (20..60, _) | (_, 5..15) => Room::Words,
-            _ => Room::Full,
+            (0..20, _) | (_, 0..5) => Layout::Line,
+            (20..60, _) | (_, 5..15) => Layout::TextOnly,
+            _ => Layout::Full,
         }
     }
 }
 
 pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
-    let room = Room::of(area);
-    if room == Room::Line {
-        let told = line(scene.look, Tone::Plain, progress_line(scene.now));
-        return put(scene.look, buffer, area, &[told]);
+    let layout = Layout::for_area(area);
+    if layout == Layout::Line {
+        let progress = line(scene.theme, Tone::Plain, progress_line(scene.now));
+        return draw_lines(scene.theme, buffer, area, &[progress]);
     }
-    title(scene, buffer, Rect { height: 1, ..area });
+    draw_title_bar(scene, buffer, Rect { height: 1, ..area });
     let keys = Rect {
         y: area.bottom() - 1,
         height: 1,
         ..area
     };
-    bottom(scene, buffer, keys);
+    draw_status_bar(scene, buffer, keys);
     let body = Rect {
         y: area.y + 1,
         height: area.height - 2,
         ..area
     };
-    let page = |lines| page(scene.look, lines, body.height, scene.scroll);
-    let lines = match (scene.view, room) {
-        (View::Overview, Room::Full) => {
+    let page = |lines| page(scene.theme, lines, body.height, scene.scroll);
+    let lines = match (scene.view, layout) {
+        (View::Overview, Layout::Full) => {
             overview::draw(scene, buffer, body);
             Vec::new()
         }
-        (View::Overview, _) => page(overview::in_words(scene, body)),
+        (View::Overview, _) => page(overview::text_lines(scene, body)),
         (View::Endpoints, _) => page(endpoints::lines(scene, body.width)),
         (View::Timeline, _) => page(timeline::lines(scene, body.width)),
         (View::Agents, _) => agents::lines(scene, body),
         (View::Generator, _) => page(generator::lines(scene, body)),
         (View::Log, _) => log::lines(scene, body.width, body.height),
     };
-    put(scene.look, buffer, body, &lines);
+    draw_lines(scene.theme, buffer, body, &lines);
     if let Some(scroll) = scene.help {
-        help(scene, buffer, body, scroll);
+        draw_help(scene, buffer, body, scroll);
     }
 }
 
-/// Columns of a text that nobody's terminal has told the width of.
+/// The width of text output when there is no terminal.
 const TEXT_WIDTH: u16 = 80;
 
-pub(crate) fn in_words(scene: &Scene<'_>) -> Vec<String> {
+pub(crate) fn text_summary(scene: &Scene<'_>) -> Vec<String> {
     let requests = endpoints::requests(scene, TEXT_WIDTH);
     let requests = requests.iter().map(Line::to_string);
     let states = overview::states(scene).into_iter();
@@ -156,19 +156,19 @@ pub(crate) fn in_words(scene: &Scene<'_>) -> Vec<String> {
     lines.map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// A moment of the run, to the second: `30s`.
-fn second(at: Micros) -> String {
+/// Formats a time in whole seconds, such as `30s`.
+fn format_seconds(at: Micros) -> String {
     format!("{:.0}s", at.as_seconds().floor())
 }
 
-/// How far the run is: `30s/120s`.
+/// Formats the run's progress, such as `30s/120s`.
 fn progress(now: &Snapshot) -> String {
     let duration = now.duration.as_seconds();
-    format!("{}/{duration:.0}s", second(now.at))
+    format!("{}/{duration:.0}s", format_seconds(now.at))
 }
 
-/// What stands at the right of the title: how far the run is, and before it whatever is not as usual, as far as it fits
-/// beside the view's name.
+/// The right side of the title bar: the progress, preceded by as many status labels as fit beside
+/// the view's name.
 fn right_title(scene: &Scene<'_>, width: usize) -> String {
     let frozen = if scene.frozen { "FROZEN" } else { "" };
     let held = match scene.now.arrivals {
@@ -176,21 +176,24 @@ fn right_title(scene: &Scene<'_>, width: usize) -> String {
         Arrivals::GoOn | Arrivals::Over => ["", ""],
     };
     let progress = progress(scene.now);
-    let words = [
-        [frozen, held[0], scene.word, &progress],
-        [frozen, held[1], scene.word, &progress],
+    let labels = [
+        [frozen, held[0], scene.status, &progress],
+        [frozen, held[1], scene.status, &progress],
         [frozen, "", "", &progress],
         ["", "", "", &progress],
     ];
-    let told = words.map(|words| {
-        let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
-        format!(" {} ", words.join(" "))
+    let variants = labels.map(|labels| {
+        let labels: Vec<&str> = labels
+            .into_iter()
+            .filter(|label| !label.is_empty())
+            .collect();
+        format!(" {} ", labels.join(" "))
     });
     let name = scene.view.name().len() + 3;
-    fitting(told, width.saturating_sub(name))
+    first_fitting(variants, width.saturating_sub(name))
 }
 
-fn title(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
+fn draw_title_bar(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
     let right = right_title(scene, usize::from(area.width));
     let tab = |(number, view): (usize, View)| match view == scene.view {
         true => format!("[{number} {}]", view.name()),
@@ -202,62 +205,62 @@ fn title(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         false => format!(" {number} "),
     };
     let numbers: String = (1..).zip(View::ALL).map(number).collect();
-    let room_left = usize::from(area.width).saturating_sub(right.chars().count());
-    // Half of a name says nothing.
-    let all = [format!(" loadgen {}", tabs.trim_end()), tabs, numbers];
-    let fits = |left: &String| left.chars().count() <= room_left;
-    let left = all.into_iter().find(fits).unwrap_or_else(|| {
-        let one = format!(" {} {}", scene.view as usize + 1, scene.view.name());
-        one.chars().take(room_left).collect()
+    let left_width = usize::from(area.width).saturating_sub(right.chars().count());
+    // Use the longest variant that fits, to avoid truncated names.
+    let variants = [format!(" loadgen {}", tabs.trim_end()), tabs, numbers];
+    let fits = |left: &String| left.chars().count() <= left_width;
+    let left = variants.into_iter().find(fits).unwrap_or_else(|| {
+        let current = format!(" {} {}", scene.view as usize + 1, scene.view.name());
+        current.chars().take(left_width).collect()
     });
-    let text = format!("{left:<room_left$}{right}");
-    put(
-        scene.look,
+    let text = format!("{left:<left_width$}{right}");
+    draw_lines(
+        scene.theme,
         buffer,
         area,
-        &[line(scene.look, Tone::Frame, text)],
+        &[line(scene.theme, Tone::Frame, text)],
     );
 }
 
-fn bottom(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
+fn draw_status_bar(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
     let width = usize::from(area.width);
     let keys = match scene.view {
-        View::Agents => scene.keys.agents,
-        _ => scene.keys.line,
+        View::Agents => scene.key_hints.agents,
+        _ => scene.key_hints.line,
     };
-    let text = match scene.said {
-        Some(said) => format!(" {said}"),
-        None => fitting(keys, width),
+    let text = match scene.message {
+        Some(message) => format!(" {message}"),
+        None => first_fitting(keys, width),
     };
     let text = format!("{text:<width$}");
-    put(
-        scene.look,
+    draw_lines(
+        scene.theme,
         buffer,
         area,
-        &[line(scene.look, Tone::Frame, text)],
+        &[line(scene.theme, Tone::Frame, text)],
     );
 }
 
-/// The keys of a screen, as the bottom line and the help tell them.
+/// The key descriptions for the status bar and the help.
 #[derive(Debug)]
-pub(crate) struct Keys {
-    /// The bottom line, from the wording with most to that with least room.
+pub(crate) struct KeyHints {
+    /// Variants of the status bar, from longest to shortest.
     line: [&'static str; 3],
-    /// The same while single agents are seen.
+    /// The variants for the Agents view.
     agents: [&'static str; 3],
-    /// Every key and what it does.
+    /// One line per key.
     help: &'static [&'static str],
 }
 
-impl Keys {
-    /// Whether the run is over.
-    pub(crate) fn is_of_replay(&self) -> bool {
-        std::ptr::eq(self, &KEYS_OF_REPLAY)
+impl KeyHints {
+    /// Whether these are the keys of a replay.
+    pub(crate) fn is_replay(&self) -> bool {
+        std::ptr::eq(self, &REPLAY_KEYS)
     }
 }
 
-/// While a run goes on.
-pub(crate) static KEYS_OF_RUN: Keys = Keys {
+/// The keys of a live run.
+pub(crate) static RUN_KEYS: KeyHints = KeyHints {
     line: [
         " 1-6 Tab  p pause starts  f freeze  s snapshot  q stop  Q stop now  ? help",
         " 1-6 Tab  p pause  f freeze  s snapshot  q stop  ? help",
@@ -283,8 +286,8 @@ pub(crate) static KEYS_OF_RUN: Keys = Keys {
     ],
 };
 
-/// When it is over.
-pub(crate) static KEYS_OF_REPLAY: Keys = Keys {
+/// The keys of a replay.
+pub(crate) static REPLAY_KEYS: KeyHints = KeyHints {
     line: [
         " 1-6 Tab  Space play  Left Right step  + - speed  f freeze  q leave  ? help",
         " 1-6 Tab  Space play  f freeze  q leave  ? help",
@@ -309,19 +312,19 @@ pub(crate) static KEYS_OF_REPLAY: Keys = Keys {
     ],
 };
 
-/// Columns of the help, its edges included, where there is room.
+/// The maximum width of the help, including its border.
 const HELP_WIDTH: u16 = 60;
-/// Columns of a key in it.
-const HELP_KEYS: usize = 13;
+/// The width of its key column.
+const HELP_KEY_WIDTH: usize = 13;
 
-fn help(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect, scroll: &Scroll) {
-    let look = scene.look;
+fn draw_help(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect, scroll: &Scroll) {
+    let theme = scene.theme;
     let width = HELP_WIDTH.min(body.width);
     let inside = usize::from(width).saturating_sub(4);
-    let texts = scene.keys.help.iter();
+    let texts = scene.key_hints.help.iter();
     let rows: Vec<Line<'_>> = texts
-        .flat_map(|text| wrapped(text, inside, HELP_KEYS))
-        .map(|row| line(look, Tone::Plain, row))
+        .flat_map(|text| wrapped(text, inside, HELP_KEY_WIDTH))
+        .map(|row| line(theme, Tone::Plain, row))
         .collect();
     let height = (rows.len() as u16 + 2).min(body.height);
     let area = Rect {
@@ -330,23 +333,27 @@ fn help(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect, scroll: &Scroll) {
         width,
         height,
     };
-    let edge = |left: &str, heading: &str, right: &str| {
+    let border = |left: &str, heading: &str, right: &str| {
         let rule = "─".repeat((inside + 2).saturating_sub(heading.chars().count()));
-        line(look, Tone::Heading, format!("{left}{heading}{rule}{right}"))
+        line(
+            theme,
+            Tone::Heading,
+            format!("{left}{heading}{rule}{right}"),
+        )
     };
-    let rows = page(look, rows, height.saturating_sub(2), scroll);
-    let mut drawn = vec![edge("┌", " Keys ", "┐")];
+    let rows = page(theme, rows, height.saturating_sub(2), scroll);
+    let mut lines = vec![border("┌", " Keys ", "┐")];
     for row in rows {
         let blank = inside.saturating_sub(row.width());
-        let mut line = line(look, Tone::Heading, "│ ");
+        let mut line = line(theme, Tone::Heading, "│ ");
         line.extend(row.spans);
-        line.push_span(span(look, Tone::Heading, " ".repeat(blank) + " │"));
-        drawn.push(line);
+        line.push_span(span(theme, Tone::Heading, " ".repeat(blank) + " │"));
+        lines.push(line);
     }
-    drawn.push(edge("└", "", "┘"));
-    // What lies below shows through nowhere.
+    lines.push(border("└", "", "┘"));
+    // Clear the area, so that the view does not show through.
     for position in area.intersection(buffer.area).positions() {
         buffer[position].reset();
     }
-    put(look, buffer, area, &drawn);
+    draw_lines(theme, buffer, area, &lines);
 }

@@ -1,38 +1,37 @@
-//! Colours or none, and the characters of plain terminals.
+//! Colours, and the ASCII fallback for plain terminals.
 //!
-//! A colour never says anything alone: whatever has one has a word as well.
+//! Colour is never the only signal: all coloured information is also stated in text.
 
 use std::borrow::Cow;
 
 use ratatui::buffer::Buffer;
 use ratatui::style::{Color, Modifier, Style};
 
-/// How a screen may look.
+/// The display capabilities to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Look {
-    /// With colours.
+pub struct Theme {
+    /// Whether to use colours.
     pub color: bool,
-    /// With no character above `~`.
+    /// Whether to use only ASCII characters.
     pub ascii: bool,
 }
 
-/// What a text is, for its colour.
+/// The role of a text, which determines its style.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Plain,
-    /// A heading.
     Heading,
-    /// The first line and the last one.
+    /// The title bar and the status bar.
     Frame,
-    /// What is not read, but looked for.
-    Quiet,
+    /// Secondary text.
+    Muted,
     Good,
     Bad,
-    /// Neither good nor bad yet.
-    Open,
+    /// Pending or neutral.
+    Pending,
 }
 
-impl Look {
+impl Theme {
     pub(crate) fn style(self, tone: Tone) -> Style {
         let plain = Style::new();
         let coloured = |color: Color| match self.color {
@@ -43,22 +42,23 @@ impl Look {
             Tone::Plain => plain,
             Tone::Heading => coloured(Color::Cyan).add_modifier(Modifier::BOLD),
             Tone::Frame => plain.add_modifier(Modifier::REVERSED),
-            Tone::Quiet => coloured(Color::DarkGray),
+            Tone::Muted => coloured(Color::DarkGray),
             Tone::Good => coloured(Color::Green),
             Tone::Bad => coloured(Color::Red).add_modifier(Modifier::BOLD),
-            Tone::Open => coloured(Color::Yellow),
+            Tone::Pending => coloured(Color::Yellow),
         }
     }
 
-    /// What stands where a text was cut.
-    pub(crate) const fn cut_mark(self) -> &'static str {
+    /// The marker for truncated text.
+    pub(crate) const fn ellipsis(self) -> &'static str {
         match self.ascii {
             true => "...",
             false => "…",
         }
     }
 
-    /// A text as this look shows it, where that is of another width: what is laid out is what is drawn.
+    /// Applies the substitutions that change a text's width. Call this before layout, so that
+    /// measured and drawn widths agree.
     pub(crate) fn text(self, text: &str) -> Cow<'_, str> {
         match self.ascii && text.contains('…') {
             true => Cow::Owned(text.replace('…', "...")),
@@ -66,22 +66,22 @@ impl Look {
         }
     }
 
-    /// Makes what is drawn one that every terminal can show, if this look is so.
+    /// In ASCII mode, replaces the remaining non-ASCII characters in the rendered buffer.
     pub(crate) fn finish(self, buffer: &mut Buffer) {
         if !self.ascii {
             return;
         }
         for cell in &mut buffer.content {
             if !cell.symbol().is_ascii() {
-                let plain = plain(cell.symbol());
-                cell.set_char(plain);
+                let replacement = to_ascii(cell.symbol());
+                cell.set_char(replacement);
             }
         }
     }
 }
 
-/// What stands for a character that a plain terminal does not have.
-fn plain(symbol: &str) -> char {
+/// The ASCII replacement for a character.
+fn to_ascii(symbol: &str) -> char {
     match symbol {
         "─" => '-',
         "│" => '|',

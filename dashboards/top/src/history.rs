@@ -1,5 +1,5 @@
-//! The last ten minutes, a point for each second: what curves are drawn from. A long run that is replayed has points that
-//! are further apart.
+//! The data for the charts: one point per second for the last ten minutes. In the replay of a long
+//! run, the points are further apart.
 
 use std::collections::VecDeque;
 
@@ -7,60 +7,55 @@ use record::label::ByLabel;
 use record::snapshot::{GeneratorUsage, Percentiles, Rate, successes};
 use record::{Endpoint, Micros, Snapshot};
 
-/// How many points are kept.
-pub const POINTS_KEPT: usize = 600;
+/// The maximum number of points.
+pub const POINTS_MAX: usize = 600;
 
-/// Whatever a curve can be drawn of, at one second.
+/// The charted values of one second.
 #[derive(Debug, Clone)]
 pub struct Point {
-    /// When that was.
     pub at: Micros,
     /// Syncs that were due.
     pub offered: u64,
-    /// Syncs that got what they asked for, where that is known.
+    /// Syncs that succeeded, if known.
     pub done: Option<u64>,
-    /// What calls took, by endpoint.
+    /// Latencies by endpoint.
     pub times: ByLabel<Endpoint, Times>,
-    /// How late the generator was.
+    /// The generator's lateness.
     pub lateness: Option<Percentiles>,
-    /// What it took of its machine, where that is known.
+    /// The generator's resource usage, if known.
     pub generator: Option<GeneratorUsage>,
 }
 
-/// What calls of one endpoint took in one second.
+/// The latencies of one endpoint in one second.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Times {
-    /// From when it was due.
+    /// Measured from the scheduled start.
     pub response: Option<Percentiles>,
-    /// From its first byte.
+    /// Measured from the first byte sent.
     pub service: Option<Percentiles>,
 }
 
-/// Which of the two.
+/// The kind of latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Time {
-    /// From when it was due.
+    /// Measured from the scheduled start.
     Response,
-    /// From its first byte.
+    /// Measured from the first byte sent.
     Service,
 }
 
-/// Which of three figures of a distribution.
+/// A charted percentile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quantile {
-    /// The median.
     P50,
-    /// The 95th percentile.
     P95,
-    /// The 99th percentile.
     P99,
 }
 
 impl Quantile {
-    /// All three.
     pub const ALL: [Quantile; 3] = [Quantile::P50, Quantile::P95, Quantile::P99];
 
-    /// What it is called.
+    /// The label, such as `p99`.
     pub const fn name(self) -> &'static str {
         match self {
             Quantile::P50 => "p50",
@@ -69,7 +64,7 @@ impl Quantile {
         }
     }
 
-    /// Its figure.
+    /// Selects this percentile's value.
     pub const fn of(self, percentiles: &Percentiles) -> Micros {
         match self {
             Quantile::P50 => percentiles.p50,
@@ -80,7 +75,6 @@ impl Quantile {
 }
 
 impl Times {
-    /// One of the two.
     pub const fn get(&self, time: Time) -> Option<Percentiles> {
         match time {
             Time::Response => self.response,
@@ -89,7 +83,7 @@ impl Times {
     }
 }
 
-/// Syncs of either protocol in the last second: due, and done.
+/// The numbers of due and of successful syncs in the last second, for both protocols.
 pub fn syncs(snapshot: &Snapshot) -> (u64, Option<u64>) {
     let rates: [&Rate; 2] =
         [Endpoint::Sync, Endpoint::CheckIn].map(|endpoint| &snapshot.last_second[endpoint]);
@@ -99,17 +93,17 @@ pub fn syncs(snapshot: &Snapshot) -> (u64, Option<u64>) {
     )
 }
 
-/// The last ten minutes, the oldest first.
+/// The points of the last ten minutes, oldest first.
 #[derive(Debug, Clone, Default)]
-pub struct Past(VecDeque<Point>);
+pub struct History(VecDeque<Point>);
 
-impl Past {
-    /// Takes in the next second.
-    pub fn see(&mut self, snapshot: &Snapshot) {
-        if self.0.len() == POINTS_KEPT {
+impl History {
+    /// Appends a point, and evicts the oldest one if the history is full.
+    pub fn push(&mut self, snapshot: &Snapshot) {
+        if self.0.len() == POINTS_MAX {
             self.0.pop_front();
         }
-        let (offered, done) = syncs(snapshot);
+        let (offered, succeeded) = syncs(snapshot);
         let times = snapshot.last_second.iter().map(|(endpoint, rate)| {
             let times = Times {
                 response: rate.response,
@@ -120,16 +114,16 @@ impl Past {
         self.0.push_back(Point {
             at: snapshot.at,
             offered,
-            done,
+            done: succeeded,
             times: times.collect(),
             lateness: snapshot.lateness,
             generator: snapshot.generator,
         });
     }
 
-    /// A figure of every second.
-    pub fn curve<T>(&self, figure: impl Fn(&Point) -> Option<T>) -> Vec<Option<T>> {
-        self.0.iter().map(figure).collect()
+    /// Extracts one value from each point.
+    pub fn curve<T>(&self, value: impl Fn(&Point) -> Option<T>) -> Vec<Option<T>> {
+        self.0.iter().map(value).collect()
     }
 
     /// The time from the first point to the last one.
@@ -146,15 +140,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_minutes_are_kept_and_no_more() {
-        let mut past = Past::default();
+    fn history_is_limited_to_ten_minutes() {
+        let mut history = History::default();
         for second in 0..700 {
             let mut snapshot = Snapshot::default();
             snapshot.last_second[Endpoint::Sync].planned = second;
-            past.see(&snapshot);
+            history.push(&snapshot);
         }
-        let offered = past.curve(|point| Some(point.offered));
-        assert_eq!(offered.len(), POINTS_KEPT);
+        let offered = history.curve(|point| Some(point.offered));
+        assert_eq!(offered.len(), POINTS_MAX);
         assert_eq!((offered[0], offered[599]), (Some(100), Some(699)));
     }
 }
