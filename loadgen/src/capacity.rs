@@ -69,12 +69,12 @@ pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> 
         measure: options.measure,
         outage: options.outage,
     };
-    let face = Frontend {
+    let frontend = Frontend {
         version: VERSION,
         commit: COMMIT,
         program,
         keeps_results: true,
         show: |_: &fleet::run::Run, _: &_| None,
     };
-    run_as(Mode::Capacity(settings), options.run, face)
+    run_as(Mode::Capacity(settings), options.run, frontend)
 }

@@ -1,4 +1,4 @@
-//! `loadgen check`: everything that is wrong with a scenario, at once.
+//! `loadgen check`: validates a scenario and reports all its errors at once.
 
 use console::Usage;
 use console::output::print_line;
@@ -16,24 +16,24 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                 print_line("[]");
             } else {
                 let file = &options.scenario.scenario;
-                let agents = counted(scenario.agents(), "agent");
-                let expected = counted(scenario.expect.len() as u64, "expectation");
+                let agents = pluralize(scenario.agents(), "agent");
+                let expected = pluralize(scenario.expect.len() as u64, "expectation");
                 print_line(&format!("{file}: valid: {agents}, {expected}"));
-                for without_data in scenario.no_data_warnings(PortalKind::Embedded) {
-                    print_line(&format!("{file}: will end in NO_DATA: {without_data}"));
+                for reason in scenario.no_data_warnings(PortalKind::Embedded) {
+                    print_line(&format!("{file}: will end in NO_DATA: {reason}"));
                 }
             }
             Ok(Exit::Held)
         }
-        Err(none) if options.json => {
-            print_line(&none.to_json(&options.scenario.scenario).to_string());
+        Err(error) if options.json => {
+            print_line(&error.to_json(&options.scenario.scenario).to_string());
             Ok(Exit::Usage)
         }
-        Err(none) => Err(none.into()),
+        Err(error) => Err(error.into()),
     }
 }
 
-pub(crate) fn counted(count: u64, what: &str) -> String {
+pub(crate) fn pluralize(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
-    format!("{} {what}{plural}", grouped(count))
+    format!("{} {noun}{plural}", grouped(count))
 }

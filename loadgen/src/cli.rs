@@ -1,4 +1,4 @@
-//! What can be written on the command line; every option is also an environment variable.
+//! The command-line interface. Options can also be set through environment variables.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
 #[derive(Debug, Parser)]
 #[command(name = "loadgen", version, after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) struct Cli<C: Subcommand> {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: C,
     /// Log filter: a level, or target=level,… Use agent_drive=info to log every agent event.
@@ -38,7 +38,7 @@ pub(crate) struct Cli<C: Subcommand> {
     pub terminal: TerminalOptions,
 }
 
-/// What the terminal is like.
+/// Terminal capabilities.
 #[derive(Debug, Args)]
 pub(crate) struct TerminalOptions {
     /// Disable colours. Any non-empty value of the variable does the same.
@@ -58,19 +58,19 @@ pub(crate) struct TerminalOptions {
 }
 
 impl TerminalOptions {
-    /// Whether it can only take lines of text.
+    /// Returns whether the terminal supports only plain lines of text.
     pub(crate) fn is_dumb(&self) -> bool {
         let kind = self.term.as_deref();
         kind.is_none_or(|kind| kind.is_empty() || kind == "dumb")
     }
 
-    /// Whether colours are wanted and can be had.
+    /// Returns whether colours are both supported and enabled.
     pub(crate) fn has_colors(&self) -> bool {
         !self.is_dumb() && self.no_color.as_deref().is_none_or(str::is_empty)
     }
 }
 
-// Lines that fit into 80 columns, since they are not wrapped by words that belong together.
+// Keep these lines within 80 columns, because automatic wrapping would split the examples badly.
 const EXAMPLES: &str = "\
 Examples:
   loadgen run steady                        1,000 agents against a mock portal
@@ -159,7 +159,7 @@ Exit codes:
   2    the file is unreadable or inconsistent
   130  interrupted";
 
-/// Whether there is a screen.
+/// When to show the terminal dashboard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ScreenChoice {
     /// If stdout and stderr are terminals.
@@ -176,7 +176,7 @@ pub(crate) enum ScreenChoice {
 pub(crate) enum Command {
     /// Run a scenario and print its verdict.
     #[command(after_help = format!("{RUN_EXAMPLES}\n\n{EXIT_CODES}"))]
-    Run(ShownRunOptions),
+    Run(LiveRunOptions),
     /// Find the largest fleet that a portal serves within a scenario's expectations.
     #[command(after_help = crate::capacity::EXAMPLES)]
     Capacity(crate::capacity::Options),
@@ -230,11 +230,11 @@ pub(crate) enum Command {
     Man(ManOptions),
 }
 
-/// What the program can be called for: what people call it for, and what a run does.
+/// The user-facing commands and the internal ones that a run starts.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Called {
+pub(crate) enum AnyCommand {
     #[command(flatten)]
-    ByPeople(Box<Command>),
+    User(Box<Command>),
     /// Internal: run one shard, controlled through stdin and stdout.
     #[command(hide = true)]
     Worker(WorkerOptions),
@@ -255,7 +255,7 @@ pub(crate) struct ViewOptions {
 
 /// Options of `loadgen run`.
 #[derive(Debug, Args)]
-pub(crate) struct ShownRunOptions {
+pub(crate) struct LiveRunOptions {
     #[command(flatten)]
     pub run: console::options::RunOptions,
     /// Stop as soon as the run can no longer pass.
@@ -283,7 +283,8 @@ pub(crate) struct ShownRunOptions {
     pub metrics: Option<std::net::SocketAddr>,
     #[command(flatten)]
     pub screen: ScreenOptions,
-    /// Lets the live screen panic in this second of the run, so that a test sees what becomes of the terminal.
+    /// For tests: make the dashboard panic at this second of the run, to check that the terminal is
+    /// restored.
     #[cfg(debug_assertions)]
     #[arg(long, value_name = "SECOND", hide = true)]
     pub screen_breaks_at: Option<u64>,
@@ -321,7 +322,7 @@ pub(crate) struct SimOptions {
     pub json: bool,
 }
 
-/// Seeds, from the first to the last.
+/// An inclusive range of seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seeds {
     pub first: u64,
@@ -337,7 +338,7 @@ impl FromStr for Seeds {
             Some(Self { first, last })
         });
         match seeds {
-            // What is told of one that fails is a command with `--seed`.
+            // Each seed must be valid for `--seed`, which the command that repeats a failure uses.
             Some(Self { first, last }) if first.max(last) > i64::MAX as u64 => {
                 Err(format!("a seed is at most {}", i64::MAX))
             }
@@ -350,7 +351,7 @@ impl FromStr for Seeds {
     }
 }
 
-/// How much of the real wire there is.
+/// How realistically messages are encoded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WireChoice {
     /// Pass messages in memory, without serializing or signing them.
@@ -362,7 +363,7 @@ pub(crate) enum WireChoice {
     Signed,
 }
 
-/// The screen.
+/// Options of the terminal dashboard.
 #[derive(Debug, Args)]
 pub(crate) struct ScreenOptions {
     /// When to show the terminal dashboard.
@@ -402,12 +403,12 @@ pub(crate) struct ListOptions {
 pub(crate) struct SchemaOptions {
     /// The file type.
     #[arg(value_enum)]
-    pub file: SchemaOf,
+    pub file: SchemaKind,
 }
 
-/// What has a schema.
+/// A file type that has a JSON Schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum SchemaOf {
+pub(crate) enum SchemaKind {
     /// A scenario.
     Scenario,
     /// The result of a run.

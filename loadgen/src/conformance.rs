@@ -74,20 +74,20 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     }
     let listener = match create_listener() {
         Ok(listener) => listener,
-        Err(why) => return Ok(not_started(vec![why], options.json)),
+        Err(error) => return Ok(not_started(vec![error], options.json)),
     };
     let token_command = TokenCommand::default();
     let (target, external) = options
         .target
         .into_options(*options.external, token_command.clone());
-    let opening = move || Session::open(&target, &external);
+    let open_session = move || Session::open(&target, &external);
     let was_interrupted = || {
         Ok(interrupted(
             "interrupted before the last case ended",
             options.json,
         ))
     };
-    let Some((opened, mut listener)) = prepare(listener, &token_command, opening) else {
+    let Some((opened, mut listener)) = prepare(listener, &token_command, open_session) else {
         return was_interrupted();
     };
     let mut session = match opened {
@@ -100,12 +100,12 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
         if case.id == "replay-late" {
             print_diagnostic("the next case waits for about a minute");
         }
-        let running = move || (session.run(case), session);
-        let Some(done) = unless_interrupted(listener, &token_command, running) else {
+        let run_case = move || (session.run(case), session);
+        let Some(result) = unless_interrupted(listener, &token_command, run_case) else {
             return was_interrupted();
         };
         let outcome;
-        ((outcome, session), listener) = done;
+        ((outcome, session), listener) = result;
         if !options.json {
             print_case(&cases, index, &format!("{:<9}", status(&outcome).0));
             details(case, &outcome)
@@ -184,28 +184,28 @@ fn details(case: &Case, outcome: &Check) -> Vec<String> {
 
 /// This command line for a single case, with credentials replaced by `…`.
 fn repeat_command(case: &Case) -> String {
-    let mut words = std::env::args_os()
-        .map(|word| word.to_string_lossy().into_owned())
-        .flat_map(|word| match word.split_once('=') {
+    let mut arguments = std::env::args_os()
+        .map(|argument| argument.to_string_lossy().into_owned())
+        .flat_map(|argument| match argument.split_once('=') {
             Some((option, value)) if option.starts_with("--") && option != "--no-color" => {
                 vec![option.to_owned(), value.to_owned()]
             }
-            _ => vec![word],
+            _ => vec![argument],
         });
     let mut command = Vec::<String>::new();
-    while let Some(word) = words.next() {
-        let word = match (command.last().map(String::as_str), word.as_str()) {
+    while let Some(argument) = arguments.next() {
+        let argument = match (command.last().map(String::as_str), argument.as_str()) {
             (_, "--case" | "--junit") => {
-                words.next();
+                arguments.next();
                 continue;
             }
             (Some("--header" | "--control-header"), header) if !header.starts_with('@') => {
                 format!("{}: …", header.split(':').next().unwrap_or_default())
             }
             (_, url) if url.starts_with("http") && url.contains(['@', '?']) => "…".to_owned(),
-            _ => protocol::text::mask_urls(&word),
+            _ => protocol::text::mask_urls(&argument),
         };
-        command.push(crate::sim::quoted(&word));
+        command.push(crate::sim::quoted(&argument));
     }
     format!("{} --case {}", command.join(" "), case.id)
 }

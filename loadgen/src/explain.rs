@@ -1,7 +1,8 @@
-//! `loadgen explain`: what a scenario would do and what it would take, before anything runs.
+//! `loadgen explain`: previews a scenario's load and resource needs without running it.
 //!
-//! What is told about files, ports, memory and processors is what `loadgen run` tells before it starts, weighed against this machine;
-//! what is foreseen comes from `fleet`. A machine that is too small is told and is no error here.
+//! The estimates of files, ports, memory and CPUs are those of the preflight checks of
+//! `loadgen run` on this machine. The load forecast comes from `fleet`. Insufficient resources are
+//! reported but are not an error here.
 
 use console::Usage;
 use console::output::print_line;
@@ -13,17 +14,17 @@ use record::{Exit, Micros};
 use scenario::{InvariantId, InvariantSet, PortalKind, Scenario};
 use serde_json::{Value, json};
 
-use crate::check::counted;
+use crate::check::pluralize;
 use crate::cli::CheckOptions;
 
 pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
     let scenario = match scenario(&options.scenario) {
         Ok(scenario) => scenario,
-        Err(none) if options.json => {
-            print_line(&none.to_json(&options.scenario.scenario).to_string());
+        Err(error) if options.json => {
+            print_line(&error.to_json(&options.scenario.scenario).to_string());
             return Ok(Exit::Usage);
         }
-        Err(none) => return Err(none.into()),
+        Err(error) => return Err(error.into()),
     };
     let forecast = Forecast::of(&scenario);
     let need = Requirements {
@@ -36,15 +37,15 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
     };
     let fit = fit(need, available_resources());
     match options.json {
-        true => print_line(&in_json(&scenario, &forecast, &fit).to_string()),
-        false => in_words(&scenario, &forecast, &fit)
+        true => print_line(&to_json(&scenario, &forecast, &fit).to_string()),
+        false => to_lines(&scenario, &forecast, &fit)
             .iter()
             .for_each(|line| print_line(line)),
     }
     Ok(Exit::Held)
 }
 
-fn in_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Value {
+fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Value {
     let timeline = scenario.timeline.iter();
     json!({
         "scenario": scenario.name,
@@ -57,84 +58,89 @@ fn in_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Valu
         "timeline": timeline
             .map(|entry| json!({ "at_seconds": entry.at.as_secs_f64(), "what": entry.text() }))
             .collect::<Vec<_>>(),
-        "expectations": expected(scenario),
-        "referees": referees(scenario)
-            .map(|(referee, name)| json!({ "number": referee.get(), "name": name }))
+        "expectations": expectations(scenario),
+        "referees": required_invariants(scenario)
+            .map(|(invariant, name)| json!({ "number": invariant.get(), "name": name }))
             .collect::<Vec<_>>(),
-        "referees_not_owed": not_owed(scenario)
-            .map(|(referee, name)| json!({ "number": referee.get(), "name": name, "needs": referee.needs() }))
+        "referees_not_owed": optional_invariants(scenario)
+            .map(|(invariant, name)| json!({ "number": invariant.get(), "name": name, "needs": invariant.needs() }))
             .collect::<Vec<_>>(),
         "no_data_ahead": scenario.no_data_warnings(PortalKind::Embedded),
-        "ends": ends(scenario)
-            .map(|(exit, why)| json!({ "exit_code": exit.code(), "when": why }))
+        "ends": exit_conditions(scenario)
+            .map(|(exit, condition)| json!({ "exit_code": exit.code(), "when": condition }))
             .collect::<Vec<_>>(),
     })
 }
 
-fn in_words(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec<String> {
+fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec<String> {
     let mut lines = vec![format!("{}: {}", scenario.name, scenario.about)];
-    let mut part = |heading: &str, told: Vec<String>| {
-        if !told.is_empty() {
+    let mut add_section = |heading: &str, content: Vec<String>| {
+        if !content.is_empty() {
             lines.push(String::new());
             lines.push(heading.to_owned());
-            lines.extend(told.into_iter().map(|line| format!("  {line}")));
+            lines.extend(content.into_iter().map(|line| format!("  {line}")));
         }
     };
-    part("Agents", agents(scenario, forecast));
-    part("Load", load(scenario, forecast));
-    let missing = fit.missing.iter().map(|what| format!("missing: {what}"));
+    add_section("Agents", agents(scenario, forecast));
+    add_section("Load", load(scenario, forecast));
+    let missing = fit
+        .missing
+        .iter()
+        .map(|resource| format!("missing: {resource}"));
     let machine: Vec<String> = fit.told.iter().cloned().chain(missing).collect();
-    part("Resources, including the mock portal", machine);
+    add_section("Resources, including the mock portal", machine);
     let timeline = scenario.timeline.iter().map(|entry| {
         let at = Micros::from(entry.at).to_string();
         format!("{at:<11} {}", entry.text())
     });
-    part("Timeline", timeline.collect());
-    part("Expected", expected(scenario));
-    let referees = referees(scenario).map(|(referee, name)| format!("{:<2} {name}", referee.get()));
-    part("Required invariants", referees.collect());
+    add_section("Timeline", timeline.collect());
+    add_section("Expected", expectations(scenario));
+    let required = required_invariants(scenario)
+        .map(|(invariant, name)| format!("{:<2} {name}", invariant.get()));
+    add_section("Required invariants", required.collect());
     if scenario.referees == InvariantSet::Default {
-        let not_owed = not_owed(scenario).map(|(referee, name)| {
-            let (number, needs) = (referee.get(), referee.needs());
-            match scenario.exercises(referee, PortalKind::Embedded) {
+        let optional = optional_invariants(scenario).map(|(invariant, name)| {
+            let (number, needs) = (invariant.get(), invariant.needs());
+            match scenario.exercises(invariant, PortalKind::Embedded) {
                 Some(true) => format!("{number:<2} {name}"),
                 Some(false) => format!("{number:<2} {name}: needs {needs}"),
-                // Only the run can tell whether it comes to that.
+                // Whether the precondition occurs is known only at run time.
                 None => format!("{number:<2} {name}: depends on {needs}"),
             }
         });
-        part("Optional invariants", not_owed.collect());
+        add_section("Optional invariants", optional.collect());
     }
-    part(
+    add_section(
         "will end in NO_DATA",
         scenario.no_data_warnings(PortalKind::Embedded),
     );
-    let ends = ends(scenario).map(|(exit, why)| format!("{:<3} {why}", exit.code()));
-    part("Exit code", ends.collect());
+    let conditions = exit_conditions(scenario)
+        .map(|(exit, condition)| format!("{:<3} {condition}", exit.code()));
+    add_section("Exit code", conditions.collect());
     lines
 }
 
 fn agents(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {
-    let all = format!(
+    let summary = format!(
         "{} in {}, seed {}",
-        counted(forecast.agents, "agent"),
-        counted(forecast.clusters, "cluster"),
+        pluralize(forecast.agents, "agent"),
+        pluralize(forecast.clusters, "cluster"),
         scenario.seed
     );
     let populations = forecast.populations.iter().map(|population| {
         format!(
             "{}: {}, {} per cluster, a sync every {:.1} s",
             population.name,
-            counted(population.agents, "agent"),
-            counted(population.servers_per_cluster, "server"),
+            pluralize(population.agents, "agent"),
+            pluralize(population.servers_per_cluster, "server"),
             population.sync_interval_seconds
         )
     });
-    std::iter::once(all).chain(populations).collect()
+    std::iter::once(summary).chain(populations).collect()
 }
 
 fn load(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {
-    let a_second = |rate: f64| Quantity::PerSecond(rate).to_string();
+    let per_second = |rate: f64| Quantity::PerSecond(rate).to_string();
     let arrival = &forecast.arrival;
     let window = scenario.window();
     vec![
@@ -152,16 +158,16 @@ fn load(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {
         ),
         format!(
             "during ramp-up, at most about {}, including first requests and syncs",
-            a_second(forecast.arrival_calls_per_second)
+            per_second(forecast.arrival_calls_per_second)
         ),
         format!(
             "in steady state, {} syncs; operations add further requests",
-            a_second(forecast.syncs_per_second)
+            per_second(forecast.syncs_per_second)
         ),
     ]
 }
 
-fn expected(scenario: &Scenario) -> Vec<String> {
+fn expectations(scenario: &Scenario) -> Vec<String> {
     let texts = scenario.expect.iter().map(|expectation| {
         let mut text = expectation.text();
         if expectation.allow_empty {
@@ -172,26 +178,26 @@ fn expected(scenario: &Scenario) -> Vec<String> {
     texts.collect()
 }
 
-/// The referees that a run owes.
-fn referees(scenario: &Scenario) -> impl Iterator<Item = (InvariantId, &'static str)> {
-    let owed = scenario.required_invariants(PortalKind::Embedded);
-    named().filter(move |(referee, _)| owed.contains(referee))
+/// Returns the invariants that the run must check.
+fn required_invariants(scenario: &Scenario) -> impl Iterator<Item = (InvariantId, &'static str)> {
+    let required = scenario.required_invariants(PortalKind::Embedded);
+    all_invariants().filter(move |(invariant, _)| required.contains(invariant))
 }
 
-/// The others.
-fn not_owed(scenario: &Scenario) -> impl Iterator<Item = (InvariantId, &'static str)> {
-    let owed = scenario.required_invariants(PortalKind::Embedded);
-    named().filter(move |(referee, _)| !owed.contains(referee))
+/// Returns the invariants that the run does not have to check.
+fn optional_invariants(scenario: &Scenario) -> impl Iterator<Item = (InvariantId, &'static str)> {
+    let required = scenario.required_invariants(PortalKind::Embedded);
+    all_invariants().filter(move |(invariant, _)| !required.contains(invariant))
 }
 
-/// Every referee, and what it watches over.
-fn named() -> impl Iterator<Item = (InvariantId, &'static str)> {
+/// Returns all invariants with their names.
+fn all_invariants() -> impl Iterator<Item = (InvariantId, &'static str)> {
     let names = fleet::forecast::REFEREES.iter();
     names.filter_map(|(number, name)| Some((InvariantId::new(*number)?, *name)))
 }
 
-/// What ends it with which code, in the order in which they count.
-fn ends(scenario: &Scenario) -> impl Iterator<Item = (Exit, String)> {
+/// Returns the exit codes and their conditions, in order of precedence.
+fn exit_conditions(scenario: &Scenario) -> impl Iterator<Item = (Exit, String)> {
     let limits = &scenario.generator;
     let rows = [
         (Exit::Interrupted, "interrupted".to_owned()),
@@ -221,7 +227,7 @@ fn ends(scenario: &Scenario) -> impl Iterator<Item = (Exit, String)> {
             Exit::Held,
             format!(
                 "all expectations pass: {}",
-                counted(scenario.expect.len() as u64, "expectation")
+                pluralize(scenario.expect.len() as u64, "expectation")
             ),
         ),
     ];

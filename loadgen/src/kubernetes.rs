@@ -71,14 +71,14 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
     };
     let listener = match writable.and_then(|()| create_listener()) {
         Ok(listener) => listener,
-        Err(why) => return Ok(not_started(vec![one_line(&why)], json)),
+        Err(error) => return Ok(not_started(vec![one_line(&error)], json)),
     };
     let is_external = fleet.portal.is_some();
-    let assigning = {
+    let assign_shards = {
         let scenario = scenario.clone();
         move || assign(&scenario, &source, &fleet, &external, shards)
     };
-    let Some((assigned, (mut signals, runtime))) = prepare(listener, &token_command, assigning)
+    let Some((assigned, (mut signals, runtime))) = prepare(listener, &token_command, assign_shards)
     else {
         return Ok(interrupted_before_start(json));
     };
@@ -148,7 +148,7 @@ async fn launch(
     print_diagnostic(&format!(
         "created the Job {name} in the namespace {namespace}"
     ));
-    let running = async {
+    let run_job = async {
         cluster.start_job(&job, objects).await?;
         cluster.follow(name, interrupt.subscribe(), log).await
     };
@@ -158,7 +158,7 @@ async fn launch(
         }
     };
     let outcome = tokio::select! {
-        outcome = running => outcome,
+        outcome = run_job => outcome,
         () = second_interrupt => Ok(Outcome::default()),
     };
     match cluster.delete(name).await {
@@ -208,9 +208,9 @@ fn finish(
     let Outcome {
         mut results,
         problems,
-    } = outcome.unwrap_or_else(|why| Outcome {
+    } = outcome.unwrap_or_else(|error| Outcome {
         results: Vec::new(),
-        problems: vec![why],
+        problems: vec![error],
     });
     let aborted =
         |problems: Vec<String>| not_started(problems.iter().map(|it| one_line(it)).collect(), json);
@@ -222,7 +222,7 @@ fn finish(
     };
     let out = match create_result_directory(out, &directory_name(&first.run.scenario)) {
         Ok(out) => out,
-        Err(why) => return aborted(vec![why]),
+        Err(error) => return aborted(vec![error]),
     };
     for result in &mut results {
         if is_interrupted {
@@ -245,7 +245,7 @@ fn finish(
                 json,
             )
         }
-        Err(why) => aborted(vec![why]),
+        Err(error) => aborted(vec![error]),
     }
 }
 
@@ -260,10 +260,11 @@ fn store_shard(result: &RunResult, directory: &Path) -> std::io::Result<()> {
     )
 }
 
-/// The process of a pod. Its exit code says whether it stored a result, and not what the result is.
+/// The entry point of a pod. Its exit code says whether it stored a result, regardless of the
+/// verdict.
 pub(crate) fn pod(options: &PodOptions, program: Program) -> Result<Exit, Usage> {
     let (mut signals, runtime) = create_listener().map_err(Usage)?;
-    let done = runtime
+    let result = runtime
         .block_on(Cluster::connect(None, None))
         .and_then(|cluster| {
             let shard = (options.run.as_str(), options.index, options.pod.as_str());
@@ -281,7 +282,7 @@ pub(crate) fn pod(options: &PodOptions, program: Program) -> Result<Exit, Usage>
         });
     // The preparation may still be waiting for the target.
     runtime.shutdown_background();
-    Ok(done
-        .inspect_err(|why| log(why))
+    Ok(result
+        .inspect_err(|error| log(error))
         .map_or(Exit::Preflight, |()| Exit::Held))
 }

@@ -1,4 +1,4 @@
-//! `loadgen list` and `show`: the scenarios that come with the program, as their files describe them.
+//! `loadgen list` and `show`: print the shipped scenarios.
 
 use console::Usage;
 use console::output::{print_bytes, print_line};
@@ -10,24 +10,24 @@ use serde::Serialize;
 
 use crate::cli::{ListOptions, ShowOptions};
 
-/// A scenario in a line.
+/// One row of the scenario list.
 #[derive(Debug, Serialize)]
-struct Listed {
+struct ScenarioSummary {
     name: String,
     agents: u64,
     duration_seconds: f64,
-    /// `loadgen sim` can run it.
+    /// Whether `loadgen sim` can run the scenario.
     virtual_time: bool,
     about: String,
 }
 
 pub(crate) fn list(options: &ListOptions) -> Exit {
-    let listed: Vec<Listed> = shipped::shipped()
+    let summaries: Vec<ScenarioSummary> = shipped::shipped()
         .iter()
         .map(|shipped| {
             let scenario = Scenario::parse(shipped.name, shipped.text)
-                .expect("every shipped scenario is read by a test");
-            Listed {
+                .expect("a test parses every shipped scenario");
+            ScenarioSummary {
                 agents: scenario.agents(),
                 virtual_time: unsupported_reason(&scenario).is_none(),
                 duration_seconds: scenario.duration.as_secs_f64(),
@@ -37,16 +37,20 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
         })
         .collect();
     if options.json {
-        print_line(&serde_json::json!(listed).to_string());
+        print_line(&serde_json::json!(summaries).to_string());
         return Exit::Held;
     }
-    let width = listed.iter().map(|one| one.name.len()).max().unwrap_or(0);
-    for one in &listed {
-        let duration = Micros((one.duration_seconds * 1e6) as u64).to_string();
-        let agents = grouped(one.agents);
+    let width = summaries
+        .iter()
+        .map(|summary| summary.name.len())
+        .max()
+        .unwrap_or(0);
+    for summary in &summaries {
+        let duration = Micros((summary.duration_seconds * 1e6) as u64).to_string();
+        let agents = grouped(summary.agents);
         print_line(&format!(
             "{:<width$}  {agents:>6} agents  {duration:<11}  {}",
-            one.name, one.about
+            summary.name, summary.about
         ));
     }
     Exit::Held
@@ -54,7 +58,7 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
 
 pub(crate) fn show(options: &ShowOptions) -> Result<Exit, Usage> {
     let shipped = shipped::find(&options.scenario).map_err(Usage)?;
-    // Where it lies, its schema lies elsewhere.
+    // The schema path is relative to the repository. Point it to a file next to the user's copy.
     let text = shipped.text.replace("../docs/schema/", "./");
     print_bytes(text.as_bytes());
     Ok(Exit::Held)

@@ -6,7 +6,7 @@ mod check;
 mod cli;
 mod compare;
 mod conformance;
-mod described;
+mod docs;
 mod explain;
 mod export;
 mod kubernetes;
@@ -28,35 +28,41 @@ use console::{Usage, output, worker};
 use fleet::worker::Program;
 use record::Exit;
 
-use cli::{Called, Cli, Command, TerminalOptions};
+use cli::{AnyCommand, Cli, Command, TerminalOptions};
 
-/// Thousands of connections make and free buffers of all sizes: half the memory an agent of the system's allocator, and
-/// less time in it.
+/// Thousands of connections allocate and free buffers of all sizes. Compared with the system
+/// allocator, mimalloc halves the memory per agent and takes less CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let cli: Cli<Called> = match command_line::parse(Exit::Preflight.code()) {
+    let cli: Cli<AnyCommand> = match command_line::parse(Exit::Preflight.code()) {
         Ok(cli) => cli,
         Err(exit) => return exit,
     };
     let colors = cli.terminal.has_colors();
-    let done = log(&cli.log, cli.log_format, colors).and_then(|()| match cli.command {
-        Called::ByPeople(command) => {
-            let program = run::part(&cli.log, cli.log_format);
-            done(*command, &cli.terminal, program)
+    let result = init_logging(&cli.log, cli.log_format, colors).and_then(|()| match cli.command {
+        AnyCommand::User(command) => {
+            let program = run::worker_program(&cli.log, cli.log_format);
+            dispatch(*command, &cli.terminal, program)
         }
-        Called::Pod(options) => kubernetes::pod(&options, run::part(&cli.log, cli.log_format)),
-        Called::Worker(options) => worker::work(options),
+        AnyCommand::Pod(options) => {
+            kubernetes::pod(&options, run::worker_program(&cli.log, cli.log_format))
+        }
+        AnyCommand::Worker(options) => worker::work(options),
     });
-    console::exit_code(done)
+    console::exit_code(result)
 }
 
-fn done(command: Command, terminal: &TerminalOptions, part: Program) -> Result<Exit, Usage> {
+fn dispatch(
+    command: Command,
+    terminal: &TerminalOptions,
+    worker_program: Program,
+) -> Result<Exit, Usage> {
     match command {
-        Command::Run(options) => run::run(options, terminal, part),
-        Command::Capacity(options) => capacity::search(options, part),
-        Command::Kubernetes(options) => kubernetes::command(options, part),
+        Command::Run(options) => run::run(options, terminal, worker_program),
+        Command::Capacity(options) => capacity::search(options, worker_program),
+        Command::Kubernetes(options) => kubernetes::command(options, worker_program),
         Command::Merge(options) => merge::merge(options),
         Command::Sim(options) => sim::sim(options),
         Command::Check(options) => check::check(options),
@@ -68,22 +74,22 @@ fn done(command: Command, terminal: &TerminalOptions, part: Program) -> Result<E
         Command::Compare(options) => compare::compare(&options),
         Command::Conformance(options) => conformance::check(options),
         Command::Probe(options) => probe::probe(options),
-        Command::Reference => Ok(described::reference()),
-        Command::Schema(options) => Ok(described::schema(&options)),
-        Command::Completions(options) => Ok(described::completions(&options)),
-        Command::Man(options) => described::man(&options),
+        Command::Reference => Ok(docs::reference()),
+        Command::Schema(options) => Ok(docs::schema(&options)),
+        Command::Completions(options) => Ok(docs::completions(&options)),
+        Command::Man(options) => docs::man(&options),
     }
 }
 
-/// Logs go to stderr; stdout is for answers.
-fn log(filter: &str, format: LogFormat, colors: bool) -> Result<(), Usage> {
+/// Sends logs to stderr, since stdout is reserved for results.
+fn init_logging(filter: &str, format: LogFormat, colors: bool) -> Result<(), Usage> {
     let filter = command_line::log_filter(filter).map_err(|error| {
         Usage(format!(
             "invalid --log {filter:?}: {error}; use a level (info) or target=level,… (agent_drive=debug)"
         ))
     })?;
     let subscriber = tracing_subscriber::fmt()
-        // It would panic where nobody can be told.
+        // Logging an internal error would panic if stderr is closed.
         .log_internal_errors(false)
         .with_env_filter(filter)
         .with_writer(|| output::LogWriter)

@@ -57,7 +57,7 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
                 decision,
                 options.json,
             ),
-            Err(why) => not_started(vec![why], options.json),
+            Err(error) => not_started(vec![error], options.json),
         },
     )
 }

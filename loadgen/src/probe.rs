@@ -63,7 +63,7 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
     let json = options.json;
     let listener = match create_listener() {
         Ok(listener) => listener,
-        Err(why) => return Ok(not_started(vec![why], json)),
+        Err(error) => return Ok(not_started(vec![error], json)),
     };
     let token_command = TokenCommand::default();
     let (target, external) = options

@@ -1,4 +1,4 @@
-//! `loadgen run`: a run at the command line, with a screen where there is a terminal for it.
+//! `loadgen run`: runs a scenario live, with a dashboard if a terminal is available.
 
 use std::time::Duration;
 
@@ -9,30 +9,30 @@ use console::run::Frontend;
 use fleet::worker::Program;
 use record::Exit;
 
-use crate::cli::{ShownRunOptions, TerminalOptions};
-use crate::screen::{self, Show};
+use crate::cli::{LiveRunOptions, TerminalOptions};
+use crate::screen::{self, ScreenConfig};
 
-/// What this program is, for a result.
+/// The program's name and version, as recorded in results.
 pub(crate) const VERSION: (&str, &str) = (env!("CARGO_PKG_NAME"), env!("CARGO_PKG_VERSION"));
-/// The commit that it was built from, where that is known.
+/// The commit that the binary was built from, if known.
 pub(crate) const COMMIT: Option<&str> = option_env!("LOADGEN_COMMIT");
 
-/// How a run starts this program as a part of itself: it logs as the run does.
-pub(crate) fn part(log: &str, format: LogFormat) -> Program {
-    let words = ["--log", log, "--log-format", format.as_str(), "worker"];
-    console::worker::program(VERSION.0, &words)
+/// Returns the command that starts a worker process with the same log settings.
+pub(crate) fn worker_program(log: &str, format: LogFormat) -> Program {
+    let arguments = ["--log", log, "--log-format", format.as_str(), "worker"];
+    console::worker::program(VERSION.0, &arguments)
 }
 
 pub(crate) fn run(
-    options: ShownRunOptions,
+    options: LiveRunOptions,
     terminal: &TerminalOptions,
-    part: Program,
+    program: Program,
 ) -> Result<Exit, Usage> {
-    let show = Show::of(&options.screen, terminal);
+    let screen_config = ScreenConfig::new(&options.screen, terminal);
     #[cfg(debug_assertions)]
-    let breaks_at = options.screen_breaks_at.map(Duration::from_secs);
+    let panic_at = options.screen_breaks_at.map(Duration::from_secs);
     #[cfg(not(debug_assertions))]
-    let breaks_at: Option<Duration> = None;
+    let panic_at: Option<Duration> = None;
     let (runtime, listener) = match options.metrics.map(crate::metrics::bind).transpose() {
         Ok(server) => server.unzip(),
         Err(error) => {
@@ -42,16 +42,16 @@ pub(crate) fn run(
             ));
         }
     };
-    let face = Frontend {
+    let frontend = Frontend {
         version: VERSION,
         commit: COMMIT,
-        program: part,
+        program: program,
         keeps_results: true,
         show: |run: &fleet::run::Run, out: &_| {
             if let Some((runtime, listener)) = runtime.as_ref().zip(listener) {
                 runtime.spawn(crate::metrics::serve(listener, run.metrics()));
             }
-            screen::show(show, run, out, breaks_at)
+            screen::spawn_live(screen_config, run, out, panic_at)
         },
     };
     let mode = match options.shard.zip(options.start_at) {
@@ -60,5 +60,5 @@ pub(crate) fn run(
             abort_on_failure: options.abort_on_failure,
         },
     };
-    console::run::run_as(mode, options.run, face)
+    console::run::run_as(mode, options.run, frontend)
 }

@@ -1,7 +1,8 @@
-//! The screen of a run, live or over: whether there is one, what draws it, and what its keys do.
+//! The terminal dashboard of a live or finished run: when to show it, its draw loop and its key
+//! handling.
 //!
-//! A live one has a thread of its own, so that a terminal that takes its time holds up neither agents nor interrupts. When
-//! the terminal is gone, or the screen has panicked, the run goes on as one without a screen.
+//! The live dashboard has its own thread, so that a slow terminal delays neither agents nor
+//! interrupts. If the terminal disappears or the dashboard panics, the run continues without it.
 
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
@@ -21,40 +22,40 @@ use top::{Replay, Screen, Terminal, Theme, UserCommand};
 
 use crate::cli::{ScreenChoice, ScreenOptions, TerminalOptions};
 
-/// No more than four drawings a second, and no longer than that until news is seen.
-const DRAWN_EVERY: Duration = Duration::from_millis(250);
-/// The thread's name, by which its processor time is found.
-const THREAD: &str = "screen";
+/// The minimum time between redraws, and the maximum time between polls for updates.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
+/// The name of the dashboard thread. Benchmarks use it to find the thread's CPU time.
+const THREAD_NAME: &str = "screen";
 
-/// Whether there is to be a screen, and how it looks.
+/// Whether to show the dashboard, and in which style.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Show {
+pub(crate) struct ScreenConfig {
     choice: ScreenChoice,
     is_dumb: bool,
-    look: Theme,
+    style: Theme,
 }
 
-impl Show {
-    pub(crate) fn of(options: &ScreenOptions, terminal: &TerminalOptions) -> Self {
+impl ScreenConfig {
+    pub(crate) fn new(options: &ScreenOptions, terminal: &TerminalOptions) -> Self {
         Self {
             choice: options.screen,
             is_dumb: terminal.is_dumb(),
-            look: Theme {
+            style: Theme {
                 color: terminal.has_colors(),
                 ascii: options.ascii,
             },
         }
     }
 
-    /// How it looks.
-    pub(crate) fn look(&self) -> Theme {
-        self.look
+    pub(crate) fn style(&self) -> Theme {
+        self.style
     }
 
-    /// Takes the terminal, if that is wanted and can be; only where somebody wants it by name, what came of it is told.
+    /// Takes over the terminal if the dashboard is enabled. A failure is reported only with
+    /// `--screen on`.
     fn terminal(&self) -> Option<Terminal> {
         let all_terminals = io::stdout().is_terminal() && io::stderr().is_terminal();
-        if !self.is_wanted(all_terminals) {
+        if !self.is_enabled(all_terminals) {
             return None;
         }
         Terminal::acquire(io::stderr())
@@ -66,7 +67,7 @@ impl Show {
             .ok()
     }
 
-    fn is_wanted(&self, all_terminals: bool) -> bool {
+    fn is_enabled(&self, all_terminals: bool) -> bool {
         match self.choice {
             ScreenChoice::Off => false,
             ScreenChoice::On => !self.is_dumb,
@@ -75,31 +76,33 @@ impl Show {
     }
 }
 
-/// Shows the run, if that is wanted and can be.
-pub(crate) fn show(
-    show: Show,
+/// Starts the dashboard thread for a live run, if the dashboard is enabled and a terminal is
+/// available.
+pub(crate) fn spawn_live(
+    config: ScreenConfig,
     run: &Run,
     out: &Path,
-    breaks_at: Option<Duration>,
+    panic_at: Option<Duration>,
 ) -> Option<JoinHandle<()>> {
-    let terminal = show.terminal()?;
-    let screen = Screen::new(show.look);
-    let live = Live {
+    let terminal = config.terminal()?;
+    let screen = Screen::new(config.style);
+    let live = LiveSource {
         snapshots: run.snapshots(),
-        wanted: run.dashboard_requests(),
+        controls: run.dashboard_requests(),
         interrupt: run.interrupt(),
         out: out.to_owned(),
-        breaks_at,
+        panic_at,
     };
     output::start_buffering();
-    let named = std::thread::Builder::new().name(THREAD.to_owned());
-    let shown = named.spawn(move || {
-        // Dropped after the terminal, or the lines would go with the screen.
-        let _released = Released;
-        // Whatever ends it, the run goes on.
-        let _ = watch(terminal, screen, live);
+    let builder = std::thread::Builder::new().name(THREAD_NAME.to_owned());
+    let spawned = builder.spawn(move || {
+        // Must be dropped after the terminal, or the buffered lines would disappear with the
+        // alternate screen.
+        let _output_guard = OutputGuard;
+        // The run continues even if the dashboard fails.
+        let _ = event_loop(terminal, screen, live);
     });
-    match shown {
+    match spawned {
         Ok(thread) => Some(thread),
         Err(error) => {
             output::stop_buffering();
@@ -109,144 +112,151 @@ pub(crate) fn show(
     }
 }
 
-/// Replays a run that is over, if that is wanted and can be, until a key or `stop` ends it; tells whether it did.
-pub(crate) fn show_again(
-    show: Show,
+/// Replays a finished run until a key or `stop` ends it. Returns `false` if the dashboard is
+/// disabled or unavailable.
+pub(crate) fn replay_result(
+    config: ScreenConfig,
     result: &RunResult,
     log: &[String],
     stop: &Arc<AtomicBool>,
 ) -> bool {
-    let Some(terminal) = show.terminal() else {
+    let Some(terminal) = config.terminal() else {
         return false;
     };
-    let mut screen = Screen::for_replay(show.look);
+    let mut screen = Screen::for_replay(config.style);
     log.iter().for_each(|line| screen.log(line));
     let mut replay = Replay::new(replay::snapshots(result));
     replay.show(&mut screen);
-    let over = Over {
+    let source = ReplaySource {
         replay,
-        looked_at: Instant::now(),
+        polled_at: Instant::now(),
         stop: Arc::clone(stop),
     };
-    // A terminal that is gone has nobody before it.
-    let _ = watch(terminal, screen, over);
+    // An error means that the terminal is gone, so it cannot be reported.
+    let _ = event_loop(terminal, screen, source);
     true
 }
 
-/// Lines go to stderr again when this is gone.
-struct Released;
+/// Sends output to stderr again when dropped.
+struct OutputGuard;
 
-impl Drop for Released {
+impl Drop for OutputGuard {
     fn drop(&mut self) {
         output::stop_buffering();
     }
 }
 
-/// What a screen is fed from.
+/// The data source of a dashboard.
 trait Source {
-    /// Does what a key asks for beyond the screen, and tells there what came of it.
-    fn press(&mut self, wish: UserCommand, screen: &mut Screen);
+    /// Carries out a user command that affects more than the display, and shows its outcome on
+    /// `screen`.
+    fn handle_command(&mut self, command: UserCommand, screen: &mut Screen);
 
-    /// Gives the screen what is new.
-    fn look(&mut self, screen: &mut Screen) -> News;
+    /// Passes any new data to `screen`.
+    fn poll(&mut self, screen: &mut Screen) -> SourceStatus;
 }
 
-/// What a source has.
+/// The result of polling a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum News {
-    Nothing,
-    Something,
-    /// Nothing any more.
-    Over,
+enum SourceStatus {
+    Unchanged,
+    Updated,
+    /// The source has ended.
+    Finished,
 }
 
-/// Draws whatever is new, until there is nothing new to come.
-fn watch(mut terminal: Terminal, mut screen: Screen, mut source: impl Source) -> io::Result<()> {
-    let mut next_drawing = Instant::now();
+/// Handles keys and redraws on changes until the source ends.
+fn event_loop(
+    mut terminal: Terminal,
+    mut screen: Screen,
+    mut source: impl Source,
+) -> io::Result<()> {
+    let mut next_draw = Instant::now();
     let mut size = terminal.size()?;
-    let mut is_news = true;
+    let mut needs_redraw = true;
     loop {
         let now = Instant::now();
-        if is_news && now >= next_drawing {
+        if needs_redraw && now >= next_draw {
             terminal.draw(&screen)?;
-            next_drawing = now + DRAWN_EVERY;
-            is_news = false;
+            next_draw = now + REDRAW_INTERVAL;
+            needs_redraw = false;
         }
-        let wait = match is_news {
-            true => next_drawing - now,
-            false => DRAWN_EVERY,
+        let wait = match needs_redraw {
+            true => next_draw - now,
+            false => REDRAW_INTERVAL,
         };
         for key in terminal.keys(wait)? {
-            is_news = true;
-            if let Some(wish) = screen.press(key) {
-                source.press(wish, &mut screen);
+            needs_redraw = true;
+            if let Some(command) = screen.press(key) {
+                source.handle_command(command, &mut screen);
             }
         }
-        match source.look(&mut screen) {
-            News::Nothing => {}
-            News::Something => is_news = true,
-            News::Over => return Ok(()),
+        match source.poll(&mut screen) {
+            SourceStatus::Unchanged => {}
+            SourceStatus::Updated => needs_redraw = true,
+            SourceStatus::Finished => return Ok(()),
         }
         let size_now = terminal.size()?;
-        is_news |= std::mem::replace(&mut size, size_now) != size_now || terminal.is_stale();
+        needs_redraw |= std::mem::replace(&mut size, size_now) != size_now || terminal.is_stale();
     }
 }
 
-/// A run that goes on.
-struct Live {
+/// The source for a run in progress.
+struct LiveSource {
     snapshots: watch::Receiver<Snapshot>,
-    wanted: watch::Sender<DashboardRequest>,
+    controls: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
     out: PathBuf,
-    breaks_at: Option<Duration>,
+    panic_at: Option<Duration>,
 }
 
-impl Source for Live {
-    fn press(&mut self, wish: UserCommand, screen: &mut Screen) {
-        match wish {
+impl Source for LiveSource {
+    fn handle_command(&mut self, command: UserCommand, screen: &mut Screen) {
+        match command {
             UserCommand::Quit => raise_interrupt(&self.interrupt, Interrupt::Gently),
             UserCommand::QuitAtOnce => raise_interrupt(&self.interrupt, Interrupt::AtOnce),
-            UserCommand::SnapshotNow => screen.show_message(&self.keep_snapshot()),
+            UserCommand::SnapshotNow => screen.show_message(&self.save_snapshot()),
             UserCommand::HoldArrivals => {
-                self.wanted.send_modify(|wanted| wanted.held = !wanted.held);
+                self.controls
+                    .send_modify(|controls| controls.held = !controls.held);
             }
-            // Nothing is replayed yet.
+            // Replay commands do not apply to a live run.
             UserCommand::Replay(_) => {}
         }
     }
 
-    fn look(&mut self, screen: &mut Screen) -> News {
-        let mut news = News::Nothing;
-        let asks = screen.agents_query();
-        self.wanted.send_if_modified(|wanted| {
-            let is_new = wanted.agents != asks;
-            wanted.agents = asks;
+    fn poll(&mut self, screen: &mut Screen) -> SourceStatus {
+        let mut status = SourceStatus::Unchanged;
+        let requested_agents = screen.agents_query();
+        self.controls.send_if_modified(|controls| {
+            let is_new = controls.agents != requested_agents;
+            controls.agents = requested_agents;
             is_new
         });
         match self.snapshots.has_changed() {
-            Err(_) => return News::Over,
+            Err(_) => return SourceStatus::Finished,
             Ok(false) => {}
             Ok(true) => {
-                news = News::Something;
-                self.break_down();
+                status = SourceStatus::Updated;
+                self.panic_if_requested();
                 let snapshot = self.snapshots.borrow_and_update().clone();
                 screen.update(snapshot);
             }
         }
         for line in output::take_new_lines() {
-            news = News::Something;
+            status = SourceStatus::Updated;
             screen.log(&line);
         }
         if *self.interrupt.borrow() != Interrupt::No {
             screen.set_ending();
         }
-        news
+        status
     }
 }
 
-impl Live {
-    /// Puts the last snapshot beside the result; says so, the shorter the better.
-    fn keep_snapshot(&self) -> String {
+impl LiveSource {
+    /// Writes the latest snapshot to the output directory. Returns a short status message.
+    fn save_snapshot(&self) -> String {
         let snapshot = self.snapshots.borrow().clone();
         let seconds = snapshot.at.as_seconds().floor();
         let name = format!("snapshot-{seconds}s.json");
@@ -267,44 +277,44 @@ impl Live {
         }
     }
 
-    /// Panics where a test wants it.
-    fn break_down(&self) {
+    /// Panics at the time given by `--screen-breaks-at`, for tests.
+    fn panic_if_requested(&self) {
         let at = Duration::from(self.snapshots.borrow().at);
         assert!(
-            self.breaks_at.is_none_or(|breaks_at| at < breaks_at),
+            self.panic_at.is_none_or(|panic_at| at < panic_at),
             "the screen was told to break"
         );
     }
 }
 
-/// A run that is over.
-struct Over {
+/// The source for a finished run.
+struct ReplaySource {
     replay: Replay,
-    looked_at: Instant,
-    /// Set by whoever wants it to end, from a key on or from elsewhere.
+    polled_at: Instant,
+    /// Set by a quit key or a signal to end the replay.
     stop: Arc<AtomicBool>,
 }
 
-impl Source for Over {
-    fn press(&mut self, wish: UserCommand, _: &mut Screen) {
-        match wish {
+impl Source for ReplaySource {
+    fn handle_command(&mut self, command: UserCommand, _: &mut Screen) {
+        match command {
             UserCommand::Quit | UserCommand::QuitAtOnce => self.stop.store(true, Ordering::Relaxed),
-            // Every second of it is in a file already, and nobody arrives any more.
+            // The result file already has every snapshot, and no more agents start.
             UserCommand::SnapshotNow | UserCommand::HoldArrivals => {}
             UserCommand::Replay(key) => self.replay.press(key),
         }
     }
 
-    fn look(&mut self, screen: &mut Screen) -> News {
+    fn poll(&mut self, screen: &mut Screen) -> SourceStatus {
         if self.stop.load(Ordering::Relaxed) {
-            return News::Over;
+            return SourceStatus::Finished;
         }
         let now = Instant::now();
-        self.replay.advance(now - self.looked_at);
-        self.looked_at = now;
+        self.replay.advance(now - self.polled_at);
+        self.polled_at = now;
         match self.replay.show(screen) {
-            true => News::Something,
-            false => News::Nothing,
+            true => SourceStatus::Updated,
+            false => SourceStatus::Unchanged,
         }
     }
 }
@@ -314,9 +324,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_screen_is_for_terminals_that_are_not_dumb() {
+    fn dashboard_requires_capable_terminal() {
         use ScreenChoice::{Auto, Off, On};
-        // What was chosen, dumb, stdout and stderr are terminals: wanted.
+        // Each row has the choice, `is_dumb`, whether stdout and stderr are terminals, and the
+        // expected result.
         let rows = [
             (Auto, false, true, true),
             (Auto, false, false, false),
@@ -325,17 +336,17 @@ mod tests {
             (On, true, true, false),
             (Off, false, true, false),
         ];
-        for (choice, is_dumb, all_terminals, wanted) in rows {
-            let look = Theme {
+        for (choice, is_dumb, all_terminals, expected) in rows {
+            let style = Theme {
                 color: true,
                 ascii: false,
             };
-            let show = Show {
+            let config = ScreenConfig {
                 choice,
                 is_dumb,
-                look,
+                style,
             };
-            assert_eq!(show.is_wanted(all_terminals), wanted, "{show:?}");
+            assert_eq!(config.is_enabled(all_terminals), expected, "{config:?}");
         }
     }
 }

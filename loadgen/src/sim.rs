@@ -1,7 +1,7 @@
-//! `loadgen sim`: a scenario in virtual time, for one seed or for many.
+//! `loadgen sim`: runs a scenario in virtual time, for one seed or a range of seeds.
 //!
-//! What comes of a run is told as `loadgen run` tells it. Of many, each that does not pass is told with the command that runs
-//! it again, in the order of the seeds, and the worst one's exit code counts.
+//! A single run is reported as by `loadgen run`. For a range, each seed that does not pass is
+//! printed in seed order with the command that repeats it, and the worst exit code is returned.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,13 +32,13 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, Interval, interval_at};
 
-use crate::check::counted;
+use crate::check::pluralize;
 use crate::cli::{Seeds, SimOptions, WireChoice};
 use crate::run::{COMMIT, VERSION};
 
-/// How long nothing is told of the progress, and how often from then on.
-const FIRST_LINE_AFTER: Duration = Duration::from_secs(2);
-const LINE_EVERY: Duration = Duration::from_secs(5);
+/// The delay before the first progress line, and the interval between later ones.
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
     #[cfg(mutants)]
@@ -46,11 +46,11 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
         protocol::mutant::choose(mutant);
     }
     let scenario = scenario(&options.scenario)?;
-    if let Some(why) = unsupported_reason(&scenario) {
-        return Err(Usage(why));
+    if let Some(reason) = unsupported_reason(&scenario) {
+        return Err(Usage(reason));
     }
     if let Some(trace) = &options.trace
-        && is_one_file(trace, Path::new(&options.scenario.scenario))
+        && is_same_file(trace, Path::new(&options.scenario.scenario))
     {
         let trace = trace.display();
         return Err(Usage(format!(
@@ -58,24 +58,24 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
         )));
     }
     let (interrupts, runtime) = match create_listener() {
-        Ok(onlooker) => create_listener,
-        Err(missing) => return Ok(aborted(&options, scenario.seed, vec![missing])),
+        Ok(listener) => listener,
+        Err(missing) => return Ok(abort(&options, scenario.seed, vec![missing])),
     };
     if let Err(missing) =
         check_result_directory(options.out.as_deref().unwrap_or(Path::new(RESULTS)))
     {
-        return Ok(aborted(&options, scenario.seed, vec![missing]));
+        return Ok(abort(&options, scenario.seed, vec![missing]));
     }
     match options.seeds {
-        None => one(scenario, &options, interrupts, &runtime),
-        Some(seeds) => Ok(many(scenario, &options, seeds, interrupts, runtime)),
+        None => run_single(scenario, &options, interrupts, &runtime),
+        Some(seeds) => Ok(run_sweep(scenario, &options, seeds, interrupts, runtime)),
     }
 }
 
-/// Whether two names lead to one file that is there.
-fn is_one_file(one: &Path, other: &Path) -> bool {
-    let (one, other) = (one.canonicalize(), other.canonicalize());
-    matches!((one, other), (Ok(one), Ok(other)) if one == other)
+/// Returns whether two paths refer to the same existing file.
+fn is_same_file(path: &Path, other: &Path) -> bool {
+    let (path, other) = (path.canonicalize(), other.canonicalize());
+    matches!((path, other), (Ok(path), Ok(other)) if path == other)
 }
 
 fn fleet_options(wire: WireChoice) -> Options {
@@ -92,8 +92,8 @@ fn fleet_options(wire: WireChoice) -> Options {
     }
 }
 
-/// Tells why no run can be had.
-fn aborted(options: &SimOptions, seed: u64, missing: Vec<String>) -> Exit {
+/// Reports why the run cannot start.
+fn abort(options: &SimOptions, seed: u64, missing: Vec<String>) -> Exit {
     if !options.json {
         return not_started(missing, false);
     }
@@ -101,31 +101,35 @@ fn aborted(options: &SimOptions, seed: u64, missing: Vec<String>) -> Exit {
         preflight: missing,
         ..Findings::default()
     });
-    print_line(&of_seed(seed, &decision, None, &again(options, seed)));
+    print_line(&seed_json(
+        seed,
+        &decision,
+        None,
+        &repeat_command(options, seed),
+    ));
     decision.exit
 }
 
-/// When the progress is told.
-fn lines() -> Interval {
-    interval_at(Instant::now() + FIRST_LINE_AFTER, LINE_EVERY)
+fn progress_ticker() -> Interval {
+    interval_at(Instant::now() + PROGRESS_DELAY, PROGRESS_INTERVAL)
 }
 
-/// A run for the scenario's own seed.
-fn one(
+/// Runs the scenario with its own seed.
+fn run_single(
     scenario: Scenario,
     options: &SimOptions,
     mut interrupts: Interrupts,
     runtime: &Runtime,
 ) -> Result<Exit, Usage> {
-    // The trace may lie beside the result, in a folder that is not there yet.
+    // Create the output directory first, because the trace file may be inside it.
     let out = match create_result_directory(options.out.clone(), &scenario.name) {
         Ok(out) => out,
-        Err(missing) => return Ok(aborted(options, scenario.seed, vec![missing])),
+        Err(missing) => return Ok(abort(options, scenario.seed, vec![missing])),
     };
     set_result_aside(&out);
     let trace = match options.trace.as_deref().map(open_trace).transpose() {
         Ok(trace) => trace,
-        Err(missing) => return Ok(aborted(options, scenario.seed, vec![missing])),
+        Err(missing) => return Ok(abort(options, scenario.seed, vec![missing])),
     };
     let fleet_options = Options {
         trace: trace.clone(),
@@ -133,19 +137,20 @@ fn one(
     };
     let (seed, duration) = (scenario.seed, Micros::from(scenario.duration));
     let progress = Progress::default();
-    let of_run = progress.clone();
-    let mut running = runtime.spawn_blocking(move || simulate(&scenario, &fleet_options, &of_run));
-    let ended = runtime.block_on(async {
-        let mut lines = lines();
+    let run_progress = progress.clone();
+    let mut running =
+        runtime.spawn_blocking(move || simulate(&scenario, &fleet_options, &run_progress));
+    let joined = runtime.block_on(async {
+        let mut ticks = progress_ticker();
         loop {
             tokio::select! {
                 biased;
-                ended = &mut running => break ended,
+                joined = &mut running => break joined,
                 _ = interrupts.next() => {
                     print_diagnostic("interrupted: reporting partial results");
                     progress.end();
                 }
-                _ = lines.tick() => {
+                _ = ticks.tick() => {
                     output::progress(&format!("{} of {duration} simulated", Micros::from(progress.at())));
                 }
             }
@@ -153,29 +158,29 @@ fn one(
     });
     let SimulationOutcome {
         result, decision, ..
-    } = match ended {
+    } = match joined {
         Ok(Ok(simulated)) => simulated,
-        Ok(Err(NotStarted::Usage(mistakes))) => return Err(Usage(mistakes.join("\n"))),
-        Ok(Err(NotStarted::Preflight(missing))) => return Ok(aborted(options, seed, missing)),
-        Err(panicked) => resume_unwind(panicked.into_panic()),
+        Ok(Err(NotStarted::Usage(errors))) => return Err(Usage(errors.join("\n"))),
+        Ok(Err(NotStarted::Preflight(missing))) => return Ok(abort(options, seed, missing)),
+        Err(join_error) => resume_unwind(join_error.into_panic()),
     };
-    // The run is what it was: its result says so, and the program's end that nobody can look into it.
+    // A failed trace changes the exit code but not the stored result.
     let decision = match (&options.trace, trace.map(|trace| trace.finish())) {
         (Some(file), Some(Err(error))) => report_write_failure("trace", file, &error, decision),
         _ => decision,
     };
     print_steps(&result.timeline, &mut BTreeSet::new());
-    let kept = Some(SavedResult::write(&result, &out));
+    let stored = Some(SavedResult::write(&result, &out));
     if !options.json {
-        return Ok(report(&result, kept, decision));
+        return Ok(report(&result, stored, decision));
     }
-    let file = kept
+    let file = stored
         .as_ref()
         .and_then(SavedResult::path)
         .map(Path::to_owned);
-    let decision = print_notes(&result, kept, decision);
-    let again = again(options, seed);
-    print_line(&of_seed(seed, &decision, file.as_deref(), &again));
+    let decision = print_notes(&result, stored, decision);
+    let repeat = repeat_command(options, seed);
+    print_line(&seed_json(seed, &decision, file.as_deref(), &repeat));
     Ok(decision.exit)
 }
 
@@ -185,15 +190,15 @@ fn open_trace(path: &Path) -> Result<Trace, String> {
     trace.map_err(|error| format!("--trace {}: cannot write: {error}", path.display()))
 }
 
-fn of_seed(seed: u64, decision: &Decision, result: Option<&Path>, again: &str) -> String {
-    let mut told = decision_json(decision, result);
+fn seed_json(seed: u64, decision: &Decision, result: Option<&Path>, repeat: &str) -> String {
+    let mut output = decision_json(decision, result);
     output["seed"] = seed.into();
-    output["command"] = again.into();
+    output["command"] = repeat.into();
     output.to_string()
 }
 
-/// The shortest command that runs a seed again.
-fn again(options: &SimOptions, seed: u64) -> String {
+/// Returns the shortest command that repeats the run with `seed`.
+fn repeat_command(options: &SimOptions, seed: u64) -> String {
     let mut command = format!(
         "loadgen sim {} --seed {seed}",
         quoted_file(&options.scenario.scenario)
@@ -216,7 +221,7 @@ fn again(options: &SimOptions, seed: u64) -> String {
     command
 }
 
-/// A file as a shell and `loadgen` take it.
+/// Quotes a path for the shell, so that `loadgen` does not take it for an option either.
 fn quoted_file(file: &str) -> String {
     match file.starts_with('-') {
         true => quoted(&format!("./{file}")),
@@ -224,26 +229,26 @@ fn quoted_file(file: &str) -> String {
     }
 }
 
-/// A word as a shell takes it.
-pub(crate) fn quoted(word: &str) -> String {
+/// Quotes an argument for the shell, if necessary.
+pub(crate) fn quoted(argument: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:,@%".contains(char);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
+    match !argument.is_empty() && argument.chars().all(is_plain) {
+        true => argument.to_owned(),
+        false => format!("'{}'", argument.replace('\'', r"'\''")),
     }
 }
 
-/// What came of one of many seeds.
-type Ended = Result<Box<SimulationOutcome>, Decision>;
+/// The run of one seed, or the decision if it panicked or did not start.
+type SeedOutcome = Result<Box<SimulationOutcome>, Decision>;
 
-/// Seeds that are still to be run, for all who run them.
-struct Left(Mutex<Option<Seeds>>);
+/// The seeds that have not been run yet, shared by the worker threads.
+struct SeedQueue(Mutex<Option<Seeds>>);
 
-impl Left {
+impl SeedQueue {
     fn take(&self) -> Option<u64> {
-        let mut left = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Seeds { first, last } = (*left)?;
-        *left = (first < last).then(|| Seeds {
+        let mut remaining = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Seeds { first, last } = (*remaining)?;
+        *remaining = (first < last).then(|| Seeds {
             first: first + 1,
             last,
         });
@@ -251,9 +256,9 @@ impl Left {
     }
 }
 
-/// A run for each seed, as many at once as there are processors, each on one of them, and the last ones on those too that
-/// have no seed left.
-fn many(
+/// Runs each seed, with one worker thread per CPU. Workers that run out of seeds lend their CPUs to
+/// the remaining runs.
+fn run_sweep(
     scenario: Scenario,
     options: &SimOptions,
     seeds: Seeds,
@@ -268,13 +273,13 @@ fn many(
         processors: Processors::default(),
         ..fleet_options(options.wire)
     };
-    let shared = Arc::new((scenario, fleet_options, Left(Mutex::new(Some(seeds)))));
-    let (ended, mut results) = unbounded_channel();
+    let shared = Arc::new((scenario, fleet_options, SeedQueue(Mutex::new(Some(seeds)))));
+    let (sender, mut results) = unbounded_channel();
     for _ in 0..runtime_threads() {
-        let (shared, ended) = (Arc::clone(&shared), ended.clone());
-        runtime.spawn_blocking(move || work(&shared.0, &shared.1, &shared.2, &ended));
+        let (shared, sender) = (Arc::clone(&shared), sender.clone());
+        runtime.spawn_blocking(move || run_worker(&shared.0, &shared.1, &shared.2, &sender));
     }
-    drop(ended);
+    drop(sender);
     let mut sweep = Sweep {
         options,
         name,
@@ -285,61 +290,61 @@ fn many(
         qualified: 0,
         first_qualified: None,
     };
-    let is_whole = runtime.block_on(sweep.follow(seeds, &mut results, &mut interrupts));
-    // Runs that are under way end with the program.
+    let is_complete = runtime.block_on(sweep.follow(seeds, &mut results, &mut interrupts));
+    // Do not wait for runs in progress; they end with the process.
     runtime.shutdown_background();
-    sweep.end(seeds, is_whole)
+    sweep.finish(seeds, is_complete)
 }
 
-/// Runs one seed after the other.
-fn work(
+/// Runs seeds until the queue is empty.
+fn run_worker(
     scenario: &Scenario,
     options: &Options,
-    left: &Left,
-    ended: &UnboundedSender<(u64, Ended)>,
+    queue: &SeedQueue,
+    sender: &UnboundedSender<(u64, SeedOutcome)>,
 ) {
-    while let Some(seed) = left.take() {
+    while let Some(seed) = queue.take() {
         let mut scenario = scenario.clone();
         scenario.seed = seed;
         scenario.overrides.seed = Some(seed);
-        // A seed that makes an agent panic is what is looked for.
+        // A panic is a finding for this seed and must not stop the sweep.
         let run = AssertUnwindSafe(|| simulate(&scenario, options, &Progress::default()));
-        let came = match catch_unwind(run) {
+        let outcome = match catch_unwind(run) {
             Ok(Ok(simulated)) => Ok(Box::new(simulated)),
-            Ok(Err(NotStarted::Usage(why) | NotStarted::Preflight(why))) => {
+            Ok(Err(NotStarted::Usage(reason) | NotStarted::Preflight(reason))) => {
                 Err(decide(&Findings {
-                    preflight: why,
+                    preflight: reason,
                     ..Findings::default()
                 }))
             }
             Err(panic) => Err(decide(&Findings {
-                broken: vec![format!("it panicked: {}", said(&*panic))],
+                broken: vec![format!("it panicked: {}", panic_message(&*panic))],
                 ..Findings::default()
             })),
         };
-        if ended.send((seed, came)).is_err() {
+        if sender.send((seed, outcome)).is_err() {
             return;
         }
     }
     options.processors.release();
 }
 
-fn said(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied())
         .unwrap_or("no message")
 }
 
-/// What came of all seeds so far.
+/// Collects and reports the outcomes of a range of seeds.
 struct Sweep<'a> {
     options: &'a SimOptions,
     name: String,
-    /// The seed that is told next: they are, in their order.
+    /// The next seed to report. Seeds are reported in order.
     next: u64,
-    /// Those that have ended before an earlier one.
-    waiting: BTreeMap<u64, Ended>,
+    /// Outcomes that arrived before that of an earlier seed.
+    waiting: BTreeMap<u64, SeedOutcome>,
     findings: Findings,
-    /// Whether the result of one that did not pass is kept.
+    /// Whether the result of a failing seed has been stored.
     has_result: bool,
     /// The number of seeds that passed with a caveat.
     qualified: u64,
@@ -348,23 +353,24 @@ struct Sweep<'a> {
 }
 
 impl Sweep<'_> {
-    /// Tells what comes, until everything has or somebody interrupts; whether everything has.
+    /// Reports outcomes as they arrive. Returns `false` if an interrupt or a closed stdout ended
+    /// the sweep early.
     async fn follow(
         &mut self,
         seeds: Seeds,
-        results: &mut UnboundedReceiver<(u64, Ended)>,
+        results: &mut UnboundedReceiver<(u64, SeedOutcome)>,
         interrupts: &mut Interrupts,
     ) -> bool {
-        let mut lines = lines();
+        let mut ticks = progress_ticker();
         loop {
             tokio::select! {
                 biased;
                 _ = interrupts.next() => return false,
-                ended = results.recv() => match ended {
-                    Some((seed, ended)) => {
-                        self.waiting.insert(seed, ended);
-                        while let Some(ended) = self.waiting.remove(&self.next) {
-                            self.see(self.next, ended);
+                outcome = results.recv() => match outcome {
+                    Some((seed, outcome)) => {
+                        self.waiting.insert(seed, outcome);
+                        while let Some(outcome) = self.waiting.remove(&self.next) {
+                            self.record(self.next, outcome);
                             self.next = self.next.saturating_add(1);
                         }
                         if !output::is_stdout_open() {
@@ -373,32 +379,32 @@ impl Sweep<'_> {
                     }
                     None => return true,
                 },
-                _ = lines.tick() => {
-                    let done = self.next - seeds.first;
-                    output::progress(&format!("{}, {} did not pass", of(done, seeds), done - self.findings.held));
+                _ = ticks.tick() => {
+                    let completed = self.next - seeds.first;
+                    output::progress(&format!("{}, {} did not pass", format_progress(completed, seeds), completed - self.findings.held));
                 }
             }
         }
     }
 
-    fn see(&mut self, seed: u64, ended: Ended) {
-        let (decision, result) = match ended {
+    fn record(&mut self, seed: u64, outcome: SeedOutcome) {
+        let (decision, result) = match outcome {
             Ok(simulated) => (simulated.decision, Some(simulated.result)),
             Err(decision) => (decision, None),
         };
-        // Of all that do not pass the first one is looked into.
-        let kept = match (decision.exit, result) {
+        // Store the result of the first failing seed only.
+        let stored = match (decision.exit, result) {
             (Exit::Held, _) | (_, None) => None,
             (_, Some(_)) if self.has_result => None,
-            (_, Some(result)) => Some(self.keep(seed, &result)),
+            (_, Some(result)) => Some(self.store_result(seed, &result)),
         };
-        let again = again(self.options, seed);
+        let repeat = repeat_command(self.options, seed);
         if self.options.json {
-            let file = kept.flatten();
-            print_line(&of_seed(seed, &decision, file.as_deref(), &again));
+            let file = stored.flatten();
+            print_line(&seed_json(seed, &decision, file.as_deref(), &repeat));
         } else if decision.exit != Exit::Held {
             let line = decision.line().unwrap_or_default();
-            print_line(&format!("seed {seed}: {line}; again: {again}"));
+            print_line(&format!("seed {seed}: {line}; again: {repeat}"));
         }
         if let (Exit::Held, Some((_, caveats))) = (decision.exit, decision.reason.split_once("; "))
         {
@@ -409,8 +415,8 @@ impl Sweep<'_> {
         self.findings.add(&format!("seed {seed}"), &decision);
     }
 
-    /// Writes the result of a seed; answers where it is.
-    fn keep(&mut self, seed: u64, result: &RunResult) -> Option<PathBuf> {
+    /// Writes the result of a seed and returns its path.
+    fn store_result(&mut self, seed: u64, result: &RunResult) -> Option<PathBuf> {
         self.has_result = true;
         let out = create_result_directory(self.options.out.clone(), &self.name);
         match out.and_then(|out| SavedResult::write(result, &out).file()) {
@@ -418,25 +424,28 @@ impl Sweep<'_> {
                 print_diagnostic(&format!("result of seed {seed}: {}", file.display()));
                 Some(file)
             }
-            Err(why) => {
-                let lost = format!("the result of seed {seed} was not written: {why}");
-                print_diagnostic(&one_line(&lost));
+            Err(reason) => {
+                let message = format!("the result of seed {seed} was not written: {reason}");
+                print_diagnostic(&one_line(&message));
                 None
             }
         }
     }
 
-    /// The verdict on all of them.
-    fn end(mut self, seeds: Seeds, is_whole: bool) -> Exit {
-        let done = self.next - seeds.first;
-        if !is_whole {
-            let failed = done - self.findings.held;
-            let told = format!("interrupted: {}, {failed} did not pass", of(done, seeds));
-            self.findings.interrupted.push(output);
+    /// Prints the overall verdict and returns the exit code.
+    fn finish(mut self, seeds: Seeds, is_complete: bool) -> Exit {
+        let completed = self.next - seeds.first;
+        if !is_complete {
+            let failed = completed - self.findings.held;
+            let message = format!(
+                "interrupted: {}, {failed} did not pass",
+                format_progress(completed, seeds)
+            );
+            self.findings.interrupted.push(message);
         }
         let mut decision = decide(&self.findings);
         if decision.exit == Exit::Held {
-            decision.reason = format!("{} passed", counted(self.findings.held, "seed"));
+            decision.reason = format!("{} passed", pluralize(self.findings.held, "seed"));
             if let Some(first) = &self.first_qualified {
                 decision.reason += &format!(
                     ", {} with caveats, such as {first}",
@@ -446,15 +455,15 @@ impl Sweep<'_> {
         }
         match self.options.json {
             false => print_verdict(&decision),
-            // Else what is missing would look as if it had passed.
-            true if !is_whole => print_diagnostic(&decision.reason),
+            // Without this message, the missing seeds would appear to have passed.
+            true if !is_complete => print_diagnostic(&decision.reason),
             true => {}
         }
         decision.exit
     }
 }
 
-fn of(done: u64, Seeds { first, last }: Seeds) -> String {
-    let all = (last - first).saturating_add(1);
-    format!("{} of {}", grouped(done), counted(all, "seed"))
+fn format_progress(completed: u64, Seeds { first, last }: Seeds) -> String {
+    let total = (last - first).saturating_add(1);
+    format!("{} of {}", grouped(completed), pluralize(total, "seed"))
 }

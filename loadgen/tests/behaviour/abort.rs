@@ -1,46 +1,47 @@
-//! `loadgen run --abort-on-failure`.
+//! Tests of `loadgen run --abort-on-failure`.
 
 use record::Micros;
 
-use super::program::{Place, adds_up, small};
+use super::program::{TestDir, assert_counters_consistent, small_scenario};
 
 const REJECT: &str = r#"[[timeline]]
 at = "1s"
 do.inject = { name = "down", fault = { problem = { code = "internal" } }, lasts = "2s" }
 "#;
 
-fn lasting(duration: &str, expected: &str) -> Place {
-    let scenario = small(&format!("{REJECT}[[expect]]\n{expected}\n"));
-    Place::with(&scenario.replacen("\"2s\"", &format!("\"{duration}\""), 1))
+fn scenario_dir(duration: &str, expected: &str) -> TestDir {
+    let scenario = small_scenario(&format!("{REJECT}[[expect]]\n{expected}\n"));
+    TestDir::with_scenario(&scenario.replacen("\"2s\"", &format!("\"{duration}\""), 1))
 }
 
 #[test]
-fn a_run_that_cannot_pass_stops_and_fails() {
+fn stops_early_when_run_cannot_pass() {
     for expected in [
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 0.9999 }"#,
         r#"count = { outcome = "internal", exactly = 1 }"#,
         r#"latency = { of = "response", percentile = 99.9, at_most = "1us" }"#,
     ] {
-        let place = lasting("10m", expected);
-        let done = place.run(&["--abort-on-failure"]);
+        let dir = scenario_dir("10m", expected);
+        let output = dir.run(&["--abort-on-failure"]);
         assert!(
-            done.ended(1, "FAIL")
+            output
+                .assert_verdict(1, "FAIL")
                 .contains("stopped early: --abort-on-failure"),
-            "{done:#?}"
+            "{output:#?}"
         );
-        let result = place.result();
-        adds_up(&result);
+        let result = dir.result();
+        assert_counters_consistent(&result);
         assert!(!result.interrupted && result.run.window.until < Micros::from_seconds(60));
     }
 }
 
 #[test]
-fn a_run_that_can_still_pass_continues() {
+fn continues_while_run_can_still_pass() {
     // At the first evaluation, after 5 s, too many syncs have failed so far.
-    let place = lasting(
+    let dir = scenario_dir(
         "20s",
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 0.75 }"#,
     );
-    place.run(&["--abort-on-failure"]).ended(0, "PASS");
-    assert_eq!(place.result().stopped, None);
+    dir.run(&["--abort-on-failure"]).assert_verdict(0, "PASS");
+    assert_eq!(dir.result().stopped, None);
 }

@@ -1,101 +1,101 @@
-//! Input that cannot be meant: one clear line each, exit code 2, and nothing written.
+//! Tests that invalid input produces one clear line per error, exit code 2 and no files.
 
 use std::fs;
 
-use super::program::{ENROLLED, Going, Place, expecting};
+use super::program::{ENROLLED, RunningProcess, TestDir, scenario_expecting};
 
-/// Checks that `run` and `check` refuse what lies in a place as `input.toml`, in one line, and leave nothing behind.
-fn refused(place: &Place, says: &str) {
-    let before = place.names();
+/// Asserts that `run` and `check` reject `input.toml` with a one-line error and create no files.
+fn assert_rejected(dir: &TestDir, expected: &str) {
+    let before = dir.entries();
     for arguments in [
         &["run", "input.toml", "--out", "out"][..],
         &["run", "input.toml"],
         &["check", "input.toml"],
     ] {
-        place.call(arguments).refused(&[says]);
-        assert_eq!(place.names(), before, "{arguments:?}");
+        dir.call(arguments).assert_usage_error(&[expected]);
+        assert_eq!(dir.entries(), before, "{arguments:?}");
     }
 }
 
 #[test]
-fn a_text_that_is_no_scenario() {
-    let right = expecting(ENROLLED);
-    let rows = [
+fn rejects_invalid_scenario_text() {
+    let valid = scenario_expecting(ENROLLED);
+    let cases = [
         // An unknown key.
         (
-            right.replace("count = 5", "count = 5\ncuont = 5"),
+            valid.replace("count = 5", "count = 5\ncuont = 5"),
             "input.toml:10:1: population[0].cuont: unknown key; did you mean `count`?",
         ),
         // A negative count.
         (
-            right.replace("count = 5", "count = -5"),
+            valid.replace("count = 5", "count = -5"),
             "input.toml:9:9: population[0].count: expected a whole number from 1 to 1000000, found the number -5",
         ),
         // A duration of zero.
         (
-            right.replace("duration = \"2s\"", "duration = \"0s\""),
+            valid.replace("duration = \"2s\"", "duration = \"0s\""),
             "input.toml:3:12: duration: must be longer than zero",
         ),
-        // A file without anything in it.
+        // An empty file.
         (String::new(), "input.toml:1:1: "),
-        // No scenario at all.
+        // Text that is not TOML.
         ("Dear portal,".to_owned(), "input.toml:1:"),
     ];
-    for (text, says) in rows {
-        let place = Place::new();
-        place.write("input.toml", text);
-        refused(&place, says);
+    for (text, expected) in cases {
+        let dir = TestDir::new();
+        dir.write("input.toml", text);
+        assert_rejected(&dir, expected);
     }
 }
 
 #[test]
-fn a_file_that_is_no_text() {
-    let place = Place::new();
-    refused(&place, "input.toml: cannot read the file: No such file");
+fn rejects_unreadable_scenario_file() {
+    let dir = TestDir::new();
+    assert_rejected(&dir, "input.toml: cannot read the file: No such file");
 
-    let place = Place::new();
-    fs::create_dir(place.path("input.toml")).unwrap();
-    refused(
-        &place,
+    let dir = TestDir::new();
+    fs::create_dir(dir.path("input.toml")).unwrap();
+    assert_rejected(
+        &dir,
         "input.toml: it is a directory; expected a scenario file",
     );
 
-    let place = Place::new();
-    place.write("input.toml", b"name = \"\xff\xfe\"");
-    refused(&place, "input.toml: invalid UTF-8 at byte 8");
+    let dir = TestDir::new();
+    dir.write("input.toml", b"name = \"\xff\xfe\"");
+    assert_rejected(&dir, "input.toml: invalid UTF-8 at byte 8");
 
-    // 100 MB, and the first bytes of it are a scenario.
-    let place = Place::new();
-    place.write("input.toml", expecting(ENROLLED));
+    // A 100 MB file that starts with a valid scenario.
+    let dir = TestDir::new();
+    dir.write("input.toml", scenario_expecting(ENROLLED));
     let file = fs::File::options()
         .write(true)
-        .open(place.path("input.toml"))
+        .open(dir.path("input.toml"))
         .unwrap();
     file.set_len(100_000_000).unwrap();
-    refused(&place, "input.toml: it is larger than ");
+    assert_rejected(&dir, "input.toml: it is larger than ");
 }
 
 #[test]
-fn what_may_have_no_end_is_not_read() {
-    let place = Place::new();
-    let made = place.shell("mkfifo input.toml result").status().unwrap();
-    assert!(made.success());
-    refused(
-        &place,
+fn rejects_named_pipes_and_devices() {
+    let dir = TestDir::new();
+    let status = dir.shell("mkfifo input.toml result").status().unwrap();
+    assert!(status.success());
+    assert_rejected(
+        &dir,
         "input.toml: it is a named pipe; expected a scenario file, or a pipe such as /dev/stdin or <(…)",
     );
-    for (file, what) in [("result", "a named pipe"), ("/dev/zero", "a device")] {
-        let says = format!(
-            "{file}: it is {what}; expected a result file, or a pipe such as /dev/stdin or <(…)"
+    for (file, kind) in [("result", "a named pipe"), ("/dev/zero", "a device")] {
+        let expected = format!(
+            "{file}: it is {kind}; expected a result file, or a pipe such as /dev/stdin or <(…)"
         );
-        place.call(&["view", file]).refused(&[&says]);
+        dir.call(&["view", file]).assert_usage_error(&[&expected]);
     }
 }
 
 #[test]
-fn a_pipe_that_is_open_already_is_read_to_its_end() {
-    let place = Place::with(&expecting(ENROLLED));
-    place.run(&[]).ended(0, "PASS");
+fn reads_from_already_open_pipe() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.run(&[]).assert_verdict(0, "PASS");
     let program = env!("CARGO_BIN_EXE_loadgen");
     for line in [
         format!("cat out/result.json | {program} view /dev/stdin"),
@@ -103,16 +103,16 @@ fn a_pipe_that_is_open_already_is_read_to_its_end() {
         format!("exec bash -c '{program} view <(cat out/result.json)'"),
         format!("cat s.toml | {program} run /dev/stdin --out again"),
     ] {
-        let done = Going::start(&mut place.shell(&line)).end();
-        done.ended(0, "PASS");
+        let output = RunningProcess::start(&mut dir.shell(&line)).wait();
+        output.assert_verdict(0, "PASS");
     }
 }
 
 #[test]
-fn an_option_that_cannot_be_meant() {
-    let place = Place::with(&expecting(ENROLLED));
-    let run = |more: &[&'static str]| [&["run", "s.toml"], more].concat();
-    let rows = [
+fn rejects_invalid_option_values() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let run = |extra: &[&'static str]| [&["run", "s.toml"], extra].concat();
+    let cases = [
         (
             vec!["run", "stedy"],
             "there is no scenario `stedy`; did you mean `steady`?",
@@ -144,7 +144,7 @@ fn an_option_that_cannot_be_meant() {
             "--portal: an external portal needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
              (--identities)",
         ),
-        // Plain HTTP leaves this machine for nobody.
+        // Plain HTTP is allowed only on loopback.
         (
             run(&[
                 "--portal",
@@ -160,18 +160,18 @@ fn an_option_that_cannot_be_meant() {
             "--portal: https://portal.example is not a loopback address. If you are authorized to load-test it, add --i-own-this-target",
         ),
     ];
-    let before = place.names();
-    for (arguments, says) in rows {
-        place.call(&arguments).refused(&[says]);
-        assert_eq!(place.names(), before, "{arguments:?}");
+    let before = dir.entries();
+    for (arguments, expected) in cases {
+        dir.call(&arguments).assert_usage_error(&[expected]);
+        assert_eq!(dir.entries(), before, "{arguments:?}");
     }
 }
 
-/// What clap refuses takes a few lines: the mistake, and how it is meant.
+/// Errors from clap span several lines, because they include usage help.
 #[test]
-fn arguments_that_are_none() {
-    let place = Place::with(&expecting(ENROLLED));
-    let rows: &[(&[&str], &str)] = &[
+fn invalid_arguments_print_usage() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let cases: &[(&[&str], &str)] = &[
         (&[], "Usage: loadgen [OPTIONS] <COMMAND>"),
         (&[], "List the shipped scenarios"),
         (&["--no-color"], "List the shipped scenarios"),
@@ -197,26 +197,26 @@ fn arguments_that_are_none() {
             "the command after `cmd:` is missing",
         ),
     ];
-    for (arguments, says) in rows {
-        let done = place.call(arguments);
-        assert_eq!(done.status.code(), Some(2), "{done:#?}");
-        assert_eq!(done.answered, "", "{done:#?}");
-        assert!(done.told.contains(says), "{done:#?}");
-        // Nobody is to call it.
-        assert!(!done.told.contains("worker"), "{done:#?}");
-        assert_eq!(place.names(), ["s.toml".to_owned()].into());
+    for (arguments, expected) in cases {
+        let output = dir.call(arguments);
+        assert_eq!(output.status.code(), Some(2), "{output:#?}");
+        assert_eq!(output.stdout, "", "{output:#?}");
+        assert!(output.stderr.contains(expected), "{output:#?}");
+        // The `worker` subcommand is internal.
+        assert!(!output.stderr.contains("worker"), "{output:#?}");
+        assert_eq!(dir.entries(), ["s.toml".to_owned()].into());
     }
 }
 
 #[test]
-fn what_a_check_has_to_say() {
-    let place = Place::with(&expecting(ENROLLED));
-    let right = place.call(&["check", "s.toml"]);
-    assert_eq!(right.status.code(), Some(0), "{right:#?}");
-    assert_eq!(right.answered, "s.toml: valid: 5 agents, 1 expectation\n");
-    assert_eq!(place.call(&["check", "s.toml", "--json"]).answered, "[]\n");
+fn check_reports_result_as_text_and_json() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let valid = dir.call(&["check", "s.toml"]);
+    assert_eq!(valid.status.code(), Some(0), "{valid:#?}");
+    assert_eq!(valid.stdout, "s.toml: valid: 5 agents, 1 expectation\n");
+    assert_eq!(dir.call(&["check", "s.toml", "--json"]).stdout, "[]\n");
 
-    for (name, what) in [
+    for (name, expected) in [
         (
             "stedy",
             "there is no scenario `stedy`; did you mean `steady`?",
@@ -224,21 +224,24 @@ fn what_a_check_has_to_say() {
         ("none.toml", "none.toml: cannot read the file: No such file"),
     ] {
         for command in ["check", "explain"] {
-            let none = place.call(&[command, name, "--json"]);
-            assert_eq!((none.status.code(), none.told.as_str()), (Some(2), ""));
-            let mistakes: serde_json::Value = serde_json::from_str(&none.answered).unwrap();
-            assert_eq!(mistakes[0]["file"], name);
-            let told = mistakes[0]["what"].as_str().unwrap();
-            assert!(told.starts_with(what), "{told}");
+            let missing = dir.call(&[command, name, "--json"]);
+            assert_eq!(
+                (missing.status.code(), missing.stderr.as_str()),
+                (Some(2), "")
+            );
+            let errors: serde_json::Value = serde_json::from_str(&missing.stdout).unwrap();
+            assert_eq!(errors[0]["file"], name);
+            let message = errors[0]["what"].as_str().unwrap();
+            assert!(message.starts_with(expected), "{message}");
         }
     }
 
-    let wrong = place.call(&["check", "s.toml", "--json", "--agents", "0"]);
-    assert_eq!(wrong.status.code(), Some(2), "{wrong:#?}");
-    let mistakes: serde_json::Value = serde_json::from_str(&wrong.answered).unwrap();
-    assert_eq!(mistakes[0]["option"], "--agents");
+    let invalid = dir.call(&["check", "s.toml", "--json", "--agents", "0"]);
+    assert_eq!(invalid.status.code(), Some(2), "{invalid:#?}");
+    let errors: serde_json::Value = serde_json::from_str(&invalid.stdout).unwrap();
+    assert_eq!(errors[0]["option"], "--agents");
     assert_eq!(
-        (mistakes.as_array().unwrap().len(), wrong.told.as_str()),
+        (errors.as_array().unwrap().len(), invalid.stderr.as_str()),
         (1, "")
     );
 }

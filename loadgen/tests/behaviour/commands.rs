@@ -1,4 +1,5 @@
-//! The commands beside `run` and `check`: what they answer, and that what is committed of it is current.
+//! Tests of the commands other than `run` and `check`, and checks that the committed generated
+//! files are up to date.
 
 use std::fs;
 use std::path::Path;
@@ -8,66 +9,68 @@ use record::Micros;
 use record::timeline::StepStatus;
 use serde_json::Value;
 
-use super::program::{DOCUMENT, Done, ENROLLED, Place, expecting, small};
+use super::program::{
+    DOCUMENT, ENROLLED, ProcessOutput, TestDir, scenario_expecting, small_scenario,
+};
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 
-fn answered(arguments: &[&str]) -> String {
-    let done = Place::new().call(arguments);
-    assert_eq!(done.status.code(), Some(0), "{done:#?}");
-    assert_eq!(done.told, "", "{done:#?}");
-    done.answered
+fn stdout_of(arguments: &[&str]) -> String {
+    let output = TestDir::new().call(arguments);
+    assert_eq!(output.status.code(), Some(0), "{output:#?}");
+    assert_eq!(output.stderr, "", "{output:#?}");
+    output.stdout
 }
 
 fn json(arguments: &[&str]) -> Value {
-    serde_json::from_str(&answered(arguments)).unwrap()
+    serde_json::from_str(&stdout_of(arguments)).unwrap()
 }
 
-fn schema(of: &str) -> Validator {
-    jsonschema::validator_for(&json(&["schema", of])).unwrap()
+fn schema(kind: &str) -> Validator {
+    jsonschema::validator_for(&json(&["schema", kind])).unwrap()
 }
 
-/// What is wrong with a scenario by its schema.
-fn wrong(schema: &Validator, scenario: &str) -> Vec<String> {
+/// The schema validation errors of a scenario.
+fn schema_errors(schema: &Validator, scenario: &str) -> Vec<String> {
     let scenario: Value = toml::from_str(scenario).unwrap();
     let errors = schema.iter_errors(&scenario);
     errors.map(|error| error.to_string()).collect()
 }
 
 #[test]
-fn shipped_scenarios_are_listed_as_their_files_describe_them() {
+fn list_matches_shipped_scenario_files() {
     let listed = json(&["list", "--json"]);
     let listed = listed.as_array().unwrap();
-    let text = answered(&["list"]);
+    let text = stdout_of(&["list"]);
     assert_eq!(listed.len(), scenario::shipped::shipped().len());
-    for (one, shipped) in listed.iter().zip(scenario::shipped::shipped()) {
+    for (entry, shipped) in listed.iter().zip(scenario::shipped::shipped()) {
         let scenario = scenario::Scenario::parse(shipped.name, shipped.text).unwrap();
-        assert_eq!(one["name"], shipped.name);
-        assert_eq!(one["agents"], scenario.agents());
-        assert_eq!(one["duration_seconds"], scenario.duration.as_secs_f64());
-        assert_eq!(one["about"], scenario.about);
-        let is_told =
+        assert_eq!(entry["name"], shipped.name);
+        assert_eq!(entry["agents"], scenario.agents());
+        assert_eq!(entry["duration_seconds"], scenario.duration.as_secs_f64());
+        assert_eq!(entry["about"], scenario.about);
+        let is_listed =
             |line: &str| line.starts_with(shipped.name) && line.ends_with(&scenario.about);
-        assert!(text.lines().any(is_told), "{text}");
+        assert!(text.lines().any(is_listed), "{text}");
     }
 }
 
 #[test]
-fn a_folder_does_not_hide_the_shipped_scenario_that_it_is_called_like() {
-    let place = Place::new();
-    fs::create_dir(place.path("steady")).unwrap();
-    let done = place.call(&["check", "steady"]);
-    assert!(done.status.success(), "{done:#?}");
+fn directory_does_not_shadow_shipped_scenario() {
+    let dir = TestDir::new();
+    fs::create_dir(dir.path("steady")).unwrap();
+    let output = dir.call(&["check", "steady"]);
+    assert!(output.status.success(), "{output:#?}");
 }
 
 #[test]
-fn a_scenario_is_explained_and_nothing_is_run() {
-    let place = Place::with(&small(&format!(
+fn explain_describes_scenario_without_running_it() {
+    let dir = TestDir::with_scenario(&small_scenario(&format!(
         "{DOCUMENT}[[timeline]]\nat = \"1s\"\ndo.operation = {{ kind = \"snapshot.save\", params = {{ name = \"n\" }} }}\n\
          [[expect]]\n{ENROLLED}\n"
     )));
-    let done = place.call(&["explain", "s.toml", "--agents", "50", "--seed", "9"]);
-    assert_eq!(done.status.code(), Some(0), "{done:#?}");
+    let output = dir.call(&["explain", "s.toml", "--agents", "50", "--seed", "9"]);
+    assert_eq!(output.status.code(), Some(0), "{output:#?}");
     for line in [
         "  50 agents in 50 clusters, seed 9",
         "  nodes: 50 agents, 1 server per cluster, a sync every 0.3 s",
@@ -79,150 +82,165 @@ fn a_scenario_is_explained_and_nothing_is_run() {
         "  3   1 % of the requests start more than 30 s late, or more than 100 % never start",
     ] {
         assert!(
-            done.answered.lines().any(|told| told == line),
+            output.stdout.lines().any(|actual| actual == line),
             "{line}\n{}",
-            done.answered
+            output.stdout
         );
     }
     assert!(
-        done.answered.contains("  open files: 300 needed, "),
+        output.stdout.contains("  open files: 300 needed, "),
         "{}",
-        done.answered
+        output.stdout
     );
-    assert_eq!(place.names(), ["s.toml".to_owned()].into());
+    assert_eq!(dir.entries(), ["s.toml".to_owned()].into());
 
-    let done = place.call(&["explain", "s.toml", "--duration", "1h", "--json"]);
-    let explained: Value = serde_json::from_str(&done.answered).unwrap();
+    let output = dir.call(&["explain", "s.toml", "--duration", "1h", "--json"]);
+    let explained: Value = serde_json::from_str(&output.stdout).unwrap();
     assert_eq!(explained["duration_seconds"], 3_600.0);
     assert_eq!(explained["forecast"]["agents"], 5);
     assert_eq!(explained["referees"][1]["number"], 12);
-    // One for the agents and their portal, as the words beside it say.
+    // The agents and their portal share one process, as the text output also says.
     assert_eq!(explained["preflight"]["processes"], 1);
 }
 
-// Who is owed, who is not and why, and what is sure to end without data, are known before anything runs.
+// Before a run, the output says which invariants are required, why the others are optional, and
+// which cannot get any data.
 #[test]
-fn what_referees_need_is_told_before_a_run() {
-    let plain = expecting(ENROLLED);
+fn invariant_requirements_are_reported_before_run() {
+    let plain = scenario_expecting(ENROLLED);
     let by_default = plain.replace("referees = [6, 12]\n", "");
-    let named = plain.replace("[6, 12]", "[6, 9]");
-    let lacks = "invariant 9 cannot be checked, but `referees` requires it: it needs a document with secrets; or leave it out: `referees = [6]`";
-    for (scenario, ahead) in [(&plain, None), (&by_default, None), (&named, Some(lacks))] {
-        let place = Place::with(scenario);
+    let required = plain.replace("[6, 12]", "[6, 9]");
+    let warning = "invariant 9 cannot be checked, but `referees` requires it: it needs a document with secrets; or leave it out: `referees = [6]`";
+    for (scenario, expected_warning) in [
+        (&plain, None),
+        (&by_default, None),
+        (&required, Some(warning)),
+    ] {
+        let dir = TestDir::with_scenario(scenario);
         for command in ["check", "explain", "run"] {
             let mut arguments = vec![command, "s.toml"];
             if command == "run" {
                 arguments.extend(["--out", "out"]);
             }
-            let done = place.call(&arguments);
-            let code = match (command, ahead) {
+            let output = dir.call(&arguments);
+            let code = match (command, expected_warning) {
                 ("run", Some(_)) => 5,
                 _ => 0,
             };
-            assert_eq!(done.status.code(), Some(code), "{done:#?}");
-            let told = done.answered + &done.told;
-            assert_eq!(told.contains(lacks), ahead.is_some(), "{command}: {told}");
+            assert_eq!(output.status.code(), Some(code), "{output:#?}");
+            let text = output.stdout + &output.stderr;
+            assert_eq!(
+                text.contains(warning),
+                expected_warning.is_some(),
+                "{command}: {text}"
+            );
         }
     }
-    let explained = Place::with(&by_default)
+    let explained = TestDir::with_scenario(&by_default)
         .call(&["explain", "s.toml"])
-        .answered;
-    let (_, not_owed) = explained.split_once("Optional invariants").unwrap();
-    for needs in [
+        .stdout;
+    let (_, optional) = explained.split_once("Optional invariants").unwrap();
+    for expected in [
         "  9  no secret appears in logs, state or requests: needs a document with secrets\n",
         "  3  one operation per cluster: needs an operation in the timeline\n",
     ] {
-        assert!(not_owed.contains(needs), "{explained}");
+        assert!(optional.contains(expected), "{explained}");
     }
 }
 
-// What happens is told when it does, and kept.
 #[test]
-fn each_step_of_the_time_line_is_told_and_is_in_the_result() {
-    let place = Place::with(&small(&format!(
+fn timeline_steps_are_printed_and_recorded() {
+    let dir = TestDir::with_scenario(&small_scenario(&format!(
         "{DOCUMENT}[[timeline]]\nat = \"500ms\"\ndo.operation = {{ kind = \"snapshot.save\", params = {{ name = \"n\" }} }}\n\
          [[timeline]]\nat = \"1s\"\ndo.operation = {{ kind = \"cluster.restore\", params = {{ snapshot = \"n\", source = \
          \"local\" }}, consent = {{ by = \"me\", text = \"\" }} }}\n[[expect]]\n{ENROLLED}\n"
     )));
-    let done = place.run(&[]);
-    done.ended(0, "PASS");
+    let output = dir.run(&[]);
+    output.assert_verdict(0, "PASS");
     let save =
         "timeline, 500 ms: operation `snapshot.save` for 100 % of the clusters: applied to all 5";
     assert_eq!(
-        done.told.lines().filter(|line| *line == save).count(),
+        output.stderr.lines().filter(|line| *line == save).count(),
         1,
-        "{done:#?}"
+        "{output:#?}"
     );
-    let timeline = place.result().timeline;
+    let timeline = dir.result().timeline;
     assert_eq!(timeline.len(), 2);
     for (step, ms) in timeline.iter().zip([500, 1_000]) {
-        let StepStatus::Done(how) = &step.became else {
+        let StepStatus::Done(details) = &step.became else {
             panic!("{step:?}");
         };
-        assert_eq!((step.due, how.meant), (Micros::from_ms(ms), 5));
-        assert!(how.at >= step.due, "{step:?}");
+        assert_eq!((step.due, details.meant), (Micros::from_ms(ms), 5));
+        assert!(details.at >= step.due, "{step:?}");
     }
 }
 
 #[test]
-fn what_cannot_be_explained_is_told_as_check_tells_it() {
-    let place = Place::with(&expecting("enroled = { exactly = \"all\" }"));
+fn explain_reports_errors_like_check() {
+    let dir = TestDir::with_scenario(&scenario_expecting("enroled = { exactly = \"all\" }"));
     for json in [&[][..], &["--json"]] {
-        let told = |command: &str| {
-            let done = place.call(&[&[command, "s.toml"], json].concat());
-            (done.status.code(), done.answered, done.told)
+        let output_of = |command: &str| {
+            let output = dir.call(&[&[command, "s.toml"], json].concat());
+            (output.status.code(), output.stdout, output.stderr)
         };
-        assert_eq!(told("explain"), told("check"));
-        assert_eq!(told("explain").0, Some(2));
+        assert_eq!(output_of("explain"), output_of("check"));
+        assert_eq!(output_of("explain").0, Some(2));
     }
 }
 
 #[test]
-fn the_committed_schemas_are_the_generated_ones() {
-    for of in ["scenario", "result", "dialect"] {
-        let path = Path::new(DOCS).join(format!("schema/{of}.json"));
+fn committed_schemas_are_up_to_date() {
+    for kind in ["scenario", "result", "dialect"] {
+        let path = Path::new(DOCS).join(format!("schema/{kind}.json"));
         let committed = fs::read_to_string(&path).unwrap_or_default();
         assert!(
-            committed == answered(&["schema", of]),
-            "{} is old: cargo run -p loadgen -- schema {of} > docs/schema/{of}.json",
+            committed == stdout_of(&["schema", kind]),
+            "{} is out of date: cargo run -p loadgen -- schema {kind} > docs/schema/{kind}.json",
             path.display()
         );
     }
 }
 
 #[test]
-fn the_committed_reference_is_the_generated_one() {
+fn committed_reference_is_up_to_date() {
     let path = Path::new(DOCS).join("scenario.md");
     assert!(
-        fs::read_to_string(&path).unwrap_or_default() == answered(&["reference"]),
-        "{} is old: cargo run -p loadgen -- reference > docs/scenario.md",
+        fs::read_to_string(&path).unwrap_or_default() == stdout_of(&["reference"]),
+        "{} is out of date: cargo run -p loadgen -- reference > docs/scenario.md",
         path.display()
     );
 }
 
 #[test]
-fn a_shipped_scenario_is_shown_to_be_changed() {
-    let place = Place::with(&answered(&["show", "steady"]));
-    assert_eq!(place.call(&["check", "s.toml"]).status.code(), Some(0));
-    place
-        .call(&["show", "stedy"])
-        .refused(&["there is no scenario `stedy`; did you mean `steady`?"]);
+fn show_prints_valid_scenario() {
+    let dir = TestDir::with_scenario(&stdout_of(&["show", "steady"]));
+    assert_eq!(dir.call(&["check", "s.toml"]).status.code(), Some(0));
+    dir.call(&["show", "stedy"])
+        .assert_usage_error(&["there is no scenario `stedy`; did you mean `steady`?"]);
 }
 
 #[test]
-fn every_shipped_scenario_keeps_to_the_schema() {
+fn shipped_scenarios_match_schema() {
     let schema = schema("scenario");
     for shipped in scenario::shipped::shipped() {
-        assert_eq!(wrong(&schema, shipped.text), [""; 0], "{}", shipped.name);
+        assert_eq!(
+            schema_errors(&schema, shipped.text),
+            [""; 0],
+            "{}",
+            shipped.name
+        );
     }
-    assert_eq!(wrong(&schema, &expecting(ENROLLED)), [""; 0]);
+    assert_eq!(
+        schema_errors(&schema, &scenario_expecting(ENROLLED)),
+        [""; 0]
+    );
 }
 
 #[test]
-fn what_an_editor_should_mark_does_not_keep_to_the_schema() {
+fn schema_rejects_common_typos() {
     let schema = schema("scenario");
-    let good = expecting(ENROLLED);
-    let rows = [
+    let good = scenario_expecting(ENROLLED);
+    let cases = [
         ("duration = \"2s\"", "duraton = \"2s\""),
         ("duration = \"2s\"", "duration = \"2 weeks\""),
         ("count = 5", "count = \"5\""),
@@ -233,10 +251,10 @@ fn what_an_editor_should_mark_does_not_keep_to_the_schema() {
         ("referees = [6, 12]", "referees = [14]"),
         ("name = \"small\"", ""),
     ];
-    for (part, typo) in rows {
-        let scenario = good.replacen(part, typo, 1);
-        assert_ne!(scenario, good, "{part}");
-        assert_ne!(wrong(&schema, &scenario), [""; 0], "{typo}");
+    for (original, typo) in cases {
+        let scenario = good.replacen(original, typo, 1);
+        assert_ne!(scenario, good, "{original}");
+        assert_ne!(schema_errors(&schema, &scenario), [""; 0], "{typo}");
         assert!(
             scenario::Scenario::parse("s.toml", &scenario).is_err(),
             "{typo}"
@@ -245,31 +263,31 @@ fn what_an_editor_should_mark_does_not_keep_to_the_schema() {
 }
 
 #[test]
-fn every_member_of_the_schemas_is_described() {
-    let properties = |of: &'static str| {
-        let schema = json(&["schema", of]);
-        let members = schema["properties"].as_object().unwrap().clone();
-        members
+fn top_level_schema_fields_have_descriptions() {
+    let properties = |kind: &'static str| {
+        let schema = json(&["schema", kind]);
+        let fields = schema["properties"].as_object().unwrap().clone();
+        fields
             .into_iter()
-            .map(move |(name, member)| (format!("{of} {name}"), member))
+            .map(move |(name, field)| (format!("{kind} {name}"), field))
     };
-    for (name, member) in properties("scenario").chain(properties("result")) {
-        assert!(member["description"].is_string(), "{name}");
+    for (name, field) in properties("scenario").chain(properties("result")) {
+        assert!(field["description"].is_string(), "{name}");
     }
 }
 
-/// A run of its own, as its result and as `view` tells it.
-fn viewed(more: &[&str]) -> (Place, Done) {
-    let place = Place::with(&expecting(ENROLLED));
-    place.run(&[]).ended(0, "PASS");
-    let view = place.call(&[&["view"], more].concat());
-    (place, view)
+/// Runs a scenario and then `view` with the given arguments.
+fn run_and_view(extra: &[&str]) -> (TestDir, ProcessOutput) {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.run(&[]).assert_verdict(0, "PASS");
+    let view = dir.call(&[&["view"], extra].concat());
+    (dir, view)
 }
 
 #[test]
-fn a_result_keeps_to_the_schema_and_is_told_again_without_a_terminal() {
-    let (place, view) = viewed(&["out/result.json"]);
-    let result = fs::read(place.path("out/result.json")).unwrap();
+fn result_matches_schema_and_view_prints_summary() {
+    let (dir, view) = run_and_view(&["out/result.json"]);
+    let result = fs::read(dir.path("out/result.json")).unwrap();
     let result: Value = serde_json::from_slice(&result).unwrap();
     let schema = schema("result");
     let errors: Vec<String> = schema
@@ -277,13 +295,13 @@ fn a_result_keeps_to_the_schema_and_is_told_again_without_a_terminal() {
         .map(|error| error.to_string())
         .collect();
     assert_eq!(errors, [""; 0]);
-    let mut torn = result;
-    torn["series"]["latencies"]["lateness"][0] = "none".into();
-    assert!(!schema.is_valid(&torn));
+    let mut corrupted = result;
+    corrupted["series"]["latencies"]["lateness"][0] = "none".into();
+    assert!(!schema.is_valid(&corrupted));
 
-    let last = view.ended(0, "PASS");
-    assert_eq!(last, format!("PASS {}", place.result().reason));
-    assert_eq!(view.told, "");
+    let last = view.assert_verdict(0, "PASS");
+    assert_eq!(last, format!("PASS {}", dir.result().reason));
+    assert_eq!(view.stderr, "");
     for line in [
         "run     small",
         "portal  mock portal",
@@ -291,88 +309,89 @@ fn a_result_keeps_to_the_schema_and_is_told_again_without_a_terminal() {
         "pass    all agents are enrolled: 5 of 5 (at the end)",
     ] {
         assert!(
-            view.answered.lines().any(|told| told == line),
+            view.stdout.lines().any(|actual| actual == line),
             "{line}\n{}",
-            view.answered
+            view.stdout
         );
     }
 }
 
-// A result can come from anybody: it says what it says, and does nothing to the terminal.
+// A result file is untrusted input, so its text must not be able to control the terminal.
 #[test]
-fn what_a_result_says_is_text() {
-    let (place, _) = viewed(&["out/result.json"]);
+fn view_replaces_control_characters() {
+    let (dir, _) = run_and_view(&["out/result.json"]);
     let mut result: Value =
-        serde_json::from_slice(&fs::read(place.path("out/result.json")).unwrap()).unwrap();
+        serde_json::from_slice(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
     result["run"]["scenario"] = "\u{1b}]0;other\u{7}name".into();
     result["notes"] = serde_json::json!(["\u{9b}31m\nPASS everything"]);
     result["reason"] = "\u{1b}[31mred".into();
-    place.write("out/result.json", result.to_string());
-    let view = place.call(&["view", "out/result.json"]);
-    assert_eq!(view.ended(0, "PASS"), "PASS \u{fffd}[31mred");
-    let controls = |char: &char| char.is_control() && *char != '\n';
-    assert_eq!(view.answered.chars().find(controls), None);
+    dir.write("out/result.json", result.to_string());
+    let view = dir.call(&["view", "out/result.json"]);
+    assert_eq!(view.assert_verdict(0, "PASS"), "PASS \u{fffd}[31mred");
+    let is_control = |char: &char| char.is_control() && *char != '\n';
+    assert_eq!(view.stdout.chars().find(is_control), None);
     assert!(
-        view.answered
+        view.stdout
             .contains("\nnote: \u{fffd}31m\u{fffd}PASS everything\n")
     );
 }
 
-// And it is believed only if it agrees with itself.
+// A result file is accepted only if it is internally consistent.
 #[test]
-fn a_result_that_contradicts_itself_is_told_by_field() {
-    let (place, _) = viewed(&["out/result.json"]);
-    let file = fs::read(place.path("out/result.json")).unwrap();
-    let view = |member: &str, value: Value| {
+fn view_rejects_inconsistent_result_by_field() {
+    let (dir, _) = run_and_view(&["out/result.json"]);
+    let file = fs::read(dir.path("out/result.json")).unwrap();
+    let view = |field: &str, value: Value| {
         let mut result: Value = serde_json::from_slice(&file).unwrap();
-        *result.pointer_mut(member).unwrap() = value;
-        place.write("other.json", result.to_string());
-        place.call(&["view", "other.json"])
+        *result.pointer_mut(field).unwrap() = value;
+        dir.write("other.json", result.to_string());
+        dir.call(&["view", "other.json"])
     };
     let changed = "other.json: the result is inconsistent; it was edited or damaged after the run:";
-    view("/exit_code", 1.into()).refused(&[
+    view("/exit_code", 1.into()).assert_usage_error(&[
         changed,
         "  verdict: the verdict is `pass`, but exit code 1 means `fail`",
     ]);
-    view("/account/sync/ended/ok", u64::MAX.into()).refused(&[
+    view("/account/sync/ended/ok", u64::MAX.into()).assert_usage_error(&[
         changed,
         "  account.sync.ended.ok: 18446744073709551615 exceeds the limit",
     ]);
-    view("/fleet/agents", "five".into())
-        .refused(&["other.json: not a result file: fleet.agents: invalid type: string \"five\""]);
+    view("/fleet/agents", "five".into()).assert_usage_error(&[
+        "other.json: not a result file: fleet.agents: invalid type: string \"five\"",
+    ]);
 }
 
-// The exit code of `view` is about the file: the verdict was the run's.
+// The exit code of `view` reports whether the file was readable, not the run's verdict.
 #[test]
-fn a_run_that_failed_is_seen_without_failing_again() {
-    let place = Place::with(&expecting("enrolled = { exactly = 4 }"));
-    place.run(&[]).ended(1, "FAIL");
-    place.call(&["view", "out"]).ended(0, "FAIL");
+fn view_of_failed_run_exits_0() {
+    let dir = TestDir::with_scenario(&scenario_expecting("enrolled = { exactly = 4 }"));
+    dir.run(&[]).assert_verdict(1, "FAIL");
+    dir.call(&["view", "out"]).assert_verdict(0, "FAIL");
 }
 
 #[test]
-fn a_result_from_before_the_seconds_were_kept_is_seen_as_far_as_it_goes() {
-    let (place, _) = viewed(&["out"]);
-    let file = place.path("out/result.json");
+fn view_reads_older_result_without_per_second_data() {
+    let (dir, _) = run_and_view(&["out"]);
+    let file = dir.path("out/result.json");
     let mut result: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
-    for member in ["ended", "latencies"] {
+    for field in ["ended", "latencies"] {
         result["series"]
             .as_object_mut()
             .unwrap()
-            .remove(member)
+            .remove(field)
             .unwrap();
     }
     fs::write(&file, result.to_string()).unwrap();
-    let view = place.call(&["view", "out"]);
-    view.ended(0, "PASS");
-    assert!(view.answered.contains(" 5 of 5 enrolled"), "{view:#?}");
+    let view = dir.call(&["view", "out"]);
+    view.assert_verdict(0, "PASS");
+    assert!(view.stdout.contains(" 5 of 5 enrolled"), "{view:#?}");
 }
 
 #[test]
-fn what_is_no_result_is_told() {
-    let place = Place::with(&expecting(ENROLLED));
-    place.write("newer.json", "{\"schema\": 2}");
-    for (file, told) in [
+fn view_rejects_invalid_result_files() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.write("newer.json", "{\"schema\": 2}");
+    for (file, expected) in [
         ("none.json", "none.json: cannot read the file: "),
         (".", "./result.json: cannot read the file: "),
         ("s.toml", "s.toml: not a result file: "),
@@ -381,14 +400,14 @@ fn what_is_no_result_is_told() {
             "newer.json: result file of schema 2, this version reads 1",
         ),
     ] {
-        place.call(&["view", file]).refused(&[told]);
+        dir.call(&["view", file]).assert_usage_error(&[expected]);
     }
 }
 
 #[test]
-fn shells_take_their_completions() {
+fn generates_shell_completions() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-        let script = answered(&["completions", shell]);
+        let script = stdout_of(&["completions", shell]);
         for command in [
             "run",
             "sim",
@@ -402,13 +421,13 @@ fn shells_take_their_completions() {
         ] {
             assert!(script.contains(command), "{shell}: {command}");
         }
-        // A part of a run is started by the run alone.
+        // The `worker` subcommand is internal.
         assert!(!script.contains("worker"), "{shell}");
     }
-    let place = Place::new();
-    place.write("loadgen.bash", answered(&["completions", "bash"]));
-    // What a person gets who types this and Tab.
-    for (typed, offered) in [
+    let dir = TestDir::new();
+    dir.write("loadgen.bash", stdout_of(&["completions", "bash"]));
+    // The typed text, and the completions that Tab offers.
+    for (typed, expected) in [
         ("ru", "run"),
         ("run st", "steady storm-426"),
         ("explain two", "two-servers"),
@@ -416,22 +435,25 @@ fn shells_take_their_completions() {
     ] {
         let words = typed.split(' ').count();
         let last = typed.split(' ').next_back().unwrap();
-        let asked = format!(
+        let script = format!(
             "set -e; bash -n loadgen.bash; exec bash -c 'source ./loadgen.bash; COMP_WORDS=(loadgen {typed}); \
              COMP_CWORD={words}; _loadgen loadgen {last} loadgen; echo \"${{COMPREPLY[@]}}\"'"
         );
-        let done = super::program::Going::start(&mut place.shell(&asked)).end();
-        assert_eq!((done.answered.trim(), done.told.as_str()), (offered, ""));
+        let output = super::program::RunningProcess::start(&mut dir.shell(&script)).wait();
+        assert_eq!(
+            (output.stdout.trim(), output.stderr.as_str()),
+            (expected, "")
+        );
     }
 }
 
 #[test]
-fn every_command_has_a_manual_page_with_its_examples() {
-    let place = Place::new();
-    let done = place.call(&["man", "pages"]);
+fn every_command_has_man_page_with_examples() {
+    let dir = TestDir::new();
+    let output = dir.call(&["man", "pages"]);
     let mut pages = 0;
-    for file in done.answered.lines() {
-        let page = fs::read_to_string(place.path(file)).unwrap();
+    for file in output.stdout.lines() {
+        let page = fs::read_to_string(dir.path(file)).unwrap();
         assert!(page.contains("\n.TH loadgen"), "{file}: {page}");
         assert!(
             page.contains("\n.SH EXAMPLES\n.nf\n  loadgen "),
@@ -443,13 +465,13 @@ fn every_command_has_a_manual_page_with_its_examples() {
         );
         pages += 1;
     }
-    assert_eq!(pages, 21, "{done:#?}");
-    let main = answered(&["man"]);
+    assert_eq!(pages, 21, "{output:#?}");
+    let main = stdout_of(&["man"]);
     assert_eq!(
         main,
-        fs::read_to_string(place.path("pages/loadgen.1")).unwrap()
+        fs::read_to_string(dir.path("pages/loadgen.1")).unwrap()
     );
-    let run = fs::read_to_string(place.path("pages/loadgen-run.1")).unwrap();
+    let run = fs::read_to_string(dir.path("pages/loadgen-run.1")).unwrap();
     for page in [&main, &run] {
         assert!(
             page.contains(
@@ -468,8 +490,7 @@ fn every_command_has_a_manual_page_with_its_examples() {
             "{command}: {main}"
         );
     }
-    place.write("file", "");
-    place
-        .call(&["man", "file/pages"])
-        .refused(&["file/pages: cannot write the manual pages: "]);
+    dir.write("file", "");
+    dir.call(&["man", "file/pages"])
+        .assert_usage_error(&["file/pages: cannot write the manual pages: "]);
 }

@@ -1,19 +1,22 @@
-//! How much is asked at once: a thousand agents, ten times the pace, any number of threads, a generator that is held up
-//! while its agents are to begin; and the shipped scenario that is about it.
+//! Tests of load generation: a thousand agents, ten times the request rate, different thread
+//! counts, a suspended generator and the shipped enrollment storm.
 
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use record::{Histogram, Micros, Outcome};
 
-use super::portal::{Between, Portal};
-use super::program::{DOCUMENT, ENROLLED, Going, Place, adds_up, expecting, small};
+use super::portal::{Portal, Proxy};
+use super::program::{
+    DOCUMENT, ENROLLED, RunningProcess, TestDir, assert_counters_consistent, scenario_expecting,
+    small_scenario,
+};
 
-/// They boot in one moment, so they enroll together and fetch the manifest of their first document together: two that ask
-/// in the same second sign the same bytes, and neither is a replay.
+/// The agents boot together, so they also enroll and fetch their first manifest together. Requests
+/// in the same second sign the same bytes, and none of them is a replay.
 #[test]
-fn a_thousand_agents_that_fetch_one_manifest_together_all_get_it() {
-    let scenario = small(&format!(
+fn thousand_agents_fetch_same_manifest_concurrently() {
+    let scenario = small_scenario(&format!(
         "{DOCUMENT}\n[[expect]]\n{ENROLLED}\n[[expect]]\n\
          count = {{ endpoint = \"manifest\", outcome = \"ok\", exactly = 1000 }}\n[[expect]]\n\
          share = {{ endpoint = \"manifest\", outcome = \"ok\", at_least = 1.0 }}\n"
@@ -22,20 +25,20 @@ fn a_thousand_agents_that_fetch_one_manifest_together_all_get_it() {
         .replace("count = 5", "count = 1000")
         .replace("tempo = 0.01", "tempo = 0.05")
         .replace("\"2s\"", "\"12s\"");
-    let place = Place::with(&scenario);
-    let done = place.call(&["sim", "s.toml", "--wire", "signed", "--out", "out"]);
-    done.ended(0, "PASS");
-    let result = place.result();
-    adds_up(&result);
+    let dir = TestDir::with_scenario(&scenario);
+    let output = dir.call(&["sim", "s.toml", "--wire", "signed", "--out", "out"]);
+    output.assert_verdict(0, "PASS");
+    let result = dir.result();
+    assert_counters_consistent(&result);
     let fetched = |second| result.series.started_in(second, Endpoint::Manifest);
-    let most = (0..result.series.len()).map(fetched).max();
-    assert!(most >= Some(200), "{most:?}");
+    let peak = (0..result.series.len()).map(fetched).max();
+    assert!(peak >= Some(200), "{peak:?}");
 }
 
-// What is shipped comes to a verdict as it is: 20 s are enough for the first syncs of the storm.
+// The shipped scenario reaches a verdict without edits: 20 s is enough for the storm's first syncs.
 #[test]
-fn the_shipped_storm_passes() {
-    let place = Place::new();
+fn shipped_enrollment_storm_passes() {
+    let dir = TestDir::new();
     let arguments = [
         "sim",
         "enrollment-storm",
@@ -44,81 +47,90 @@ fn the_shipped_storm_passes() {
         "--duration",
         "20s",
     ];
-    let done = place.call(&arguments);
-    done.ended(0, "PASS");
+    let output = dir.call(&arguments);
+    output.assert_verdict(0, "PASS");
 }
 
-// case L4, L8: what the generator itself was held up by while its agents were to begin is lateness, and not the portal's.
+// case L4, L8: if the generator is suspended while agents are due to start, the delay counts as
+// lateness and not as the portal's service time.
 #[test]
-fn agents_that_begin_late_are_late() {
-    const HELD_UP: Duration = Duration::from_secs(2);
-    let (place, portal) = (Place::new(), Portal::plain());
+fn delayed_starts_count_as_lateness() {
+    const SUSPENDED: Duration = Duration::from_secs(2);
+    let (dir, portal) = (TestDir::new(), Portal::plain());
     let arrival = "count = 5\narrival = { ramp = { over = \"1500ms\" } }";
-    let scenario = expecting(ENROLLED)
+    let scenario = scenario_expecting(ENROLLED)
         .replace("count = 5", arrival)
         .replace("\"2s\"", "\"5s\"");
-    place.write("s.toml", scenario);
-    place.write("tokens", portal.tokens(5));
-    let (between, requests) = Between::watching(portal.address());
-    let going = place.start(&["--portal", &between.url, "--tokens", "tokens"]);
-    // The first has come; the others are to begin before it goes on.
+    dir.write("s.toml", scenario);
+    dir.write("tokens", portal.tokens(5));
+    let (proxy, requests) = Proxy::observing(portal.address());
+    let process = dir.start(&["--portal", &proxy.url, "--tokens", "tokens"]);
+    // The first agent has started. The others become due while the generator is suspended.
     assert!(requests.iter().any(|endpoint| endpoint == "enroll"));
-    going.signal("-STOP");
-    while requests.recv_timeout(HELD_UP).is_ok() {}
-    going.signal("-CONT");
-    going.end().ended(0, "PASS");
-    let result = place.result();
-    adds_up(&result);
-    let long = |times: &Histogram| times.count() - times.count_within(Micros::from_ms(500));
+    process.signal("-STOP");
+    while requests.recv_timeout(SUSPENDED).is_ok() {}
+    process.signal("-CONT");
+    process.wait().assert_verdict(0, "PASS");
+    let result = dir.result();
+    assert_counters_consistent(&result);
+    let slow_count = |times: &Histogram| times.count() - times.count_within(Micros::from_ms(500));
     let enrolled = result.samples.cell(Endpoint::Enroll, Outcome::Ok).unwrap();
-    // The one that was under way meanwhile could not be read.
-    assert!(long(&enrolled.service) <= 1, "{enrolled:?}");
-    assert!(long(&enrolled.response) >= 3, "{enrolled:?}");
-    assert!(long(&result.samples.lateness) >= 3, "{:?}", result.figures);
+    // Only the request that was in flight during the suspension can have a long service time.
+    assert!(slow_count(&enrolled.service) <= 1, "{enrolled:?}");
+    assert!(slow_count(&enrolled.response) >= 3, "{enrolled:?}");
+    assert!(
+        slow_count(&result.samples.lateness) >= 3,
+        "{:?}",
+        result.figures
+    );
 }
 
-// case L14: how many threads there are is in no figure.
+// case L14: the number of threads does not affect the measurements.
 #[test]
-fn any_number_of_threads_asks_as_often() {
+fn request_rate_is_independent_of_thread_count() {
     const AGENTS: u64 = 5;
-    let scenario = expecting(ENROLLED).replace("\"2s\"", "\"4s\"");
-    let going = ["1", "2", "16"].map(|threads| {
-        let place = Place::with(&scenario);
-        let mut command = place.loadgen(&["run", "s.toml", "--out", "out"]);
+    let scenario = scenario_expecting(ENROLLED).replace("\"2s\"", "\"4s\"");
+    let runs = ["1", "2", "16"].map(|threads| {
+        let dir = TestDir::with_scenario(&scenario);
+        let mut command = dir.loadgen(&["run", "s.toml", "--out", "out"]);
         command.env("TOKIO_WORKER_THREADS", threads);
-        (Going::start(&mut command), place, threads)
+        (RunningProcess::start(&mut command), dir, threads)
     });
-    for (going, place, threads) in going {
-        going.end().ended(0, "PASS");
-        let result = place.result();
-        adds_up(&result);
-        // Every 250 to 350 ms, and the first at once. How much less often a busy machine asks is not said here.
-        let most = AGENTS * (4_000 / 250 + 1);
-        let asked = result.account.endpoint(Endpoint::Sync).started;
-        let range = 2 * AGENTS..=most;
-        assert!(range.contains(&asked), "{threads} threads: {asked} syncs");
+    for (process, dir, threads) in runs {
+        process.wait().assert_verdict(0, "PASS");
+        let result = dir.result();
+        assert_counters_consistent(&result);
+        // Each agent syncs immediately and then every 250 to 350 ms. The lower bound is loose to
+        // allow for a busy machine.
+        let max_syncs = AGENTS * (4_000 / 250 + 1);
+        let syncs = result.account.endpoint(Endpoint::Sync).started;
+        let range = 2 * AGENTS..=max_syncs;
+        assert!(range.contains(&syncs), "{threads} threads: {syncs} syncs");
     }
 }
 
-// case L16: agents that ask ten times as often as they can be answered are answered no less often for that.
+// case L16: agents that try to sync ten times faster than the portal responds still get as many
+// responses.
 #[test]
 fn overload_does_not_reduce_sync_throughput() {
-    // A sync takes most of the interval at one pace, and eight of them at the other.
+    // A sync takes most of an interval at the first tempo, and eight intervals at the second.
     let delay = "[[timeline]]\nat = '0s'\ndo.inject = { name = 'slow', fault.delay = '200ms', when.endpoint = 'sync' }";
-    let [calm, greedy] = ["0.01", "0.001"].map(|tempo| {
-        let scenario = expecting(ENROLLED)
+    let [normal, overloaded] = ["0.01", "0.001"].map(|tempo| {
+        let scenario = scenario_expecting(ENROLLED)
             .replace("tempo = 0.01", &format!("tempo = {tempo}"))
             .replace("\"2s\"", "\"5s\"");
-        let place = Place::with(&format!("{scenario}\n{delay}\n"));
-        place
-            .call(&["sim", "s.toml", "--out", "out"])
-            .ended(0, "PASS");
-        let result = place.result();
-        adds_up(&result);
+        let dir = TestDir::with_scenario(&format!("{scenario}\n{delay}\n"));
+        dir.call(&["sim", "s.toml", "--out", "out"])
+            .assert_verdict(0, "PASS");
+        let result = dir.result();
+        assert_counters_consistent(&result);
         let missing = result.figures.sync_deficit.unwrap().share;
         (result.samples.count(Endpoint::Sync, Outcome::Ok), missing)
     });
-    assert!(greedy.0 * 10 >= calm.0 * 9, "{greedy:?} after {calm:?}");
-    // And what is missing of what was asked for is told.
-    assert!(greedy.1 > 0.5, "{greedy:?}");
+    assert!(
+        overloaded.0 * 10 >= normal.0 * 9,
+        "{overloaded:?} after {normal:?}"
+    );
+    // The missing syncs are reported as a deficit.
+    assert!(overloaded.1 > 0.5, "{overloaded:?}");
 }

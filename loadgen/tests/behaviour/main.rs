@@ -1,43 +1,45 @@
-//! What `loadgen` does, seen from outside: the real program, run on small fleets that hurry.
+//! End-to-end tests that run the `loadgen` binary on small, accelerated fleets.
 //!
-//! One test program, so that it is linked once. Fleets are a few agents at a hundredth of a node's pace: a run that shows
-//! something takes two or three seconds, and tests run beside each other. What a figure is, and when it holds, is tested
-//! where it is computed; here it is what a person, a script or a pipeline meets.
+//! All tests are in one binary, so that it is linked once. A fleet has a few agents whose intervals
+//! are a hundredth of a real node's, so a run takes two or three seconds and tests can run in
+//! parallel. Statistics and expectations are tested in the crates that compute them; these tests
+//! cover the behaviour that users, scripts and pipelines see.
 //!
-//! | Module | What it asks |
+//! | Module | Subject |
 //! |---|---|
-//! | [`exits`] | does every exit code happen, and mean what it says |
-//! | [`bad_input`] | what is told about input that cannot be meant, and is nothing left behind |
-//! | [`foreign`] | a portal that somebody else runs: tokens, keys, refusals |
-//! | [`liars`] | portals that lie, lose answers, forget, or fall silent under load |
-//! | [`load`] | do a thousand get what five get, and is it counted as it was asked for |
-//! | [`ends`] | Ctrl-C, once and twice, before and while it runs |
-//! | [`output`] | stdout, stderr, colours, `result.json` |
-//! | [`commands`] | what the commands beside `run` and `check` answer |
-//! | [`screen`] | the live screen: the terminal before and after, the report, hang-ups |
-//! | [`sim`] | a scenario in virtual time, for one seed and for many |
-//! | [`both_ways`] | the same scenario live and in virtual time: do the two come to the same |
-//! | [`shards`] | a fleet in several processes: the same fleet, and one that loses a part |
+//! | [`exit_codes`] | each exit code and its meaning |
+//! | [`bad_input`] | errors for invalid input, which must create no files |
+//! | [`external`] | external portals: tokens, keys and preflight errors |
+//! | [`faulty_portals`] | portals that corrupt or drop responses, lose data or hang |
+//! | [`load`] | large fleets, request rates and lateness |
+//! | [`interrupts`] | Ctrl-C, once and twice, before and during a run |
+//! | [`output`] | stdout, stderr, colours and `result.json` |
+//! | [`commands`] | the commands other than `run` and `check` |
+//! | [`screen`] | the live screen: terminal restoration, the report and hang-ups |
+//! | [`sim`] | virtual time, with one seed and with many |
+//! | [`live_vs_sim`] | agreement between live and simulated runs |
+//! | [`shards`] | a fleet in several processes, and the loss of one |
 //! | [`merge`] | shards on several machines, and their merged result |
 //! | [`capacity`] | the search for the largest fleet |
 //! | [`abort`] | `--abort-on-failure` |
 //! | [`statistics`] | percentiles and verdict lines that must not mislead |
-//! | [`program`], [`portal`] | the program in a folder of its own; a portal and what stands before it |
+//! | [`verdicts`] | verdicts on fleets that lose agents |
+//! | [`program`], [`portal`] | helpers: the binary in a temporary directory; a portal and a proxy |
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "in tests, a panic points to the failing line"
 )]
 
 mod abort;
 mod bad_input;
-mod both_ways;
 mod capacity;
 mod commands;
-mod ends;
-mod exits;
-mod foreign;
-mod liars;
+mod exit_codes;
+mod external;
+mod faulty_portals;
+mod interrupts;
+mod live_vs_sim;
 mod load;
 mod merge;
 mod output;

@@ -1,4 +1,4 @@
-//! What is written where: stdout for answers, stderr for whoever looks on, `result.json` for everything else.
+//! Tests of the output streams: results on stdout, progress on stderr and details in `result.json`.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -11,31 +11,34 @@ use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
 
-use super::portal::{Between, Portal};
-use super::program::{ENROLLED, Going, Place, expecting};
+use super::portal::{Portal, Proxy};
+use super::program::{ENROLLED, RunningProcess, TestDir, scenario_expecting};
 
-// case L19: the word in the file, the exit code in it, and the last line say the same.
+// case L19: the verdict in the file, the exit code and the last line agree.
 #[test]
-fn the_last_line_is_the_verdict_and_the_file_says_the_same() {
-    let place = Place::with(&expecting(ENROLLED));
-    let done = place.run(&["--seed", "7", "--agents", "3"]);
-    let last = done.ended(0, "PASS");
-    let mut result = place.result();
+fn last_line_matches_result_file() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let output = dir.run(&["--seed", "7", "--agents", "3"]);
+    let last = output.assert_verdict(0, "PASS");
+    let mut result = dir.result();
     assert_eq!(last, format!("PASS {}", result.reason));
     assert_eq!(
         (result.verdict, result.exit_code),
         (record::Verdict::Pass, 0)
     );
     assert!(!result.interrupted);
-    // What was judged stands on stdout, what is only worth knowing on stderr.
-    assert!(done.answered.starts_with("endpoint "), "{done:#?}");
+    // Results go to stdout, and informational messages to stderr.
+    assert!(output.stdout.starts_with("endpoint "), "{output:#?}");
     assert_eq!(
-        done.answered.lines().find(|line| line.starts_with("pass")),
+        output.stdout.lines().find(|line| line.starts_with("pass")),
         Some("pass    all agents are enrolled: 3 of 3 (at the end)")
     );
-    assert!(done.told.contains("open files: "), "{done:#?}");
-    assert!(done.told.contains("result: out/result.json"), "{done:#?}");
-    // The file says what was run, and can be judged again.
+    assert!(output.stderr.contains("open files: "), "{output:#?}");
+    assert!(
+        output.stderr.contains("result: out/result.json"),
+        "{output:#?}"
+    );
+    // The file records the scenario, so the run can be evaluated again.
     assert_eq!(
         (result.run.seed, result.run.scenario.as_str()),
         (7, "small")
@@ -46,38 +49,43 @@ fn the_last_line_is_the_verdict_and_the_file_says_the_same() {
 }
 
 #[test]
-fn a_program_is_answered_with_one_object_whatever_comes() {
-    let place = Place::with(&expecting(ENROLLED));
-    let held = place.run(&["--json"]);
-    let answer: Value = serde_json::from_str(&held.answered).unwrap();
-    let due = json!({
-        "verdict": "pass", "exit_code": 0, "reason": place.result().reason, "result": "out/result.json",
+fn json_output_is_always_one_object() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let passed = dir.run(&["--json"]);
+    let summary: Value = serde_json::from_str(&passed.stdout).unwrap();
+    let expected = json!({
+        "verdict": "pass", "exit_code": 0, "reason": dir.result().reason, "result": "out/result.json",
     });
-    assert_eq!((held.status.code(), answer), (Some(0), due));
+    assert_eq!((passed.status.code(), summary), (Some(0), expected));
 
-    fs::write(place.path("file"), "").unwrap();
-    let not_begun = place.call(&["run", "s.toml", "--json", "--out", "file"]);
-    let answer: Value = serde_json::from_str(&not_begun.answered).unwrap();
-    let told = (&answer["verdict"], &answer["exit_code"], &answer["result"]);
-    assert_eq!(told, (&json!("aborted"), &json!(4), &Value::Null));
+    fs::write(dir.path("file"), "").unwrap();
+    let aborted = dir.call(&["run", "s.toml", "--json", "--out", "file"]);
+    let summary: Value = serde_json::from_str(&aborted.stdout).unwrap();
+    let actual = (
+        &summary["verdict"],
+        &summary["exit_code"],
+        &summary["result"],
+    );
+    assert_eq!(actual, (&json!("aborted"), &json!(4), &Value::Null));
 }
 
 #[test]
-fn a_result_is_whole_and_the_one_from_before_is_set_aside() {
-    let place = Place::with(&expecting(ENROLLED));
-    place.run(&["--seed", "1"]).ended(0, "PASS");
-    let file = place.path("out/result.json");
+fn new_result_does_not_overwrite_previous() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.run(&["--seed", "1"]).assert_verdict(0, "PASS");
+    let file = dir.path("out/result.json");
     let inode = |file: &Path| fs::metadata(file).unwrap().ino();
     let before = inode(&file);
 
-    place.run(&["--seed", "2"]).ended(0, "PASS");
-    assert_eq!(place.result().run.seed, 2);
-    // It was not written over: whoever had it open has the old one, all of it.
-    let aside = place.path("out/result-before.json");
-    assert_eq!((inode(&aside), inode(&file) != before), (before, true));
-    let old = RunResult::read(&fs::read(aside).unwrap()).unwrap();
+    dir.run(&["--seed", "2"]).assert_verdict(0, "PASS");
+    assert_eq!(dir.result().run.seed, 2);
+    // The old file was renamed and not overwritten, so a reader that has it open still sees all of
+    // it.
+    let previous = dir.path("out/result-before.json");
+    assert_eq!((inode(&previous), inode(&file) != before), (before, true));
+    let old = RunResult::read(&fs::read(previous).unwrap()).unwrap();
     assert_eq!(old.run.seed, 1);
-    let left = [
+    let expected = [
         "out/".to_owned(),
         "out/junit.xml".to_owned(),
         "out/junit.xml.before".to_owned(),
@@ -87,19 +95,19 @@ fn a_result_is_whole_and_the_one_from_before_is_set_aside() {
         "out/result.json".to_owned(),
         "s.toml".to_owned(),
     ];
-    assert_eq!(place.names(), left.into());
+    assert_eq!(dir.entries(), expected.into());
 }
 
 #[test]
-fn without_a_word_where_each_run_has_its_own_folder() {
-    let place = Place::with(&expecting(ENROLLED));
-    let start = || Going::start(&mut place.loadgen(&["run", "s.toml"]));
-    let together = [start(), start()];
-    for going in together {
-        going.end().ended(0, "PASS");
+fn each_run_gets_own_default_directory() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let start = || RunningProcess::start(&mut dir.loadgen(&["run", "s.toml"]));
+    let runs = [start(), start()];
+    for process in runs {
+        process.wait().assert_verdict(0, "PASS");
     }
-    let results: Vec<String> = place
-        .names()
+    let results: Vec<String> = dir
+        .entries()
         .into_iter()
         .filter(|name| name.ends_with(".json"))
         .collect();
@@ -113,41 +121,45 @@ fn without_a_word_where_each_run_has_its_own_folder() {
 }
 
 #[test]
-fn a_place_that_cannot_be_written_is_told_before_the_run() {
-    let place = Place::with(&expecting(ENROLLED));
-    place.write("file", "");
-    fs::create_dir_all(place.path("taken/result.json")).unwrap();
-    let before = place.names();
-    for (out, says) in [
+fn unwritable_output_directory_aborts_before_run() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.write("file", "");
+    fs::create_dir_all(dir.path("taken/result.json")).unwrap();
+    let before = dir.entries();
+    for (out, expected) in [
         ("file", "--out file: cannot create the directory: "),
         ("file/out", "--out file/out: cannot create the directory: "),
         ("taken", "taken/result.json: cannot write: "),
     ] {
-        let done = place.call(&["run", "s.toml", "--out", out]);
-        let last = done.ended(4, "ABORTED");
-        assert!(last.starts_with(&format!("ABORTED {says}")), "{last}");
-        // Nothing else was begun.
-        assert!(!done.told.contains("portal: "), "{done:#?}");
-        assert_eq!(place.names(), before);
+        let output = dir.call(&["run", "s.toml", "--out", out]);
+        let last = output.assert_verdict(4, "ABORTED");
+        assert!(last.starts_with(&format!("ABORTED {expected}")), "{last}");
+        // The portal was not started.
+        assert!(!output.stderr.contains("portal: "), "{output:#?}");
+        assert_eq!(dir.entries(), before);
     }
-    // Nor is it made for a run that cannot be had.
-    let none = ["--portal", "http://127.0.0.1:1", "--tokens", "none"];
-    let arguments = [&["run", "s.toml", "--out", "deep/er"][..], &none].concat();
-    place.call(&arguments).ended(4, "ABORTED");
-    assert_eq!(place.names(), before);
+    // A run that fails its preflight checks does not create the directory.
+    let unreachable_portal = ["--portal", "http://127.0.0.1:1", "--tokens", "none"];
+    let arguments = [
+        &["run", "s.toml", "--out", "deep/er"][..],
+        &unreachable_portal,
+    ]
+    .concat();
+    dir.call(&arguments).assert_verdict(4, "ABORTED");
+    assert_eq!(dir.entries(), before);
 }
 
 #[test]
-fn a_pass_without_its_result_is_none() {
-    let place = Place::with(&expecting(ENROLLED));
+fn failure_to_write_result_aborts_passing_run() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     let portal = Portal::plain();
-    place.write("tokens", portal.tokens(5));
-    let (between, requests) = Between::watching(portal.address());
-    let going = place.start(&["--portal", &between.url, "--tokens", "tokens"]);
+    dir.write("tokens", portal.tokens(5));
+    let (proxy, requests) = Proxy::observing(portal.address());
+    let process = dir.start(&["--portal", &proxy.url, "--tokens", "tokens"]);
     assert!(requests.iter().any(|endpoint| endpoint == "sync"));
-    fs::remove_dir(place.path("out")).unwrap();
-    let done = going.end();
-    let last = done.ended(4, "ABORTED");
+    fs::remove_dir(dir.path("out")).unwrap();
+    let output = process.wait();
+    let last = output.assert_verdict(4, "ABORTED");
     assert!(
         last.starts_with("ABORTED out/result.json: the result was not written: ")
             && last.ends_with("; 1 expectation passed; no agent received a document"),
@@ -156,10 +168,10 @@ fn a_pass_without_its_result_is_none() {
 }
 
 #[test]
-fn a_pass_that_cannot_be_told_is_none() {
-    let place = Place::with(&expecting(ENROLLED));
+fn failure_to_write_stdout_exits_4() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     let full = || File::options().write(true).open("/dev/full").unwrap();
-    let rows: [&[&str]; 10] = [
+    let cases: [&[&str]; 10] = [
         &["run", "s.toml", "--out", "out"],
         &["check", "s.toml"],
         &["explain", "s.toml"],
@@ -171,33 +183,33 @@ fn a_pass_that_cannot_be_told_is_none() {
         &["help", "run"],
         &["--version"],
     ];
-    for arguments in rows {
-        let done = place.loadgen(arguments).stdout(full()).output().unwrap();
-        assert_eq!(done.status.code(), Some(4), "{arguments:?}: {done:#?}");
-        let told = String::from_utf8(done.stderr).unwrap();
-        let says = "standard output cannot be written: No space left on device";
-        assert!(told.contains(says), "{arguments:?}: {told}");
+    for arguments in cases {
+        let output = dir.loadgen(arguments).stdout(full()).output().unwrap();
+        assert_eq!(output.status.code(), Some(4), "{arguments:?}: {output:#?}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        let expected = "standard output cannot be written: No space left on device";
+        assert!(stderr.contains(expected), "{arguments:?}: {stderr}");
     }
 }
 
 #[test]
-fn a_reader_that_has_gone_has_read_enough() {
-    let place = Place::new();
-    let rows: [&[&str]; 4] = [&["--help"], &["list"], &["man"], &["schema", "result"]];
-    for arguments in rows {
+fn closed_stdout_pipe_is_not_an_error() {
+    let dir = TestDir::new();
+    let cases: [&[&str]; 4] = [&["--help"], &["list"], &["man"], &["schema", "result"]];
+    for arguments in cases {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let done = place.loadgen(arguments).stdout(writer).output().unwrap();
-        assert_eq!(done.status.code(), Some(0), "{arguments:?}: {done:#?}");
-        assert_eq!(done.stderr, b"", "{arguments:?}");
+        let output = dir.loadgen(arguments).stdout(writer).output().unwrap();
+        assert_eq!(output.status.code(), Some(0), "{arguments:?}: {output:#?}");
+        assert_eq!(output.stderr, b"", "{arguments:?}");
     }
 }
 
-// Whoever reads along may leave: `loadgen run … | head -1` is a run like any other.
+// `loadgen run … | head -1` must complete like any other run.
 #[test]
-fn a_reader_that_has_gone_ends_no_run() {
-    let place = Place::with(&expecting(ENROLLED));
-    let mut child = place
+fn closed_pipes_do_not_end_run() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let mut child = dir
         .loadgen(&["run", "s.toml", "--out", "out"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -205,79 +217,82 @@ fn a_reader_that_has_gone_ends_no_run() {
         .unwrap();
     drop((child.stdout.take(), child.stderr.take()));
     assert_eq!(child.wait().unwrap().code(), Some(0));
-    assert_eq!(place.result().exit_code, 0);
+    assert_eq!(dir.result().exit_code, 0);
 }
 
-/// What a terminal gets of a program whose stdout and stderr it is.
-fn shown(place: &Place, arguments: &[&str], no_color: Option<&str>) -> String {
+/// Runs `loadgen` with stdout and stderr on a pseudoterminal, and returns its output.
+fn terminal_output(dir: &TestDir, arguments: &[&str], no_color: Option<&str>) -> String {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
     let name = ptsname(&terminal, Vec::new()).unwrap();
-    let end = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).unwrap();
-    let mut command = place.loadgen(arguments);
+    let secondary = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).unwrap();
+    let mut command = dir.loadgen(arguments);
     command.env("TERM", "xterm-256color");
     if let Some(value) = no_color {
         command.env("NO_COLOR", value);
     }
     let mut child = command
-        .stdout(Stdio::from(end.try_clone().unwrap()))
-        .stderr(Stdio::from(end))
+        .stdout(Stdio::from(secondary.try_clone().unwrap()))
+        .stderr(Stdio::from(secondary))
         .spawn()
         .unwrap();
-    // It holds the other end too.
+    // `command` still holds the child's end of the terminal open.
     drop(command);
     let mut text = Vec::new();
-    // A terminal whose other end nobody holds any more is an error to read from, not an end.
+    // Once the child's end is closed, reading returns an error instead of EOF.
     let _ = File::from(terminal).read_to_end(&mut text);
     child.wait().unwrap();
     String::from_utf8(text).unwrap()
 }
 
-// case L43: any word in NO_COLOR means no colour; an empty one says nothing.
+// case L43: any non-empty value of `NO_COLOR` disables colour, and an empty one is ignored.
 #[test]
-fn a_terminal_gets_colours_unless_it_wants_none() {
-    let rows = [
+fn terminal_output_respects_no_color() {
+    let cases = [
         (None, true),
         (Some(""), true),
         (Some("0"), false),
         (Some("1"), false),
     ];
     let check = |(no_color, coloured): (Option<&str>, bool)| {
-        let place = Place::with(&expecting(ENROLLED));
+        let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
         let run = ["run", "s.toml", "--duration", "1s", "--log", "info"];
-        for (arguments, says) in [(&run[..], "enrolled as"), (&["--help"], "Usage:")] {
-            let text = shown(&place, arguments, no_color);
-            assert!(text.contains(says), "{text}");
-            let has = text.contains('\u{1b}');
-            assert_eq!(has, coloured, "NO_COLOR={no_color:?}: {text}");
+        for (arguments, expected) in [(&run[..], "enrolled as"), (&["--help"], "Usage:")] {
+            let text = terminal_output(&dir, arguments, no_color);
+            assert!(text.contains(expected), "{text}");
+            let has_colour = text.contains('\u{1b}');
+            assert_eq!(has_colour, coloured, "NO_COLOR={no_color:?}: {text}");
         }
     };
     std::thread::scope(|scope| {
-        for row in rows {
-            scope.spawn(move || check(row));
+        for case in cases {
+            scope.spawn(move || check(case));
         }
     });
 }
 
 #[test]
-fn logs_are_lines_of_json_on_request() {
-    let place = Place::with(&expecting(ENROLLED));
-    let done = place.run(&["--duration", "1s", "--log", "info", "--log-format", "json"]);
-    let logged: Vec<&str> = done
-        .told
+fn json_log_format_writes_one_object_per_line() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let output = dir.run(&["--duration", "1s", "--log", "info", "--log-format", "json"]);
+    let logged: Vec<&str> = output
+        .stderr
         .lines()
         .filter(|line| line.starts_with('{'))
         .collect();
-    assert!(!logged.is_empty(), "{done:#?}");
+    assert!(!logged.is_empty(), "{output:#?}");
     for line in logged {
         let line: Value = serde_json::from_str(line).unwrap();
         assert!(
             line["fields"].is_object() && line["level"] == "INFO",
             "{line}"
         );
-        assert!(line["span"]["node"].is_string(), "whose note: {line}");
+        assert!(
+            line["span"]["node"].is_string(),
+            "the log line names its node: {line}"
+        );
     }
-    // Canary: whatever is logged, secrets are not in it.
-    assert!(!done.told.contains("pbxe_"), "{done:#?}");
+    // Logs must not contain tokens.
+    assert!(!output.stderr.contains("pbxe_"), "{output:#?}");
 }

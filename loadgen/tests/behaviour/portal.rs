@@ -1,4 +1,5 @@
-//! A portal that somebody else runs, and what can stand between it and a fleet.
+//! Test helpers: a mock portal that acts as an external target, and a proxy that can interfere with
+//! its traffic.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -20,12 +21,12 @@ pub(crate) struct Portal {
 }
 
 impl Portal {
-    /// One on loopback without TLS.
+    /// Starts a portal on loopback without TLS.
     pub(crate) fn plain() -> Self {
         Self::start(None)
     }
 
-    /// One with a certificate of an authority of its own.
+    /// Starts a portal with a certificate from its own private CA.
     pub(crate) fn tls() -> Self {
         Self::start(Some(Certificate::self_signed(None).unwrap()))
     }
@@ -44,19 +45,18 @@ impl Portal {
         Self { runtime, running }
     }
 
-    /// Its address.
     pub(crate) fn address(&self) -> SocketAddr {
         address(&self.running.agents_url)
     }
 
-    /// Tokens as JSON lines, for nodes `n-1` and on of cluster `c`, a cluster each.
+    /// Creates tokens as JSON lines for the nodes `n-1`, `n-2` …, each in its own cluster.
     pub(crate) fn tokens(&self, count: u64) -> String {
         let input =
             json!({"cluster_id": "c", "node_name": "n", "count": count, "servers_per_cluster": 1});
         let input = serde_json::from_value(input).unwrap();
-        let (made, _) = self.running.control().make_tokens(&input).unwrap();
-        let made = serde_json::to_value(made).unwrap();
-        let lines = made["tokens"].as_array().unwrap().iter();
+        let (created, _) = self.running.control().make_tokens(&input).unwrap();
+        let created = serde_json::to_value(created).unwrap();
+        let lines = created["tokens"].as_array().unwrap().iter();
         lines.map(|line| format!("{line}\n")).collect()
     }
 
@@ -64,37 +64,43 @@ impl Portal {
         self.running.counters()
     }
 
-    /// Its agents, as its control API shows them.
+    /// The agents according to the control API.
     pub(crate) fn agents(&self) -> Vec<Value> {
-        let (_, agents) = self.lab("GET", "/agents");
+        let (_, agents) = self.control("GET", "/agents");
         agents["agents"].as_array().unwrap().clone()
     }
 
-    /// Calls its control API.
-    pub(crate) fn lab(&self, method: &str, path: &str) -> (u16, Value) {
-        call_lab(&self.running.lab_url, method, path, "")
+    /// Calls the control API without a body.
+    pub(crate) fn control(&self, method: &str, path: &str) -> (u16, Value) {
+        call_control(&self.running.lab_url, method, path, "")
     }
 
-    /// Crashes it and starts it again without its data.
+    /// Simulates a crash and a restart without data.
     pub(crate) fn restart(&mut self) {
         let restarted = self.runtime.block_on(self.running.restart(false));
         restarted.unwrap();
     }
 }
 
-/// Calls a control API with a body of JSON.
-pub(crate) fn call_lab(lab_url: &str, method: &str, path: &str, body: &str) -> (u16, Value) {
-    let at = address(lab_url);
-    let mut stream = TcpStream::connect(at).unwrap();
+/// Calls a control API with a JSON body.
+pub(crate) fn call_control(lab_url: &str, method: &str, path: &str, body: &str) -> (u16, Value) {
+    let addr = address(lab_url);
+    let mut stream = TcpStream::connect(addr).unwrap();
     let base = "/_lab/v1";
     let request = format!(
-        "{method} {base}{path} HTTP/1.1\r\nHost: {at}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        "{method} {base}{path} HTTP/1.1\r\nHost: {addr}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(request.as_bytes()).unwrap();
-    let answer = Message::read(&mut BufReader::new(stream)).unwrap();
-    let status = answer.first.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, serde_json::from_slice(&answer.body).unwrap())
+    let response = Message::read(&mut BufReader::new(stream)).unwrap();
+    let status = response
+        .start_line
+        .split(' ')
+        .nth(1)
+        .unwrap()
+        .parse()
+        .unwrap();
+    (status, serde_json::from_slice(&response.body).unwrap())
 }
 
 /// The address in a URL.
@@ -102,20 +108,19 @@ pub(crate) fn address(url: &str) -> SocketAddr {
     url.split('/').nth(2).unwrap().parse().unwrap()
 }
 
-/// An HTTP message with its length said, which is all that travels here.
+/// An HTTP/1.1 request or response. Only `Content-Length` framing is supported.
 #[derive(Debug, Clone)]
 pub(crate) struct Message {
-    /// Its first line.
-    pub(crate) first: String,
+    /// The request line or status line.
+    pub(crate) start_line: String,
     headers: String,
     pub(crate) body: Vec<u8>,
 }
 
 impl Message {
-    /// An answer.
-    pub(crate) fn answer(status: u16, content_type: &str, body: &str) -> Self {
+    pub(crate) fn response(status: u16, content_type: &str, body: &str) -> Self {
         Self {
-            first: format!("HTTP/1.1 {status} Whatever"),
+            start_line: format!("HTTP/1.1 {status} Whatever"),
             headers: format!(
                 "content-type: {content_type}\r\ncontent-length: {}\r\n",
                 body.len()
@@ -136,7 +141,7 @@ impl Message {
             let read = stream.read_line(&mut line).ok()?;
             (read > 0).then(|| line.trim_end().to_owned())
         };
-        let first = next(stream)?;
+        let start_line = next(stream)?;
         let mut headers = String::new();
         let mut length = 0;
         loop {
@@ -154,86 +159,87 @@ impl Message {
         let mut body = vec![0; length];
         stream.read_exact(&mut body).ok()?;
         Some(Self {
-            first,
+            start_line,
             headers,
             body,
         })
     }
 
     fn write(&self, stream: &mut TcpStream) -> std::io::Result<()> {
-        stream.write_all(format!("{}\r\n{}\r\n", self.first, self.headers).as_bytes())?;
+        stream.write_all(format!("{}\r\n{}\r\n", self.start_line, self.headers).as_bytes())?;
         stream.write_all(&self.body)
     }
 
-    /// What its first header of this name says.
+    /// The value of the first header with this name.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.lines().filter_map(|line| line.split_once(':'));
         let (_, value) = headers.find(|(it, _)| it.eq_ignore_ascii_case(name))?;
         Some(value.trim())
     }
 
-    /// The endpoint that a request is for: the last part of its path.
+    /// The last segment of a request's path, which names its endpoint.
     pub(crate) fn endpoint(&self) -> &str {
-        let path = self.first.split(' ').nth(1).unwrap_or_default();
+        let path = self.start_line.split(' ').nth(1).unwrap_or_default();
         path.rsplit('/').next().unwrap_or_default()
     }
 }
 
-/// What becomes of a request.
-pub(crate) enum Fate {
-    /// The portal answers it.
-    Honest,
-    /// The portal answers it, and this makes something else of the answer.
-    Answered(Box<dyn FnOnce(Message) -> Message>),
-    /// The portal answers it, after a while.
-    Late(Duration),
-    /// The portal answers it, and the answer is lost with its connection.
-    Lost,
-    /// The portal does not get it; this is answered.
-    Instead(Message),
-    /// Nobody answers, and the connection stays.
-    Silence,
+/// How the proxy handles a request.
+pub(crate) enum ProxyAction {
+    /// Forward the request and return the response.
+    Forward,
+    /// Forward the request and rewrite the response.
+    Rewrite(Box<dyn FnOnce(Message) -> Message>),
+    /// Forward the request after a delay.
+    Delay(Duration),
+    /// Forward the request, then close the connection without responding.
+    DropResponse,
+    /// Send this response without forwarding the request.
+    Respond(Message),
+    /// Send nothing and keep the connection open.
+    Hang,
 }
 
-/// What stands before a portal. It ends with the test.
-pub(crate) struct Between {
+/// An HTTP proxy in front of a portal. It runs until the test process exits.
+pub(crate) struct Proxy {
     pub(crate) url: String,
     connections: Arc<AtomicU64>,
 }
 
-impl Between {
-    /// Passes on everything, and tells each endpoint that is called.
-    pub(crate) fn watching(portal: SocketAddr) -> (Self, Receiver<String>) {
-        let (seen, requests) = channel();
-        let between = Self::stand(portal, move |_, request| {
-            let _ = seen.send(request.endpoint().to_owned());
-            Fate::Honest
+impl Proxy {
+    /// Forwards everything and sends each request's endpoint to the receiver.
+    pub(crate) fn observing(portal: SocketAddr) -> (Self, Receiver<String>) {
+        let (sender, requests) = channel();
+        let proxy = Self::start(portal, move |_, request| {
+            let _ = sender.send(request.endpoint().to_owned());
+            ProxyAction::Forward
         });
-        (between, requests)
+        (proxy, requests)
     }
 
-    /// Whoever enrolls gets the answer that the first one got.
-    pub(crate) fn enrolling_all_as_one(portal: SocketAddr) -> Self {
+    /// Replaces every enrollment response with the first one.
+    pub(crate) fn duplicating_enrollment(portal: SocketAddr) -> Self {
         let first = Arc::new(Mutex::new(None));
-        Self::stand(portal, move |_, request| match request.endpoint() {
+        Self::start(portal, move |_, request| match request.endpoint() {
             "enroll" => {
                 let first = Arc::clone(&first);
-                Fate::Answered(Box::new(move |answer| {
-                    first.lock().unwrap().get_or_insert(answer).clone()
+                ProxyAction::Rewrite(Box::new(move |response| {
+                    first.lock().unwrap().get_or_insert(response).clone()
                 }))
             }
-            _ => Fate::Honest,
+            _ => ProxyAction::Forward,
         })
     }
 
-    /// Stands before `portal`; `fate` says what becomes of each request, told how many came before it.
-    pub(crate) fn stand(
+    /// Starts a proxy for `portal`. `action` receives the number of earlier requests and the
+    /// request itself.
+    pub(crate) fn start(
         portal: SocketAddr,
-        fate: impl Fn(u64, &Message) -> Fate + Send + Sync + 'static,
+        action: impl Fn(u64, &Message) -> ProxyAction + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let fate = Arc::new(fate);
+        let action = Arc::new(action);
         let count = Arc::new(AtomicU64::new(0));
         let connections = Arc::new(AtomicU64::new(0));
         let accepted = Arc::clone(&connections);
@@ -241,79 +247,87 @@ impl Between {
             for stream in listener.incoming() {
                 let Ok(stream) = stream else { return };
                 accepted.fetch_add(1, Ordering::SeqCst);
-                let (fate, count) = (Arc::clone(&fate), Arc::clone(&count));
+                let (action, count) = (Arc::clone(&action), Arc::clone(&count));
                 std::thread::spawn(move || {
                     let next = || count.fetch_add(1, Ordering::SeqCst);
-                    carry(stream, portal, |request| fate(next(), request))
+                    relay(stream, portal, |request| action(next(), request))
                 });
             }
         });
         Self { url, connections }
     }
 
-    /// How many connections were made to it.
+    /// The number of connections accepted so far.
     pub(crate) fn connections(&self) -> u64 {
         self.connections.load(Ordering::SeqCst)
     }
 }
 
-/// Carries the requests of one connection to the portal, and its answers back.
-fn carry(agent: TcpStream, portal: SocketAddr, fate: impl Fn(&Message) -> Fate) -> Option<()> {
-    let mut back = agent.try_clone().ok()?;
+/// Relays the requests and responses of one connection.
+fn relay(
+    agent: TcpStream,
+    portal: SocketAddr,
+    action: impl Fn(&Message) -> ProxyAction,
+) -> Option<()> {
+    let mut downstream = agent.try_clone().ok()?;
     let mut requests = BufReader::new(agent);
-    let mut forth: Option<(TcpStream, BufReader<TcpStream>)> = None;
+    let mut upstream: Option<(TcpStream, BufReader<TcpStream>)> = None;
     while let Some(request) = Message::read(&mut requests) {
-        let fate = fate(&request);
-        let mut ask = || {
-            if forth.is_none() {
+        let action = action(&request);
+        let mut forward = || {
+            if upstream.is_none() {
                 let stream = TcpStream::connect(portal).ok()?;
-                forth = Some((stream.try_clone().ok()?, BufReader::new(stream)));
+                upstream = Some((stream.try_clone().ok()?, BufReader::new(stream)));
             }
-            let (out, answers) = forth.as_mut()?;
-            request.write(out).ok()?;
-            Message::read(answers)
+            let (writer, reader) = upstream.as_mut()?;
+            request.write(writer).ok()?;
+            Message::read(reader)
         };
-        let answer = match fate {
-            Fate::Honest => ask()?,
-            Fate::Answered(change) => change(ask()?),
-            Fate::Late(by) => {
-                pass(by);
-                ask()?
+        let response = match action {
+            ProxyAction::Forward => forward()?,
+            ProxyAction::Rewrite(rewrite) => rewrite(forward()?),
+            ProxyAction::Delay(delay) => {
+                sleep(delay);
+                forward()?
             }
-            Fate::Lost => {
-                ask()?;
+            ProxyAction::DropResponse => {
+                forward()?;
                 return None;
             }
-            Fate::Instead(answer) => answer,
-            Fate::Silence => continue,
+            ProxyAction::Respond(response) => response,
+            ProxyAction::Hang => continue,
         };
-        answer.write(&mut back).ok()?;
+        response.write(&mut downstream).ok()?;
     }
     Some(())
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "a slow portal is one that lets time pass"
+    reason = "the proxy simulates a slow portal in real time"
 )]
-fn pass(time: Duration) {
+fn sleep(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// A place on loopback that answers every request with one text, once it is asked.
-pub(crate) fn page(status: u16, text: &str) -> String {
-    let answer = Message::answer(status, "text/plain", text);
-    let nobody = SocketAddr::from(([127, 0, 0, 1], 1));
-    Between::stand(nobody, move |_, _| Fate::Instead(answer.clone())).url
+/// Starts a loopback server that gives every request the same response, and returns its URL.
+pub(crate) fn serve_text(status: u16, text: &str) -> String {
+    let response = Message::response(status, "text/plain", text);
+    let unused_upstream = SocketAddr::from(([127, 0, 0, 1], 1));
+    Proxy::start(unused_upstream, move |_, _| {
+        ProxyAction::Respond(response.clone())
+    })
+    .url
 }
 
-/// An address at which nobody listens: a port that was free a moment ago may be another test's portal by now.
-pub(crate) fn nobody() -> String {
+/// A URL with no listener. The port is fixed, because another test's portal could reuse a recently
+/// freed one.
+pub(crate) fn unreachable_url() -> String {
     "http://127.0.0.1:1".to_owned()
 }
 
-/// A request that no agent has sent, to a portal whose certificate nobody has to trust for that.
-pub(crate) fn uninvited(agents_url: &str) {
+/// Sends a sync request that comes from no agent, without verifying the portal's certificate.
+pub(crate) fn send_stray_request(agents_url: &str) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -326,11 +340,11 @@ pub(crate) fn uninvited(agents_url: &str) {
             .build()
             .unwrap();
         let request = client.post(format!("{agents_url}/sync")).body("{}");
-        let answer = request
+        let response = request
             .header("content-type", "application/json")
             .send()
             .await
             .unwrap();
-        assert!(answer.status().is_client_error(), "{answer:?}");
+        assert!(response.status().is_client_error(), "{response:?}");
     });
 }

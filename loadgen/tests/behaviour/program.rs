@@ -1,4 +1,5 @@
-//! The program in a folder of its own: started, watched line by line, ended, and what it left behind.
+//! Test helpers that run the `loadgen` binary in a temporary directory and inspect its output and
+//! files.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,12 +14,13 @@ use tempfile::TempDir;
 
 use super::portal::Portal;
 
-/// No run of a test takes so long, on a busy machine either; one that does hangs.
-const HANGS: Duration = Duration::from_secs(60);
+/// Longer than any test run takes, even on a busy machine. A run that exceeds this is considered
+/// hung.
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What every scenario here begins with: a fleet of five that hurries, and a generator that may be as late as a busy
-/// machine makes it.
-const HEAD: &str = r#"
+/// The common start of all scenarios: five accelerated agents, and lateness limits that tolerate a
+/// busy machine.
+const SCENARIO_HEADER: &str = r#"
 name = "small"
 duration = "2s"
 referees = [6, 12]
@@ -31,7 +33,7 @@ tempo = 0.01
 node = { boot_time = "0s" }
 "#;
 
-/// A document for its clusters, with secrets to be found nowhere else.
+/// A document whose canary secrets must never appear in any output.
 pub(crate) const DOCUMENT: &str = r#"
 [portal.document]
 release = "2026.11.1"
@@ -45,32 +47,32 @@ s3 = { endpoint = "https://s3.example", region = "r", bucket = "b", folder = "f"
 
 "#;
 
-/// A scenario of five agents for two seconds, with more below it.
-pub(crate) fn small(more: &str) -> String {
-    format!("{HEAD}\n{more}")
+/// A two-second scenario with five agents, followed by `extra`.
+pub(crate) fn small_scenario(extra: &str) -> String {
+    format!("{SCENARIO_HEADER}\n{extra}")
 }
 
-/// A scenario that expects this.
-pub(crate) fn expecting(expected: &str) -> String {
-    small(&format!("[[expect]]\n{expected}\n"))
+/// A small scenario with one expectation.
+pub(crate) fn scenario_expecting(expected: &str) -> String {
+    small_scenario(&format!("[[expect]]\n{expected}\n"))
 }
 
-/// What holds of every run that goes well.
+/// An expectation that every healthy run passes.
 pub(crate) const ENROLLED: &str = r#"enrolled = { exactly = "all" }"#;
 
-/// A folder that goes when the test ends, and the program in it.
-pub(crate) struct Place(TempDir);
+/// A temporary working directory for `loadgen`, which is removed on drop.
+pub(crate) struct TestDir(TempDir);
 
-impl Place {
+impl TestDir {
     pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// A place with a scenario in it, as `s.toml`.
-    pub(crate) fn with(scenario: &str) -> Self {
-        let place = Self::new();
-        place.write("s.toml", scenario);
-        place
+    /// Creates a directory that contains `scenario` as `s.toml`.
+    pub(crate) fn with_scenario(scenario: &str) -> Self {
+        let dir = Self::new();
+        dir.write("s.toml", scenario);
+        dir
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -81,43 +83,43 @@ impl Place {
         fs::write(self.path(name), content).unwrap();
     }
 
-    /// Everything that lies here, folders with a `/`.
-    pub(crate) fn names(&self) -> BTreeSet<String> {
-        let mut names = BTreeSet::new();
-        let mut folders = vec![self.0.path().to_owned()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(folder).unwrap() {
+    /// The relative paths of all files and directories. Directories end with `/`.
+    pub(crate) fn entries(&self) -> BTreeSet<String> {
+        let mut entries = BTreeSet::new();
+        let mut pending = vec![self.0.path().to_owned()];
+        while let Some(directory) = pending.pop() {
+            for entry in fs::read_dir(directory).unwrap() {
                 let path = entry.unwrap().path();
                 let name = path.strip_prefix(self.0.path()).unwrap();
                 let name = name.to_str().unwrap().to_owned();
                 match path.is_dir() {
                     true => {
-                        names.insert(format!("{name}/"));
-                        folders.push(path);
+                        entries.insert(format!("{name}/"));
+                        pending.push(path);
                     }
-                    false => drop(names.insert(name)),
+                    false => drop(entries.insert(name)),
                 }
             }
         }
-        names
+        entries
     }
 
-    /// The program here, with these arguments and no environment of whoever runs the tests.
+    /// A `loadgen` command in this directory, with a clean environment.
     pub(crate) fn loadgen(&self, arguments: &[&str]) -> Command {
-        let mut command = self.bare(env!("CARGO_BIN_EXE_loadgen"));
+        let mut command = self.clean_command(env!("CARGO_BIN_EXE_loadgen"));
         command.args(arguments);
         command
     }
 
-    /// A line for a shell here, without environment too.
+    /// A shell command in this directory, with a clean environment.
     pub(crate) fn shell(&self, line: &str) -> Command {
-        let mut command = self.bare("sh");
+        let mut command = self.clean_command("sh");
         command.args(["-c", line]);
         command
     }
 
-    fn bare(&self, program: &str) -> Command {
-        // Whoever runs the tests may let hangups pass (nohup), and what it starts inherits that.
+    fn clean_command(&self, program: &str) -> Command {
+        // Children would inherit an ignored SIGHUP if the tests run under nohup.
         let mut command = Command::new("env");
         command
             .args(["--default-signal=HUP", program])
@@ -128,74 +130,72 @@ impl Place {
         command
     }
 
-    /// Starts `loadgen run s.toml --out out` with more arguments.
-    pub(crate) fn start(&self, more: &[&str]) -> Going {
+    /// Starts `loadgen run s.toml --out out` with extra arguments.
+    pub(crate) fn start(&self, extra: &[&str]) -> RunningProcess {
         let mut arguments = vec!["run", "s.toml", "--out", "out"];
-        arguments.extend(more);
-        Going::start(&mut self.loadgen(&arguments))
+        arguments.extend(extra);
+        RunningProcess::start(&mut self.loadgen(&arguments))
     }
 
-    /// Runs it to its end.
-    pub(crate) fn run(&self, more: &[&str]) -> Done {
-        self.start(more).end()
+    /// Like `start`, but waits for the process to exit.
+    pub(crate) fn run(&self, extra: &[&str]) -> ProcessOutput {
+        self.start(extra).wait()
     }
 
-    /// Runs it to its end at a portal, with the identities in `kept`.
-    pub(crate) fn run_keeping(&self, portal: &Portal, more: &[&str]) -> Done {
+    /// Runs against `portal`, storing the identities in the directory `kept`.
+    pub(crate) fn run_with_identities(&self, portal: &Portal, extra: &[&str]) -> ProcessOutput {
         let url = &portal.running.manager_url;
-        self.run(&[&["--portal", url, "--identities", "kept"], more].concat())
+        self.run(&[&["--portal", url, "--identities", "kept"], extra].concat())
     }
 
-    /// Runs `loadgen` with these arguments to its end.
-    pub(crate) fn call(&self, arguments: &[&str]) -> Done {
-        Going::start(&mut self.loadgen(arguments)).end()
+    /// Runs `loadgen` with exactly these arguments and waits for it to exit.
+    pub(crate) fn call(&self, arguments: &[&str]) -> ProcessOutput {
+        RunningProcess::start(&mut self.loadgen(arguments)).wait()
     }
 
-    /// The result that `--out out` got.
+    /// Reads `out/result.json`.
     pub(crate) fn result(&self) -> RunResult {
         RunResult::read(&fs::read(self.path("out/result.json")).unwrap()).unwrap()
     }
 }
 
-/// A program that runs; killed when a test fails.
-pub(crate) struct Going {
+/// A running process, which is killed on drop.
+pub(crate) struct RunningProcess {
     child: Child,
     started: Instant,
     stdout: Option<Receiver<String>>,
     stderr: Receiver<String>,
-    told: String,
+    stderr_text: String,
 }
 
-/// A program that has ended.
+/// The exit status and output of a finished process.
 #[derive(Debug)]
-pub(crate) struct Done {
+pub(crate) struct ProcessOutput {
     pub(crate) status: ExitStatus,
-    /// What it wrote to stdout.
-    pub(crate) answered: String,
-    /// What it wrote to stderr.
-    pub(crate) told: String,
-    pub(crate) took: Duration,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+    pub(crate) elapsed: Duration,
 }
 
-impl Going {
+impl RunningProcess {
     pub(crate) fn start(command: &mut Command) -> Self {
         let mut child = command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let (to_stdout, stdout) = channel();
-        let (to_stderr, stderr) = channel();
-        let mut answers = child.stdout.take().unwrap();
+        let (stdout_sender, stdout) = channel();
+        let (stderr_sender, stderr) = channel();
+        let mut stdout_pipe = child.stdout.take().unwrap();
         let lines = BufReader::new(child.stderr.take().unwrap());
         std::thread::spawn(move || {
             let mut text = String::new();
-            answers.read_to_string(&mut text).unwrap();
-            let _ = to_stdout.send(text);
+            stdout_pipe.read_to_string(&mut text).unwrap();
+            let _ = stdout_sender.send(text);
         });
         std::thread::spawn(move || {
             for line in lines.lines() {
-                let _ = to_stderr.send(line.unwrap());
+                let _ = stderr_sender.send(line.unwrap());
             }
         });
         Self {
@@ -203,120 +203,124 @@ impl Going {
             started: now(),
             stdout: Some(stdout),
             stderr,
-            told: String::new(),
+            stderr_text: String::new(),
         }
     }
 
-    /// Waits for a line on stderr that has `part` in it.
-    pub(crate) fn tells(&mut self, part: &str) -> String {
+    /// Waits for a line on stderr that contains `part`, and returns it.
+    pub(crate) fn wait_for_line(&mut self, part: &str) -> String {
         loop {
-            match self.stderr.recv_timeout(HANGS) {
+            match self.stderr.recv_timeout(HANG_TIMEOUT) {
                 Ok(line) => {
-                    self.told.push_str(&line);
-                    self.told.push('\n');
+                    self.stderr_text.push_str(&line);
+                    self.stderr_text.push('\n');
                     if line.contains(part) {
                         return line;
                     }
                 }
-                Err(_) => panic!("it never told {part:?}, but:\n{}", self.told),
+                Err(_) => panic!("{part:?} never appeared on stderr:\n{}", self.stderr_text),
             }
         }
     }
 
-    /// Where its own portal is, once it has told so.
-    pub(crate) fn own_portal(&mut self) -> String {
-        let line = self.tells("portal: embedded, ");
+    /// Waits for the embedded portal's URL on stderr.
+    pub(crate) fn embedded_portal_url(&mut self) -> String {
+        let line = self.wait_for_line("portal: embedded, ");
         line.rsplit(' ').next().unwrap().to_owned()
     }
 
-    /// The number of its process.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 
     pub(crate) fn signal(&self, signal: &str) {
-        let sent = Command::new("kill")
+        let status = Command::new("kill")
             .args([signal, &self.child.id().to_string()])
             .status()
             .unwrap();
-        assert!(sent.success(), "{signal}");
+        assert!(status.success(), "{signal}");
     }
 
-    /// Waits for its end, and that of whatever it has started: that holds its stderr, too.
-    pub(crate) fn end(mut self) -> Done {
-        let answered = match self.stdout.take().unwrap().recv_timeout(HANGS) {
-            Ok(answered) => answered,
+    /// Waits for the process to exit, and for its children, which inherit its stderr.
+    pub(crate) fn wait(mut self) -> ProcessOutput {
+        let stdout = match self.stdout.take().unwrap().recv_timeout(HANG_TIMEOUT) {
+            Ok(stdout) => stdout,
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                panic!("it hangs; it told:\n{}", self.told)
+                panic!("the process hangs; stderr:\n{}", self.stderr_text)
             }
         };
         let status = self.child.wait().unwrap();
-        let took = now() - self.started;
+        let elapsed = now() - self.started;
         loop {
-            match self.stderr.recv_timeout(HANGS) {
+            match self.stderr.recv_timeout(HANG_TIMEOUT) {
                 Ok(line) => {
-                    self.told.push_str(&line);
-                    self.told.push('\n');
+                    self.stderr_text.push_str(&line);
+                    self.stderr_text.push('\n');
                 }
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {
-                    panic!("something outlives it; it told:\n{}", self.told)
+                    panic!(
+                        "a child process is still running; stderr:\n{}",
+                        self.stderr_text
+                    )
                 }
             }
         }
-        let done = Done {
+        let output = ProcessOutput {
             status,
-            answered,
-            told: std::mem::take(&mut self.told),
-            took,
+            stdout,
+            stderr: std::mem::take(&mut self.stderr_text),
+            elapsed,
         };
-        // case L42: without a terminal there is nothing but plain text, whatever happened.
+        // case L42: without a terminal, the output never contains escape sequences.
         assert!(
-            !done.answered.contains('\u{1b}') && !done.told.contains('\u{1b}'),
-            "{done:#?}"
+            !output.stdout.contains('\u{1b}') && !output.stderr.contains('\u{1b}'),
+            "{output:#?}"
         );
-        done
+        output
     }
 }
 
-impl Drop for Going {
+impl Drop for RunningProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Done {
-    /// Checks the exit code and how the last line begins; gives that line.
-    pub(crate) fn ended(&self, code: i32, word: &str) -> &str {
-        let last = self.answered.lines().last().unwrap_or_default();
+impl ProcessOutput {
+    /// Asserts the exit code and the verdict at the start of the last line. Returns that line.
+    pub(crate) fn assert_verdict(&self, code: i32, verdict: &str) -> &str {
+        let last = self.stdout.lines().last().unwrap_or_default();
         assert_eq!(self.status.code(), Some(code), "{self:#?}");
-        let reason = last.strip_prefix(word).unwrap_or_default();
-        assert!(reason.starts_with(' '), "{word} expected: {self:#?}");
+        let reason = last.strip_prefix(verdict).unwrap_or_default();
+        assert!(reason.starts_with(' '), "{verdict} expected: {self:#?}");
         last
     }
 
-    /// Checks that it was refused as a mistake of whoever called it: no answer, and these lines told, each once.
-    pub(crate) fn refused(&self, lines: &[&str]) {
+    /// Asserts a usage error: exit code 2, no stdout, and exactly one stderr line containing each
+    /// of `lines`.
+    pub(crate) fn assert_usage_error(&self, lines: &[&str]) {
         assert_eq!(self.status.code(), Some(2), "{self:#?}");
-        assert_eq!(self.answered, "", "{self:#?}");
-        let told: Vec<&str> = self.told.lines().collect();
-        assert_eq!(told.len(), lines.len(), "{self:#?}");
-        for (line, expected) in told.iter().zip(lines) {
+        assert_eq!(self.stdout, "", "{self:#?}");
+        let actual: Vec<&str> = self.stderr.lines().collect();
+        assert_eq!(actual.len(), lines.len(), "{self:#?}");
+        for (line, expected) in actual.iter().zip(lines) {
             assert!(line.contains(expected), "{expected:?} is not in {line:?}");
         }
     }
 }
 
-/// A result whose own account adds up, and agrees with the portal's where that is known.
-pub(crate) fn adds_up(result: &RunResult) {
+/// Asserts that the request counters are consistent, and that they match the portal's if those are
+/// known.
+pub(crate) fn assert_counters_consistent(result: &RunResult) {
     let errors = result.counter_errors();
     assert!(errors.is_empty(), "{errors:?}");
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "how long a program took is the wall clock's affair"
+    reason = "measures the real duration of a process"
 )]
 fn now() -> Instant {
     Instant::now()

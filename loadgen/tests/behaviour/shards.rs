@@ -1,5 +1,5 @@
-//! A fleet that is split into processes: the same fleet, the same counts, the same verdict; and what becomes of it when a
-//! part is lost.
+//! Tests that splitting a fleet into processes changes neither its counts nor its verdict, and
+//! tests of losing a process.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -9,11 +9,14 @@ use record::result::IndexRange;
 use record::series::Gauge;
 use record::{Outcome, RunResult};
 
-use super::portal::{Between, Portal};
-use super::program::{DOCUMENT, ENROLLED, Going, Place, adds_up, expecting, small};
+use super::portal::{Portal, Proxy};
+use super::program::{
+    DOCUMENT, ENROLLED, RunningProcess, TestDir, assert_counters_consistent, scenario_expecting,
+    small_scenario,
+};
 
-/// Seven agents in four clusters, with all that a time line can do to them.
-fn eventful() -> String {
+/// Seven agents in four clusters, with a key rotation, a portal restart and revocations.
+fn eventful_scenario() -> String {
     let timeline = r#"
 [[timeline]]
 at = "500ms"
@@ -29,19 +32,19 @@ do = { revoke = { share = 0.3 } }
 
 [[expect]]
 "#;
-    small(&format!(
+    small_scenario(&format!(
         "{DOCUMENT}{timeline}enrolled = {{ exactly = 5 }}\n"
     ))
     .replace("count = 5", "count = 7\nservers_per_cluster = 2")
     .replace("\"2s\"", "\"3s\"")
 }
 
-/// What does not hang on the moment of a sync.
+/// The counts that do not depend on sync timing.
 fn counts(result: &RunResult) -> impl PartialEq + std::fmt::Debug + use<> {
-    let ended = |endpoint| result.account.endpoint(endpoint).ended.clone();
+    let outcomes = |endpoint| result.account.endpoint(endpoint).ended.clone();
     let rotated = (&result.fleet.operations, &result.fleet.results);
     (
-        [Endpoint::Enroll, Endpoint::RotateKey].map(ended),
+        [Endpoint::Enroll, Endpoint::RotateKey].map(outcomes),
         format!("{rotated:?}"),
         (result.fleet.enrolled, result.fleet.idle),
         result.populations.clone(),
@@ -49,235 +52,238 @@ fn counts(result: &RunResult) -> impl PartialEq + std::fmt::Debug + use<> {
     )
 }
 
-// case L14: as many agents at the same pace in however many processes.
-// case L23: shards merge exactly, and the sum agrees with what all portals counted.
+// case L14: the number of agents and their request rate do not depend on the number of processes.
+// case L23: shards merge exactly, and the sum matches the counters of all portals.
 #[test]
-fn a_fleet_is_the_same_however_it_is_split() {
+fn sharding_does_not_change_results() {
     let run = |shards: &[&str]| {
-        let place = Place::with(&eventful());
-        let done = place.run(shards);
-        done.ended(0, "PASS");
-        let result = place.result();
-        adds_up(&result);
+        let dir = TestDir::with_scenario(&eventful_scenario());
+        let output = dir.run(shards);
+        output.assert_verdict(0, "PASS");
+        let result = dir.result();
+        assert_counters_consistent(&result);
         assert!(result.portal.is_some());
-        (done, result)
+        (output, result)
     };
-    let (whole, split) = std::thread::scope(|scope| {
-        let whole = scope.spawn(|| run(&[]));
+    let (unsplit, split) = std::thread::scope(|scope| {
+        let unsplit = scope.spawn(|| run(&[]));
         let split = [1, 3].map(|shards: u64| {
             let run = &run;
             let shards = shards.to_string();
             scope.spawn(move || run(&["--shards", &shards]))
         });
         (
-            whole.join().unwrap().1,
+            unsplit.join().unwrap().1,
             split.map(|split| split.join().unwrap()),
         )
     });
-    assert_eq!(whole.generator.processes, 1);
+    assert_eq!(unsplit.generator.processes, 1);
     assert_eq!(
-        whole.fleet.idle, 2,
-        "a share of all agents, not of each shard"
+        unsplit.fleet.idle, 2,
+        "the share applies to the whole fleet, not to each shard"
     );
-    for ((done, result), shards) in split.iter().zip([1, 3]) {
-        assert_eq!(counts(result), counts(&whole), "{shards} shards");
+    for ((output, result), shards) in split.iter().zip([1, 3]) {
+        assert_eq!(counts(result), counts(&unsplit), "{shards} shards");
         assert_eq!(result.generator.processes, shards + 1);
-        let portals: BTreeSet<&str> = done
-            .told
+        let portals: BTreeSet<&str> = output
+            .stderr
             .lines()
             .filter(|line| line.starts_with("portal: embedded, "))
             .collect();
-        assert_eq!(portals.len() as u64, shards, "a portal each: {}", done.told);
+        assert_eq!(
+            portals.len() as u64,
+            shards,
+            "one portal per shard: {}",
+            output.stderr
+        );
         let syncs = |result: &RunResult| result.account.endpoint(Endpoint::Sync).planned;
-        let (here, there) = (syncs(result), syncs(&whole));
-        // Three runs share this machine, so what each is given of it differs; a shard counted twice would be more than that.
-        assert!(here.abs_diff(there) * 2 < there, "{here} and {there} syncs");
-        let most = (0..result.series.len())
+        let (split_syncs, unsplit_syncs) = (syncs(result), syncs(&unsplit));
+        // Three runs share this machine, so their sync counts vary. A shard counted twice would
+        // exceed this tolerance.
+        assert!(
+            split_syncs.abs_diff(unsplit_syncs) * 2 < unsplit_syncs,
+            "{split_syncs} and {unsplit_syncs} syncs"
+        );
+        let peak = (0..result.series.len())
             .map(|second| result.series.gauge_in(second, Gauge::Connected))
             .fold(0.0, f64::max);
-        assert_eq!(most, 7.0, "gauges add up");
+        assert_eq!(peak, 7.0, "gauges add up");
     }
 }
 
 #[test]
-fn no_cluster_is_split_4() {
-    let place = Place::with(&eventful());
-    let done = place.run(&["--shards", "5"]);
-    let last = done.ended(4, "ABORTED");
+fn rejects_more_shards_than_clusters_4() {
+    let dir = TestDir::with_scenario(&eventful_scenario());
+    let output = dir.run(&["--shards", "5"]);
+    let last = output.assert_verdict(4, "ABORTED");
     assert_eq!(
         last,
         "ABORTED 5 shards for 4 clusters: a cluster is never split; ask for fewer (`--shards 4`)"
     );
-    assert!(!place.path("out").exists());
+    assert!(!dir.path("out").exists());
 }
 
-// case L31: connections that one process may not have are spread over several.
+// case L31: connections beyond one process's open file limit are spread over several processes.
 #[test]
-fn what_one_process_may_not_hold_is_split_by_itself_0() {
-    let place = Place::with(&expecting(ENROLLED).replace("\"2s\"", "\"6s\""));
+fn shards_automatically_under_open_file_limit_0() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"6s\""));
     let program = env!("CARGO_BIN_EXE_loadgen");
     let script = format!("ulimit -n 300; exec '{program}' run s.toml --out out --agents 150");
-    let done = Going::start(&mut place.shell(&script)).end();
-    done.ended(0, "PASS");
-    let told =
+    let output = RunningProcess::start(&mut dir.shell(&script)).wait();
+    output.assert_verdict(0, "PASS");
+    let expected =
         "open files: 275 needed in each process (2 for agents, 2 for their portals), 300 allowed";
-    assert!(done.told.contains(told), "{done:#?}");
-    let result = place.result();
-    adds_up(&result);
+    assert!(output.stderr.contains(expected), "{output:#?}");
+    let result = dir.result();
+    assert_counters_consistent(&result);
     assert_eq!(
         (result.fleet.enrolled, result.generator.processes),
         (150, 3)
     );
 }
 
-/// The processes that a program has started: the number of each, and what part it is.
-fn workers(going: &Going) -> Vec<(u32, String)> {
-    let listed = Command::new("ps")
-        .args(["-o", "pid=,args=", "--ppid", &going.id().to_string()])
+/// The PID and role of each worker process.
+fn workers(run_process: &RunningProcess) -> Vec<(u32, String)> {
+    let listing = Command::new("ps")
+        .args(["-o", "pid=,args=", "--ppid", &run_process.id().to_string()])
         .output()
         .unwrap();
-    let listed = String::from_utf8(listed.stdout).unwrap();
+    let listing = String::from_utf8(listing.stdout).unwrap();
     let worker = |line: &str| {
-        let (number, arguments) = line.trim().split_once(' ')?;
-        let (_, part) = arguments.rsplit_once(" worker ")?;
-        Some((number.parse().ok()?, part.trim().to_owned()))
+        let (pid, arguments) = line.trim().split_once(' ')?;
+        let (_, role) = arguments.rsplit_once(" worker ")?;
+        Some((pid.parse().ok()?, role.trim().to_owned()))
     };
-    listed.lines().filter_map(worker).collect()
+    listing.lines().filter_map(worker).collect()
 }
 
-fn kill(process: u32) {
-    signal("-KILL", process);
+fn kill(pid: u32) {
+    signal("-KILL", pid);
 }
 
-fn signal(signal: &str, process: u32) {
-    let killed = Command::new("kill")
-        .args([signal, &process.to_string()])
+fn signal(signal: &str, pid: u32) {
+    let status = Command::new("kill")
+        .args([signal, &pid.to_string()])
         .status()
         .unwrap();
-    assert!(killed.success());
+    assert!(status.success());
 }
 
-/// Two shards that go on for ten minutes.
-fn long() -> (Place, Going) {
-    let place = Place::with(&expecting(ENROLLED).replace("\"2s\"", "\"10m\""));
-    let mut going = place.start(&["--shards", "2"]);
-    going.tells("5s/600s 5/5 enrolled");
-    (place, going)
+/// Starts a ten-minute run with two shards.
+fn start_long_run() -> (TestDir, RunningProcess) {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\""));
+    let mut run_process = dir.start(&["--shards", "2"]);
+    run_process.wait_for_line("5s/600s 5/5 enrolled");
+    (dir, run_process)
 }
 
 #[test]
-fn shards_share_the_cores_and_use_no_huge_pages() {
-    let (_place, going) = long();
+fn shards_share_cores_and_disable_huge_pages() {
+    let (_dir, run_process) = start_long_run();
     let cores = std::thread::available_parallelism().unwrap().get();
-    let mut shards = workers(&going);
-    shards.retain(|(_, part)| part == "agents");
+    let mut shards = workers(&run_process);
+    shards.retain(|(_, role)| role == "agents");
     assert_eq!(shards.len(), 2);
-    for (process, _) in shards {
-        let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    for (pid, _) in shards {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         assert!(status.contains("THP_enabled:\t0"), "{status}");
-        let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
         // The others are the main thread, the one that reads commands, and the one that copies metrics.
         assert!(threads.count() <= cores.div_ceil(2) + 3, "{status}");
     }
 }
 
 #[test]
-fn a_shard_that_is_lost_ends_the_run_and_nothing_is_judged_3() {
-    let check = |part: &str, note: &str| {
-        let (place, going) = long();
-        let workers = workers(&going);
-        let parts: Vec<&str> = workers.iter().map(|(_, part)| part.as_str()).collect();
-        assert_eq!(parts, ["portal", "agents", "portal", "agents"]);
-        let first = workers.iter().find(|(_, is)| is == part);
+fn lost_shard_ends_run_without_evaluation_3() {
+    let check = |role: &str, note: &str| {
+        let (dir, run_process) = start_long_run();
+        let workers = workers(&run_process);
+        let roles: Vec<&str> = workers.iter().map(|(_, role)| role.as_str()).collect();
+        assert_eq!(roles, ["portal", "agents", "portal", "agents"]);
+        let first = workers.iter().find(|(_, worker_role)| worker_role == role);
         kill(first.unwrap().0);
-        let done = going.end();
-        let last = done.ended(3, "OVERLOADED");
+        let output = run_process.wait();
+        let last = output.assert_verdict(3, "OVERLOADED");
         assert_eq!(
             last,
             "OVERLOADED 2 of 5 agents of `nodes` are missing from this result, so it cannot be evaluated"
         );
-        let result = place.result();
+        let result = dir.result();
         assert!(result.notes.contains(note), "{:?}", result.notes);
-        // What the other shard has counted is there, and agrees with its portal.
-        adds_up(&result);
+        // The other shard's counters are present and match its portal's.
+        assert_counters_consistent(&result);
         let rest = IndexRange { first: 2, count: 3 };
         assert_eq!(result.populations[0].ranges, [rest]);
         assert_eq!(result.fleet.enrolled, 3);
     };
-    let killed = "its process exited (killed, possibly out of memory)";
+    let reason = "its process exited (killed, possibly out of memory)";
     std::thread::scope(|scope| {
-        for part in ["agents", "portal"] {
+        for role in ["agents", "portal"] {
             scope.spawn(move || {
-                check(part, &format!("the {part} of shard 0 is lost: {killed}"));
+                check(role, &format!("the {role} of shard 0 is lost: {reason}"));
             });
         }
     });
 }
 
 #[test]
-fn workers_do_not_outlive_the_run_that_started_them() {
-    let (_place, going) = long();
-    let workers = workers(&going);
+fn workers_exit_with_their_parent() {
+    let (_dir, run_process) = start_long_run();
+    let workers = workers(&run_process);
     assert_eq!(workers.len(), 4);
-    kill(going.id());
-    drop(going);
-    for (process, part) in workers {
-        // Without an end the wait is cut off, and fails.
-        let ended = Command::new("timeout")
-            .args([
-                "60",
-                "tail",
-                "-f",
-                "/dev/null",
-                "--pid",
-                &process.to_string(),
-            ])
+    kill(run_process.id());
+    drop(run_process);
+    for (pid, role) in workers {
+        // If the worker does not exit, `timeout` fails.
+        let status = Command::new("timeout")
+            .args(["60", "tail", "-f", "/dev/null", "--pid", &pid.to_string()])
             .status()
             .unwrap();
-        assert!(ended.success(), "{part} goes on");
+        assert!(status.success(), "the {role} worker is still running");
     }
 }
 
 #[test]
-fn an_interrupt_ends_all_shards_with_their_report_130() {
-    let (place, going) = long();
-    going.signal("-INT");
-    going.end().ended(130, "ABORTED");
-    let result = place.result();
-    adds_up(&result);
+fn interrupt_ends_all_shards_with_report_130() {
+    let (dir, run_process) = start_long_run();
+    run_process.signal("-INT");
+    run_process.wait().assert_verdict(130, "ABORTED");
+    let result = dir.result();
+    assert_counters_consistent(&result);
     assert!(result.interrupted);
     assert_eq!(result.populations[0].agent_count(), 5);
     assert_eq!(result.fleet.enrolled, 5);
 }
 
-// A process that stands still cannot keep the others' report back.
+// A stopped worker must not delay the report of the others.
 #[test]
-fn at_once_does_not_wait_for_a_shard_that_does_not_answer_130() {
-    let (place, mut going) = long();
-    let workers = workers(&going);
-    let agents = workers.iter().find(|(_, part)| part == "agents").unwrap();
+fn second_interrupt_skips_unresponsive_shard_130() {
+    let (dir, mut run_process) = start_long_run();
+    let workers = workers(&run_process);
+    let agents = workers.iter().find(|(_, role)| role == "agents").unwrap();
     signal("-STOP", agents.0);
-    going.signal("-INT");
-    going.tells("interrupted: waiting for requests in flight");
-    going.signal("-INT");
-    going.end().ended(130, "ABORTED");
-    let result = place.result();
+    run_process.signal("-INT");
+    run_process.wait_for_line("interrupted: waiting for requests in flight");
+    run_process.signal("-INT");
+    run_process.wait().assert_verdict(130, "ABORTED");
+    let result = dir.result();
     let note = "the shard 0 is lost: it did not respond immediately";
     assert!(result.notes.contains(note), "{:?}", result.notes);
-    adds_up(&result);
+    assert_counters_consistent(&result);
     assert_eq!(result.populations[0].agent_count(), 3);
 }
 
-// Identities are the agents', not the shards': another number of them takes the same ones up.
+// Identities belong to agents and not to shards, so a run with a different shard count reuses them.
 #[test]
-fn identities_are_taken_up_in_however_many_shards() {
+fn identities_are_reused_across_shard_counts() {
     let portal = Portal::plain();
-    let place = Place::with(&expecting(ENROLLED));
-    place.write("tokens", portal.tokens(5));
-    let run = |more: &[&str]| {
-        place.run_keeping(&portal, more).ended(0, "PASS");
-        let result = place.result();
-        adds_up(&result);
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.write("tokens", portal.tokens(5));
+    let run = |extra: &[&str]| {
+        dir.run_with_identities(&portal, extra)
+            .assert_verdict(0, "PASS");
+        let result = dir.result();
+        assert_counters_consistent(&result);
         result.account.endpoint(Endpoint::Enroll).ended[Outcome::Ok]
     };
     assert_eq!(run(&["--tokens", "tokens", "--shards", "2"]), 5);
@@ -287,14 +293,14 @@ fn identities_are_taken_up_in_however_many_shards() {
 }
 
 #[test]
-fn one_identity_in_two_shards_is_seen_6() {
+fn detects_duplicate_identity_across_shards_6() {
     let portal = Portal::plain();
-    let liar = Between::enrolling_all_as_one(portal.address());
-    let place = Place::with(&expecting(ENROLLED));
-    place.write("tokens", portal.tokens(5));
-    let with = ["--portal", &liar.url, "--tokens", "tokens"];
-    let done = place.run(&[&with[..], &["--shards", "5"]].concat());
-    let last = done.ended(6, "FAIL");
+    let proxy = Proxy::duplicating_enrollment(portal.address());
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.write("tokens", portal.tokens(5));
+    let options = ["--portal", &proxy.url, "--tokens", "tokens"];
+    let output = dir.run(&[&options[..], &["--shards", "5"]].concat());
+    let last = output.assert_verdict(6, "FAIL");
     assert_eq!(
         last,
         "FAIL 4 identities are duplicated or shared between agents (and 1 more)"

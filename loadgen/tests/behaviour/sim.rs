@@ -1,76 +1,84 @@
-//! `loadgen sim`: a scenario in virtual time.
+//! Tests of `loadgen sim`, which runs a scenario in virtual time.
 
 use std::fs;
 
 use record::Outcome;
 use serde_json::Value;
 
-use super::program::{DOCUMENT, Done, ENROLLED, Going, Place, adds_up, expecting, small};
+use super::program::{
+    DOCUMENT, ENROLLED, ProcessOutput, RunningProcess, TestDir, assert_counters_consistent,
+    scenario_expecting, small_scenario,
+};
 
-/// The digest that a run has told.
-fn digest(done: &Done) -> &str {
-    let told = done.told.lines();
-    let mut digests = told.filter_map(|line| line.strip_prefix("note: digest: "));
+/// The digest that a run printed.
+fn digest(output: &ProcessOutput) -> &str {
+    let lines = output.stderr.lines();
+    let mut digests = lines.filter_map(|line| line.strip_prefix("note: digest: "));
     digests.next().unwrap()
 }
 
-fn lines(text: &str) -> Vec<Value> {
-    let lines = text.lines().map(serde_json::from_str);
-    lines.collect::<Result<_, _>>().unwrap()
+fn json_lines(text: &str) -> Vec<Value> {
+    let values = text.lines().map(serde_json::from_str);
+    values.collect::<Result<_, _>>().unwrap()
 }
 
 /// The shipped scenarios that can be run in virtual time.
-fn shipped(place: &Place) -> Vec<String> {
-    let list = place.call(&["list", "--json"]);
-    let list: Value = serde_json::from_str(&list.answered).unwrap();
-    let all = list.as_array().unwrap().iter();
-    let all = all.filter(|it| it["virtual_time"] == true);
-    all.map(|it| it["name"].as_str().unwrap().to_owned())
+fn shipped(dir: &TestDir) -> Vec<String> {
+    let list = dir.call(&["list", "--json"]);
+    let list: Value = serde_json::from_str(&list.stdout).unwrap();
+    let scenarios = list.as_array().unwrap().iter();
+    let scenarios = scenarios.filter(|it| it["virtual_time"] == true);
+    scenarios
+        .map(|it| it["name"].as_str().unwrap().to_owned())
         .collect()
 }
 
 #[test]
 fn every_shipped_scenario_passes() {
-    let place = Place::new();
-    for name in &shipped(&place) {
-        // A month of a few agents is as long as an hour of all others.
+    let dir = TestDir::new();
+    for name in &shipped(&dir) {
+        // `soak` simulates a month, so a few agents take as long as an hour of the other scenarios.
         let agents = if name == "soak" { 4 } else { 60 };
         let count = agents.to_string();
-        let done = place.call(&["sim", name, "--agents", &count, "--out", "out"]);
-        done.ended(0, "PASS");
-        let result = place.result();
-        adds_up(&result);
+        let output = dir.call(&["sim", name, "--agents", &count, "--out", "out"]);
+        output.assert_verdict(0, "PASS");
+        let result = dir.result();
+        assert_counters_consistent(&result);
         assert_eq!(result.fleet.agents, agents, "{name}");
         assert_eq!(result.samples.connections.total(), 0, "{name}");
     }
 }
 
-// What chance does in a fleet is the larger the fewer agents it has.
+// Random variation is larger in small fleets.
 #[test]
-fn no_shipped_scenario_fails_for_want_of_agents() {
-    let place = Place::new();
-    for name in shipped(&place).iter().filter(|name| *name != "soak") {
+fn shipped_scenarios_do_not_fail_with_few_agents() {
+    let dir = TestDir::new();
+    for name in shipped(&dir).iter().filter(|name| *name != "soak") {
         for agents in ["1", "3", "10"] {
-            let done = place.call(&["sim", name, "--agents", agents, "--seeds", "1..5"]);
-            assert_ne!(done.status.code(), Some(1), "{name} of {agents}: {done:#?}");
+            let output = dir.call(&["sim", name, "--agents", agents, "--seeds", "1..5"]);
+            assert_ne!(
+                output.status.code(),
+                Some(1),
+                "{name} of {agents}: {output:#?}"
+            );
         }
     }
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
-    let place = Place::new();
+fn same_seed_reproduces_run() {
+    let dir = TestDir::new();
     for scenario in [
         "steady",
         "two-servers",
         "hostile-portal",
         "restore-and-upgrade",
     ] {
-        let run = |more: &[&str]| {
+        let run = |extra: &[&str]| {
             let arguments = ["sim", scenario, "--agents", "10", "--out", "out"];
-            let done = place.call(&[&arguments, more].concat());
-            done.ended(0, "PASS");
-            (digest(&done).to_owned(), place.result().account)
+            let output = dir.call(&[&arguments, extra].concat());
+            output.assert_verdict(0, "PASS");
+            (digest(&output).to_owned(), dir.result().account)
         };
         let first = run(&[]);
         assert_eq!(run(&[]), first, "{scenario}");
@@ -81,8 +89,8 @@ fn the_same_seed_is_the_same_run() {
 }
 
 #[test]
-fn what_a_live_run_has_and_this_has_not_is_nothing() {
-    for (expected, code, word) in [
+fn live_only_measurements_are_zero_or_no_data() {
+    for (expected, code, verdict) in [
         (
             r#"latency = { of = "lateness", percentile = 99, at_most = "1us" }"#,
             0,
@@ -99,12 +107,12 @@ fn what_a_live_run_has_and_this_has_not_is_nothing() {
             "NO_DATA",
         ),
     ] {
-        let place = Place::with(&expecting(expected));
-        place.call(&["sim", "s.toml"]).ended(code, word);
+        let dir = TestDir::with_scenario(&scenario_expecting(expected));
+        dir.call(&["sim", "s.toml"]).assert_verdict(code, verdict);
     }
 }
 
-/// Everything that can be done to a portal.
+/// Timeline steps for the actions that affect a portal.
 const STEPS: &str = r#"
 [[timeline]]
 at = "500ms"
@@ -135,44 +143,46 @@ operations = { kind = "snapshot.save", state = "succeeded", at_least = 1, allow_
 "#;
 
 #[test]
-fn the_time_line_is_done_as_in_a_live_run() {
-    let place = Place::with(&small(&format!("{DOCUMENT}{STEPS}")));
-    let told = |result: record::RunResult| {
-        adds_up(&result);
+fn timeline_steps_match_live_run() {
+    let dir = TestDir::with_scenario(&small_scenario(&format!("{DOCUMENT}{STEPS}")));
+    let describe_steps = |result: record::RunResult| {
+        assert_counters_consistent(&result);
         let steps = result.timeline.into_iter();
         let steps = steps.map(|step| match step.became {
-            record::timeline::StepStatus::Done(done) => format!("{}: {done}", step.what),
+            record::timeline::StepStatus::Done(details) => format!("{}: {details}", step.what),
             other => format!("{}: {other:?}", step.what),
         });
         steps.collect::<Vec<_>>()
     };
-    place.call(&["sim", "s.toml", "--out", "out"]);
-    let simulated = told(place.result());
-    place.run(&[]);
-    assert_eq!(simulated, told(place.result()));
+    dir.call(&["sim", "s.toml", "--out", "out"]);
+    let simulated = describe_steps(dir.result());
+    dir.run(&[]);
+    assert_eq!(simulated, describe_steps(dir.result()));
     assert_eq!(simulated.len(), 7);
 }
 
-/// Twenty agents for ten minutes, five times as fast as others.
-fn bad_day(steps_and_expectations: &str) -> String {
+/// A ten-minute scenario with twenty agents at five times the normal rate.
+fn fault_scenario(steps_and_expectations: &str) -> String {
     format!(
         "name = \"bad-day\"\nduration = \"10m\"\nreferees = []\n[[population]]\nname = \"n\"\ncount = 20\n\
          tempo = 0.2\n{DOCUMENT}{steps_and_expectations}"
     )
 }
 
-// case L27: many lost connections are said in words wherever the run is told.
+// case L27: every summary of a run warns about a high share of failed connections.
 #[test]
-fn a_run_of_lost_connections_is_called_suspect() {
-    let refused = "[[timeline]]\nat = \"2m\"\ndo.inject = { name = \"x\", fault = \"refuse\", lasts = \"2m\" }\n";
-    let place = Place::with(&bad_day(&format!("{refused}[[expect]]\n{ENROLLED}\n")));
-    let done = place.call(&["sim", "s.toml", "--out", "out"]);
-    done.ended(0, "PASS");
-    let viewed = place.call(&["view", "out"]);
-    for told in [done.told, viewed.answered] {
-        let suspect =
+fn warns_about_many_failed_connections() {
+    let outage = "[[timeline]]\nat = \"2m\"\ndo.inject = { name = \"x\", fault = \"refuse\", lasts = \"2m\" }\n";
+    let dir = TestDir::with_scenario(&fault_scenario(&format!(
+        "{outage}[[expect]]\n{ENROLLED}\n"
+    )));
+    let output = dir.call(&["sim", "s.toml", "--out", "out"]);
+    output.assert_verdict(0, "PASS");
+    let viewed = dir.call(&["view", "out"]);
+    for text in [output.stderr, viewed.stdout] {
+        let warning =
             "note: this run may be unreliable: more than 1 % of its requests failed to connect";
-        assert!(told.contains(suspect), "{told}");
+        assert!(text.contains(warning), "{text}");
     }
 }
 
@@ -188,13 +198,13 @@ at = "4m"
 do.set_document = { release = "2026.11.1", agent_version = "1.4.0" }
 "#;
 
-const CUT_OFF: &str = r#"
+const HANG_STEP: &str = r#"
 [[timeline]]
 at = "2m"
 do.inject = { name = "silence", fault = { hang = "after" }, lasts = "4s" }
 "#;
 
-const RIGHT_AFTER: &str = r#"
+const EXPECT_QUICK_RECOVERY: &str = r#"
 [[expect]]
 count = { outcome = "timed_out_answer", exactly = 0 }
 [[expect]]
@@ -202,20 +212,20 @@ recovery = { after = "125s", within = "15s" }
 "#;
 
 #[test]
-fn what_happened_is_what_the_verdict_says() {
-    let rows = [
-        // A portal that ends lets go of what it holds, and so does one whose fault is taken back.
+fn verdict_reflects_timeline_effects() {
+    let cases = [
+        // Restarting the portal or clearing the fault releases the hanging requests.
         (
             format!(
-                "{CUT_OFF}[[timeline]]\nat = \"125s\"\ndo.restart_portal = {{ with_data = true }}\n{RIGHT_AFTER}"
+                "{HANG_STEP}[[timeline]]\nat = \"125s\"\ndo.restart_portal = {{ with_data = true }}\n{EXPECT_QUICK_RECOVERY}"
             ),
             0,
         ),
         (
-            format!("{CUT_OFF}[[timeline]]\nat = \"125s\"\ndo.clear = \"silence\"\n{RIGHT_AFTER}").replace("4s", "9m"),
+            format!("{HANG_STEP}[[timeline]]\nat = \"125s\"\ndo.clear = \"silence\"\n{EXPECT_QUICK_RECOVERY}").replace("4s", "9m"),
             0,
         ),
-        // Its connections end with it: the next ones meet what is wrong with TLS.
+        // A restart closes the connections, so the new ones hit the TLS fault.
         (
             "[[timeline]]\nat = \"2m\"\ndo.inject = { name = \"x\", fault = { tls = \"expired\" }, lasts = \"15s\" }\n\
              [[timeline]]\nat = \"121s\"\ndo.restart_portal = { with_data = true }\n\
@@ -224,7 +234,7 @@ fn what_happened_is_what_the_verdict_says() {
                 .to_owned(),
             0,
         ),
-        // A short cut of the power in a long one ends nothing.
+        // A short power cut during a long one does not end the long one.
         (
             "[[timeline]]\nat = \"2m\"\ndo.crash = { share = 1.0, lasts = \"3m\" }\n\
              [[timeline]]\nat = \"3m\"\ndo.crash = { share = 1.0, lasts = \"1s\" }\n\
@@ -232,7 +242,7 @@ fn what_happened_is_what_the_verdict_says() {
                 .to_owned(),
             0,
         ),
-        // Who has gone on to another version is not at the one before.
+        // An agent that has moved on to another version no longer counts for the previous one.
         (
             format!(
                 "{UPDATES}[[expect]]\nupdated = {{ to = \"1.4.0\", exactly = \"all\" }}\n\
@@ -240,91 +250,96 @@ fn what_happened_is_what_the_verdict_says() {
             ),
             0,
         ),
-        // Nobody was told to: that is no update, and no want of data.
+        // If no update was requested, the expectation fails instead of having no data.
         (
             "[[expect]]\nupdated = { to = \"1.5.0\", exactly = \"all\" }\n".to_owned(),
             1,
         ),
-        // Nobody is known any more.
+        // After a reset, no agent is enrolled.
         (
             format!("[[timeline]]\nat = \"2m\"\ndo = \"reset_portal\"\n[[expect]]\n{ENROLLED}\n"),
             1,
         ),
-        // A hundredth of twenty agents is none of them.
+        // 1 % of twenty agents selects no agent, which is a validation error.
         (
             format!("[[timeline]]\nat = \"2m\"\ndo.revoke = {{ share = 0.01 }}\n[[expect]]\n{ENROLLED}\n"),
             2,
         ),
     ];
-    for (more, code) in rows {
-        let place = Place::with(&bad_day(&more));
-        let done = place.call(&["sim", "s.toml"]);
-        assert_eq!(done.status.code(), Some(code), "{more}\n{done:#?}");
+    for (extra, code) in cases {
+        let dir = TestDir::with_scenario(&fault_scenario(&extra));
+        let output = dir.call(&["sim", "s.toml"]);
+        assert_eq!(output.status.code(), Some(code), "{extra}\n{output:#?}");
     }
 }
 
 #[test]
-fn seeds_that_do_not_pass_are_told_with_how_to_run_them_again() {
-    let place = Place::with(&expecting("enrolled = { exactly = 3 }"));
-    let run = |more: &[&str]| {
+fn failing_seeds_print_command_to_reproduce() {
+    let dir = TestDir::with_scenario(&scenario_expecting("enrolled = { exactly = 3 }"));
+    let run = |extra: &[&str]| {
         let arguments = ["sim", "s.toml", "--agents", "4", "--out", "out"];
-        place.call(&[&arguments, more].concat())
+        dir.call(&[&arguments, extra].concat())
     };
-    let done = run(&["--seeds", "7..9"]);
-    let why = "exactly 3 agents are enrolled: 4 of 4 (at the end)";
-    let last = done.ended(1, "FAIL");
-    assert_eq!(last, format!("FAIL seed 7: {why} (and 2 more)"));
-    let told: Vec<&str> = done.answered.lines().collect();
-    for (line, seed) in told.iter().zip(7..=9) {
-        let again = format!("loadgen sim s.toml --seed {seed} --agents 4");
-        assert_eq!(*line, format!("seed {seed}: FAIL {why}; again: {again}"));
+    let output = run(&["--seeds", "7..9"]);
+    let reason = "exactly 3 agents are enrolled: 4 of 4 (at the end)";
+    let last = output.assert_verdict(1, "FAIL");
+    assert_eq!(last, format!("FAIL seed 7: {reason} (and 2 more)"));
+    let lines: Vec<&str> = output.stdout.lines().collect();
+    for (line, seed) in lines.iter().zip(7..=9) {
+        let command = format!("loadgen sim s.toml --seed {seed} --agents 4");
+        assert_eq!(
+            *line,
+            format!("seed {seed}: FAIL {reason}; again: {command}")
+        );
     }
-    assert_eq!(told.len(), 4, "{done:#?}");
-    let first = place.result();
+    assert_eq!(lines.len(), 4, "{output:#?}");
+    let first = dir.result();
     assert_eq!(first.run.seed, 7);
-    // Run again, it is the same.
-    run(&["--seed", "7"]).ended(1, "FAIL");
-    let again = place.result();
+    // Running the seed again gives the same result.
+    run(&["--seed", "7"]).assert_verdict(1, "FAIL");
+    let repeated = dir.result();
     assert_eq!(
-        (&again.account, &again.notes),
+        (&repeated.account, &repeated.notes),
         (&first.account, &first.notes)
     );
 
-    let done = run(&["--seeds", "7..8", "--json"]);
-    let seeds = lines(&done.answered);
-    let told: Vec<_> = seeds
+    let output = run(&["--seeds", "7..8", "--json"]);
+    let seeds = json_lines(&output.stdout);
+    let actual: Vec<_> = seeds
         .iter()
         .map(|seed| (seed["seed"].as_u64(), seed["exit_code"].as_u64()))
         .collect();
-    assert_eq!(told, [(Some(7), Some(1)), (Some(8), Some(1))]);
-    let kept = seeds.iter().map(|seed| seed["result"].is_string());
-    assert_eq!(kept.collect::<Vec<_>>(), [true, false], "{done:#?}");
-    assert_eq!(done.status.code(), Some(1));
+    assert_eq!(actual, [(Some(7), Some(1)), (Some(8), Some(1))]);
+    let has_result = seeds.iter().map(|seed| seed["result"].is_string());
+    assert_eq!(has_result.collect::<Vec<_>>(), [true, false], "{output:#?}");
+    assert_eq!(output.status.code(), Some(1));
 
-    let place = Place::with(&expecting(ENROLLED));
-    let done = place.call(&["sim", "s.toml", "--trace", "./s.toml"]);
-    done.refused(&["--trace ./s.toml: this would overwrite the scenario; choose another file"]);
-    let done = place.call(&["sim", "s.toml", "--seeds", "1..20"]);
-    assert_eq!(done.answered, "PASS 20 seeds passed\n");
-    assert!(place.names().iter().all(|name| !name.contains("result")));
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let output = dir.call(&["sim", "s.toml", "--trace", "./s.toml"]);
+    output.assert_usage_error(&[
+        "--trace ./s.toml: this would overwrite the scenario; choose another file",
+    ]);
+    let output = dir.call(&["sim", "s.toml", "--seeds", "1..20"]);
+    assert_eq!(output.stdout, "PASS 20 seeds passed\n");
+    assert!(dir.entries().iter().all(|name| !name.contains("result")));
 }
 
 #[test]
-fn a_trace_has_every_event_in_the_order_of_time() {
-    let place = Place::with(&expecting(ENROLLED));
+fn trace_lists_all_events_in_time_order() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     let run = |file: &str| {
-        let done = place.call(&["sim", "s.toml", "--trace", file]);
-        done.ended(0, "PASS");
+        let output = dir.call(&["sim", "s.toml", "--trace", file]);
+        output.assert_verdict(0, "PASS");
         (
-            digest(&done).to_owned(),
-            fs::read_to_string(place.path(file)).unwrap(),
+            digest(&output).to_owned(),
+            fs::read_to_string(dir.path(file)).unwrap(),
         )
     };
-    let (digest_of_first, first) = run("first");
-    assert_eq!(run("second"), (digest_of_first.clone(), first.clone()));
-    let plain = place.call(&["sim", "s.toml"]);
-    assert_eq!(digest(&plain), digest_of_first);
-    let events = lines(&first);
+    let (first_digest, first) = run("first");
+    assert_eq!(run("second"), (first_digest.clone(), first.clone()));
+    let plain = dir.call(&["sim", "s.toml"]);
+    assert_eq!(digest(&plain), first_digest);
+    let events = json_lines(&first);
     let times: Vec<u64> = events
         .iter()
         .map(|event| event["at_ms"].as_u64().unwrap())
@@ -343,15 +358,15 @@ fn a_trace_has_every_event_in_the_order_of_time() {
 }
 
 #[test]
-fn an_interrupted_run_reports_what_there_is() {
-    let place = Place::with(&expecting(ENROLLED));
+fn interrupted_simulation_writes_partial_result() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     let arguments = ["sim", "s.toml", "--duration", "24h", "--out", "out"];
-    let mut going = Going::start(&mut place.loadgen(&arguments));
-    going.tells(" of 24 h simulated");
-    going.signal("-INT");
-    going.end().ended(130, "ABORTED");
-    let result = place.result();
-    adds_up(&result);
+    let mut process = RunningProcess::start(&mut dir.loadgen(&arguments));
+    process.wait_for_line(" of 24 h simulated");
+    process.signal("-INT");
+    process.wait().assert_verdict(130, "ABORTED");
+    let result = dir.result();
+    assert_counters_consistent(&result);
     let total = result.account.total();
     assert!(total.ended[Outcome::Ok] > 0);
     assert!(result.interrupted);

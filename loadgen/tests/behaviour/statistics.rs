@@ -1,20 +1,20 @@
-//! Statistics and verdict lines that must not mislead.
+//! Tests that statistics and verdict lines are not misleading.
 
 use std::fs;
 
-use super::program::Place;
+use super::program::TestDir;
 
 /// Twenty agents that enroll within 70 s, with these timeline steps.
-fn scenario(top: &str, steps: &str) -> Place {
-    let place = Place::new();
-    place.write(
+fn scenario(top_level: &str, steps: &str) -> TestDir {
+    let dir = TestDir::new();
+    dir.write(
         "s.toml",
         format!(
             r#"
 name = "statistics"
 duration = "10m"
 referees = []
-{top}
+{top_level}
 population = [{{ name = "nodes", count = 20, arrival.ramp.over = "70s", node.boot_time = "0s" }}]
 portal.document = {{ release = "2026.11.1", agent_version = "1.4.0" }}
 timeline = [{steps}]
@@ -22,17 +22,16 @@ expect = [{{ enrolled.exactly = "all" }}]
 "#
         ),
     );
-    place
+    dir
 }
 
 fn fault(at: &str, rule: &str) -> String {
     format!(r#"{{ at = "{at}", do.inject = {{ name = "f", {rule} }} }}"#)
 }
 
-fn verdict(place: &Place) -> String {
-    place
-        .call(&["sim", "s.toml", "--out=out"])
-        .ended(0, "PASS")
+fn verdict(dir: &TestDir) -> String {
+    dir.call(&["sim", "s.toml", "--out=out"])
+        .assert_verdict(0, "PASS")
         .to_owned()
 }
 
@@ -46,16 +45,16 @@ fn enroll_rows(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn enrollments_in_the_warm_up_have_their_own_percentiles() {
+fn warm_up_enrollments_have_own_percentiles() {
     let slow = |delay: &str| {
         let rule = format!(r#"fault.delay = "{delay}", when.endpoint = "enroll", lasts = "55s""#);
         scenario(r#"warm_up = "60s""#, &fault("0s", &rule))
     };
-    let place = slow("2s");
-    let done = place.call(&["sim", "s.toml", "--out=out"]);
-    let late = place.result().figures.endpoints[record::Endpoint::Enroll].ended;
+    let dir = slow("2s");
+    let sim_output = dir.call(&["sim", "s.toml", "--out=out"]);
+    let late = dir.result().figures.endpoints[record::Endpoint::Enroll].ended;
     assert!((1..10).contains(&late), "{late}");
-    let rows = enroll_rows(&done.answered);
+    let rows = enroll_rows(&sim_output.stdout);
     assert!(
         rows[0].starts_with("enroll 20 ") && rows[0].contains(" 0 ~2.03 s "),
         "{rows:?}"
@@ -65,7 +64,7 @@ fn enrollments_in_the_warm_up_have_their_own_percentiles() {
         "{rows:?}"
     );
 
-    let output = |arguments: &[&str]| place.call(arguments).answered;
+    let output = |arguments: &[&str]| dir.call(arguments).stdout;
     let rows = enroll_rows(&output(&["report", "out", "--format=markdown"]));
     assert!(
         rows[1].starts_with("| enroll | 20 |") && rows[1].contains("2.03 s"),
@@ -93,17 +92,17 @@ fn enrollments_in_the_warm_up_have_their_own_percentiles() {
 }
 
 #[test]
-fn a_pass_with_a_hanging_portal_is_qualified_everywhere() {
-    let place = scenario("", &fault("2m", r#"fault.hang = "before""#));
-    let line = verdict(&place);
+fn pass_with_hanging_portal_is_qualified_in_every_format() {
+    let dir = scenario("", &fault("2m", r#"fault.hang = "before""#));
+    let line = verdict(&dir);
     let caveats = [
         " sync requests failed (most often `timed_out_answer`); agents were failing 7",
         "; 20 of 20 agents were still failing at the end",
     ];
     assert!(caveats.iter().all(|it| line.contains(it)), "{line}");
     let mut texts = vec![
-        fs::read_to_string(place.path("out/report.html")).unwrap(),
-        fs::read_to_string(place.path("out/junit.xml")).unwrap(),
+        fs::read_to_string(dir.path("out/report.html")).unwrap(),
+        fs::read_to_string(dir.path("out/junit.xml")).unwrap(),
     ];
     for arguments in [
         &["report", "out", "--format=markdown"][..],
@@ -112,7 +111,7 @@ fn a_pass_with_a_hanging_portal_is_qualified_everywhere() {
         &["sim", "s.toml", "--json"],
         &["sim", "s.toml", "--seeds=1..2"],
     ] {
-        texts.push(place.call(arguments).answered);
+        texts.push(dir.call(arguments).stdout);
     }
     for text in texts {
         assert!(text.contains(caveats[1]), "{text}");
@@ -149,7 +148,7 @@ fn each_kind_of_widespread_failure_is_named() {
 }
 
 #[test]
-fn a_healthy_run_a_brief_outage_and_an_injected_delay_keep_the_plain_line() {
+fn minor_faults_do_not_qualify_verdict() {
     for steps in [
         String::new(),
         fault("2m", r#"fault.page = 502, lasts = "5s""#),

@@ -1,9 +1,10 @@
-//! Verdicts on fleets that lose agents, on misleading responses, and on runs that end too early.
+//! Tests of verdicts on fleets that lose agents, on misleading responses, and on runs that end too
+//! early.
 
 use record::Verdict::{self, Fail, NoData, Pass};
 use record::{Quantity, RunResult};
 
-use super::program::Place;
+use super::program::TestDir;
 
 const FLEET: &str = r#"
 name = "verdicts"
@@ -16,7 +17,7 @@ portal.document = { release = "2026.11.1", agent_version = "1.4.0" }
 const NEW_DOCUMENT: &str =
     r#"at = "4m", do.set_document = { release = "2026.11.1", agent_version = "1.4.0" }"#;
 
-const FLEET_FIGURES: [&str; 5] = [
+const FLEET_EXPECTATIONS: [&str; 5] = [
     r#"recovery = { after = "3m", within = "1m" }"#,
     r#"convergence = { share = 1.0, within = "2m" }"#,
     "sync_deficit = { at_most = 0.05 }",
@@ -24,7 +25,7 @@ const FLEET_FIGURES: [&str; 5] = [
     r#"staleness = { percentile = 80, at_most = "2m" }"#,
 ];
 
-fn scenario(steps: &[&str], expect: &[&str]) -> Place {
+fn scenario(steps: &[&str], expect: &[&str]) -> TestDir {
     let list = |items: &[&str]| {
         items
             .iter()
@@ -32,8 +33,8 @@ fn scenario(steps: &[&str], expect: &[&str]) -> Place {
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let place = Place::new();
-    place.write(
+    let dir = TestDir::new();
+    dir.write(
         "verdicts.toml",
         format!(
             "{FLEET}timeline = [{}]\nexpect = [{}]\n",
@@ -41,14 +42,14 @@ fn scenario(steps: &[&str], expect: &[&str]) -> Place {
             list(expect)
         ),
     );
-    place
+    dir
 }
 
 fn simulate(steps: &[&str], expect: &[&str]) -> (Vec<Verdict>, RunResult) {
-    let place = scenario(steps, expect);
-    let done = place.call(&["sim", "verdicts.toml", "--out", "out"]);
-    assert_ne!(done.status.code(), Some(2), "{}", done.told);
-    let result = place.result();
+    let dir = scenario(steps, expect);
+    let output = dir.call(&["sim", "verdicts.toml", "--out", "out"]);
+    assert_ne!(output.status.code(), Some(2), "{}", output.stderr);
+    let result = dir.result();
     (
         result.expectations.iter().map(|it| it.verdict).collect(),
         result,
@@ -65,13 +66,13 @@ fn lockout() -> String {
 }
 
 #[test]
-fn lost_agents_count_against_every_fleet_figure() {
+fn lost_agents_count_against_every_fleet_statistic() {
     for step in [
         lockout(),
         fault("0s", "{ page = 502 }"),
         fault("0s", r#"{ problem.code = "too_many_requests" }"#),
     ] {
-        let (verdicts, result) = simulate(&[&step, NEW_DOCUMENT], &FLEET_FIGURES);
+        let (verdicts, result) = simulate(&[&step, NEW_DOCUMENT], &FLEET_EXPECTATIONS);
         assert_eq!(verdicts, [Fail; 5], "{step}");
         assert_eq!(result.fleet.lost, 15);
         for share in &result.expectations[..2] {
@@ -81,13 +82,13 @@ fn lost_agents_count_against_every_fleet_figure() {
 }
 
 #[test]
-fn agents_that_the_scenario_stops_are_exempt() {
+fn agents_stopped_by_scenario_are_exempt() {
     for step in [
         r#"at = "2m", do.revoke.share = 0.75"#,
         &fault("2m", r#""revoke""#),
         &fault("0s", r#"{ problem.code = "invalid_token" }"#),
     ] {
-        let (verdicts, result) = simulate(&[step, NEW_DOCUMENT], &FLEET_FIGURES);
+        let (verdicts, result) = simulate(&[step, NEW_DOCUMENT], &FLEET_EXPECTATIONS);
         assert_eq!(verdicts, [Pass; 5], "{step}");
         assert_eq!((result.fleet.idle, result.fleet.lost), (15, 0));
     }
@@ -112,30 +113,30 @@ fn expectations_can_be_limited_to_a_population() {
         r#"results = { once = "all" }"#,
     ];
     let (_, result) = simulate(&[&lockout(), save], &expect);
-    let came: Vec<_> = result
+    let actual: Vec<_> = result
         .expectations
         .iter()
         .filter_map(|it| it.formatted_value())
         .collect();
-    assert_eq!(came, ["0 of 15", "5 of 20"]);
+    assert_eq!(actual, ["0 of 15", "5 of 20"]);
 }
 
 #[test]
 fn an_unknown_population_is_rejected() {
-    let place = scenario(
+    let dir = scenario(
         &[],
         &[r#"enrolled = { population = "c", exactly = "all" }"#],
     );
-    let done = place.call(&["sim", "verdicts.toml"]);
+    let output = dir.call(&["sim", "verdicts.toml"]);
     assert!(
-        done.told.contains("there is no population `c`"),
+        output.stderr.contains("there is no population `c`"),
         "{}",
-        done.told
+        output.stderr
     );
 }
 
 #[test]
-fn a_proxys_429_is_rate_limiting_and_a_304_is_no_sync() {
+fn proxy_429_counts_as_rate_limiting_and_304_as_failed_sync() {
     for (page, expect) in [
         (
             "{ page = 429 }",
@@ -152,7 +153,7 @@ fn a_proxys_429_is_rate_limiting_and_a_304_is_no_sync() {
 }
 
 #[test]
-fn an_operation_cut_off_by_the_end_is_unfinished() {
+fn operation_cut_off_by_end_of_run_is_unfinished() {
     let save = r#"at = "598s", do.operation = { kind = "snapshot.save", params.name = "x" }"#;
     let (verdicts, result) = simulate(
         &[save],
@@ -167,7 +168,7 @@ fn an_operation_cut_off_by_the_end_is_unfinished() {
 }
 
 #[test]
-fn a_result_of_the_first_release_is_read_whole() {
+fn first_release_result_round_trips() {
     let text = include_str!("../fixtures/result-63906f7.json");
     assert_eq!(
         RunResult::read(text.as_bytes()).unwrap().to_text(),

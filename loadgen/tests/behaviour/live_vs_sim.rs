@@ -1,16 +1,18 @@
-//! The same scenario, live and in virtual time: one verdict, expectation by expectation, and the same calls.
+//! Tests that a scenario gives the same verdict for each expectation, and similar request counts,
+//! live and in virtual time.
 //!
-//! The agents of both draw the same waits. What is left between the two is the wall clock: live calls take what the machine
-//! lets them take, each moves those behind it, and at the end of a run one more or less has begun.
+//! Agents choose the same random delays in both modes. The remaining difference is the wall clock:
+//! the duration of a live request depends on the machine and shifts later requests, so the counts
+//! at the end differ slightly.
 
 use std::collections::BTreeSet;
 
 use protocol::endpoint::Endpoint;
 use record::{Exit, RunResult, Verdict};
 
-use super::program::{DOCUMENT, Place, adds_up, small};
+use super::program::{DOCUMENT, TestDir, assert_counters_consistent, small_scenario};
 
-/// What is done and expected, and how the run ends.
+/// Each scenario's name, its timeline and expectations, and the expected exit status.
 const SCENARIOS: [(&str, &str, Exit); 6] = [
     (
         "calm",
@@ -86,7 +88,7 @@ count = { endpoint = "sync", outcome = "closed_early", at_least = 5 }
 [[expect]]
 count = { endpoint = "sync", outcome = "broken_answer", at_least = 5 }
 "#,
-        // One of them strikes nobody.
+        // One of the rules never triggers.
         Exit::NothingToJudge,
     ),
     (
@@ -101,57 +103,57 @@ staleness = { at_most = "1ms" }
     ),
 ];
 
-/// Whether two counts of the same calls differ by no more than the wall clock explains.
+/// Whether two request counts differ by no more than wall-clock timing can explain.
 fn is_near(one: u64, other: u64) -> bool {
-    let more = one.max(other);
-    more - one.min(other) <= 5 + more / 5
+    let larger = one.max(other);
+    larger - one.min(other) <= 5 + larger / 5
 }
 
 #[test]
-fn live_and_virtual_runs_come_to_the_same() {
-    let both = |more: &str, exit: Exit| {
-        let place = Place::with(&small(&format!("{DOCUMENT}{more}")));
+fn live_and_simulated_runs_agree() {
+    let run_both = |extra: &str, exit: Exit| {
+        let dir = TestDir::with_scenario(&small_scenario(&format!("{DOCUMENT}{extra}")));
         let run = |command: &str| -> RunResult {
             let size = ["--agents", "20", "--duration", "4s", "--out", "out"];
-            let done = place.call(&[&[command, "s.toml"], &size[..]].concat());
+            let output = dir.call(&[&[command, "s.toml"], &size[..]].concat());
             assert_eq!(
-                done.status.code(),
+                output.status.code(),
                 Some(i32::from(exit.code())),
-                "{done:#?}"
+                "{output:#?}"
             );
-            let result = place.result();
-            adds_up(&result);
+            let result = dir.result();
+            assert_counters_consistent(&result);
             result
         };
         (run("run"), run("sim"))
     };
     std::thread::scope(|scope| {
-        for (name, more, exit) in SCENARIOS {
+        for (name, extra, exit) in SCENARIOS {
             scope.spawn(move || {
-                let (live, simulated) = both(more, exit);
+                let (live, simulated) = run_both(extra, exit);
                 let verdicts = |result: &RunResult| -> Vec<(String, Verdict)> {
-                    let judged = result.expectations.iter();
-                    judged.map(|it| (it.text.clone(), it.verdict)).collect()
+                    let expectations = result.expectations.iter();
+                    expectations.map(|it| (it.text.clone(), it.verdict)).collect()
                 };
                 assert_eq!(verdicts(&live), verdicts(&simulated), "{name}");
                 assert_eq!(live.fleet.enrolled, simulated.fleet.enrolled, "{name}");
-                let struck = |result: &RunResult| result.portal.clone().unwrap().struck;
-                let simulated_struck = struck(&simulated);
-                for (rule, times) in struck(&live) {
-                    let theirs = simulated_struck[&rule];
+                let injections = |result: &RunResult| result.portal.clone().unwrap().struck;
+                let simulated_injections = injections(&simulated);
+                for (rule, times) in injections(&live) {
+                    let simulated_count = simulated_injections[&rule];
                     assert!(
-                        is_near(times, theirs) && (times == 0) == (theirs == 0),
-                        "{name}: `{rule}` strikes {times} times live, {theirs} times in virtual time"
+                        is_near(times, simulated_count) && (times == 0) == (simulated_count == 0),
+                        "{name}: `{rule}` triggered {times} times live, {simulated_count} times in virtual time"
                     );
                 }
                 for endpoint in Endpoint::ALL {
-                    let ended = |result: &RunResult| result.account.endpoint(*endpoint).ended.clone();
-                    let (live, simulated) = (ended(&live), ended(&simulated));
+                    let outcomes = |result: &RunResult| result.account.endpoint(*endpoint).ended.clone();
+                    let (live, simulated) = (outcomes(&live), outcomes(&simulated));
                     for (outcome, count) in live.iter() {
-                        let theirs = simulated[outcome];
+                        let simulated_count = simulated[outcome];
                         assert!(
-                            is_near(*count, theirs),
-                            "{name}: {count} {endpoint} requests end `{outcome}` live, {theirs} in virtual time"
+                            is_near(*count, simulated_count),
+                            "{name}: {count} {endpoint} requests end `{outcome}` live, {simulated_count} in virtual time"
                         );
                     }
                 }
@@ -160,8 +162,8 @@ fn live_and_virtual_runs_come_to_the_same() {
     });
 }
 
-/// Nobody has time for a second connection here.
-const DOORS: &str = r#"
+/// A run so short that no agent has time for a second connection.
+const TLS_FAULTS: &str = r#"
 name = "doors"
 seed = 1
 duration = "4s"
@@ -180,23 +182,23 @@ do.inject = { name = "door", fault = { tls = "closed" }, when = { probability = 
 enrolled = { at_least = 1 }
 "#;
 
-// TLS fails before anybody knows whose a connection is.
+// TLS fails before the portal knows which agent is connecting.
 #[test]
-fn a_node_alone_and_among_others_meets_the_same_faults_of_tls() {
-    let place = Place::with(DOORS);
-    let shut_out = |command: &str, agents: &str| -> BTreeSet<String> {
-        place.call(&[command, "s.toml", "--agents", agents, "--out", "out"]);
-        let agents = place.result().fleet.not_enrolled.names().into_iter();
+fn tls_faults_do_not_depend_on_fleet_size() {
+    let dir = TestDir::with_scenario(TLS_FAULTS);
+    let not_enrolled = |command: &str, agents: &str| -> BTreeSet<String> {
+        dir.call(&[command, "s.toml", "--agents", agents, "--out", "out"]);
+        let agents = dir.result().fleet.not_enrolled.names().into_iter();
         agents.map(|agent| agent.node).collect()
     };
-    let among = shut_out("run", "12");
+    let in_fleet = not_enrolled("run", "12");
     assert!(
-        among.contains("nodes-1") && (2..5).contains(&among.len()),
-        "{among:?}"
+        in_fleet.contains("nodes-1") && (2..5).contains(&in_fleet.len()),
+        "{in_fleet:?}"
     );
-    assert_eq!(shut_out("sim", "12"), among);
+    assert_eq!(not_enrolled("sim", "12"), in_fleet);
     for command in ["run", "sim"] {
-        let alone = shut_out(command, "1");
+        let alone = not_enrolled(command, "1");
         assert_eq!(alone, ["nodes-1".to_owned()].into(), "{command}");
     }
 }

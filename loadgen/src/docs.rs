@@ -1,4 +1,5 @@
-//! `loadgen reference`, `schema`, `completions` and `man`: the program and its files, described for editors, shells and readers.
+//! `loadgen reference`, `schema`, `completions` and `man`: generated documentation, schemas and
+//! shell completions.
 
 use clap::builder::PossibleValuesParser;
 use clap::{Command, CommandFactory as _};
@@ -9,7 +10,7 @@ use console::output::{print_bytes, print_line};
 use record::Exit;
 use scenario::shipped::shipped;
 
-use crate::cli::{self, Cli, CompletionsOptions, ManOptions, SchemaOf, SchemaOptions};
+use crate::cli::{self, Cli, CompletionsOptions, ManOptions, SchemaKind, SchemaOptions};
 
 pub(crate) fn reference() -> Exit {
     print_bytes(scenario::reference::scenario().as_bytes());
@@ -18,28 +19,29 @@ pub(crate) fn reference() -> Exit {
 
 pub(crate) fn schema(options: &SchemaOptions) -> Exit {
     let schema = match options.file {
-        SchemaOf::Scenario => scenario::schema(),
-        SchemaOf::Result => record::result::schema().to_value(),
-        SchemaOf::Dialect => protocol::dialect::Dialect::schema(),
+        SchemaKind::Scenario => scenario::schema(),
+        SchemaKind::Result => record::result::schema().to_value(),
+        SchemaKind::Dialect => protocol::dialect::Dialect::schema(),
     };
     print_bytes(format!("{schema:#}\n").as_bytes());
     Exit::Held
 }
 
 pub(crate) fn completions(options: &CompletionsOptions) -> Exit {
-    let program = Cli::<cli::Command>::command();
-    let program = match options.shell {
-        // Where a name does not fit, bash offers files; other shells offer either the one or the other.
-        Shell::Bash => with_shipped_names(program),
-        _ => program,
+    let cli_command = Cli::<cli::Command>::command();
+    let cli_command = match options.shell {
+        // Only bash falls back to file names if no value matches. Other shells would offer only the
+        // shipped names.
+        Shell::Bash => with_shipped_names(cli_command),
+        _ => cli_command,
     };
-    print_bytes(&command_line::completions(options.shell, program));
+    print_bytes(&command_line::completions(options.shell, cli_command));
     Exit::Held
 }
 
-/// The program as if a scenario could only be a shipped one.
-fn with_shipped_names(program: Command) -> Command {
-    program.mut_subcommands(|command| {
+/// Declares the shipped scenarios as the possible values of every scenario argument.
+fn with_shipped_names(cli_command: Command) -> Command {
+    cli_command.mut_subcommands(|command| {
         command.mut_args(|argument| match argument.get_id() == SCENARIO {
             true => {
                 let names = shipped().iter().map(|shipped| shipped.name);
@@ -51,17 +53,17 @@ fn with_shipped_names(program: Command) -> Command {
 }
 
 pub(crate) fn man(options: &ManOptions) -> Result<Exit, Usage> {
-    let program = Cli::<cli::Command>::command();
+    let cli_command = Cli::<cli::Command>::command();
     match &options.folder {
-        None => print_bytes(&command_line::page(program)),
-        Some(folder) => {
-            let written = command_line::write_pages(program, folder).map_err(|error| {
+        None => print_bytes(&command_line::page(cli_command)),
+        Some(directory) => {
+            let pages = command_line::write_pages(cli_command, directory).map_err(|error| {
                 Usage(format!(
                     "{}: cannot write the manual pages: {error}",
-                    folder.display()
+                    directory.display()
                 ))
             })?;
-            for page in written {
+            for page in pages {
                 print_line(&page.display().to_string());
             }
         }
